@@ -18,12 +18,11 @@ use crate::telemetry::metrics;
 
 use super::codec::{Blob, Encoded, Proposal, record};
 use super::context::{NodeContext, Route};
-use super::first_entry;
 use super::messages::{RemoteError, Submit, SubmitWithCallers, Submitted};
 use super::network::Failure;
 use super::proposal_queue::PendingProposal;
 use super::types::{WriteError, Written};
-use super::{Committed, Error};
+use super::{Committed, Error, first_entry, wall_clocks};
 
 /// How long to wait for the answer to a forwarded batch after the leader was replaced. A dead leader never answers.
 const REPLACED_LEADER_WAIT: Duration = Duration::from_millis(15);
@@ -108,6 +107,10 @@ pub(super) async fn deliver(core: &NodeContext, batch: Vec<PendingProposal>) {
 
 /// Proposes the batch as one log entry, only in `term`.
 async fn propose(core: &NodeContext, term: u64, proposals: &[PendingProposal], left: Duration) -> Outcome {
+    if !timeout(left, wall_clocks::confirm(core)).await.unwrap_or(false) {
+        return Outcome::Retry;
+    }
+    core.log_clock.lead(term);
     let encoded = first_entry::commands(core).and_then(|(added, level)| {
         let commands = added.iter().chain(proposals.iter().map(|proposal| &proposal.commands));
         Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, core.log_now(), commands)?))

@@ -5,7 +5,8 @@
 //! and a node whose clock differs from the median uses the median for the log.
 //!
 //! Without other voters to compare with, a clock that jumps ahead is accepted after [`SETTLED`]. Until then, time
-//! continues from before the jump.
+//! continues from before the jump. A node that started alone, or accepted a jump, has nothing that confirms its clock.
+//! If it becomes the leader of other voters, it asks them before its first log entry.
 //!
 //! Deliberately absent: better accuracy than [`TOLERATED`]. That is the task of NTP.
 
@@ -13,13 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::clock;
 use crate::domain::{NodeId, Timestamp};
-use crate::mesh::Lane;
+use crate::mesh::{self, Lane};
 
 use super::context::NodeContext;
 use super::messages::{self, ClockRequest};
@@ -50,6 +53,8 @@ pub(super) struct Known {
     own: Option<Reading>,
     /// Since when its own clock has been ahead of that, while no other voter answered.
     jumped: Option<Instant>,
+    /// Whether `own` was compared with another voter's clock, or there is none that could be asked.
+    compared: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +81,11 @@ impl Known {
         }
     }
 
+    /// Whether [`Self::time`] rests on more than a clock that nothing has confirmed.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.compared || !self.others.is_empty()
+    }
+
     /// The agreed time at `now`, when this node's clock shows `wall`.
     pub(super) fn time(&mut self, wall: Timestamp, now: Instant) -> Timestamp {
         if self.others.is_empty() {
@@ -88,7 +98,7 @@ impl Known {
         // back.
         let middle = clocks[(clocks.len() - 1) / 2];
         let time = if differ(middle, wall) { middle } else { wall };
-        (self.own, self.jumped) = (Some(Reading { time, at: now }), None);
+        (self.own, self.jumped, self.compared) = (Some(Reading { time, at: now }), None, true);
         time
     }
 
@@ -100,6 +110,7 @@ impl Known {
             return expected;
         }
         self.jumped = None;
+        self.compared &= !ahead;
         self.own = Some(Reading { time: wall, at: now });
         wall
     }
@@ -152,11 +163,37 @@ pub(super) async fn watch(core: Arc<NodeContext>) {
     }
 }
 
+/// Whether this node may stamp log entries. If nothing has confirmed its clock, it asks the other voters first. False if
+/// none answers: then no entry could be committed either.
+pub(super) async fn confirm(core: &NodeContext) -> bool {
+    if core.wall_clocks.known().is_confirmed() {
+        return true;
+    }
+    let ask = async |voter| (voter, ask(core, voter).await);
+    let mut answers: FuturesUnordered<_> = other_voters(core).into_iter().map(ask).collect();
+    let mut has_no_other_clock = answers.is_empty();
+    while let Some((voter, answer)) = answers.next().await {
+        match answer {
+            Answer::Time(time, at) => {
+                core.wall_clocks.known().record(voter, Some((time, at)));
+                return true;
+            }
+            Answer::Refused => has_no_other_clock = true,
+            Answer::Silent => {}
+        }
+    }
+    core.wall_clocks.known().compared |= has_no_other_clock;
+    has_no_other_clock
+}
+
+fn other_voters(core: &NodeContext) -> BTreeSet<NodeId> {
+    core.metrics().membership_config.membership().voter_ids().filter(|voter| *voter != core.node).collect()
+}
+
 /// False if a voter did not answer.
 async fn ask_all(core: &NodeContext) -> bool {
-    let voters: BTreeSet<NodeId> = core.metrics().membership_config.membership().voter_ids().collect();
-    let others = voters.iter().copied().filter(|voter| *voter != core.node);
-    let said = join_all(others.map(async |voter| (voter, ask(core, voter).await))).await;
+    let voters = other_voters(core);
+    let said = join_all(voters.iter().map(async |voter| (*voter, ask(core, *voter).await.time()))).await;
     let all = said.iter().all(|(_, said)| said.is_some());
     let mut known = core.wall_clocks.known();
     known.others.retain(|other, _| voters.contains(other));
@@ -166,11 +203,31 @@ async fn ask_all(core: &NodeContext) -> bool {
     all
 }
 
+enum Answer {
+    Time(Timestamp, Instant),
+    /// The voter has an older version, which does not tell its time.
+    Refused,
+    Silent,
+}
+
+impl Answer {
+    fn time(self) -> Option<(Timestamp, Instant)> {
+        match self {
+            Self::Time(time, at) => Some((time, at)),
+            Self::Refused | Self::Silent => None,
+        }
+    }
+}
+
 /// Does not use [`super::network::Link`]: see [`super::divergence`].
-async fn ask(core: &NodeContext, voter: NodeId) -> Option<(Timestamp, Instant)> {
-    let question = messages::request(&ClockRequest {}).ok()?;
-    let answer = core.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await.ok()?;
-    Some((messages::read_answer::<ClockRequest>(&answer).ok()?, clock::instant()))
+async fn ask(core: &NodeContext, voter: NodeId) -> Answer {
+    let Ok(question) = messages::request(&ClockRequest {}) else { return Answer::Silent };
+    match core.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await {
+        Ok(answer) => messages::read_answer::<ClockRequest>(&answer)
+            .map_or(Answer::Refused, |time| Answer::Time(time, clock::instant())),
+        Err(mesh::Error::Refused { .. }) => Answer::Refused,
+        Err(_) => Answer::Silent,
+    }
 }
 
 #[cfg(test)]
@@ -225,6 +282,19 @@ mod tests {
         assert_eq!(known.time(Timestamp(NOON), begun).0, NOON, "another node's clock is wrong now");
         known.record(right, None);
         assert_eq!(known.time(Timestamp(NOON + HOUR), begun).0, NOON, "there is no other clock to compare with");
+    }
+
+    #[test]
+    fn a_clock_is_confirmed_only_by_another_voter() {
+        let (begun, mut known, other) = (clock::instant(), Known::default(), PeerId([1; 32]));
+        known.time(Timestamp(NOON + HOUR), begun);
+        assert!(!known.is_confirmed(), "the node started alone");
+        known.record(other, Some((Timestamp(NOON), begun)));
+        assert_eq!(known.time(Timestamp(NOON + HOUR), begun).0, NOON);
+        known.record(other, None);
+        assert_eq!((known.time(Timestamp(NOON + HOUR), begun).0, known.is_confirmed()), (NOON, true));
+        known.time(Timestamp(NOON + HOUR + 60_000), begun + SETTLED);
+        assert!(!known.is_confirmed(), "the node accepted a jump while it was alone");
     }
 
     #[test]

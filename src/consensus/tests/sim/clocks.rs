@@ -43,12 +43,16 @@ impl Clock {
 }
 
 impl World {
-    /// The time as `node` determines it.
-    pub fn time_of(&self, node: usize) -> Timestamp {
+    /// The time that `node` stamps on an entry. Like `wall_clocks::confirm`: `None` if nothing confirms its clock, and no
+    /// other node answers.
+    pub fn time_of(&self, node: usize) -> Option<Timestamp> {
+        if !self.with(|it| it.clocks[node].known.is_confirmed()) {
+            self.ask_each_other();
+        }
         self.with(|it| {
             let clock = &mut it.clocks[node];
-            let shown = clock.shown();
-            clock.known.time(shown, Instant::now().as_std())
+            let time = clock.known.time(clock.shown(), Instant::now().as_std());
+            clock.known.is_confirmed().then_some(time)
         })
     }
 

@@ -274,7 +274,7 @@ impl World {
             it.asked += 1;
             it.asked
         });
-        let now = self.time_of(incarnation.node());
+        let Some(now) = self.time_of(incarnation.node()) else { return };
         let commands = Encoded { count: 1, bytes: Blob(encode(&submission(job)).unwrap().into()) };
         let data = Proposal(Blob(record(FIRST, now, [commands].iter()).unwrap()));
         let written = Runtime::timeout(LIMIT, raft.client_write(data)).await;
@@ -387,6 +387,12 @@ fn raft_keeps_the_guarantees_of_the_log_model() {
     let faults = [sum(|it| it.crashes), sum(|it| it.term), sum(|it| it.copies), sum(|it| it.jumps)];
     println!("writes, reads, lease reads: {asked:?}; crashes, terms, copies, clock jumps: {faults:?}");
     assert!(count < 10 || asked.iter().chain(&faults).all(|sum| *sum > 2), "{asked:?}, {faults:?}");
+}
+
+/// In this seed a node starts alone with a wrong clock, and is elected before the next comparison.
+#[test]
+fn a_leader_compares_its_clock_before_its_first_entry() {
+    assert!(play(5448, false).writes > 0);
 }
 
 #[test]
