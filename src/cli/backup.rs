@@ -1,19 +1,19 @@
 //! `cluster backup` and `cluster inspect`: writes the complete state to a file, or checks such a file.
 
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
+use super::backup_file::{BackupFile, is_stream};
 use super::client::Client;
 use super::error::{Failure, Kind};
 use super::members::say;
 use super::{Remote, output};
 use crate::backup::read::{Backup, read};
 use crate::backup::{Error, format};
-use crate::clock;
-use crate::files;
 use crate::submission::json_format::time;
 
 /// Time without data after which the backup is aborted.
@@ -21,7 +21,7 @@ const IDLE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub struct TakeArgs {
-    /// The file to write. It gets this name only after it is complete, checked and synced
+    /// The file to write. It gets this name only after it is complete, checked and synced; - is standard output
     file: PathBuf,
     /// stale: the node's current state; linearizable: including every write that was acknowledged before
     #[arg(long, value_name = "HOW", default_value = "linearizable", value_parser = ["stale", "linearizable"])]
@@ -30,26 +30,26 @@ pub struct TakeArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct InspectArgs {
-    /// The backup to check
+    /// The backup to check; - is standard input
     file: PathBuf,
 }
 
 pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
-    let name = args.file.file_name().ok_or_else(|| Failure::usage("the path does not end in a file's name"))?;
-    // In the same directory, because a rename can not move a file to another disk.
-    let part = args.file.with_file_name(format!(".{}.{}.part", name.to_string_lossy(), clock::uuid()));
-    let taken = fetch(&client, &args.consistency, &part).await.and_then(|()| {
-        let backup = open(&part)?;
-        let cannot = |error: std::io::Error| cannot("write", &args.file, &error);
-        std::fs::rename(&part, &args.file).and_then(|()| files::sync_parent(&args.file)).map_err(cannot)?;
-        Ok(backup)
-    });
-    if taken.is_err() {
-        // The file may not exist.
-        let _ = std::fs::remove_file(&part);
+    args.file.file_name().ok_or_else(|| Failure::usage("the path does not end in a file's name"))?;
+    if args.file == Path::new("-") && std::io::stdout().is_terminal() {
+        return Err(Failure::usage("a backup is not text").hint("name a file, or redirect standard output"));
     }
-    show(&taken?, remote)
+    let file = BackupFile::to_write(&args.file);
+    fetch(&client, &args.consistency, file.path()).await?;
+    let backup = open(&file)?;
+    file.publish().map_err(|error| cannot("write", &file.name, &error))?;
+    if is_stream(&file.name) {
+        // The summary must not get into the backup's stream.
+        say(&format!("the backup has {} bytes, and log index {}", backup.written.bytes, backup.header.index));
+        return Ok(());
+    }
+    show(&backup, remote)
 }
 
 async fn fetch(client: &Client, consistency: &str, part: &Path) -> Result<(), Failure> {
@@ -80,15 +80,20 @@ async fn fetch(client: &Client, consistency: &str, part: &Path) -> Result<(), Fa
 }
 
 pub fn inspect(args: &InspectArgs, remote: &Remote) -> Result<(), Failure> {
-    let backup = open(&args.file)?;
+    let backup = open(&given(&args.file)?)?;
     show(&backup, remote)?;
     // The contents were printed, but a backup that can not be restored is still an error.
     backup.restorable().map_err(|error| refused(&args.file, &error))
 }
 
+/// The backup that the user named.
+pub(super) fn given(name: &Path) -> Result<BackupFile, Failure> {
+    BackupFile::to_read(name).map_err(|error| cannot("read", name, &error))
+}
+
 /// Reads a backup and reports incomplete data. Damage determines the exit code.
-pub(super) fn open(path: &Path) -> Result<Backup, Failure> {
-    let backup = read(path).map_err(|error| refused(path, &error))?;
+pub(super) fn open(file: &BackupFile) -> Result<Backup, Failure> {
+    let backup = read(file.path()).map_err(|error| refused(&file.name, &error))?;
     let lost = backup.header.lost_segments.len();
     if lost > 0 {
         say(&format!(

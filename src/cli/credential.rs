@@ -4,7 +4,7 @@
 //! stored. No flag takes the text of a token, because every user of a machine can read the flags of its processes.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -55,6 +55,9 @@ impl Credential {
 
     fn of_file(path: &Path) -> Result<Self, Failure> {
         let cannot = |error: std::io::Error| cannot_read(path, &error);
+        if path == Path::new("-") {
+            return Ok(Self { header: Mutex::new(read(std::io::stdin(), path)?), file: None, only: None });
+        }
         let file = File::open(path).map_err(cannot)?;
         let header = read(&file, path)?;
         if mode_open_to_all(&file).map_err(cannot)?.is_some() {
@@ -127,7 +130,7 @@ pub fn choose(
     Ok((nodes, Some(credential)))
 }
 
-fn read(file: &File, path: &Path) -> Result<HeaderValue, Failure> {
+fn read(file: impl Read, path: &Path) -> Result<HeaderValue, Failure> {
     let mut bytes = vec![];
     file.take(FILE_MAX).read_to_end(&mut bytes).map_err(|error| cannot_read(path, &error))?;
     let shown = path.display();

@@ -9,6 +9,7 @@ mod admission;
 mod audit;
 mod award;
 mod backup;
+mod backup_file;
 mod call;
 mod chain;
 mod client;
@@ -110,7 +111,8 @@ pub struct Remote {
     /// login, or http://127.0.0.1:8080
     #[arg(long, global = true, value_name = "URL", env = "CIRO_NODE", value_delimiter = ',')]
     node: Vec<String>,
-    /// File with a token that is shown to the nodes. By default the token in CIRO_TOKEN, or that of the last login
+    /// File with a token that is shown to the nodes; - is standard input. By default the token in CIRO_TOKEN, or that of
+    /// the last login
     #[arg(long, global = true, value_name = "FILE", env = "CIRO_TOKEN_FILE")]
     token_file: Option<String>,
     /// PEM file with a certificate and its key, for nodes that ask for one

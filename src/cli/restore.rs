@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::backup::{cannot, open, refused as not_usable};
+use super::backup::{cannot, given, open, refused as not_usable};
 use super::error::{Failure, Kind};
 use super::members::say;
 use super::start::{NodeArgs, refused, variables};
@@ -33,7 +33,7 @@ const PARTIAL_STORE: &str = "store.restoring";
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
-    /// The backup to restore
+    /// The backup to restore; - is standard input
     file: PathBuf,
     #[command(flatten)]
     node: NodeArgs,
@@ -90,7 +90,8 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     let (data, key) = (&config.node.data_dir, &config.node.key_file);
     fs::create_dir_all(data).map_err(|error| cannot("make directory", data, &error))?;
     must_be_empty(data, key)?;
-    let backup = open(&args.file)?;
+    let file = given(&args.file)?;
+    let backup = open(&file)?;
     backup.restorable().map_err(|error| not_usable(&args.file, &error))?;
     let identity = Identity::load_or_create(key).map_err(|error| Failure::because("open identity", &error))?;
     let members = members(&config, identity.id())?;
@@ -108,7 +109,7 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     let name = Digest::of(name.join(",").as_bytes());
     let state =
         backup.state.clone().restored(&sinks, header.term, name).map_err(|error| Failure::usage(error.to_string()))?;
-    create_store(data, identity.id(), &members, &state, (&backup, &args.file)).await?;
+    create_store(data, identity.id(), &members, &state, (&backup, file.path())).await?;
     let told = json!({
         "node_id": identity.id().to_string(),
         "data_dir": data,

@@ -174,6 +174,22 @@ async fn a_submission_is_read_from_standard_input() {
     }
 }
 
+#[tokio::test]
+async fn backups_and_tokens_pass_through_pipes() {
+    let node = Node::start().await;
+    let script = r#"ciro() { "$0" --node "$API" "$@"; }
+        ciro cluster backup - | ciro --json cluster inspect - | grep state_hash
+        ciro cluster inspect <(ciro cluster backup /dev/stdout)
+        ciro --local="$DATA" token create --name piped --can admin | ciro --token-file - token list | grep piped"#;
+    let temporary = tempfile::tempdir().unwrap();
+    let mut shell = Command::new("bash");
+    shell.args(["-euo", "pipefail", "-c", script, env!("CARGO_BIN_EXE_ciro-coordinator")]);
+    shell.env("API", &node.api).env("DATA", node.dir().join("data")).env("TMPDIR", temporary.path());
+    let output = shell.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "a copy of a backup was left");
+}
+
 #[test]
 fn bash_completes_subcommands() {
     const COMPLETE: &str = ". \"$0\" && complete -p ciro-coordinator && \
