@@ -18,6 +18,7 @@
 //! * A file is deleted only when neither of the two kept snapshots names it, nor a backup that is being written.
 
 mod backup_copy;
+mod ends;
 pub(super) mod fetch;
 mod files;
 mod index;
@@ -40,6 +41,7 @@ use crate::tasks::Tasks;
 use super::Error;
 use backup_copy::Hold;
 pub use backup_copy::SegmentFile;
+pub use ends::Ends;
 pub(super) use files::Files;
 use index::{At, Held, Inner, YIELD_AFTER};
 

@@ -23,7 +23,7 @@ use super::first_entry;
 use super::leadership::transfer::{self, HandedOver};
 use super::proposal_queue::{CommandBatch, ProposalQueue, RECORD_BYTES, Scope};
 use super::{
-    ArchiveView, Committed, Error, Leadership, NodeSummary, SegmentFile, Status, StorageView, Unreadable,
+    ArchiveView, Committed, Ends, Error, Leadership, NodeSummary, SegmentFile, Status, StorageView, Unreadable,
     linearizable_read, wall_clocks,
 };
 
@@ -208,6 +208,15 @@ impl Client {
     /// At most `most` archived jobs after `cursor` in id order, with their final states.
     pub fn archived_after(&self, cursor: Option<JobId>, most: usize) -> Vec<(JobId, JobState)> {
         self.core.archive.after(cursor, most)
+    }
+
+    /// Finished jobs of a view in the order of their ends, from memory and the archive. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// A segment is missing or damaged here and another member may have it, or it was removed since the view was made.
+    pub fn ended(&self, view: &State, wanted: &Ends) -> Result<Vec<Archived>, Unreadable> {
+        self.core.archive.ended(view, wanted)
     }
 
     /// The files of the segments that a view names, whole and durable, except those that no member has any more.

@@ -52,7 +52,7 @@ pub(crate) mod tests;
 mod types;
 mod wall_clocks;
 
-pub use archive::{ArchiveView, SegmentFile, Unreadable};
+pub use archive::{ArchiveView, Ends, SegmentFile, Unreadable};
 pub use client::Client;
 pub use feature_level::Raised;
 pub use leadership::election::Candidacy;

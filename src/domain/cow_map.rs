@@ -124,6 +124,14 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
             .map(|(key, value)| (key, value))
     }
 
+    /// Entries with keys below `end`, in reverse order.
+    pub(super) fn before(&self, end: K) -> impl Iterator<Item = (&K, &V)> {
+        self.chunks
+            .until(end.clone())
+            .flat_map(move |chunk| chunk.iter().take(chunk.partition_point(|(key, _)| *key < end)).rev())
+            .map(|(key, value)| (key, value))
+    }
+
     /// The entry with the lowest key.
     pub(super) fn first(&self) -> Option<(&K, &V)> {
         let (_, chunk) = self.chunks.first()?;

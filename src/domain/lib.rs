@@ -16,6 +16,7 @@ pub mod chain;
 pub mod clearing;
 pub mod command;
 mod cow_map;
+pub mod ends;
 mod fair_queueing;
 pub mod feature_level;
 #[cfg(any(test, feature = "testing"))]

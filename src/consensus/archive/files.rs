@@ -115,6 +115,13 @@ impl Files {
         }
     }
 
+    /// Reads a whole segment. Its records are verified when they are decoded.
+    pub fn whole(&self, segment: &Segment) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; usize::try_from(segment.bytes.min(LENGTH_MAX)).unwrap_or(0)];
+        File::open(self.path(segment)).and_then(|file| file.read_exact_at(&mut bytes, 0)).map_err(Error::of)?;
+        Ok(bytes)
+    }
+
     /// Reads at most `most` bytes from `offset`. With the last part, verifies the whole file.
     pub fn part(&self, segment: &Segment, offset: u64, most: usize) -> Result<Vec<u8>, Error> {
         let left = usize::try_from(segment.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -157,6 +164,12 @@ pub(super) fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Damage> {
     first.copy_from_slice(start);
     let at = usize::try_from(archive::head(&first)?.index).unwrap_or(usize::MAX);
     archive::index(&first, bytes.get(at..).unwrap_or_default())
+}
+
+/// The records of a segment in memory, in their order.
+pub(super) fn all_records(bytes: &[u8]) -> Result<Vec<Archived>, Error> {
+    let entries = entries(bytes).map_err(|_| Error::Damaged("its index is damaged"))?;
+    entries.iter().map(|entry| record_in(bytes, entry.offset, entry.id).map_err(Error::Damaged)).collect()
 }
 
 /// The record of one job of a segment in memory.

@@ -44,6 +44,49 @@ pub struct Archived {
     pub settlement: Option<Arc<Settlement>>,
 }
 
+impl Archived {
+    /// The contents of its record.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(512);
+        self.write(&mut bytes);
+        bytes
+    }
+
+    fn write(&self, bytes: &mut Vec<u8>) {
+        let written = Written {
+            job: &self.job,
+            payload: self.payload.as_deref().map(Slice),
+            output: self.output.as_deref().map(Slice),
+            settlement: self.settlement.as_deref(),
+        };
+        if encode(written, bytes).is_err() {
+            // Unreachable: writing to memory does not fail, and no type here has a failing encoder.
+            bytes.push(u8::MAX);
+        }
+    }
+
+    /// Reads the contents of a record.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are not a finished job.
+    pub fn from_bytes(contents: &[u8]) -> Result<Self, Damage> {
+        let config = bincode::config::standard().with_limit::<DECODE_MAX>();
+        let decoded = bincode::serde::decode_from_slice::<Read, _>(contents, config);
+        let (read, used) = decoded.map_err(|_| Damage("a record is not one of this build"))?;
+        if used != contents.len() || !read.job.state.is_final() {
+            return Err(Damage("a record is not of its job"));
+        }
+        let shared = |bytes: Option<Owned>| bytes.map(|Owned(bytes)| Arc::from(bytes));
+        Ok(Self {
+            job: Arc::new(read.job),
+            payload: shared(read.payload),
+            output: shared(read.output),
+            settlement: read.settlement.map(Arc::new),
+        })
+    }
+}
+
 #[derive(Serialize)]
 struct Written<'a> {
     job: &'a Job,
@@ -120,16 +163,7 @@ pub(crate) fn seal(number: u64, jobs: &[Archived]) -> SealedSegment {
 fn write_record(bytes: &mut Vec<u8>, archived: &Archived) {
     let at = bytes.len();
     bytes.extend([0; PREFIX]);
-    let written = Written {
-        job: &archived.job,
-        payload: archived.payload.as_deref().map(Slice),
-        output: archived.output.as_deref().map(Slice),
-        settlement: archived.settlement.as_deref(),
-    };
-    if encode(written, bytes).is_err() {
-        // Unreachable: writing to memory does not fail, and no type here has a failing encoder.
-        bytes.push(u8::MAX);
-    }
+    archived.write(bytes);
     let length = narrow(bytes.len() - at - PREFIX).to_be_bytes();
     let check = check(length, archived.job.id, bytes.get(at + PREFIX..).unwrap_or_default());
     let prefix = length.into_iter().chain(check);
@@ -218,17 +252,6 @@ pub fn record(bytes: &[u8], id: JobId) -> Result<Result<Archived, usize>, Damage
     if prefix.get(4..) != Some(&check(length, id, contents)[..]) {
         return Err(Damage("the checksum of a record is wrong"));
     }
-    let config = bincode::config::standard().with_limit::<DECODE_MAX>();
-    let decoded = bincode::serde::decode_from_slice::<Read, _>(contents, config);
-    let (read, used) = decoded.map_err(|_| Damage("a record is not one of this build"))?;
-    if used != size || read.job.id != id || !read.job.state.is_final() {
-        return Err(Damage("a record is not of its job"));
-    }
-    let shared = |bytes: Option<Owned>| bytes.map(|Owned(bytes)| Arc::from(bytes));
-    Ok(Ok(Archived {
-        job: Arc::new(read.job),
-        payload: shared(read.payload),
-        output: shared(read.output),
-        settlement: read.settlement.map(Arc::new),
-    }))
+    let archived = Archived::from_bytes(contents)?;
+    if archived.job.id == id { Ok(Ok(archived)) } else { Err(Damage("a record is not of its job")) }
 }

@@ -53,6 +53,12 @@ impl<K: Ord + Clone, C: Clone> Groups<K, C> {
         groups.flat_map(move |(_, group)| group.range((start.clone(), Bound::Unbounded)))
     }
 
+    /// Chunks in reverse order, from the one that would have `key`.
+    pub fn until(&self, key: K) -> impl Iterator<Item = &C> {
+        let groups = self.groups.range(..=key.clone()).rev();
+        groups.flat_map(move |(_, group)| group.range(..=key.clone()).rev()).map(|(_, chunk)| chunk)
+    }
+
     pub fn insert(&mut self, bound: K, chunk: C) {
         let below = self.groups.range(..=&bound).next_back();
         let key = below.or_else(|| self.groups.first_key_value()).map(|(key, _)| key.clone());
