@@ -87,6 +87,24 @@ need_openssl() {
 
 cache_dir() { printf '%s/ciro' "${XDG_CACHE_HOME:-$HOME/.cache}"; }
 
+# unpacked PACKAGE: prints the directory in the cache with the files of a Debian package. Installing the package would
+# start its service, so only its libraries are installed.
+unpacked() {
+  local home
+  home=$(cache_dir)/$1
+  mkdir -p "$(cache_dir)" || return
+  [ -d "$home" ] || (
+    flock 8
+    [ ! -d "$home" ] || exit 0
+    step "unpacking Debian's package $1 into $home"
+    apt-cache show "$1" >/dev/null 2>&1 || as_root apt-get update -qq
+    mapfile -t libraries < <(apt-cache depends --important "$1" | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+    part=$(mktemp -d) && cd "$part" && trap 'rm -rf "$part"' EXIT && apt_install "${libraries[@]}" &&
+      apt-get download -qq "$1" 2>/dev/null && dpkg -x ./*.deb "$home.part" && mv "$home.part" "$home"
+  ) 8>"$home.lock" >&2 || { warn "could not unpack the package $1"; return 1; }
+  printf '%s' "$home"
+}
+
 PROFILE=release # of Cargo.toml; scripts/devnet.sh has its own
 
 # bin NAME: the path of a program, in $CIRO_BIN_DIR if that is set, otherwise in the build directory.

@@ -15,6 +15,7 @@ pub mod cli;
 pub mod clock;
 pub mod config;
 pub mod consensus;
+pub mod database;
 pub mod egress;
 pub mod files;
 pub mod kafka;

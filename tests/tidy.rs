@@ -32,6 +32,7 @@ const OWNED_CRATES: &[(&str, &str)] = &[
     ("wasmi", "worker"),
     ("rdkafka", "kafka"),
     ("starknet", "chain"),
+    ("tokio_postgres", "database"),
 ];
 
 /// Names of randomness, async runtime, I/O, clocks and unordered collections, which the pure module must not use. Its

@@ -12,6 +12,10 @@ groups:
         expr: max by (job, alarm) (ciro_kafka_alarm)
       - record: job_alarm:ciro_chain_alarm:max
         expr: max by (job, alarm) (ciro_chain_alarm)
+      - record: job_alarm:ciro_history_alarm:max
+        expr: max by (job, alarm) (ciro_history_alarm)
+      - record: job_state:ciro_jobs_ended_total:increase15m
+        expr: max by (job, state) (increase(ciro_jobs_ended_total[15m]))
 
   - name: ciro-cluster
     rules:
@@ -150,6 +154,16 @@ groups:
           description: '{{ $value }} jobs wait. `ciro-coordinator job explain ID` says why one of them does. Start workers that fit.'
           runbook_url: docs/guides/workers.md#which-jobs-a-worker-bids-for
 
+      - alert: CiroJobsFail
+        expr: sum by (job) (job_state:ciro_jobs_ended_total:increase15m{state="failed"} > 10) / sum by (job) (job_state:ciro_jobs_ended_total:increase15m) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the jobs fail'
+          description: '`ciro-coordinator job list --history --state failed` shows their errors, `job explain ID` the details.'
+          runbook_url: docs/guides/history.md#old-jobs
+
       - alert: CiroBacklog
         expr: sum by (job) (job_state:ciro_jobs:max{state=~"pending|assigned|running"}) > 160000
         for: 5m
@@ -191,3 +205,34 @@ groups:
           summary: 'Settlement needs attention: {{ $labels.alarm }}'
           description: '`GET /blockchain/status` says what is wrong and what to do.'
           runbook_url: docs/operations/monitoring.md#settlement
+
+      - alert: CiroAlarm
+        expr: job_alarm:ciro_history_alarm:max == 1
+        for: 5m
+        labels:
+          severity: warning
+          system: history
+        annotations:
+          summary: 'The history of jobs needs attention: {{ $labels.alarm }}'
+          description: '`ciro-coordinator history status` on the leader says what is wrong and what to do.'
+          runbook_url: docs/operations/monitoring.md#history
+
+      - alert: CiroHistoryLate
+        expr: min by (job) (ciro_history_lag_seconds) > 300
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The history lacks the jobs of the last {{ $value | humanizeDuration }}'
+          description: The nodes keep them meanwhile. `ciro-coordinator history status` on the leader names the cause.
+          runbook_url: docs/guides/history.md#failures
+
+      - alert: CiroHistoryLoses
+        expr: min by (job) (ciro_history_backlog_bytes / (ciro_history_backlog_limit_bytes > 0)) > 0.8 or min by (job) (increase(ciro_history_lost_total[15m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The history loses jobs, or will soon
+          description: The nodes can not keep more jobs for the database. Bring it back, or raise history.backlog_mb.
+          runbook_url: docs/guides/history.md#failures

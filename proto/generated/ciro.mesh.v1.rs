@@ -315,6 +315,9 @@ pub struct Assignment {
     /// the job's id, by which the coordinators' logs follow it
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
+    /// W3C Trace Context of the attempt; empty if the job is not traced
+    #[prost(string, tag = "7")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

@@ -279,11 +279,18 @@ fn tls(api: &Api) -> Component {
     }
 }
 
+/// The database never makes a node unhealthy: no job waits for it.
 fn database(api: &Api) -> Component {
-    let told = api.context.info.database;
-    let why =
-        if told { "database_url is set, but this build does not write a history of jobs" } else { "not configured" };
-    Component::new(Condition::Disabled, why)
+    let Some(summary) = super::history::Summary::of(&api.context) else {
+        return Component::new(Condition::Disabled, "not configured");
+    };
+    let alarms: Vec<String> = summary.alarms().into_iter().map(|alarm| alarm.detail).collect();
+    match summary.unwritten {
+        _ if !alarms.is_empty() => Component::new(Condition::Degraded, alarms.join("; ")),
+        _ if summary.state() != "connected" => Component::new(Condition::Degraded, "connecting to the database"),
+        Some(jobs) => Component::new(Condition::Healthy, format!("{jobs} finished jobs wait to be written")),
+        None => Component::new(Condition::Healthy, "the leader has not written yet"),
+    }
 }
 
 async fn live(_api: Api, _request: Request) -> Result<Response, Problem> {

@@ -15,6 +15,7 @@ use super::{Api, Context, json_format, respond};
 use crate::clock;
 use crate::consensus::{Member, Role, Status};
 use crate::domain::access::Right;
+use crate::domain::archive::FINAL;
 use crate::telemetry;
 use crate::telemetry::metrics::{self, Follower, Gauges, Retained};
 
@@ -59,10 +60,12 @@ pub fn gauges(context: &Context) -> Gauges {
     let archive = context.client.archive();
     let kafka = Summary::of(context).gauges();
     let chain = chain::Summary::of(context).gauges();
+    let history = super::history::Summary::of(context).map(|summary| summary.gauges());
     context.client.read(|state| Gauges {
         jobs: job_counts(state),
         workers: worker_counts(state),
         jobs_submitted_total: state.submitted_total(),
+        jobs_ended_total: FINAL.into_iter().map(|end| (end.as_str(), state.ended_total(end))).collect(),
         leader: status.role == Role::Leader,
         voters_dead: dead_voters(&status).len() as u64,
         followers: followers(&status),
@@ -92,6 +95,7 @@ pub fn gauges(context: &Context) -> Gauges {
         tls_expires_secs: context.certificates.expires().0 / 1_000,
         kafka,
         chain,
+        history,
         backup: context.backup.view().scheduled.then(|| backup(context)),
     })
 }

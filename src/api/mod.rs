@@ -26,6 +26,7 @@ mod cluster;
 mod consistency;
 mod events;
 mod health;
+mod history;
 mod jobs;
 mod kafka;
 mod members;
@@ -92,6 +93,8 @@ pub struct Context {
     pub kafka: Option<crate::kafka::Handle>,
     /// `None` if settlement is disabled.
     pub chain: Option<crate::chain::Handle>,
+    /// `None` if there is no history of jobs.
+    pub database: Option<crate::database::Handle>,
     pub callback_tries: CallbackTriesLookup,
 }
 
@@ -109,8 +112,6 @@ pub struct NodeInfo {
     pub started: Timestamp,
     /// Members of another cluster that this node was told to join after it had formed its own.
     pub ignored_join: Vec<NodeId>,
-    /// Whether a database for the history of jobs is configured.
-    pub database: bool,
 }
 
 /// The limits of the API, and what happens when they are exceeded.
@@ -251,6 +252,7 @@ fn routes(limits: &Limits) -> Vec<route::Route> {
         network::routes(),
         chain::routes(),
         kafka::routes(),
+        history::routes(),
         cluster::routes(),
         members::routes(),
         backup::routes(),

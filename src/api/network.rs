@@ -24,7 +24,7 @@ pub fn routes() -> Vec<Route> {
         )
         .answers::<StatsBody>(200, "Traffic since this node started, and the current workers"),
         Route::get(Right::Read, "/network/peers", "List the peers that this node knows", peers)
-            .params(pagination::params(32))
+            .params(pagination::params(&[32]))
             .answers::<PeerList>(200, "A page of peers, ordered by id"),
         Route::get(Right::Metrics, "/network/health", "Check whether this node is connected to all members", health)
             .answers::<NetworkHealth>(200, "The status, with the connections that it is based on"),

@@ -6,8 +6,8 @@ use super::request::Request;
 const LIMIT_DEFAULT: u64 = 50;
 const LIMIT_MAX: u64 = 1_000;
 
-/// The parameters of every list. `bytes` is the length of the key that the cursor encodes.
-pub fn params(bytes: usize) -> [Param; 2] {
+/// The parameters of every list. `bytes`: the lengths that the key in the cursor can have.
+pub fn params(bytes: &'static [usize]) -> [Param; 2] {
     [
         Param::new(
             "limit",
@@ -60,6 +60,15 @@ impl<T, const N: usize> Page<T, N> {
     /// Marks that there is another page.
     pub fn more(&mut self) {
         self.more = true;
+    }
+
+    pub fn has_more(&self) -> bool {
+        self.more
+    }
+
+    /// The key of the last item, if there is one.
+    pub fn last(&self) -> Option<[u8; N]> {
+        (!self.items.is_empty()).then_some(self.last)
     }
 
     /// The items, and the cursor of the next page.

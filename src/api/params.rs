@@ -31,8 +31,8 @@ pub enum Kind {
     Time,
     JobId,
     PeerId,
-    /// The cursor of a list: this many bytes in hex.
-    Cursor(usize),
+    /// The cursor of a list: one of these numbers of bytes, in hex.
+    Cursor(&'static [usize]),
 }
 
 impl Param {
@@ -50,7 +50,10 @@ impl Param {
             Kind::Time => json!({"type": "string", "format": "date-time"}),
             Kind::JobId => json!({"type": "string", "format": "uuid"}),
             Kind::PeerId => json!({"type": "string", "pattern": PEER_ID}),
-            Kind::Cursor(bytes) => json!({"type": "string", "pattern": format!("^[0-9a-f]{{{}}}$", bytes * 2)}),
+            Kind::Cursor(lengths) => {
+                let forms: Vec<String> = lengths.iter().map(|bytes| format!("^[0-9a-f]{{{}}}$", bytes * 2)).collect();
+                json!({"type": "string", "pattern": forms.join("|")})
+            }
         }
     }
 
@@ -68,9 +71,12 @@ impl Param {
             Kind::Time => (json_format::parse_time(value).is_some(), json_format::TIME_RULE.to_owned()),
             Kind::JobId => (value.parse::<crate::domain::JobId>().is_ok(), "a UUID".to_owned()),
             Kind::PeerId => (looks_like_peer_id(value), "a peer id (12D3KooW…)".to_owned()),
-            Kind::Cursor(bytes) => {
+            Kind::Cursor(lengths) => {
                 let hex = value.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
-                (hex && value.len() == bytes * 2, "the next_cursor of an earlier answer".to_owned())
+                (
+                    hex && lengths.iter().any(|bytes| value.len() == bytes * 2),
+                    "the next_cursor of an earlier answer".to_owned(),
+                )
             }
         };
         if valid { Ok(()) } else { Err(wanted) }
@@ -134,7 +140,7 @@ mod tests {
             (Kind::Time, &["2030-01-01T00:00:00Z"], &["2030", "x"]),
             (Kind::JobId, &["018f0000-0000-7000-8000-000000000000"], &["x", "018f0000000070008000000000000000"]),
             (Kind::PeerId, &[&peer], &["x", "12D3KooW"]),
-            (Kind::Cursor(2), &["00ff"], &["00f", "00FF", "zzzz"]),
+            (Kind::Cursor(&[2]), &["00ff"], &["00f", "00FF", "zzzz"]),
         ];
         for (kind, good, bad) in cases {
             let declared = [Param::new("p", kind, "")];

@@ -11,7 +11,7 @@ use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use warp::reply::Response;
 
 use super::access::{self, Connection, Need, Scope};
-use super::jobs::read::{newest_source_of, source_of};
+use super::jobs::read::{newest_source_of, read_any_job, source_of};
 use super::problem::{Code, Problem};
 use super::request::{BodyMemory, Request, UnreadBody, request_id};
 use super::route::Route;
@@ -207,6 +207,12 @@ impl Router {
         let source = match route.need {
             // The log does not compare the job's client with the caller.
             Need::ChangeJobs => newest_source_of(&self.api, id).await?,
+            _ if route.problems.contains(&Code::HistoryUnavailable) => {
+                match read_any_job(&self.api, id, |_, job| job.source).await {
+                    Err(problem) if problem.code == Code::UnknownJob => None,
+                    found => Some(found?.0),
+                }
+            }
             _ => source_of(&self.api, id).await?,
         };
         // An unknown job gets the same answer: it could appear before the handler reads the state.

@@ -14,7 +14,7 @@ use super::members::say;
 use super::pages::pages;
 use super::submission_log::interrupted;
 use super::suggested::Suggested;
-use super::{Remote, award, download, explain, idle, output, receipt, submit, watch};
+use super::{Remote, award, download, explain, history, idle, output, receipt, submit, watch};
 use crate::clock;
 
 /// How long one request waits for a job to end. Then it is repeated.
@@ -41,6 +41,18 @@ pub(super) const COLUMNS: &[(&str, &str)] = &[
     ("worker", "worker_id"),
     ("price", "price"),
     ("submitted", "submitted_at"),
+    ("finished", "finished_at"),
+];
+
+/// The columns of a list of finished jobs.
+const ENDED_COLUMNS: &[(&str, &str)] = &[
+    ("id", "id"),
+    ("type", "type"),
+    ("state", "state"),
+    ("error", "error.code"),
+    ("attempt", "attempt"),
+    ("worker", "worker_id"),
+    ("price", "price"),
     ("finished", "finished_at"),
 ];
 
@@ -117,15 +129,21 @@ pub struct ListArgs {
     /// Only jobs of the worker with this peer id
     #[arg(long, value_name = "ID")]
     worker: Option<String>,
-    /// Only jobs of the client with this address on chain
-    #[arg(long, value_name = "ADDRESS")]
+    /// Only jobs of this client: its address on chain, or the client that its token names
+    #[arg(long, value_name = "CLIENT")]
     client: Option<String>,
     /// Only jobs with this tag
     #[arg(long)]
     tag: Option<String>,
-    /// Only jobs submitted at or after this time, RFC 3339
-    #[arg(long, value_name = "TIME")]
+    /// Only jobs submitted at or after this time: RFC 3339, or a day in UTC
+    #[arg(long, value_name = "TIME", value_parser = history::time)]
     since: Option<String>,
+    /// Only jobs that ended before this time
+    #[arg(long, value_name = "TIME", value_parser = history::time)]
+    until: Option<String>,
+    /// Finished jobs, last ended first, including those that only the history in PostgreSQL has
+    #[arg(long)]
+    history: bool,
     /// Only failed jobs that can be retried, see `job retry`
     #[arg(long)]
     dead: bool,
@@ -184,11 +202,16 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
         ("client", &args.client),
         ("tag", &args.tag),
         ("since", &args.since),
+        ("until", &args.until),
     ];
     let call = filters
         .into_iter()
         .filter_map(|(name, value)| Some((name, value.as_ref()?)))
         .fold(fresh("/jobs"), |call, (name, value)| call.query(name, value));
+    if args.history {
+        let limit = if args.all { usize::MAX } else { args.limit };
+        return pages(client, &call.query("order", "ended"), "jobs", limit).await?.show("jobs", ENDED_COLUMNS, remote);
+    }
     let jobs = if args.all {
         let mut jobs = pages(client, &call, "jobs", usize::MAX).await?;
         jobs.items.sort_by_cached_key(|job| Reverse(job["submitted_index"].as_u64()));

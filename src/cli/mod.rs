@@ -22,6 +22,7 @@ mod error;
 mod explain;
 mod external;
 mod files;
+mod history;
 mod input_uri;
 mod job;
 mod kafka;
@@ -80,7 +81,7 @@ Exit codes:
   4  refused, or not found
   5  the job failed or was cancelled
   6  time limit exceeded
-  7  a receipt is not valid, or a backup is damaged
+  7  a receipt is not valid, a backup is damaged, or the history differs
   130  interrupted; the output lists the jobs that were accepted or have ended
 
 If a node does not answer, client commands try the next --node. Submissions have an \
@@ -224,6 +225,9 @@ enum Command {
     /// The chain: transactions, parked stages and events; the contract, and the account that the nodes pay with
     #[command(subcommand)]
     Blockchain(chain::Command),
+    /// The history of jobs in PostgreSQL: its state, statistics, and checks. `job list --history` lists old jobs
+    #[command(subcommand)]
+    History(history::Command),
     /// A node's status
     Status,
     /// A node's health by component; exit code 1 if it is unhealthy
@@ -311,6 +315,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Network(command) => block_on(cluster::network(command, &remote)),
         Command::Kafka(command) => block_on(kafka::run(command, &remote)),
         Command::Blockchain(command) => block_on(chain::run(command, &remote)),
+        Command::History(command) => block_on(history::run(command, &remote)),
         Command::Token(command) => block_on(token::run(command, &remote)),
         Command::Access(command) => block_on(access::run(command, &remote)),
         Command::Audit(args) => block_on(audit::run(&args, &remote)),

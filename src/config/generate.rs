@@ -1,7 +1,7 @@
 //! Generates a complete, commented configuration file for an environment.
 
 use super::Environment;
-use super::schema::{KEYS, Key, SECTIONS};
+use super::schema::{Key, SECTIONS, keys};
 
 /// Maximum width of a comment line.
 const WIDTH: usize = 100;
@@ -24,7 +24,7 @@ pub fn generate(environment: Environment) -> String {
 }
 
 fn section(environment: Environment, name: &str) -> String {
-    KEYS.iter().filter(|key| key.section() == name).map(|key| entry(environment, key)).collect()
+    keys().filter(|key| key.section() == name).map(|key| entry(environment, key)).collect()
 }
 
 fn entry(environment: Environment, key: &Key) -> String {

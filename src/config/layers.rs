@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
-use super::schema::{self, KEYS, Key, Kind, Rule, SECTIONS};
+use super::schema::{self, Key, Kind, Rule, SECTIONS, keys};
 use super::{Environment, Error, rule};
 use crate::operator_files;
 use crate::secret::redacted;
@@ -85,7 +85,7 @@ impl Layered {
             return Err(Error(problems));
         }
         let environment = environment_of(&values);
-        for key in KEYS {
+        for key in keys() {
             values.entry(key.path).or_insert_with(|| (key.default_in(environment), Origin::Default));
         }
         Ok(Self { values })
@@ -93,7 +93,7 @@ impl Layered {
 
     pub(super) fn to_table(&self) -> Table {
         let mut table = Table::new();
-        for key in KEYS {
+        for key in keys() {
             let Some((value, _)) = self.values.get(key.path) else { continue };
             let target = if key.section().is_empty() {
                 &mut table
@@ -115,7 +115,7 @@ impl Layered {
     pub fn print(&self) -> String {
         let mut text = String::new();
         let mut section = "";
-        for key in KEYS {
+        for key in keys() {
             let Some((value, origin)) = self.values.get(key.path) else { continue };
             if key.section() != section {
                 section = key.section();
@@ -257,8 +257,7 @@ fn unknown(path: &str) -> String {
     if let Some(meant) = likely_key(path, last) {
         return format!("unknown key {path}; did you mean {meant}?");
     }
-    let nearest = KEYS
-        .iter()
+    let nearest = keys()
         .map(|key| (dissimilarity(path, last, key), key.path))
         .min()
         .filter(|(edits, _)| *edits <= (last.len() / 3).max(2));
@@ -275,8 +274,7 @@ fn likely_key(path: &str, last: &str) -> Option<&'static str> {
     if section == "api" && address {
         return Some("api.bind");
     }
-    let mut alike =
-        KEYS.iter().filter(|key| key.section() == section && key.name().split('_').any(|word| word == last));
+    let mut alike = keys().filter(|key| key.section() == section && key.name().split('_').any(|word| word == last));
     match (alike.next(), alike.next()) {
         (Some(only), None) => Some(only.path),
         _ => None,

@@ -18,6 +18,7 @@ mod callbacks;
 mod chain;
 mod defaults;
 mod generate;
+mod history;
 mod jobs;
 mod kafka;
 mod layers;
@@ -30,6 +31,7 @@ mod reputation;
 mod retention;
 mod rule;
 mod schema;
+mod traces;
 mod validate;
 
 #[cfg(test)]
@@ -47,10 +49,12 @@ pub use backup::Backup;
 pub use callbacks::Callbacks;
 pub use chain::{Blockchain, Settlement};
 pub use generate::generate;
+pub use history::History;
 pub use jobs::Jobs;
 pub use kafka::Kafka;
 pub use layers::{Layered, Origin, Sources};
 pub use metrics::{Graphite, Metrics};
+pub use traces::Traces;
 
 use crate::api::PlainHttp;
 use crate::domain::NodeId;
@@ -135,6 +139,8 @@ pub struct Config {
     pub logging: Logging,
     pub metrics: Metrics,
     pub graphite: Graphite,
+    pub history: History,
+    pub traces: Traces,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -12,7 +12,7 @@ use crate::operator_files;
 
 type Checked = Result<(), &'static str>;
 
-fn ensure(fits: bool, expected: &'static str) -> Checked {
+pub(super) fn ensure(fits: bool, expected: &'static str) -> Checked {
     if fits { Ok(()) } else { Err(expected) }
 }
 

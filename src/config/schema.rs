@@ -4,7 +4,7 @@ use toml::Value;
 
 use super::defaults::{data_dir, log_level, network_name};
 use super::rule;
-use super::{Environment, access_keys, blockchain_keys, membership, metrics, reputation, retention};
+use super::{Environment, access_keys, blockchain_keys, history, membership, metrics, reputation, retention, traces};
 
 /// The type and range of a value.
 #[derive(Clone, Copy)]
@@ -91,10 +91,12 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
     ("logging", "Logs go to standard error. The variable RUST_LOG wins over logging.level."),
     ("metrics", "Metrics on /metrics; see docs/operations/monitoring.md."),
     ("graphite", "Sends the metrics to Graphite; see docs/operations/monitoring.md."),
+    ("traces", "Sends traces of jobs by OTLP; see docs/operations/monitoring.md."),
+    ("history", "The history of jobs in database_url; see docs/guides/history.md. Set the same on all nodes."),
 ];
 
 pub(super) fn find(path: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| key.path == path)
+    keys().find(|key| key.path == path)
 }
 
 pub(super) const fn integer(path: &'static str, min: i64, max: i64, default: i64, doc: &'static str) -> Key {
@@ -126,20 +128,19 @@ const ON: Default = always(Const::Bool(true));
 pub(super) const OFF: Default = always(Const::Bool(false));
 pub(super) const EMPTY: Default = always(Const::Text(""));
 
-pub(super) const KEYS: &[Key] = &[
+/// All keys, in the order of the generated file.
+pub(super) fn keys() -> impl Iterator<Item = &'static Key> + Clone {
+    KEYS.iter().chain(traces::KEYS).chain(history::KEYS)
+}
+
+const KEYS: &[Key] = &[
     word(
         "environment",
         rule::environment,
         Default::By(|environment| Const::Text(environment.as_str())),
         "development, staging, production or test. Chooses the defaults of all other keys.",
     ),
-    hidden(word(
-        "database_url",
-        rule::database_url,
-        EMPTY,
-        "Reserved for a history of jobs in PostgreSQL, such as postgresql://localhost/ciro. Accepted, but not \
-         used yet. Do not write a password into the file: set CIRO__DATABASE_URL.",
-    )),
+    history::DATABASE_URL,
     // node
     word(
         "node.data_dir",

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::schema::{KEYS, SECTIONS};
+use super::schema::{SECTIONS, keys};
 use super::{Config, Environment, Error, Layered, Origin, Sources, generate};
 
 const PEER: &str = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
@@ -311,7 +311,7 @@ fn a_generated_file_contains_exactly_the_defaults() {
         let text = generate(environment);
         let (config, layered) = load_file(&text).unwrap();
         assert_eq!(config, Config::defaults(environment));
-        for key in KEYS {
+        for key in keys() {
             assert_ne!(layered.origin(key.path), Origin::Default, "{} is missing for {environment}", key.path);
         }
     }
@@ -327,7 +327,7 @@ fn the_printed_configuration_can_be_used_as_a_file() {
 
 #[test]
 fn every_key_is_in_a_section_and_documented() {
-    for key in KEYS {
+    for key in keys() {
         assert!(!key.doc.is_empty(), "{}", key.path);
         assert!(key.section().is_empty() || SECTIONS.iter().any(|(name, _)| *name == key.section()), "{}", key.path);
     }

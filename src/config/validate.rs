@@ -147,8 +147,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             config.scheduler.offline_after_ms
         ));
     }
-    if config.database_url.is_some() {
-        warnings.push("database_url is set, but this build does not write a history to PostgreSQL yet".to_owned());
+    if config.history.read_url.is_some() && config.database_url.is_none() {
+        warnings.push("history.read_url has no effect without database_url".to_owned());
     }
     if config.metrics.enabled && !cfg!(feature = "metrics") {
         warnings.push("this build has no metrics, although metrics.enabled is true".to_owned());

@@ -42,17 +42,22 @@ const SYSTEM: &[&str] = &[
     "/etc/ssl/cert.pem",
 ];
 
-/// What this machine trusts: the files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, as for other programs, else the
-/// system's. `variable` reads one of them.
+/// What this machine trusts: see [`files_of_system`].
 pub fn of_system(variable: impl Fn(&str) -> Option<OsString>) -> Vec<Authority> {
+    files_of_system(variable).iter().filter_map(|path| read(path).ok()).flatten().collect()
+}
+
+/// The files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, as for other programs, else the system's. `variable` reads
+/// one of them.
+pub fn files_of_system(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
     let named = |name: &str| variable(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     let directory = named("SSL_CERT_DIR").and_then(|path| std::fs::read_dir(path).ok());
     let listed = directory.into_iter().flatten().filter_map(|entry| entry.ok().map(|entry| entry.path()));
     let files: Vec<PathBuf> = named("SSL_CERT_FILE").into_iter().chain(listed).collect();
     if files.is_empty() {
-        return SYSTEM.iter().find_map(|path| read(Path::new(path)).ok()).unwrap_or_default();
+        return SYSTEM.iter().map(PathBuf::from).find(|path| read(path).is_ok()).into_iter().collect();
     }
-    files.iter().filter_map(|path| read(path).ok()).flatten().collect()
+    files
 }
 
 #[cfg(test)]

@@ -29,7 +29,8 @@ use tokio::sync::Semaphore;
 
 pub use address::is_public;
 pub use ca_certificates::{
-    Authority, Error as AuthorityError, of_system as system_authorities, read as read_authorities,
+    Authority, Error as AuthorityError, files_of_system as system_authority_files, of_system as system_authorities,
+    read as read_authorities,
 };
 pub use node_certificate::{node_extension, node_of, trusting_nodes};
 

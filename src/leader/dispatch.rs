@@ -23,7 +23,7 @@ use super::market::pauses;
 use crate::clock;
 use crate::domain::run::Run;
 use crate::domain::{Command, Job, JobId, State, Timestamp, WorkerId};
-use crate::telemetry::metrics;
+use crate::telemetry::{metrics, traces};
 use crate::wire;
 use crate::wire::proto::job::v1 as job_proto;
 use crate::wire::proto::mesh::v1 as proto;
@@ -177,6 +177,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         timeout_secs: job.spec.timeout_secs,
         lease_ms: u32::try_from(*lease_ms).unwrap_or(u32::MAX),
         request_id: job.id.to_string(),
+        traceparent: traces::traceparent(job.id, traces::Name::Run(*attempt)).unwrap_or_default(),
     }
 }
 

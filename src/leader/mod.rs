@@ -1,5 +1,5 @@
 //! Duties that only the leader performs: auctions, dispatch, leases, deadlines, Kafka, settlement,
-//! callbacks.
+//! callbacks, the history of jobs.
 //!
 //! [`LeaderTerm`] starts them after an election, once everything that was committed before has been
 //! applied, and stops and joins them on step-down. A duty reads the replicated state, does one
@@ -17,6 +17,8 @@ mod chain_events;
 mod deadlines;
 mod dispatch;
 mod failure_detector;
+mod history;
+mod job_ends;
 #[cfg(feature = "kafka")]
 mod kafka_intake;
 mod leases;
@@ -48,6 +50,7 @@ use tracing::{debug, info, warn};
 
 use crate::chain;
 use crate::consensus::{self, Client, Committed};
+use crate::database;
 use crate::domain::command::Reply;
 use crate::domain::reputation::Rules;
 use crate::domain::{Command, WorkerId};
@@ -115,6 +118,8 @@ pub struct Context {
     pub chain: Option<chain::Handle>,
     /// `None`: disabled.
     pub callbacks: Option<Callbacks>,
+    /// `None`: disabled.
+    pub database: Option<database::Handle>,
 }
 
 /// The duties of one term as leader, from election to step-down.
@@ -146,6 +151,8 @@ impl LeaderTerm {
         #[cfg(feature = "chain")]
         tasks.spawn_until_stopped("chain_events", chain_events::run(term.clone()));
         tasks.spawn_until_stopped("callbacks", callbacks::run(term.clone()));
+        tasks.spawn_until_stopped("history", history::run(term.clone()));
+        drive(&tasks, &term, job_ends::JobEnds::of(&term));
         drive(&tasks, &term, log_tick::LogTick);
         drive(&tasks, &term, retention::RetentionDuty);
         drive(&tasks, &term, reputation_rules::ReputationRules);

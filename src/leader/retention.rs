@@ -3,6 +3,8 @@
 //! The leader compares its configuration with the replicated state and proposes a command where
 //! they differ, so every node removes the same jobs at the same log index. Whole segments of the
 //! archive are removed, oldest first, and never so many that fewer jobs are left than configured.
+//!
+//! Jobs that the history of jobs still needs are kept beyond these limits, up to its own limit ([`Needed`]).
 
 use std::time::Duration;
 
@@ -30,6 +32,25 @@ pub struct Retention {
     pub bytes: u64,
 }
 
+/// With less than this many times the free space at which new jobs are refused, nothing is kept for the history.
+const FREE_SPACE_FACTOR: u64 = 4;
+
+/// What stays for the history of jobs: those that ended at or after `from`, while the archive has at most `bytes`.
+#[derive(Clone, Copy, Debug)]
+struct Needed {
+    from: Timestamp,
+    bytes: u64,
+}
+
+impl Needed {
+    fn of(term: &TermContext) -> Option<Self> {
+        let (database, disk) = (term.context.database.as_ref()?, term.context.client.storage());
+        let has_room = disk.free_bytes >= disk.min_free_bytes.saturating_mul(FREE_SPACE_FACTOR);
+        let bytes = if has_room { database.options().backlog_bytes } else { 0 };
+        Some(Self { from: database.view().duty.needed_from, bytes })
+    }
+}
+
 impl Retention {
     /// The number of jobs in memory, and the batch size.
     fn memory_limits(&self) -> (u32, u32) {
@@ -45,7 +66,7 @@ impl Retention {
     }
 
     /// The newest segment that must be removed; all older ones go with it.
-    fn surplus(&self, state: &State, now: Timestamp) -> Option<u64> {
+    fn surplus(&self, state: &State, now: Timestamp, needed: Option<Needed>) -> Option<u64> {
         let (archive, oldest) = (state.archive(), self.oldest(now));
         let mut jobs = archive.jobs().saturating_add(state.hot_jobs() as u64);
         let mut bytes = archive.bytes();
@@ -55,7 +76,8 @@ impl Retention {
             let old = oldest.is_some_and(|oldest| segment.last < oldest);
             let many = self.count > 0 && left >= self.count;
             let large = self.bytes > 0 && bytes > self.bytes;
-            if !(old || many || large) {
+            let is_needed = needed.is_some_and(|needed| segment.last >= needed.from && bytes <= needed.bytes);
+            if is_needed || !(old || many || large) {
                 break;
             }
             through = Some(segment.number);
@@ -65,13 +87,14 @@ impl Retention {
     }
 
     /// The commands that are needed now.
-    fn commands(&self, state: &State, now: Timestamp) -> Vec<Command> {
+    fn commands(&self, state: &State, now: Timestamp, needed: Option<Needed>) -> Vec<Command> {
         let (hot, batch) = self.memory_limits();
         let held = state.memory_limits();
         let differs = held != (hot as usize, batch as usize);
         let hold = differs.then_some(Retain::Hold { hot, batch });
-        let drop = self.surplus(state, now).map(|through| Retain::Drop { through });
-        let old = self.oldest(now).filter(|oldest| state.expires(*oldest));
+        let drop = self.surplus(state, now, needed).map(|through| Retain::Drop { through });
+        let old = self.oldest(now).map(|oldest| needed.map_or(oldest, |needed| oldest.min(needed.from)));
+        let old = old.filter(|oldest| state.expires(*oldest));
         let expire = old.map(|before| Retain::Expire { before });
         hold.into_iter().chain(drop).chain(expire).map(Command::Retain).collect()
     }
@@ -88,8 +111,8 @@ impl Duty for RetentionDuty {
 
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         let (client, retention) = (&term.context.client, &term.context.options.retention);
-        let now = client.log_now();
-        let commands = client.read(|state| retention.commands(state, now));
+        let (now, needed) = (client.log_now(), Needed::of(term));
+        let commands = client.read(|state| retention.commands(state, now, needed));
         let replies = term.record(Self::NAME, commands).await?;
         let removed = replies.iter().map(|reply| match reply {
             Ok(Applied::Retained { removed }) => *removed,
@@ -135,7 +158,7 @@ mod tests {
 
     /// The commands that remove jobs.
     fn removals(retention: &Retention, state: &State, now: u64) -> Vec<Command> {
-        let mut commands = retention.commands(state, Timestamp(now));
+        let mut commands = retention.commands(state, Timestamp(now), None);
         commands.retain(|command| !matches!(command, Command::Retain(Retain::Hold { .. })));
         commands
     }
@@ -157,10 +180,10 @@ mod tests {
     #[test]
     fn a_state_as_configured_asks_for_nothing() {
         let retention = Retention { hot: 100_000, ..Retention::default() };
-        assert!(retention.commands(&State::default(), Timestamp(1)).is_empty());
+        assert!(retention.commands(&State::default(), Timestamp(1), None).is_empty());
         let fewer = Retention { hot: 64, ..Retention::default() };
         let wanted = [Command::Retain(Retain::Hold { hot: 64, batch: 256 })];
-        assert_eq!(fewer.commands(&State::default(), Timestamp(1)), wanted);
+        assert_eq!(fewer.commands(&State::default(), Timestamp(1), None), wanted);
     }
 
     #[test]
@@ -189,6 +212,21 @@ mod tests {
         assert_eq!(within(sizes[2]), [drop_through(2)]);
         assert_eq!(within(1), [drop_through(3)], "what is in memory is not counted");
         assert_eq!(within(0), [], "no bound");
+    }
+
+    #[test]
+    fn jobs_that_the_history_needs_stay_within_its_own_limit() {
+        let state = five_jobs();
+        let sizes: Vec<u64> = state.archive().segments().map(|segment| segment.bytes).collect();
+        let retention = Retention { hot: 2, max_age: Duration::from_secs(1), ..Retention::default() };
+        let removals = |from, bytes| {
+            retention.commands(&state, Timestamp(60_000), Some(Needed { from: Timestamp(from), bytes }))[1..].to_vec()
+        };
+        assert_eq!(removals(0, u64::MAX), [], "the database has nothing");
+        assert_eq!(removals(2_000, u64::MAX), [drop_through(1)]);
+        assert_eq!(removals(0, sizes[2]), [drop_through(2)], "the backlog is full");
+        let expire = Command::Retain(Retain::Expire { before: Timestamp(5_000) });
+        assert_eq!(removals(5_000, u64::MAX), [drop_through(3), expire]);
     }
 
     #[test]

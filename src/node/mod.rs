@@ -31,7 +31,9 @@ use crate::chain;
 use crate::clock;
 use crate::config::Config;
 use crate::consensus;
+use crate::database;
 use crate::domain::NodeId;
+use crate::egress;
 use crate::kafka;
 use crate::leader;
 use crate::mesh;
@@ -86,6 +88,8 @@ pub enum Error {
     Chain(#[source] chain::Error),
     #[error("start callbacks")]
     Callbacks(#[source] callbacks::Error),
+    #[error("start traces")]
+    Traces(#[source] reqwest::Error),
     #[error("open the certificate of the API")]
     Certificate(#[source] api::CertificateError),
     #[error("run start-up task")]
@@ -147,6 +151,8 @@ async fn start(
     // This node may be elected as soon as Raft runs, so everything that leader duties need is started before.
     let kafka = start_kafka(&config, id, &groups.mesh).map_err(Error::Kafka)?;
     let chain = start_chain(&config, password, &groups.mesh).await?;
+    let database = config.database_options().map(|options| database::Handle::start(options, &groups.mesh));
+    start_traces(&config, id, &groups.mesh).map_err(Error::Traces)?;
     let mesh_options = config.mesh_options(plan.as_ref());
     let (mesh, inbox) = start_mesh(identity.clone(), mesh_options, &groups.mesh).await.map_err(Error::Mesh)?;
     restart_notice::start(&mesh, &groups.mesh);
@@ -167,6 +173,7 @@ async fn start(
         kafka: kafka.clone(),
         chain: chain.clone(),
         callbacks,
+        database: database.clone(),
     };
     groups.duties.spawn("leadership", leadership::watch(leader, bid_inbox, groups.duties.clone()));
 
@@ -176,18 +183,13 @@ async fn start(
         certificates: certificate::open(&config, &identity).map_err(Error::Certificate)?,
         heartbeats,
         identity,
-        info: api::NodeInfo {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            environment: config.environment.as_str().to_owned(),
-            started: clock::now(),
-            ignored_join: ignored_join.clone(),
-            database: config.database_url.is_some(),
-        },
+        info: node_info(&config, ignored_join.clone()),
         limits: config.api_limits(),
         backup: start_backups(&config, raft.client(), &groups.api),
         network: config.network.name.clone(),
         kafka,
         chain,
+        database,
         callback_tries,
     };
     record_metrics(&config, context.clone(), &groups.api);
@@ -199,6 +201,20 @@ async fn start(
     let announced = node_file::announce(file, config.node.data_dir.clone(), raft.client(), ignored_join);
     groups.api.spawn_until_stopped("ready", announced);
     Ok(raft)
+}
+
+fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {
+    let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), config.environment.as_str().to_owned());
+    api::NodeInfo { version, environment, started: clock::now(), ignored_join }
+}
+
+fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {
+    if let Some(options) = config.trace_options(id) {
+        // A redirect could take the headers to another host.
+        let builder = || reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        telemetry::traces::start(options, egress::operators_client(builder, |name| std::env::var_os(name))?, tasks);
+    }
+    Ok(())
 }
 
 /// A node that has run before must not start with an empty directory by mistake.

@@ -11,8 +11,8 @@ use crate::domain::{NodeId, feature_level};
 use crate::secret::Secret;
 use crate::submission::SubmissionLimits;
 use crate::submission::settlement::Defaults;
-use crate::telemetry::graphite;
-use crate::{api, backup, chain, consensus, kafka, leader, mesh, submission};
+use crate::telemetry::{graphite, traces};
+use crate::{api, backup, chain, consensus, database, kafka, leader, mesh, submission};
 
 /// Largest message between members: a log entry, with room to spare.
 const FRAME_MAX: usize = 8 << 20;
@@ -145,6 +145,43 @@ impl Config {
             node: id.to_string(),
             every_secs: told.every_secs,
             tags: told.tags,
+        })
+    }
+
+    /// `None`: there are no traces.
+    pub(super) fn trace_options(&self, id: NodeId) -> Option<traces::Options> {
+        Some(traces::Options {
+            endpoint: self.traces.url()?,
+            headers: self.traces.headers(),
+            percent: self.traces.percent,
+            network: self.network.name.clone(),
+            node: id.to_string(),
+        })
+    }
+
+    /// `None`: there is no history of jobs.
+    pub(super) fn database_options(&self) -> Option<database::Options> {
+        let told = &self.history;
+        let includes = |name: &str| told.include.iter().any(|included| included == name);
+        Some(database::Options {
+            url: self.database_url.clone()?,
+            read_url: told.read_url.clone(),
+            schema: told.schema.clone(),
+            ca_file: (!told.ca_file.as_os_str().is_empty()).then(|| told.ca_file.clone()),
+            network: self.network.name.clone(),
+            keep_days: told.keep_days,
+            keep_bytes: told.keep_gb << 30,
+            keep_counts_days: told.keep_counts_days,
+            backlog_bytes: told.backlog_mb * MIB,
+            overlap: Duration::from_secs(told.overlap_secs),
+            include: database::Include {
+                error_text: includes("error_text"),
+                input_uri: includes("input_uri"),
+                input: includes("input"),
+                output: includes("output"),
+                bytes_max: told.include_max_bytes,
+            },
+            readers: told.readers.clone(),
         })
     }
 

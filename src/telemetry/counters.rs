@@ -11,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::registry::Registry;
 
 use super::histogram::{self, Histogram};
+use super::job_times::JobTimes;
 use super::metric::{Labels, Metric, Unit, Value};
 
 pub(super) static BOOK: LazyLock<Counters> = LazyLock::new(Counters::default);
@@ -38,6 +39,8 @@ pub(super) struct Counters {
     pub intake: Histogram,
     pub settle: Histogram,
     pub callback: Histogram,
+    pub history: Histogram,
+    pub jobs: JobTimes,
     counters: Mutex<CounterMap>,
     requests: Mutex<BTreeMap<(&'static str, &'static str, u16), u64>>,
     request_secs: Mutex<HistogramMap>,
@@ -82,7 +85,9 @@ impl Counters {
                 &self.settle,
             ),
             timed("ciro_callback", "Time from the end of a job to the delivery of its callback", &self.callback),
+            timed("ciro_history_batch", "Time to write a batch of finished jobs to the database", &self.history),
         ];
+        figures.extend(self.jobs.figures().into_iter().filter(|figure| !figure.samples.is_empty()));
         figures.extend(self.counter_figures());
         figures.extend(self.http_figures());
         figures.extend(labelled(
@@ -156,6 +161,8 @@ fn help_of(name: &str) -> &'static str {
         "ciro_kafka_intake_paused" => "Number of times that reading from Kafka was paused",
         "ciro_callbacks" => "Attempts to deliver callbacks by outcome, and callbacks dropped because too many waited",
         "ciro_graphite_dropped" => "Values that Graphite did not take within their interval",
+        "ciro_history_rows" => "Rows of finished jobs that the database took, including repeated ones",
+        "ciro_spans" => "Spans of traces by outcome",
         "ciro_mesh_offences" => "Invalid messages, refused requests and rate violations of peers",
         _ => "Events counted",
     }

@@ -108,11 +108,16 @@ fn by_state(counts: &std::collections::BTreeMap<&'static str, u64>) -> Vec<(Labe
 
 fn replicated(g: &Gauges) -> Vec<Metric> {
     let submitted = Value::Counter(histogram::as_f64(g.jobs_submitted_total));
+    let ended = g
+        .jobs_ended_total
+        .iter()
+        .map(|(state, count)| (vec![("state", (*state).to_owned())], Value::Counter(histogram::as_f64(*count))));
     let differ = "1 while the voters' states differ and no majority agrees on one";
     vec![
         Metric::new("ciro_jobs", Unit::None, "Jobs by state", by_state(&g.jobs)),
         Metric::new("ciro_workers", Unit::None, "Workers by state", by_state(&g.workers)),
         Metric::one("ciro_jobs_submitted", Unit::None, "Jobs accepted by the cluster since it was created", submitted),
+        Metric::new("ciro_jobs_ended", Unit::None, "Ends of jobs since the cluster was created", ended.collect()),
         gauge("ciro_journal_seq", Unit::None, "Number of the newest event in the journal", g.journal_seq),
         gauge("ciro_callbacks_waiting", Unit::None, "Callbacks that wait for delivery", g.callbacks_waiting),
         gauge("ciro_callback_receivers", Unit::None, "Receivers with waiting callbacks", g.callback_receivers),

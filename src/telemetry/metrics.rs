@@ -13,7 +13,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::counters::{self, BOOK, Counters};
 use super::metric::{self, Metric};
-use super::{chain, kafka, topic_rates};
+use super::{chain, database, kafka, topic_rates};
 use crate::clock;
 
 /// The highest value reported to [`checkpoint_froze`].
@@ -28,6 +28,8 @@ pub struct Gauges {
     pub jobs: BTreeMap<&'static str, u64>,
     pub workers: BTreeMap<&'static str, u64>,
     pub jobs_submitted_total: u64,
+    /// Ends of jobs by state.
+    pub jobs_ended_total: BTreeMap<&'static str, u64>,
     pub leader: bool,
     /// Voters that the leader has not heard for long; 0 on followers.
     pub voters_dead: u64,
@@ -56,6 +58,8 @@ pub struct Gauges {
     pub chain: Chain,
     /// `None`: no backups are scheduled.
     pub backup: Option<Backup>,
+    /// `None`: there is no database.
+    pub history: Option<database::Gauges>,
 }
 
 /// A follower: how many log entries it lacks, and for how long it has lagged.
@@ -306,6 +310,24 @@ pub fn graphite_dropped(values: usize) {
     count(|book| book.add("ciro_graphite_dropped", "", "", values));
 }
 
+/// A job that a worker got has ended.
+pub fn job_ran(kind: &str, wait: Duration, run: Duration) {
+    count(|book| book.jobs.observe(kind, wait, run));
+}
+
+/// The database took a batch of finished jobs.
+pub fn history_written(rows: usize, took: Duration) {
+    count(|book| {
+        book.history.observe(took);
+        book.add("ciro_history_rows", "", "", rows);
+    });
+}
+
+/// `outcome`: sent, dropped.
+pub fn spans(outcome: &'static str, count_of: usize) {
+    count(|book| book.add("ciro_spans", "outcome", outcome, count_of));
+}
+
 /// All metrics as JSON.
 pub fn render_json(gauges: &Gauges) -> Json {
     let metrics: Map<String, Json> = all(gauges).iter().map(|figure| (figure.full_name(), figure.to_json())).collect();
@@ -317,6 +339,7 @@ fn all(gauges: &Gauges) -> Vec<Metric> {
     figures.extend(kafka::figures(&gauges.kafka));
     figures.extend(chain::figures(&gauges.chain));
     figures.extend(gauges.backup.iter().flat_map(super::backup::figures));
+    figures.extend(gauges.history.iter().flat_map(database::figures));
     figures.extend(counted());
     figures
 }

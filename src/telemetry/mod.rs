@@ -2,8 +2,8 @@
 //!
 //! Logs go to standard error, as text or JSON; standard output belongs to the command line's
 //! answers. `RUST_LOG` overrides the configured level. [`metrics`] counts events, [`history`] keeps
-//! the key figures of the last day, [`graphite`] sends all figures to Graphite, [`request`] knows
-//! which client request a task works for.
+//! the key figures of the last day, [`graphite`] sends all figures to Graphite, [`traces`] sends
+//! spans of jobs, [`request`] knows which client request a task works for.
 //!
 //! A panic means a broken invariant. The process logs it and aborts, because a node that lost one
 //! of its tasks is worse than a node that is down: the others take over from a dead one.
@@ -15,9 +15,11 @@ pub mod alarms;
 mod backup;
 mod chain;
 mod counters;
+pub mod database;
 pub mod graphite;
 mod histogram;
 pub mod history;
+mod job_times;
 mod kafka;
 mod log;
 mod metric;
@@ -27,6 +29,7 @@ pub mod request;
 #[cfg(feature = "prometheus")]
 mod text;
 pub mod topic_rates;
+pub mod traces;
 
 pub use log::flush as flush_log;
 pub use process::raise_file_limit;

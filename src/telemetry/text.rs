@@ -5,7 +5,7 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit as TextUnit};
 
-use super::histogram::{BOUNDS, Reading};
+use super::histogram::Reading;
 use super::metric::{Labels, Metric, Unit, Value};
 
 /// The metrics of one scrape, for the encoder.
@@ -64,7 +64,7 @@ fn encode(metric: &mut MetricEncoder<'_>, value: &Value) -> Result<(), std::fmt:
 
 /// Upper bounds and counts, the unbounded bucket last. Not cumulative: the encoder sums.
 fn buckets(reading: &Reading) -> Vec<(f64, u64)> {
-    BOUNDS.into_iter().chain([f64::INFINITY]).zip(reading.buckets).collect()
+    reading.bounds().chain([f64::INFINITY]).zip(reading.buckets).collect()
 }
 
 #[cfg(test)]
@@ -76,6 +76,7 @@ mod tests {
     use prometheus_client::metrics::counter::Counter;
     use serde_json::Value as Json;
 
+    use super::super::database;
     use super::super::metrics::{self, Backup, Chain, Follower, Gauges, Kafka, KafkaPartition};
     use super::super::topic_rates::{Topics, Traffic};
 
@@ -155,10 +156,18 @@ mod tests {
 
     /// Gauges with a value for every metric.
     fn talkative() -> Gauges {
+        metrics::job_ran("noop", Duration::ZERO, Duration::ZERO);
         let partition = KafkaPartition { topic: "t".to_owned(), number: 0, next: Some(1), lag: Some(1) };
         Gauges {
             jobs: BTreeMap::from([("pending", 1)]),
             workers: BTreeMap::from([("online", 1)]),
+            jobs_ended_total: BTreeMap::from([("failed", 1)]),
+            history: Some(database::Gauges {
+                lag_ms: Some(1),
+                lost: Some(1),
+                alarms: BTreeMap::from([("down", false)]),
+                ..database::Gauges::default()
+            }),
             staleness_ms: Some(1),
             followers: vec![Follower { id: "a".to_owned(), lag: 1, behind: Duration::ZERO }],
             kafka: Kafka {
@@ -277,7 +286,11 @@ mod tests {
         for condition in first_cells("\n## What to alert on\n").filter(|cell| cell.contains('`')) {
             assert!(named(condition).any(has_alert), "{condition}");
         }
-        for (title, metric) in [("\n### Kafka\n", "ciro_kafka_alarm"), ("\n### Settlement\n", "ciro_chain_alarm")] {
+        for (title, metric) in [
+            ("\n### Kafka\n", "ciro_kafka_alarm"),
+            ("\n### Settlement\n", "ciro_chain_alarm"),
+            ("\n### History\n", "ciro_history_alarm"),
+        ] {
             let for_all = format!("job_alarm:{metric}:max == 1");
             for alarm in first_cells(title).filter(|cell| cell.starts_with('`')) {
                 let code = alarm.trim_matches('`');

@@ -11,6 +11,7 @@ use super::executor::{Attempt, Reference};
 use super::registrar::Registration;
 use super::running_attempts::{AssignmentAnswer, Cause, Key};
 use crate::clock;
+use crate::telemetry::traces::Parent;
 use crate::wire;
 use crate::wire::proto::mesh::v1::coordinator_request::Body;
 use crate::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
@@ -103,6 +104,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         input_uri: (!input.uri.is_empty()).then_some(Reference { uri: input.uri, size: input.size, file: None }),
         input_sha256: claimed,
         timeout: Duration::from_secs(assignment.timeout_secs.into()),
+        trace: Parent::parse(assignment.traceparent.as_bytes()),
     })
 }
 

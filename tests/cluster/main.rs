@@ -26,6 +26,7 @@ mod machine;
 mod observer;
 mod parallelism;
 mod ports;
+mod postgres;
 mod process;
 mod programs;
 mod receiver;
@@ -80,6 +81,8 @@ mod failover;
 mod full_disk;
 mod handover;
 mod hostile;
+mod job_history;
+mod job_history_faults;
 #[cfg(feature = "kafka")]
 mod kafka_broker;
 #[cfg(feature = "kafka")]
@@ -118,6 +121,7 @@ mod redundancy;
 #[cfg(all(feature = "kafka", feature = "chain"))]
 mod secrets;
 mod slow_disks;
+mod traces;
 mod upgrade;
 mod workers;
 

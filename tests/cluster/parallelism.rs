@@ -14,6 +14,7 @@ const ALONE: &[&str] = &[
     "chain_crash",
     "chain_leader_kills",
     "handover",
+    "job_history::a_hundred_thousand_ends_are_written_once",
     "kafka_crash",
     "kafka_fenced",
     "kafka_outage",

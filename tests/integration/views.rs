@@ -6,7 +6,7 @@ use crate::node::Node;
 
 #[tokio::test]
 async fn status_and_health_describe_the_node() {
-    let node = Node::start_with(&[("CIRO__DATABASE_URL", "postgresql://ciro@127.0.0.1/ciro")]).await;
+    let node = Node::start().await;
     let status = node.get("/status").await;
     for (field, value) in [
         ("role", json!("leader")),
@@ -33,13 +33,28 @@ async fn status_and_health_describe_the_node() {
         .map(|part| health.body["components"][part]["status"].as_str().unwrap().to_owned())
         .collect();
     assert_eq!(states, ["healthy", "healthy", "healthy", "degraded", "disabled", "disabled", "disabled"]);
-    let database = health.body["components"]["database"]["detail"].as_str().unwrap();
-    assert!(
-        database.contains("this build does not write a history"),
-        "the unused setting must be reported: {database}"
-    );
     assert_eq!(node.get("/health/live").await.status, 200);
     assert_eq!(node.get("/health/ready").await.body["status"], "ready");
+}
+
+#[tokio::test]
+async fn a_node_serves_without_a_history_and_with_one_that_can_not_be_used() {
+    let without = Node::start().await;
+    assert_eq!(without.get("/history/status").await.body["state"], "disabled");
+    let unusable = Node::start_with(&[("CIRO__DATABASE_URL", "postgresql:///ciro")]).await;
+    for (node, code) in [(&without, "no_history"), (&unusable, "history_unavailable")] {
+        assert_eq!(node.get("/history/stats?by=type").await.code(), code);
+        assert_eq!(node.get("/history/check").await.code(), code);
+        assert_eq!(node.post("/history/rewind", &json!({})).await.code(), code);
+        let id = node.post("/jobs", &json!({"type": "nobody", "payload": ""})).await.body["id"].take();
+        node.ask("DELETE", &format!("/jobs/{}", id.as_str().unwrap())).send().await;
+        let list = node.get("/jobs?order=ended").await.body;
+        assert_eq!((&list["jobs"][0]["id"], &list["next_cursor"]), (&id, &Value::Null));
+        assert_eq!(node.get("/jobs/018f0000-0000-7000-8000-000000000000").await.code(), "unknown_job");
+        assert_eq!(node.get(&format!("/jobs?order=ended&cursor={}", "0".repeat(32))).await.code(), "invalid_parameter");
+    }
+    assert_eq!(unusable.get("/history/status").await.body["alarms"][0]["code"], "misconfigured");
+    assert_eq!(unusable.get("/health").await.body["components"]["database"]["status"], "degraded");
 }
 
 #[tokio::test]

@@ -33,6 +33,7 @@ fn executor(directory: &Path, fuel: u64) -> Executor {
 
 fn work(payload: Bytes) -> Attempt {
     Attempt {
+        trace: None,
         key: (JobId([7; 16]), 1),
         kind: "wasm".to_owned(),
         input_sha256: Some(Digest::of(&payload)),

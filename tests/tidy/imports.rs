@@ -28,6 +28,7 @@ pub const IMPORTS: &[(&str, &[&str])] = &[
     // Backups: the state as a file.
     ("backup", &["clock", "consensus", "domain", "files", "tasks", "telemetry"]),
     ("chain", &["clock", "domain", "egress", "operator_files", "secret", "tasks", "telemetry"]),
+    ("database", &["domain", "egress", "secret", "tasks"]),
     ("kafka", &["clock", "domain", "secret", "tasks", "telemetry"]),
     (
         "leader",
@@ -35,6 +36,7 @@ pub const IMPORTS: &[(&str, &[&str])] = &[
             "chain",
             "clock",
             "consensus",
+            "database",
             "domain",
             "egress",
             "kafka",
@@ -70,6 +72,7 @@ pub const IMPORTS: &[(&str, &[&str])] = &[
             "chain",
             "clock",
             "consensus",
+            "database",
             "domain",
             "egress",
             "files",
@@ -126,7 +129,9 @@ pub const IMPORTS: &[(&str, &[&str])] = &[
             "clock",
             "config",
             "consensus",
+            "database",
             "domain",
+            "egress",
             "kafka",
             "leader",
             "mesh",

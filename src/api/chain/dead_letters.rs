@@ -17,7 +17,7 @@ pub fn routes() -> Vec<Route> {
     let known = &[Code::UnknownDeadLetter];
     vec![
         Route::get(Right::Read, "/blockchain/dead-letter-queue", "List the parked stages of jobs", list)
-            .params(pagination::params(8))
+            .params(pagination::params(&[8]))
             .fresh()
             .answers::<ParkedList>(200, "The size of the queue and a page of its entries, oldest event first"),
         Route::get(

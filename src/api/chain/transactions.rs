@@ -30,7 +30,7 @@ pub fn routes() -> Vec<Route> {
             "List transactions and their jobs, newest first",
             transactions,
         )
-        .params(pagination::params(KEY))
+        .params(pagination::params(&[KEY]))
         .param(Param::new("state", Kind::Choice(STATES.to_vec()), "Only transactions in this state."))
         .param(Param::new("job", Kind::JobId, "Only transactions that settle a stage of this job."))
         .fresh()

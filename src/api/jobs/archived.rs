@@ -97,9 +97,7 @@ fn push_cold(
     let found = if view.job(id).is_some() { None } else { client.archived(id)? };
     match found {
         Some(archived) if filter.takes(&archived.job) => {
-            let job = archived.job.clone();
-            let state = view.with_archived_job(archived);
-            page.push(id.0, || JobBody::of(&state, &job));
+            page.push(id.0, || JobBody::of_archived(view, archived, false));
         }
         _ => page.passed(id.0),
     }

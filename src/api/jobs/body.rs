@@ -9,6 +9,7 @@ use crate::api::award::WeightsBody;
 use crate::api::json_format;
 use crate::api::problem;
 use crate::api::settlement::SettlementBody;
+use crate::domain::archive::Archived;
 use crate::domain::job::{Cause, Job, Outcome, Requirements, Retry, Source, Transition};
 use crate::domain::{State, WorkerId};
 use crate::soft_state::Progress;
@@ -84,6 +85,10 @@ pub struct JobBody {
     settlement: SettlementBody,
     /// Status of the callback to the client; null without a `callback_url`.
     pub callback: Option<CallbackBody>,
+    /// history: the nodes have removed the job. It has no result and no callback any more, and texts only if the
+    /// history keeps them.
+    #[schema(pattern = "^(nodes|history)$")]
+    kept_by: &'static str,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -212,7 +217,19 @@ impl JobBody {
             awaits_chain: pending && job.awaits_chain,
             settlement: SettlementBody::of(state, job),
             callback: CallbackBody::of(job),
+            kept_by: "nodes",
         }
+    }
+
+    /// A job that may not be in the state. `is_old`: only the history has it.
+    pub fn of_archived(state: &State, archived: Archived, is_old: bool) -> Self {
+        let job = archived.job.clone();
+        Self::of(&state.with_archived_job(archived), &job).old_if(is_old)
+    }
+
+    #[must_use]
+    pub fn old_if(self, is_old: bool) -> Self {
+        if is_old { Self { kept_by: "history", ..self } } else { self }
     }
 }
 

@@ -3,6 +3,7 @@
 mod archived;
 mod body;
 mod callback;
+pub(in crate::api) mod ended;
 mod explain;
 mod newest;
 mod output;
@@ -107,7 +108,7 @@ fn lists() -> Vec<Route> {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     vec![
         Route::get(Need::SeeJobs, "/jobs", "List jobs, by default those that have not ended", read::list)
-            .params(pagination::params(16))
+            .params(pagination::params(&[16, ended::CURSOR_BYTES]))
             .param(Param::new(
                 "state",
                 Kind::Choice(states),
@@ -120,13 +121,15 @@ fn lists() -> Vec<Route> {
             ))
             .param(Param::new("type", Kind::Name, "Only jobs of this type."))
             .param(Param::new("worker", Kind::PeerId, "Only jobs whose current or last run is by this worker."))
-            .param(Param::new("client", Kind::Text(66), "Only jobs of the client with this address."))
+            .param(Param::new("client", Kind::Text(66), "Only jobs of the client with this address, or without an address and of the token's client with this name."))
             .param(Param::new("tag", Kind::Text(64), "Only jobs with this tag."))
             .param(Param::new("since", Kind::Time, "Only jobs submitted at or after this time."))
+            .param(Param::new("until", Kind::Time, "Only jobs that ended before this time."))
             .param(Param::new(
                 "order",
-                Kind::Choice(vec!["id", "newest"]),
-                "id (the default): by id, including archived jobs. newest: last submitted first, only jobs in memory.",
+                Kind::Choice(vec!["id", "newest", "ended"]),
+                "id (the default): by id, including archived jobs. newest: last submitted first, only jobs in memory. \
+                 ended: finished jobs, last ended first, including those that only the history has.",
             ))
             .fresh()
             .answers::<body::JobList>(
@@ -134,7 +137,7 @@ fn lists() -> Vec<Route> {
                 "A page of jobs. While archived jobs are searched, a page can have few or no jobs and still a \
                  next_cursor: request the next page until there is none",
             )
-            .problems(&[Code::ArchiveDamaged]),
+            .problems(&[Code::ArchiveDamaged, Code::HistoryUnavailable]),
     ]
 }
 
@@ -202,11 +205,17 @@ fn parts() -> Vec<Route> {
             ))
             .fresh()
             .answers::<body::JobBody>(200, "The job")
-            .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::Overloaded, Code::Stopping]),
+            .problems(&[
+                Code::UnknownJob,
+                Code::ArchiveDamaged,
+                Code::HistoryUnavailable,
+                Code::Overloaded,
+                Code::Stopping,
+            ]),
         Route::get(Need::SeeJobs, "/jobs/{id}/status", "Get the current state of a job", read::status)
             .fresh()
             .answers::<body::JobStatus>(200, "State, attempt, worker, progress and lease")
-            .problems(&[Code::UnknownJob, Code::ArchiveDamaged]),
+            .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/result", "Get the result of a completed job", read::result)
             .fresh()
             .answers::<body::ResultBody>(200, "The output, its digest and the worker's signature")
@@ -224,7 +233,7 @@ fn parts() -> Vec<Route> {
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)
             .fresh()
             .answers::<body::JobEvents>(200, "All changes of the job's state, oldest first")
-            .problems(&[Code::UnknownJob, Code::ArchiveDamaged]),
+            .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/explain", "Explain why a job is in its current state", explain::get)
             .fresh()
             .answers::<explain::Explanation>(200, "The reason, with the data that it is based on")

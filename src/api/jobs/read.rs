@@ -1,20 +1,25 @@
 //! Reads of jobs.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use warp::reply::Response;
 
 use super::body::{JobBody, JobEvents, JobList, JobStatus, ResultBody, TransitionBody, worker_of};
-use super::{archived, newest, progress};
+use super::{archived, ended, newest, progress};
 use crate::api::access::Scope;
 use crate::api::consistency::{self, ReadAt};
 use crate::api::pagination::{Page, after};
 use crate::api::problem::{Code, Problem};
 use crate::api::request::Request;
-use crate::api::{Api, json_format, respond};
+use crate::api::{Api, history, json_format, respond};
 use crate::clock;
 use crate::consensus;
+use crate::database::JobQuery;
+use crate::domain::access::ClientId;
+use crate::domain::archive::FINAL;
+use crate::domain::ends::EndKey;
 use crate::domain::job::{Outcome, Source};
 use crate::domain::{Job, JobId, JobState, State, Timestamp, WorkerId};
 use crate::submission::address;
@@ -32,23 +37,27 @@ pub(super) struct Filter {
     client: Option<String>,
     tag: Option<String>,
     since: Option<Timestamp>,
+    until: Option<Timestamp>,
     /// Only jobs that failed and whose deadline has not passed at this time.
     dead: Option<Timestamp>,
 }
 
 impl Filter {
-    fn of(request: &Request) -> Self {
+    pub(super) fn of(request: &Request) -> Self {
         let owned = |name| request.text(name).map(str::to_owned);
         let dead = request.text("dead") == Some("true");
+        let wants_ended = request.text("order") == Some("ended") || request.text("until").is_some();
+        let usual = if wants_ended { "all" } else { "active" };
         Self {
             scope: request.caller.scope,
-            state: owned("state").unwrap_or_else(|| if dead { "failed" } else { "active" }.to_owned()),
+            state: owned("state").unwrap_or_else(|| if dead { "failed" } else { usual }.to_owned()),
             dead: dead.then(clock::now),
             kind: owned("type"),
             worker: request.worker_filter("worker"),
             client: owned("client").map(|client| address(&client).unwrap_or(client)),
             tag: owned("tag"),
             since: request.text("since").and_then(json_format::parse_time),
+            until: request.text("until").and_then(json_format::parse_time),
         }
     }
 
@@ -62,10 +71,31 @@ impl Filter {
             && self.scope.lists(job.source)
             && self.dead.is_none_or(|now| job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now))
             && self.kind.as_ref().is_none_or(|kind| *kind == job.spec.kind)
-            && self.client.as_ref().is_none_or(|client| job.spec.client_address.as_deref() == Some(client))
+            && self.client.as_ref().is_none_or(|client| is_of_client(job, client))
             && self.tag.as_ref().is_none_or(|tag| job.spec.tags.contains(tag))
             && self.since.is_none_or(|since| job.submitted_at >= since)
+            && self.until.is_none_or(|until| job.finished_at.is_some_and(|ended| ended < until))
             && self.worker.is_none_or(|worker| worker.is_some_and(|worker| runs_on(job, worker)))
+    }
+
+    /// The positions at which finished jobs of the list can be.
+    pub(super) fn ends(&self) -> Range<EndKey> {
+        let is_possible = self.wants_finished() && self.worker != Some(None);
+        let end = if is_possible { self.until.map_or(EndKey::MAX, EndKey::first_at) } else { EndKey::default() };
+        EndKey::first_at(self.since.unwrap_or_default())..end
+    }
+
+    /// The part of the filter that the database can apply.
+    pub(super) fn for_history(&self) -> JobQuery<'_> {
+        JobQuery {
+            state: FINAL.into_iter().map(JobState::as_str).find(|state| *state == self.state),
+            kind: self.kind.as_deref(),
+            worker: self.worker.flatten().map(|worker| worker.to_string()),
+            client: self.client.as_deref(),
+            owner: if let Scope::Client(client) = self.scope { Some(client) } else { None },
+            tag: self.tag.as_deref(),
+            ..JobQuery::default()
+        }
     }
 
     /// Whether the list may contain archived jobs that ended in this state.
@@ -79,12 +109,25 @@ impl Filter {
     }
 }
 
+/// Whether the job has this client address, or has none and was submitted with a token of the client with this name.
+fn is_of_client(job: &Job, client: &str) -> bool {
+    let has_token = || matches!(job.source, Source::Client(id) if id == ClientId::of(client));
+    job.spec.client_address.as_deref().map_or_else(has_token, |address| address == client)
+}
+
 /// Whether a worker runs the job, or ran it last.
 fn runs_on(job: &Job, worker: WorkerId) -> bool {
     worker_of(job) == Some(worker) || job.spec.redundancy > 1 && job.has_worker(worker)
 }
 
 pub async fn list(api: Api, request: Request) -> Result<Response, Problem> {
+    let is_by_end = request.text("order") == Some("ended");
+    if request.text("cursor").is_some() && is_by_end != ended::position(&request).is_some() {
+        return Err(Problem::new(Code::InvalidParameter, "cursor is that of a list in another order").field("cursor"));
+    }
+    if is_by_end {
+        return respond::json(&ended::list(&api, &request).await?);
+    }
     let (view, client) = (api.client().view(), api.client().clone());
     // The filter may have to check every job before it finds a match.
     api.run_blocking(move || respond::json(&page(&view, &client, &request)?)).await?
@@ -119,7 +162,7 @@ fn fill<'a>(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, jobs: i
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
     if request.text("wait").is_none() {
-        let mut job = read_job(&api, id, JobBody::of).await?;
+        let mut job = job_body(&api, id).await?;
         if let Some(callback) = &mut job.callback {
             callback.add_tries(&api).await;
         }
@@ -130,9 +173,13 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     // This node may not have heard a leader since the wait began.
     consistency::check_staleness(&api, &request)?;
     let index = api.client().read(State::applied);
-    let mut response = respond::json(&read_job(&api, id, JobBody::of).await?)?;
+    let mut response = respond::json(&job_body(&api, id).await?)?;
     response.extensions_mut().insert(ReadAt(index));
     Ok(response)
+}
+
+async fn job_body(api: &Api, id: JobId) -> Result<JobBody, Problem> {
+    read_any_job(api, id, JobBody::of).await.map(|(body, is_old)| body.old_if(is_old))
 }
 
 /// Returns when the job has ended, when the time is up, or if the job is unknown. Fails when the node stops.
@@ -147,7 +194,7 @@ async fn wait_terminal(api: &Api, id: JobId, limit: Duration) -> Result<(), Prob
 }
 
 pub async fn status(api: Api, request: Request) -> Result<Response, Problem> {
-    let body = read_job(&api, request.job()?, |state, job| {
+    let (body, _) = read_any_job(&api, request.job()?, |state, job| {
         JobStatus::of(state, job, progress::of(&api.context.heartbeats, job))
     })
     .await?;
@@ -180,7 +227,7 @@ pub fn final_outcome(job: &Job) -> Result<&Outcome, Problem> {
 }
 
 pub async fn events(api: Api, request: Request) -> Result<Response, Problem> {
-    let body = read_job(&api, request.job()?, |state, job| JobEvents {
+    let (body, _) = read_any_job(&api, request.job()?, |state, job| JobEvents {
         job_id: job.id.to_string(),
         events: job.history.iter().map(TransitionBody::of).collect(),
         applied_index: state.applied(),
@@ -198,6 +245,18 @@ pub async fn read_job<R>(api: &Api, id: JobId, look: impl FnOnce(&State, &Job) -
     }
     let recalled = api.client().load_archived(id).await?;
     recalled.as_ref().and_then(look_once).ok_or_else(|| unknown(id))
+}
+
+/// As [`read_job`], but also from the history. Also returns whether only the history has the job.
+pub async fn read_any_job<R>(api: &Api, id: JobId, look: impl Fn(&State, &Job) -> R) -> Result<(R, bool), Problem> {
+    match read_job(api, id, &look).await {
+        Err(problem) if problem.code == Code::UnknownJob && ended::may_have_more(api) => {}
+        found => return found.map(|found| (found, false)),
+    }
+    let (connection, _) = history::reader(api).await?;
+    let archived = connection.job(id).await?.ok_or_else(|| unknown(id))?;
+    let job = Arc::clone(&archived.job);
+    Ok((look(&api.client().read(|state| state.with_archived_job(archived)), &job), true))
 }
 
 /// How the job was submitted; `None`: the job is unknown.

@@ -1,6 +1,7 @@
 //! Writes to jobs.
 
 use bytes::Bytes;
+use warp::http::HeaderValue;
 use warp::reply::Response;
 
 use super::body::{BatchBody, ItemBody, JobBody};
@@ -25,6 +26,7 @@ const CANCEL_REASON: &str = "cancelled by the client";
 
 pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source());
+    let trace = ClientTrace::of(&request);
     let submission_limits = api.limits().submission_limits;
     let checked =
         parsed(&api, request.body, move |body| Ok(Submission::from_json(body)?.check(submission_limits)?)).await?;
@@ -38,8 +40,25 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let (_, reply) = api.client().submit(command, api.limits().write_deadline).await?;
     let created = created(reply)?;
     log_submission(id);
+    trace.iter().for_each(|trace| trace.link([id]));
     let body = read_job(&api, id, JobBody::of).await?;
     Ok(api.separate_cluster.add_to(&api.context, respond::placed(created, &format!("/jobs/{id}"), &body)?))
+}
+
+/// The trace of a client's request.
+struct ClientTrace {
+    parent: HeaderValue,
+    begun: Timestamp,
+}
+
+impl ClientTrace {
+    fn of(request: &Request) -> Option<Self> {
+        request.headers.get("traceparent").map(|parent| Self { parent: parent.clone(), begun: clock::now() })
+    }
+
+    fn link(&self, jobs: impl IntoIterator<Item = JobId>) {
+        telemetry::traces::submitted(self.parent.as_bytes(), jobs, self.begun);
+    }
 }
 
 /// The job that an idempotency key names. Each client has its own keys. A key that was used before without a token
@@ -92,6 +111,7 @@ async fn accept_retry_or(api: &Api, keyed: bool, id: JobId, refused: Problem) ->
 
 pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source());
+    let trace = ClientTrace::of(&request);
     let lines = media_type(&request.headers).is_some_and(|name| name == "application/x-ndjson");
     let bounds = Bounds::of(api.limits());
     let parse = move |body: &[u8]| if lines { from_lines(body, bounds) } else { from_array(body, bounds) };
@@ -115,7 +135,9 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let Decided { ids, commands, refused } = api.run_blocking(decided).await?;
     let replies = commit(&api, commands).await?;
     let sent = ids.iter().zip(&refused).filter(|(_, refused)| refused.is_none());
-    sent.zip(&replies).filter(|(_, reply)| reply.is_ok()).for_each(|((id, _), _)| log_submission(*id));
+    let accepted = sent.zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|((id, _), _)| *id);
+    accepted.clone().for_each(log_submission);
+    trace.iter().for_each(|trace| trace.link(accepted.clone()));
     let applied = api.client().read(State::applied);
     let client = api.client().clone();
     let job = move |id| job_body(&client, id);

@@ -31,7 +31,7 @@ pub fn routes() -> Vec<Route> {
             "List the dead letters: Kafka records that could not become jobs",
             list,
         )
-        .params(pagination::params(8))
+        .params(pagination::params(&[8]))
         .params(filters())
         .fresh()
         .answers::<DeadLetterList>(200, "The size of the queue and a page of its entries, oldest first"),

@@ -38,7 +38,7 @@ pub fn routes() -> Vec<Route> {
             .write()
             .problems(&[Code::WorkersFull]),
         Route::get(Right::Read, "/workers", "List workers, by default those that are not offline or banned", list)
-            .params(pagination::params(regions::SORT_KEY_BYTES))
+            .params(pagination::params(&[regions::SORT_KEY_BYTES]))
             .param(Param::new(
                 "state",
                 Kind::Choice(states),

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::schema::{KEYS, Key, Kind, SECTIONS};
+use super::schema::{Key, Kind, SECTIONS, keys};
 use super::{Environment, generate};
 
 const INTRODUCTION: &str = "\
@@ -93,10 +93,10 @@ pub fn cell(text: &str) -> String {
 #[test]
 fn the_manual_describes_every_key() {
     let mut page = format!("# Configuration\n\n{}\n{INTRODUCTION}{NODE}", made_by("configuration"));
-    page += &table(KEYS.iter().filter(|key| key.section().is_empty()));
+    page += &table(keys().filter(|key| key.section().is_empty()));
     for (name, doc) in SECTIONS {
         write!(page, "\n### `[{name}]`\n\n{}\n", wrap(doc)).unwrap();
-        page += &table(KEYS.iter().filter(|key| key.section() == *name));
+        page += &table(keys().filter(|key| key.section() == *name));
     }
     hold("docs/reference/configuration.md", &(page + WORKER + &worker()));
 }

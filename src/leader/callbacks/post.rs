@@ -20,6 +20,7 @@ use crate::domain::callback::PendingCallback;
 use crate::egress::{self, Authority, Resolver};
 use crate::leader::event_id;
 use crate::soft_state::CallbackTries;
+use crate::telemetry::traces;
 
 /// Time limits for the connection, and for the whole attempt unless another one is set.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -195,6 +196,9 @@ impl Callbacks {
             .header("X-Ciro-Timestamp", now);
         if let Some(key) = &self.settings.key {
             request = request.header("X-Ciro-Signature", key.sign(now, &body));
+        }
+        if let Some(parent) = traces::traceparent(notice.job, traces::Name::Job) {
+            request = request.header("traceparent", parent);
         }
         request.body(body).send().await
     }

@@ -8,6 +8,7 @@ use crate::kafka::{HEADERS_MAX, Record};
 use crate::submission::record::{Parts, from_record, is_named, job_id, naming_key};
 use crate::submission::settlement::enough;
 use crate::submission::{FieldError, Rejected, SubmissionLimits, ValidSubmission, code, json_format};
+use crate::telemetry::traces;
 
 /// The maximum size of one encoded item, so that it fits into the largest command.
 const ITEM_BYTES: usize = (2 << 20) - (64 << 10);
@@ -114,6 +115,10 @@ impl ParsedRecord {
         let mut item = self.item.take().unwrap_or_else(none);
         if let IntakeItem::Job(submit) = &mut item {
             submit.spec.postpone_deadline(rules.log_lead_ms);
+            let traceparent = self.record.headers.iter().find(|header| &*header.name == "traceparent");
+            if let Some(parent) = traceparent.and_then(|header| header.value.as_ref()) {
+                traces::submitted(parent, [submit.id], rules.now);
+            }
         }
         item
     }

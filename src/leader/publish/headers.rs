@@ -5,14 +5,14 @@
 //! entry, and however often, so consumers use it to drop duplicates.
 //!
 //! Event types are named after the schemas, not after a domain. In `traceparent` the trace id is the job's id. So
-//! nothing has to be stored for it, and all attempts and records of a job are found by an id that is known. A trace
-//! that a client has begun is not continued.
+//! nothing has to be stored for it, and all attempts and records of a job are found by an id that is known.
 
 use super::record::Refused;
 use crate::domain::kafka::Header;
 use crate::domain::{JobId, Timestamp};
 use crate::leader::event_id;
 use crate::submission::json_format::time;
+use crate::telemetry::traces;
 
 /// Why a record is a stub: a code for programs, a message for people.
 const ERROR_CODE: &str = "ciro.error.code";
@@ -49,10 +49,10 @@ impl Event<'_> {
     }
 }
 
-/// W3C Trace Context, version 00: the job is the trace, the journal entry the parent. The flag says "not sampled", as
-/// nodes record no spans.
+/// W3C Trace Context, version 00: the job is the trace, and its span the parent. If the job is not traced, the parent is
+/// the journal entry, and the flag says "not sampled".
 fn traceparent(job: JobId, seq: u64) -> String {
-    format!("00-{}-{seq:016x}-00", hex::encode(job.0))
+    traces::traceparent(job, traces::Name::Job).unwrap_or_else(|| format!("00-{}-{seq:016x}-00", hex::encode(job.0)))
 }
 
 pub(super) fn text(name: &str, value: &str) -> Header {

@@ -35,8 +35,17 @@ pub(super) async fn start(dir: &Path, tasks: &Tasks) -> (TermContext, Raft) {
         submission_limits: 1.into(),
     };
     let (heartbeats, coordinators) = (Heartbeats::default(), vec![]);
-    let context =
-        Context { client, mesh, heartbeats, options, coordinators, kafka: None, chain: None, callbacks: None };
+    let context = Context {
+        client,
+        mesh,
+        heartbeats,
+        options,
+        coordinators,
+        kafka: None,
+        chain: None,
+        callbacks: None,
+        database: None,
+    };
     (TermContext { number: term, context }, raft)
 }
 

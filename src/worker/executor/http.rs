@@ -99,6 +99,7 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
         .header("X-Ciro-Job-Id", job.to_string())
         .header("X-Ciro-Attempt", attempt)
         .body(work.input.clone());
+    let request = work.trace.iter().fold(request, |request, parent| request.header("traceparent", parent.to_string()));
     let response = request.send().await.map_err(|error| lost(&error))?;
     let status = response.status();
     if !status.is_success() {
@@ -177,6 +178,7 @@ mod tests {
     fn work(timeout: Duration) -> Attempt {
         let input = Bytes::from_static(b"{\"prompt\":\"why\"}");
         Attempt {
+            trace: None,
             key: (JobId([7; 16]), 3),
             kind: "ai_inference".to_owned(),
             input_sha256: Some(Digest::of(&input)),

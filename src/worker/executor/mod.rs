@@ -39,6 +39,7 @@ use super::blob_store::Pin;
 use super::failure_pause::Unable;
 use super::running_attempts::{Cause, Key};
 use crate::domain::Digest;
+use crate::telemetry::traces::Parent;
 use crate::wire::wasm::named;
 
 /// One attempt to run.
@@ -52,6 +53,8 @@ pub struct Attempt {
     /// The input's digest, as given by the client.
     pub input_sha256: Option<Digest>,
     pub timeout: Duration,
+    /// The span of the attempt, if the job is traced.
+    pub trace: Option<Parent>,
 }
 
 /// An input by reference. `file` is set once it was fetched.

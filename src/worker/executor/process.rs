@@ -155,6 +155,7 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
         .env(orphans::MARK, work.key.0.to_string())
         .env("CIRO_ATTEMPT", work.key.1.to_string())
         .env("CIRO_JOB_TYPE", &work.kind)
+        .envs(work.trace.map(|parent| ("TRACEPARENT", parent.to_string())))
         .env(progress::VARIABLE, place.scratch(PROGRESS))
         .current_dir(&place.directory)
         .stdin(match fetched(work) {

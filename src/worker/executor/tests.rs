@@ -45,6 +45,7 @@ fn bench_with(action: Action) -> Bench {
 
 fn work(input: &[u8]) -> Attempt {
     Attempt {
+        trace: None,
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::copy_from_slice(input),

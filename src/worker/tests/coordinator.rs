@@ -214,6 +214,7 @@ impl Coordinator {
             timeout_secs: 60,
             lease_ms,
             request_id: "test".to_owned(),
+            traceparent: String::new(),
         };
         self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await
     }
@@ -228,6 +229,7 @@ impl Coordinator {
             timeout_secs: 60,
             lease_ms: 60_000,
             request_id: "test".to_owned(),
+            traceparent: String::new(),
         };
         let items = self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await;
         assert!(items[0].accepted, "{items:?}");

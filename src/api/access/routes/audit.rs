@@ -15,7 +15,7 @@ use crate::domain::access::{AuditEntry, Identity};
 pub fn routes() -> Vec<Route> {
     vec![
         Route::get(Need::AlwaysAdmin, "/audit", "List who did what, oldest first", list)
-            .params(pagination::params(8))
+            .params(pagination::params(&[8]))
             .fresh()
             .answers::<AuditList>(200, "A page of the audit. The newest 50 000 entries are kept"),
     ]

@@ -1,0 +1,84 @@
+//! `GET /history/stats`: how many jobs ended, how long they took, and what they cost.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+use warp::reply::Response;
+
+use crate::api::params::{Kind, Param};
+use crate::api::problem::Problem;
+use crate::api::request::Request;
+use crate::api::route::Route;
+use crate::api::{Api, json_format, respond};
+use crate::database::{Count, CountQuery};
+use crate::domain::Timestamp;
+use crate::domain::access::Right;
+use crate::domain::ends::EndKey;
+use crate::submission::address;
+
+const ROWS_MAX: usize = 10_000;
+
+pub fn route() -> Route {
+    let by = Kind::Choice(vec!["type", "client", "worker", "error"]);
+    Route::get(Right::Read, "/history/stats", "Count finished jobs, with their times and prices", get)
+        .param(Param::new("by", by, "One row for each type, client, worker or error code. By default one for all."))
+        .param(Param::new("name", Kind::Text(128), "Only the type, client, worker or error code with this name."))
+        .param(Param::new("step", Kind::Choice(vec!["hour", "day", "month"]), "Rows for each of these, in UTC."))
+        .param(Param::new("since", Kind::Time, "Only jobs that ended in the hour of this time, or later."))
+        .param(Param::new("until", Kind::Time, "Only jobs that ended in hours that begin before this time."))
+        .answers::<StatsBody>(200, "Counts by time; within a time, the largest first")
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = HistoryStats)]
+struct StatsBody {
+    rows: Vec<CountBody>,
+    /// Whether there are more than 10 000 rows, and the rest is left out.
+    truncated: bool,
+    /// Every job that ended before this time is counted. Later ones may be.
+    #[schema(format = DateTime)]
+    complete_until: String,
+}
+
+/// Each job counts once, with its last end.
+#[derive(Serialize, ToSchema)]
+#[schema(as = HistoryCount)]
+struct CountBody {
+    /// Start of the step; null without `step`.
+    #[schema(format = DateTime)]
+    at: Option<String>,
+    /// Null without `by`, and for jobs without a client or worker.
+    name: Option<String>,
+    completed: u64,
+    failed: u64,
+    cancelled: u64,
+    /// Of the jobs that a worker got; null if there is none.
+    wait_ms_mean: Option<i64>,
+    run_ms_mean: Option<i64>,
+    run_ms_max: Option<i64>,
+    /// Owed to workers for the completed jobs, in the smallest unit of the token.
+    price: String,
+}
+
+async fn get(api: Api, request: Request) -> Result<Response, Problem> {
+    let time = |name| request.text(name).and_then(json_format::parse_time);
+    let kind = request.text("by").unwrap_or("all");
+    let account = request.text("name").filter(|_| kind == "client").and_then(|name| address(name).ok());
+    let query = CountQuery {
+        kind,
+        name: account.as_deref().or(request.text("name")),
+        step: request.text("step"),
+        time: time("since").unwrap_or(Timestamp(0))..time("until").unwrap_or(EndKey::MAX.at),
+        most: ROWS_MAX as u64 + 1,
+    };
+    let (connection, _) = super::reader(&api).await?;
+    let complete_until = json_format::time(connection.counted_until().await?);
+    let counts = connection.counts(&query).await?;
+    let truncated = counts.len() > ROWS_MAX;
+    respond::json(&StatsBody { rows: counts.into_iter().take(ROWS_MAX).map(body).collect(), truncated, complete_until })
+}
+
+fn body(count: Count) -> CountBody {
+    let Count { at, name, completed, failed, cancelled, wait_ms_mean, run_ms_mean, run_ms_max, price } = count;
+    let (at, name) = (at.map(json_format::time), Some(name).filter(|name| !name.is_empty()));
+    CountBody { at, name, completed, failed, cancelled, wait_ms_mean, run_ms_mean, run_ms_max, price }
+}

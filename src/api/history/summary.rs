@@ -1,0 +1,168 @@
+//! The history of jobs as one node sees it, and the alarms about it.
+//!
+//! Every node reads the cursor from the database and compares it with its own state. Only the leader knows why writing
+//! fails while the database answers.
+
+use std::time::Duration;
+
+use crate::api::Context;
+use crate::database::{self, Cluster, Error, ErrorKind, Source, View};
+use crate::domain::sink_backlog::NEAR_PERCENT;
+use crate::domain::{State, Timestamp};
+use crate::telemetry::alarms::{self, Check, DutyAlarm, Monitored, SystemAlarm};
+use crate::telemetry::database::Gauges;
+
+/// Age of the oldest unwritten end from which an alarm is raised.
+const LAG_MAX_MS: u64 = 300_000;
+
+/// How long the alarm about a shortened row lasts.
+const SHORTENED_FOR: Duration = Duration::from_secs(3_600);
+
+pub type Alarm = SystemAlarm<Summary>;
+
+pub struct Summary {
+    view: View,
+    /// `None`: this node has not seen one of this cluster.
+    pub source: Option<Source>,
+    /// Why the cluster must not use the schema.
+    foreign: Option<Error>,
+    /// Finished jobs that the database lacks, and the age of the oldest end that the cursor has not passed. `None`: unknown.
+    pub unwritten: Option<u64>,
+    pub lag_ms: Option<u64>,
+    /// Jobs that were removed unwritten, and are in no gap yet.
+    just_lost: u64,
+    pub backlog_bytes: u64,
+    pub backlog_limit_bytes: u64,
+}
+
+impl Summary {
+    /// `None`: there is no database.
+    pub fn of(context: &Context) -> Option<Self> {
+        let (database, now) = (context.database.as_ref()?, context.client.log_now());
+        Some(context.client.read(|state| Self::from_parts(database.view(), database.options(), state, now)))
+    }
+
+    fn from_parts(view: View, options: &database::Options, state: &State, now: Timestamp) -> Self {
+        let both = view.source.as_ref().zip(Cluster::of(state));
+        let foreign = both.as_ref().and_then(|(source, cluster)| source.admits(cluster).err());
+        let source = both.filter(|(source, cluster)| source.is_of(cluster)).map(|(source, _)| source.clone());
+        let through = source.as_ref().map_or(Timestamp(0), |source| source.through);
+        let removed = state.archive().removed_total();
+        let unwritten = source.as_ref().map(|source| state.finished_total().saturating_sub(source.passed.max(removed)));
+        let oldest = state.first_end_since(through);
+        let backlog = state.archive().segments().filter(|segment| segment.last >= through);
+        Self {
+            foreign,
+            unwritten,
+            lag_ms: unwritten.map(|_| oldest.map_or(0, |oldest| now.since(oldest).max(1))),
+            just_lost: source.as_ref().map_or(0, |source| removed.saturating_sub(source.passed)),
+            backlog_bytes: backlog.map(|segment| segment.bytes).sum(),
+            backlog_limit_bytes: options.backlog_bytes,
+            source,
+            view,
+        }
+    }
+
+    /// `connecting`, `connected` or `down`.
+    pub fn state(&self) -> &'static str {
+        match self.view.probe {
+            None => "connecting",
+            Some(Ok(())) => "connected",
+            Some(Err(_)) => "down",
+        }
+    }
+
+    /// Jobs that the history will never have.
+    pub fn lost(&self) -> Option<u64> {
+        self.source.as_ref().map(|source| source.lost + self.just_lost)
+    }
+
+    pub fn alarms(&self) -> Vec<Alarm> {
+        Alarm::all(self)
+    }
+
+    pub fn gauges(&self) -> Gauges {
+        let Self { lag_ms, backlog_bytes, backlog_limit_bytes, .. } = *self;
+        Gauges { lag_ms, backlog_bytes, backlog_limit_bytes, lost: self.lost(), alarms: alarms::gauges(self) }
+    }
+
+    /// The error of the probe or of the writer, if it is of one of these kinds.
+    fn error(&self, kinds: &[ErrorKind]) -> Option<&Error> {
+        let probe = self.view.probe.as_ref().and_then(|probe| probe.as_ref().err());
+        probe.into_iter().chain(&self.view.duty.writing).find(|error| kinds.contains(&error.kind))
+    }
+}
+
+impl Monitored for Summary {
+    const SCHEMA: &'static str = "HistoryAlarm";
+    const ALARMS: &'static [(&'static str, Check<Self>)] = &[
+        ("misconfigured", |it| it.error(&[ErrorKind::Misconfigured]).map(ToString::to_string)),
+        ("down", down),
+        ("refused", refused),
+        ("other_cluster", |it| it.foreign.as_ref().map(ToString::to_string)),
+        ("schema_too_new", |it| it.error(&[ErrorKind::SchemaTooNew]).map(ToString::to_string)),
+        ("late", late),
+        ("backlog_near_bound", backlog_near_bound),
+        ("jobs_lost", jobs_lost),
+        ("texts_left_out", texts_left_out),
+        ("maintenance_fails", maintenance_fails),
+    ];
+
+    fn duties(&self) -> &[DutyAlarm] {
+        &[]
+    }
+}
+
+fn down(summary: &Summary) -> Option<String> {
+    let error = summary.error(&[ErrorKind::Down])?;
+    Some(format!("the database is not reachable: {error}. Jobs are not affected, and are written when it is back"))
+}
+
+fn refused(summary: &Summary) -> Option<String> {
+    let error = summary.error(&[ErrorKind::Refused, ErrorKind::InvalidValue, ErrorKind::Missing])?;
+    Some(format!("the history is not written: {error}. The node tries again"))
+}
+
+fn late(summary: &Summary) -> Option<String> {
+    let secs = summary.lag_ms.filter(|lag| *lag > LAG_MAX_MS)? / 1_000;
+    Some(format!(
+        "the database lacks jobs that ended {secs} s ago; if the leader has no other alarm, it is catching up"
+    ))
+}
+
+fn backlog_near_bound(summary: &Summary) -> Option<String> {
+    let (bytes, limit) = (summary.backlog_bytes, summary.backlog_limit_bytes);
+    (limit > 0 && bytes * 100 >= limit * NEAR_PERCENT).then(|| {
+        let (used, limit) = (bytes >> 20, limit >> 20);
+        format!("jobs that the database lacks take {used} of {limit} MiB: bring it back, or raise history.backlog_mb")
+    })
+}
+
+fn jobs_lost(summary: &Summary) -> Option<String> {
+    let lost = Some(summary.just_lost).filter(|lost| *lost > 0)?;
+    Some(format!("{lost} jobs were removed before the database got them: raise history.backlog_mb, or free disk space"))
+}
+
+fn texts_left_out(summary: &Summary) -> Option<String> {
+    let (_, error) = summary.view.duty.shortened.as_ref().filter(|(at, _)| at.elapsed() < SHORTENED_FOR)?;
+    Some(format!("a row was written without its texts: {error}. The database should have the encoding UTF8"))
+}
+
+fn maintenance_fails(summary: &Summary) -> Option<String> {
+    let error = summary.view.duty.maintenance.as_ref().filter(|_| summary.view.duty.writing.is_none())?;
+    Some(format!("counting, removing old days or granting rights to history.readers fails: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_alarm_is_documented() {
+        let page = include_str!("../../../docs/operations/monitoring.md");
+        let section = page.split_once("\n### History\n").unwrap().1.split("\n#").next().unwrap();
+        for (code, _) in Summary::ALARMS {
+            assert!(section.contains(&format!("\n| `{code}` |")), "{code} in docs/operations/monitoring.md");
+        }
+    }
+}

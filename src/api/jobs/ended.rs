@@ -1,0 +1,150 @@
+//! Lists of finished jobs with the last to end first, from the nodes and the history under one cursor.
+//!
+//! The database answers for the time that it has completely, because it has indexes and the older jobs. The node answers
+//! for the time after that, for days that the database has removed, and for everything while the database is away. A job
+//! that the node still has is shown as the node has it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::body::{JobBody, JobList};
+use super::read::Filter;
+use crate::api::pagination::{Page, after};
+use crate::api::problem::Problem;
+use crate::api::request::Request;
+use crate::api::{Api, history};
+use crate::consensus::{Client, Ends};
+use crate::database::{Connection, JobQuery};
+use crate::domain::archive::Archived;
+use crate::domain::ends::{EndKey, Order};
+use crate::domain::{JobId, State, Timestamp};
+
+pub const CURSOR_BYTES: usize = 24;
+
+/// Jobs of the node that are examined for one page.
+const READS_MAX: usize = 2_000;
+
+/// A page that is being filled.
+struct Listing {
+    client: Client,
+    view: Arc<State>,
+    filter: Filter,
+    page: Page<JobBody, CURSOR_BYTES>,
+    /// The positions that are still to be listed.
+    left: Range<EndKey>,
+}
+
+pub(super) async fn list(api: &Api, request: &Request) -> Result<JobList, Problem> {
+    let (client, filter) = (api.client().clone(), Filter::of(request));
+    let ends = filter.ends();
+    let left = ends.start..position(request).map_or(ends.end, |position| position.min(ends.end));
+    let mut listing = Listing { view: client.view(), client, filter, page: Page::of(request), left };
+    match history::reader(api).await {
+        Ok((connection, source)) => {
+            listing = listing.add_of_node(api, source.through).await?;
+            listing = listing.add_of_history(api, &connection, source.kept_from).await?;
+            listing = listing.add_of_node(api, Timestamp(0)).await?;
+        }
+        Err(unavailable) => {
+            listing = listing.add_of_node(api, Timestamp(0)).await?;
+            if !listing.page.has_more() && may_have_more(api) && listing.lacks_older() {
+                // The client first gets what the node has.
+                let Some(last) = listing.page.last() else { return Err(unavailable) };
+                listing.stop_at(key_of(last));
+            }
+        }
+    }
+    let (jobs, next_cursor) = listing.page.finish();
+    Ok(JobList { jobs, next_cursor, applied_index: listing.view.applied() })
+}
+
+/// Whether the history can have jobs that the nodes do not have.
+pub(super) fn may_have_more(api: &Api) -> bool {
+    let has_lost_jobs = |state: &State| state.archive().removed_total() > 0 || state.is_restored();
+    api.context.database.is_some() && api.client().read(has_lost_jobs)
+}
+
+impl Listing {
+    /// The positions that are left from `start` on; `None` if there is none, or the page is complete.
+    fn left_from(&self, start: Timestamp) -> Option<Range<EndKey>> {
+        let range = self.left.start.max(EndKey::first_at(start))..self.left.end;
+        (!self.page.has_more() && !range.is_empty()).then_some(range)
+    }
+
+    /// Whether the list reaches back beyond the node's oldest job.
+    fn lacks_older(&self) -> bool {
+        self.view.first_end_since(Timestamp(0)).is_none_or(|oldest| self.left.start.at <= oldest)
+    }
+
+    fn stop_at(&mut self, key: EndKey) {
+        self.page.passed(cursor_of(key));
+        self.page.more();
+    }
+
+    async fn add_of_node(mut self, api: &Api, start: Timestamp) -> Result<Self, Problem> {
+        let Some(range) = self.left_from(start) else { return Ok(self) };
+        api.run_blocking(move || {
+            let wanted = Ends { range: range.clone(), order: Order::NewestFirst, most: READS_MAX, bytes_max: 0 };
+            let jobs = self.client.ended(&self.view, &wanted)?;
+            let jobs = jobs.into_iter().map(|archived| (EndKey::of(&archived.job), Some((archived, false))));
+            self.add(jobs.collect(), READS_MAX, range.start);
+            Ok(self)
+        })
+        .await?
+    }
+
+    async fn add_of_history(mut self, api: &Api, connection: &Connection, start: Timestamp) -> Result<Self, Problem> {
+        let Some(range) = self.left_from(start) else { return Ok(self) };
+        let (start, most) = (range.start, self.page.room() + 1);
+        let rows = connection.jobs(&JobQuery { range, most, ..self.filter.for_history() }).await?;
+        api.run_blocking(move || {
+            let jobs = rows.into_iter().map(|(key, row)| (key, self.newest_form(key, row))).collect();
+            self.add(jobs, most, start);
+            self
+        })
+        .await
+    }
+
+    /// The job of a row, and whether only the history has it. `None` if the job was retried since.
+    fn newest_form(&self, key: EndKey, row: Option<Archived>) -> Option<(Archived, bool)> {
+        let own = self.view.whole_job(key.id).or_else(|| self.client.archived(key.id).ok().flatten());
+        match own {
+            Some(own) if EndKey::of(&own.job) == key => Some((own, false)),
+            Some(own) if row.as_ref().is_none_or(|row| row.job.submitted_at == own.job.submitted_at) => None,
+            // Another job may have the id, after its idempotency key was forgotten.
+            _ => row.map(|row| (row, true)),
+        }
+    }
+
+    /// Adds jobs that were read down to `start`, unless there are `most` of them.
+    fn add(&mut self, jobs: Vec<(EndKey, Option<(Archived, bool)>)>, most: usize, start: EndKey) {
+        let cut_at = jobs.get(most - 1).map(|(key, _)| *key);
+        for (key, job) in jobs {
+            let Some((archived, is_old)) = job.filter(|(archived, _)| self.filter.takes(&archived.job)) else {
+                continue;
+            };
+            if !self.page.push(cursor_of(key), || JobBody::of_archived(&self.view, archived, is_old)) {
+                return;
+            }
+        }
+        self.left.end = start;
+        cut_at.into_iter().for_each(|key| self.stop_at(key));
+    }
+}
+
+/// The position in the request's cursor.
+pub fn position(request: &Request) -> Option<EndKey> {
+    after(request).map(key_of)
+}
+
+pub fn cursor_of(key: EndKey) -> [u8; CURSOR_BYTES] {
+    let mut cursor = [0; CURSOR_BYTES];
+    cursor[..8].copy_from_slice(&key.at.0.to_be_bytes());
+    cursor[8..].copy_from_slice(&key.id.0);
+    cursor
+}
+
+fn key_of(cursor: [u8; CURSOR_BYTES]) -> EndKey {
+    let at = Timestamp(u64::from_be_bytes(std::array::from_fn(|place| cursor[place])));
+    EndKey { at, id: JobId(std::array::from_fn(|place| cursor[8 + place])) }.min(EndKey::MAX)
+}

@@ -1,0 +1,156 @@
+//! `history …`: the history of jobs in PostgreSQL.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::client::{Call, Client};
+use super::error::{Failure, Kind};
+use super::job::fresh;
+use super::members::say;
+use super::suggested::Suggested;
+use super::{Remote, idle, output};
+use crate::{clock, database};
+
+/// Ids of differing jobs that are shown.
+const SHOWN_MAX: usize = 20;
+
+const COUNTS: &[(&str, &str)] = &[
+    ("completed", "completed"),
+    ("failed", "failed"),
+    ("cancelled", "cancelled"),
+    ("mean wait ms", "wait_ms_mean"),
+    ("mean run ms", "run_ms_mean"),
+    ("max run ms", "run_ms_max"),
+    ("price", "price"),
+];
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// How far the database is, what it lacks, and alarms with what to do
+    Status,
+    /// Count finished jobs, with their times and prices
+    Stats(StatsArgs),
+    /// Compare the finished jobs of a node with the database; exit code 7 if they differ
+    Check,
+    /// Write the jobs that the nodes keep to the database again, which is harmless
+    Rewind {
+        /// Only jobs that ended at or after this time: RFC 3339, or a day in UTC
+        #[arg(long, value_name = "TIME", value_parser = time)]
+        since: Option<String>,
+    },
+    /// Print the SQL that makes the tables. Nodes run it themselves
+    #[command(args(idle(&["node", "patience", "json"])))]
+    Schema,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct StatsArgs {
+    /// One row for each type, client, worker or error code
+    #[arg(long, value_name = "WHAT", value_parser = Suggested(&["type", "client", "worker", "error"]))]
+    by: Option<String>,
+    /// Only the one with this name
+    #[arg(long, requires = "by")]
+    name: Option<String>,
+    /// Rows for each hour, day or month, in UTC
+    #[arg(long, value_parser = Suggested(&["hour", "day", "month"]))]
+    step: Option<String>,
+    /// Only jobs that ended in the hour of this time, or later: RFC 3339, or a day in UTC
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<String>,
+    /// Only jobs that ended in hours that begin before this time
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<String>,
+}
+
+/// A day stands for its start in UTC. Nodes check all other forms.
+pub(super) fn time(text: &str) -> Result<String, std::convert::Infallible> {
+    let is_day = text.len() == "2030-01-31".len() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    Ok(if is_day { format!("{text}T00:00:00Z") } else { text.to_owned() })
+}
+
+pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
+    match command {
+        Command::Status => {
+            let status = remote.client()?.call(&Call::get("/history/status")).await?.body;
+            if remote.json { output::json(&status) } else { output::thing(&status) }
+        }
+        Command::Stats(args) => stats(&args, remote).await,
+        Command::Check => check(&remote.client()?, remote).await,
+        Command::Rewind { since } => {
+            let call = Call::post("/history/rewind").body(json!({ "since": since })).idempotent();
+            let answer = remote.client()?.call(&call).await?.body;
+            if remote.json { output::json(&answer) } else { output::line("the leader writes these jobs again") }
+        }
+        Command::Schema => output::bytes(database::schema_text("ciro").as_bytes()),
+    }
+}
+
+async fn stats(args: &StatsArgs, remote: &Remote) -> Result<(), Failure> {
+    let given =
+        [("by", &args.by), ("name", &args.name), ("step", &args.step), ("since", &args.since), ("until", &args.until)];
+    let given = given.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+    let call = given.fold(Call::get("/history/stats"), |call, (name, value)| call.query(name, value));
+    let answer = remote.client()?.call(&call).await?.body;
+    if remote.json {
+        return output::json(&answer);
+    }
+    let mut rows = answer["rows"].as_array().cloned().unwrap_or_default();
+    let length = match args.step.as_deref() {
+        Some("month") => "2030-01".len(),
+        Some("day") => "2030-01-31".len(),
+        _ => "2030-01-31T12:00".len(),
+    };
+    rows.iter_mut().for_each(|row| row["step"] = json!(row["at"].as_str().and_then(|at| at.get(..length))));
+    let keys = [args.step.as_deref().map(|step| (step, "step")), args.by.as_deref().map(|by| (by, "name"))];
+    output::list(&rows, &keys.into_iter().flatten().chain(COUNTS.iter().copied()).collect::<Vec<_>>())?;
+    if answer["truncated"] == true {
+        say(&format!("only the first {} rows are shown: use a larger --step, --name, or less time", rows.len()));
+    }
+    say(&format!("complete until {}", output::cell(&answer["complete_until"])));
+    Ok(())
+}
+
+async fn check(client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let unwritten = wait_for_writer(client, remote.patience()).await?;
+    let (mut compared, mut differing, mut call) = (0, Vec::new(), fresh("/history/check"));
+    let bar = output::progress(0, "comparing");
+    let complete_until = loop {
+        let mut part = client.call(&call).await?.body;
+        compared += part["compared"].as_u64().unwrap_or(0);
+        differing.extend(part["differing"].as_array().into_iter().flatten().map(output::cell));
+        bar.set_message(format!("comparing: {compared} jobs so far"));
+        let Some(cursor) = part["next_cursor"].as_str() else { break part["complete_until"].take() };
+        call = fresh("/history/check").query("cursor", cursor);
+    };
+    bar.finish_and_clear();
+    if remote.json {
+        output::json(&json!({ "compared": compared, "differing": differing, "complete_until": complete_until }))?;
+    } else {
+        differing.iter().take(SHOWN_MAX).try_for_each(|id| output::line(id))?;
+        let until = output::cell(&complete_until);
+        output::line(&format!("{compared} jobs that ended before {until} were compared: {} differ", differing.len()))?;
+    }
+    if unwritten > 0 {
+        say(&format!("{unwritten} newer jobs were not written yet; `history status` shows why"));
+    }
+    let differ = Failure::new(Kind::Untrue, "the database differs from the node");
+    if differing.is_empty() { Ok(()) } else { Err(differ.hint("`history rewind` writes the node's jobs again")) }
+}
+
+/// Waits until the database has the jobs that had ended when this began. Returns how many it lacks after `limit`.
+async fn wait_for_writer(client: &Client, limit: Duration) -> Result<u64, Failure> {
+    let (begun, now) = (clock::instant(), crate::submission::json_format::time(clock::now()));
+    loop {
+        let status: Value = client.call(&Call::get("/history/status")).await?.body;
+        let unwritten = status["unwritten"].as_u64().unwrap_or(0);
+        let is_current = status["complete_until"].as_str().is_some_and(|until| *until >= *now);
+        if status["lag_ms"] == 0 || is_current || status["state"] == "disabled" {
+            return Ok(0);
+        }
+        if begun.elapsed() >= limit {
+            return Ok(unwritten);
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}

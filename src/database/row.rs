@@ -1,0 +1,205 @@
+//! The row of a job's end.
+//!
+//! Texts and bytes of clients and workers may hold secrets, so a row has only those that [`Include`] names. That holds
+//! for its `record`, too: the job in the format of the archive, from which the API shows it.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use crate::domain::archive::Archived;
+use crate::domain::ends::{AttemptTimes, EndKey};
+use crate::domain::job::{Cause, Source, Transition};
+use crate::domain::{Job, JobState};
+
+/// Stands in an old job for a text that the history does not have.
+const NOT_KEPT: &str = "(not kept in the history)";
+
+/// What is written besides facts about the job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Include {
+    pub error_text: bool,
+    pub input_uri: bool,
+    pub input: bool,
+    pub output: bool,
+    /// Each of them is cut to this length.
+    pub bytes_max: usize,
+}
+
+#[derive(Clone, Debug)]
+pub struct Row {
+    pub job: Arc<Job>,
+    pub(super) client: Option<String>,
+    pub(super) attempt: Option<AttemptTimes>,
+    pub(super) steps: Option<String>,
+    pub(super) tags: Option<String>,
+    pub(super) error_text: Option<String>,
+    pub(super) input_uri: Option<String>,
+    pub(super) input: Option<Arc<[u8]>>,
+    pub(super) output: Option<Arc<[u8]>>,
+    pub(super) record: Vec<u8>,
+}
+
+impl Row {
+    /// `token_client`: the name of the client whose token submitted the job, if it is still known. Input and output
+    /// must be cut already.
+    pub fn of(archived: Archived, token_client: Option<&str>, include: Include) -> Self {
+        let record = without_texts(&archived).to_bytes();
+        let Archived { job, payload, output, .. } = archived;
+        let named = job.spec.client_address.as_deref().or(token_client).map(|name| text(name, usize::MAX));
+        let error = job.error.as_ref().filter(|_| include.error_text && job.state != JobState::Completed);
+        Self {
+            client: named.or_else(|| owner(job.source)),
+            attempt: job.deciding_attempt(),
+            steps: steps(&job),
+            tags: array(&job.spec.tags),
+            error_text: error.map(|error| text(&error.detail, include.bytes_max)),
+            input_uri: job
+                .spec
+                .input
+                .uri
+                .as_ref()
+                .filter(|_| include.input_uri)
+                .map(|uri| text(uri, include.bytes_max)),
+            input: payload.filter(|_| include.input),
+            output: output.filter(|_| include.output),
+            record,
+            job,
+        }
+    }
+
+    pub fn key(&self) -> EndKey {
+        EndKey::of(&self.job)
+    }
+
+    /// About as many bytes as are sent for it.
+    pub fn bytes(&self) -> usize {
+        let texts = [&self.steps, &self.tags, &self.error_text, &self.input_uri].into_iter().flatten().map(String::len);
+        let bytes = [&self.input, &self.output].into_iter().flatten().map(|bytes| bytes.len());
+        texts.chain(bytes).sum::<usize>() + self.record.len() + 300
+    }
+
+    /// Removes everything that a database with another encoding than UTF-8 may refuse.
+    pub fn remove_texts(&mut self) {
+        (self.tags, self.error_text, self.input_uri) = (None, None, None);
+        self.client = self.client.take().filter(|client| client.is_ascii());
+    }
+
+    /// The rows of the job's earlier ends, one for each millisecond.
+    pub fn earlier_ends(&self) -> Vec<Self> {
+        let row = |job: Job| {
+            let archived = Archived { job: Arc::new(job), payload: None, output: None, settlement: None };
+            Self {
+                client: self.client.clone(),
+                tags: self.tags.clone(),
+                ..Self::of(archived, None, Include::default())
+            }
+        };
+        let mut rows: Vec<Self> = self.job.earlier_ends().map(row).filter(|row| row.key() != self.key()).collect();
+        rows.dedup_by_key(|row| row.key());
+        rows
+    }
+}
+
+/// The value of the column `owner`.
+pub(super) fn owner(source: Source) -> Option<String> {
+    match source {
+        Source::Client(client) => Some(hex::encode(client.0)),
+        Source::Api | Source::Kafka | Source::Chain => None,
+    }
+}
+
+/// The job of a row, with the texts that the row has. `None` if a newer version wrote it in another format.
+pub(super) fn job_of(record: &[u8], error_text: Option<String>, input_uri: Option<String>) -> Option<Archived> {
+    let mut archived = Archived::from_bytes(record).ok()?;
+    let job = Arc::make_mut(&mut archived.job);
+    if let Some(error) = &mut job.error {
+        error.detail = error_text.unwrap_or_else(|| NOT_KEPT.to_owned());
+    }
+    if let Some(uri) = &mut job.spec.input.uri {
+        *uri = input_uri.as_deref().unwrap_or(NOT_KEPT).into();
+    }
+    Some(archived)
+}
+
+/// The job without texts, bytes, signatures and bids. Its callback is left out too: that changes after the end.
+fn without_texts(archived: &Archived) -> Archived {
+    let mut job = Job::clone(&archived.job);
+    (job.spec.callback_url, job.callback) = (None, None);
+    job.spec.input.uri = job.spec.input.uri.map(|_| "".into());
+    job.error.iter_mut().for_each(|error| error.detail.clear());
+    job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
+    for run in &mut job.runs {
+        run.award.evidence = None;
+        if let Some(crate::domain::run::Vote::Failure(error)) = run.ballot.as_mut().and_then(|it| it.vote.as_mut()) {
+            error.detail.clear();
+        }
+    }
+    Archived { job: Arc::new(job), payload: None, output: None, settlement: archived.settlement.clone() }
+}
+
+/// The history as JSON; `None` if the row's times tell all of it.
+fn steps(job: &Job) -> Option<String> {
+    let (last, earlier) = job.history.split_last()?;
+    let usual = [Cause::Submitted, Cause::Awarded, Cause::Started].into_iter().take(earlier.len());
+    if earlier.iter().map(|line| line.cause).eq(usual) && last.cause.as_str() == job.state.as_str() {
+        return None;
+    }
+    let step = |line: &Transition| {
+        let worker = line.worker.map(|worker| worker.to_string());
+        json!({"at_ms": line.at.0, "cause": line.cause.as_str(), "attempt": line.attempt, "worker_id": worker})
+    };
+    Some(json!(job.history.iter().map(step).collect::<Vec<_>>()).to_string())
+}
+
+/// At most `most` bytes of a text, without NUL, which PostgreSQL does not accept.
+pub(super) fn text(text: &str, most: usize) -> String {
+    let fits = |(at, letter): &(usize, char)| at + letter.len_utf8() <= most;
+    text.char_indices().take_while(fits).map(|(_, letter)| letter).filter(|letter| *letter != '\0').collect()
+}
+
+/// An array as a literal, because the arrays of a batch differ in length. `None` if it is empty.
+fn array(items: &[String]) -> Option<String> {
+    let quoted = |item: &String| format!("\"{}\"", text(item, usize::MAX).replace('\\', "\\\\").replace('"', "\\\""));
+    (!items.is_empty()).then(|| format!("{{{}}}", items.iter().map(quoted).collect::<Vec<_>>().join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::job::JobError;
+    use crate::domain::{Command, JobId, PeerId, fixtures};
+
+    /// A cancelled job with a secret in every text.
+    fn with_secrets() -> Archived {
+        let id = JobId([1; 16]);
+        let state = fixtures::state(PeerId([1; 32]), 1, [id], vec![Command::Cancel { job: id, reason: String::new() }]);
+        let mut archived = state.whole_job(id).unwrap();
+        let job = Arc::make_mut(&mut archived.job);
+        job.error = Some(Box::new(JobError { code: "cancelled".to_owned(), detail: "a\0 hunter2 é".to_owned() }));
+        job.spec.input.uri = Some("https://a.example/?key=hunter2".into());
+        job.spec.callback_url = Some("https://b.example/hunter2".into());
+        (archived.payload, archived.output) = (Some(b"hunter2"[..].into()), Some(b"hunter2"[..].into()));
+        archived
+    }
+
+    #[test]
+    fn by_default_a_row_has_no_text_of_a_client_or_worker() {
+        let row = Row::of(with_secrets(), None, Include::default());
+        assert_eq!((&row.error_text, &row.input_uri, &row.input, &row.output), (&None, &None, &None, &None));
+        assert!(!row.record.windows(7).any(|bytes| bytes == b"hunter2"));
+        let shown = job_of(&row.record, None, None).unwrap().job;
+        assert_eq!((shown.error.as_ref().unwrap().detail.as_str(), &shown.history), (NOT_KEPT, &row.job.history));
+    }
+
+    #[test]
+    fn included_texts_are_cut_between_characters_and_have_no_nul() {
+        let row = Row::of(with_secrets(), None, Include { error_text: true, bytes_max: 12, ..Include::default() });
+        assert_eq!((row.error_text.as_deref(), row.input_uri), (Some("a hunter2 "), None));
+    }
+
+    #[test]
+    fn a_record_of_an_unknown_format_is_no_job() {
+        assert_eq!(job_of(b"\xff\xff", None, None), None);
+    }
+}

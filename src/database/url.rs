@@ -1,0 +1,120 @@
+//! Reads a database URL. The client library knows neither `sslrootcert` nor the modes that verify a certificate, so
+//! these two parameters are taken out first.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use tokio_postgres::Config;
+use tokio_postgres::config::Host;
+
+use super::error::{Error, Kind};
+
+/// The values of `sslmode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsMode {
+    Disable,
+    /// Encrypts, and accepts any certificate unless a file of authorities is named.
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+pub struct Target {
+    pub config: Config,
+    pub tls: TlsMode,
+    pub ca_file: Option<PathBuf>,
+}
+
+pub fn parse(url: &str) -> Result<Target, Error> {
+    // A password may contain a question mark.
+    let start = url.find('@').unwrap_or(0);
+    let (base, query) = url[start..].find('?').map_or((url, ""), |at| (&url[..start + at], &url[start + at + 1..]));
+    let is_ours = |pair: &&str| pair.starts_with("sslmode=") || pair.starts_with("sslrootcert=");
+    let others: Vec<&str> = query.split('&').filter(|pair| !pair.is_empty() && !is_ours(pair)).collect();
+    let plain = if others.is_empty() { base.to_owned() } else { format!("{base}?{}", others.join("&")) };
+    let config: Config = plain.parse().map_err(|error| invalid(url, &error))?;
+    if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
+        return Err(misconfigured("has no host; for a socket, add host=/var/run/postgresql as a parameter"));
+    }
+    let tls = match parameter(query, "sslmode").as_deref() {
+        None if is_local(&config) => TlsMode::Disable,
+        None | Some("verify-full") => TlsMode::VerifyFull,
+        Some("verify-ca") => TlsMode::VerifyCa,
+        Some("require") => TlsMode::Require,
+        Some("disable") => TlsMode::Disable,
+        Some(_) => {
+            return Err(misconfigured(
+                "needs sslmode verify-full, verify-ca, require or disable; with prefer or allow, anybody in between \
+                 could turn TLS off",
+            ));
+        }
+    };
+    let ca_file = parameter(query, "sslrootcert").filter(|file| file != "system").map(PathBuf::from);
+    Ok(Target { config, tls, ca_file })
+}
+
+fn parameter(query: &str, name: &str) -> Option<String> {
+    let url = reqwest::Url::parse(&format!("query:?{}", query.replace('+', "%2B"))).ok()?;
+    url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+}
+
+/// Whether the connection stays on this machine.
+fn is_local(config: &Config) -> bool {
+    let is_local = |host: &Host| match host {
+        Host::Tcp(name) => name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()),
+        Host::Unix(_) => true,
+    };
+    config.get_hosts().iter().all(is_local) && config.get_hostaddrs().iter().all(IpAddr::is_loopback)
+}
+
+fn invalid(url: &str, error: &tokio_postgres::Error) -> Error {
+    // With a second @, a part of the password is taken for something else, and the cause could quote it.
+    let cause = std::error::Error::source(error).filter(|_| url.matches('@').count() < 2);
+    let cause = cause.map_or_else(|| "write an @ in the password as %40".to_owned(), ToString::to_string);
+    misconfigured(&format!("is not valid: {cause}"))
+}
+
+fn misconfigured(problem: &str) -> Error {
+    Error::new(Kind::Misconfigured, format!("the URL of the database {problem}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_verified_unless_the_database_is_on_this_machine() {
+        for (url, tls) in [
+            ("postgresql://localhost/ciro", TlsMode::Disable),
+            ("postgres://ciro@[::1]:5433/ciro", TlsMode::Disable),
+            ("postgresql:///ciro?host=/var/run/postgresql", TlsMode::Disable),
+            ("postgresql://db.example/ciro", TlsMode::VerifyFull),
+            ("postgresql://localhost,db.example/ciro", TlsMode::VerifyFull),
+            ("postgresql://localhost/ciro?hostaddr=192.0.2.1", TlsMode::VerifyFull),
+            ("postgresql://localhost/ciro?sslmode=require", TlsMode::Require),
+            ("postgresql://db.example/ciro?connect_timeout=3&sslmode=verify-ca", TlsMode::VerifyCa),
+        ] {
+            assert_eq!(parse(url).unwrap().tls, tls, "{url}");
+        }
+    }
+
+    #[test]
+    fn passwords_and_files_may_have_special_characters() {
+        let target = parse("postgresql://ciro:a?b%40c@db/ciro?sslrootcert=/a%20b/c+d.pem&application_name=x").unwrap();
+        assert_eq!(target.config.get_password(), Some(&b"a?b@c"[..]));
+        assert_eq!((target.ca_file, target.config.get_application_name()), (Some("/a b/c+d.pem".into()), Some("x")));
+    }
+
+    #[test]
+    fn errors_name_the_cause_and_never_the_password() {
+        for (url, cause) in [
+            ("postgresql://ciro:hunter2@db/ciro?sslmode=prefer", "could turn TLS off"),
+            ("postgresql://ciro:hunter2@db/ciro?colour=red", "colour"),
+            ("postgresql://ciro:a@b?hunter2=x@db/ciro", "%40"),
+            ("postgresql:///ciro", "has no host"),
+        ] {
+            let message = parse(url).err().unwrap().to_string();
+            assert!(message.contains(cause) && !message.contains("hunter2"), "{message}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Reports each job that ends in this term to the metrics and the traces.
+//!
+//! This is best effort: it holds nothing back for a later leader, so a few jobs are missed when the leader changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Duty, Options, TermContext};
+use crate::consensus;
+use crate::domain::journal::{Entry, Event};
+use crate::domain::{Job, State};
+use crate::telemetry::{metrics, traces};
+
+/// Events that are read while the state is locked.
+const AT_ONCE: usize = 256;
+
+pub(super) struct JobEnds {
+    /// The last event that was looked at.
+    seen: u64,
+}
+
+impl JobEnds {
+    pub fn of(term: &TermContext) -> Self {
+        Self { seen: term.context.client.read(|state| state.journal().last_seq()) }
+    }
+
+    /// The jobs that have ended in the next events; `None`: there are no more events.
+    fn next(&mut self, state: &State) -> Option<Vec<Arc<Job>>> {
+        let events = state.journal().after(self.seen, AT_ONCE);
+        self.seen = events.last()?.seq;
+        let ended = |entry: &Entry| match entry.event {
+            Event::Job { job, state: new, .. } if new.is_final() => state.job(job).cloned(),
+            _ => None,
+        };
+        Some(events.iter().filter_map(ended).filter(|job| job.state.is_final()).collect())
+    }
+}
+
+impl Duty for JobEnds {
+    const NAME: &'static str = "job_ends";
+
+    fn period(&self, _: &Options) -> Duration {
+        Duration::from_millis(100)
+    }
+
+    async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
+        while (metrics::enabled() || traces::is_enabled())
+            && let Some(jobs) = term.context.client.read(|state| self.next(state))
+        {
+            for job in jobs {
+                traces::job_ended(&job);
+                if let Some((wait, run)) = job.wait_ms().zip(job.run_ms()) {
+                    metrics::job_ran(&job.spec.kind, Duration::from_millis(wait), Duration::from_millis(run));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}
