@@ -7,6 +7,7 @@ set -uo pipefail
 . "$(dirname "$0")/lib.sh"
 . "$(dirname "$0")/devnet-kafka.sh"
 . "$(dirname "$0")/devnet-chain.sh"
+. "$(dirname "$0")/devnet-observe.sh"
 . "$(dirname "$0")/demo.sh"
 
 RUN=${CIRO_DEVNET_DIR:-$ROOT/run/devnet}
@@ -21,13 +22,16 @@ usage() {
 scripts/devnet.sh — a ciro network on this machine
 
   scripts/devnet.sh                       build, start 3 nodes, 3 workers and a broker, run the demo, keep it running
-  scripts/devnet.sh up [N] [--workers M] [--kafka embedded|apache|none] [--chain] [--secure]
+  scripts/devnet.sh up [N] [--workers M] [--kafka embedded|apache|none] [--chain] [--secure] [--postgres] [--observe]
                                           build and start a new network of N nodes (3) and M workers (N), with
                                           a Kafka broker without storage (embedded), Apache Kafka, or none;
                                           --chain: jobs are settled on a local Starknet node, which is
                                           built at first use (half an hour);
                                           --secure: the API requires tokens from the first moment on, as in
-                                          production. The file admin.token has one for everything
+                                          production. The file admin.token has one for everything;
+                                          --postgres: the end of every job is written to a PostgreSQL;
+                                          --observe: Prometheus with the alerts, and Grafana with the dashboards
+                                          if it is installed
   scripts/devnet.sh demo [--kill-leader] [--all] [DIR]
                                           one job per file of DIR (default: this repository's src), digests
                                           compared with the local ones; some also through Kafka, and
@@ -151,6 +155,7 @@ launch() { # DIR COMMAND...: in a session of its own, so that nothing of ours st
 launch_node() {
   local dir=$1
   local -a settings
+  export_history_settings
   mapfile -t settings < <(kafka_settings; chain_settings; ! secured || printf 'CIRO__CLUSTER__TOKENS=required\n')
   CIRO__API__BIND="127.0.0.1:$(cat "$dir/api.port")" \
     CIRO__NETWORK__P2P_PORT="$(cat "$dir/p2p.port")" \
@@ -224,6 +229,8 @@ write_configuration() {
 
 prepare() { # NODES WORKERS: directories, keys, ports
   local i dir id port list=''
+  stop_observers
+  postgres remove
   rm -rf "$RUN"
   mkdir -p "$RUN" || die "cannot write to $RUN"
   : >"$RUN/this-is-a-devnet"
@@ -259,7 +266,7 @@ check_run_dir() {
 }
 
 up() {
-  local nodes=3 workers='' kafka=embedded chain=no secure=no dir
+  local nodes=3 workers='' kafka=embedded chain=no secure=no postgres=no observe=no dir
   while [ $# -gt 0 ]; do
     case "$1" in
       --workers) workers=${2:-}; shift 2 || die "--workers needs a number" ;;
@@ -268,6 +275,8 @@ up() {
       --kafka=*) kafka=${1#*=}; shift ;;
       --chain) chain=yes; shift ;;
       --secure) secure=yes; shift ;;
+      --postgres) postgres=yes; shift ;;
+      --observe) observe=yes; shift ;;
       *) nodes=$1; shift ;;
     esac
   done
@@ -280,6 +289,8 @@ up() {
   if anything_running; then
     [ "$chain" = no ] || has_chain || die "the running network in $RUN has no chain. Stop it first: scripts/devnet.sh down"
     [ "$secure" = no ] || secured || die "the running network in $RUN requires no tokens. Stop it first: scripts/devnet.sh down"
+    [ "$postgres" = no ] || has_postgres || die "the running network in $RUN has no database. Stop it first: scripts/devnet.sh down"
+    [ "$observe" = no ] || is_observed || die "the running network in $RUN has no Prometheus. Stop it first: scripts/devnet.sh down"
     say "a network is already running in $RUN (to stop it: scripts/devnet.sh down)"
     wait_until "$READY_SECS" -- all_ready
     return 0
@@ -292,10 +303,13 @@ up() {
   trap 'down >/dev/null' EXIT # half a network helps nobody
   start_kafka "$kafka"
   [ "$chain" = no ] || start_chain
+  [ "$postgres" = no ] || start_postgres
+  [ "$observe" = no ] || prepare_observers
   while read -r dir; do dirs+=("$dir"); launch_member "$dir"; done < <(members node; members worker)
   wait_until "$READY_SECS" "${dirs[@]}" -- all_ready
   [ "$secure" = no ] || first_token
   [ "$workers" = 0 ] || wait_until "$READY_SECS" "${dirs[@]}" -- workers_online "$workers"
+  ! is_observed || start_observers
   trap - EXIT
   tell_of_slow_disk
   say "the cluster is healthy: leader is $(basename "$(leader_dir)")"
@@ -346,6 +360,7 @@ resume() {
   [ -x "$(bin ciro-coordinator)" ] || build_network no
   resume_kafka
   ! has_chain || wakes "$RUN/chain" || restart_chain
+  ! has_postgres || start_postgres
   while read -r dir; do
     wakes "$dir" && continue
     dirs+=("$dir")
@@ -354,6 +369,7 @@ resume() {
   wait_until "$READY_SECS" "${dirs[@]}" -- all_ready
   wait_until "$READY_SECS" "${dirs[@]}" -- workers_online "$(members worker | wc -l)"
   accept_kafka
+  ! is_observed || start_observers
   say "the network in $RUN is back: leader is $(basename "$(leader_dir)")"
 }
 
@@ -387,6 +403,8 @@ down() {
   [ ${#waiting[@]} -gt 0 ] && wait "${waiting[@]}"
   stop_kafka # after the nodes, which take their leave of it
   stop_chain
+  stop_observers
+  postgres stop
   say "stopped. To start the network again with its data, run scripts/devnet.sh resume; the next up deletes the data in $RUN"
 }
 
@@ -424,8 +442,8 @@ status_json() {
   {
     members node | while read -r dir; do node_json "$dir"; done
     members worker | while read -r dir; do worker_json "$dir"; done
-  } | jq -s --arg run "$RUN" --argjson kafka "$(kafka_json)" --argjson chain "$(chain_json)" \
-    '{nodes: map(select(has("node_id"))), workers: map(select(has("worker_id"))), kafka: $kafka, chain: $chain, run_dir: $run}'
+  } | jq -s --arg run "$RUN" --argjson kafka "$(kafka_json)" --argjson chain "$(chain_json)" --argjson others "$(observers_json)" \
+    '{nodes: map(select(has("node_id"))), workers: map(select(has("worker_id"))), kafka: $kafka, chain: $chain, run_dir: $run} + $others'
 }
 
 status() {
@@ -488,6 +506,7 @@ ${BOLD}try next${PLAIN}
 TEXT
   what_next_kafka
   what_next_chain "$cli"
+  what_next_observers "$cli"
   cat <<TEXT
   kill the leader             scripts/devnet.sh demo --kill-leader
   what it is doing            scripts/devnet.sh status; scripts/devnet.sh logs 1 -f

@@ -13,7 +13,7 @@ set -uo pipefail
 . "$(dirname "$0")/test-places.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts tests clippy features broker chaos demo contracts chain stories upgrade places docs dependencies advisories fuzz)
+STEPS=(format scripts alerts tests clippy features broker chaos demo contracts chain stories upgrade places docs dependencies advisories fuzz)
 LONG=' stories upgrade places docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
@@ -40,6 +40,12 @@ step_scripts() {
   options_as_documented && demo_table_is_short || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh contracts/*.sh .ci/run
+}
+
+step_alerts() {
+  local promtool
+  promtool=$(type -P promtool) || promtool=$(unpacked prometheus)/usr/bin/promtool || return
+  "$promtool" check rules deploy/prometheus/ciro.yml && "$promtool" test rules deploy/prometheus/ciro.test.yml
 }
 
 # What takes too long to be run here is asked for help behind its options: before that it refuses those it does not know.
@@ -90,14 +96,14 @@ cargo_test() { need_openssl && cargo test --locked --workspace "${FEATURES[@]}" 
 # at_a_time N: tests for each core. Most of them wait for an election or a deadline.
 at_a_time() { export RUST_TEST_THREADS=${WANTED_THREADS:-$(($(nproc) * $1))}; }
 
-# The stories about Kafka start a real broker: it is fetched here, where one sees it.
+# Stories start a real Kafka and a real PostgreSQL: they are fetched here, where one sees it.
 step_tests() {
   local status=0
   need_tools strace
   at_a_time 4
   cargo_test --no-fail-fast --lib --bins || status=1
   at_a_time 2
-  scripts/kafka.sh fetch && cargo_test --no-fail-fast --test '*' && replay_as_documented || status=1
+  scripts/kafka.sh fetch && scripts/postgres.sh fetch && cargo_test --no-fail-fast --test '*' && replay_as_documented || status=1
   return "$status"
 }
 
@@ -169,7 +175,7 @@ step_broker() {
 # What the README and the guides have people try, word for word: the leader dies while jobs run, nodes are killed and paused.
 step_demo() {
   need_tools kcat
-  debug_network demo && demo_on 'up 3 --kafka embedded' tried && demo_with_tokens
+  debug_network demo && demo_on 'up 3 --kafka embedded --postgres --observe' tried && demo_with_tokens
 }
 
 # The demo on a network that requires tokens: it needs no change, callers without a token get nothing, and nobody else
@@ -223,9 +229,26 @@ demo_on() {
 tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' || return
-  for guide in jobs workers kafka callbacks; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
+  for guide in jobs workers kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
+  dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }
+}
+
+# Prometheus reads all nodes and takes every query of its dashboard; PostgreSQL takes those of the other one.
+dashboards_work() {
+  local prometheus query deadline=$((SECONDS + 60))
+  prometheus=$(scripts/devnet.sh status --json | jq -r .prometheus)/api/v1/query
+  until curl -sf "$prometheus" --data-urlencode 'query=count(ciro_history_lag_seconds)' | jq -e '.data.result[0].value[1] == "3"' >/dev/null; do
+    [ "$SECONDS" -lt "$deadline" ] || { say 'Prometheus does not read all nodes'; return 1; }
+    sleep 0.5
+  done
+  while read -r query; do
+    curl -sf -o /dev/null "$prometheus" --data-urlencode "query=$query" || { say "Prometheus refuses: $query"; return 1; }
+  done < <(jq -r '.. | .expr? // empty | gsub("\\$job"; "ciro") | gsub("\\$__[a-z_]+"; "1m")' deploy/grafana/cluster.json)
+  jq -r '.. | .rawSql? // empty | gsub("\\$\\{schema\\}"; "ciro") | gsub("\\$\\{step\\}"; "day")
+    | gsub("\\$__timeFilter\\((?<column>[a-z_]+)\\)"; "\(.column) < now()") + ";"' deploy/grafana/history.json |
+    scripts/postgres.sh psql --dir "$CIRO_DEVNET_DIR/postgres" -v ON_ERROR_STOP=1 -o /dev/null
 }
 
 tried_on_chain() { as_documented docs/guides/settlement.md 'Try it'; }
