@@ -108,8 +108,8 @@ END
 
 # slowest_ms PATH CONDITION: the slowest of five requests, whose answers must meet the condition.
 slowest_ms() {
-  local turn begun slowest=0
-  for turn in {1..5}; do
+  local begun slowest=0
+  for _ in {1..5}; do
     begun=$(now_ms)
     shows "$1" "$2" >/dev/null || die "the answer to $1 does not meet $2"
     slowest=$(($(now_ms) - begun > slowest ? $(now_ms) - begun : slowest))

@@ -98,8 +98,8 @@ unpacked() {
     [ ! -d "$home" ] || exit 0
     step "unpacking Debian's package $1 into $home"
     apt-cache show "$1" >/dev/null 2>&1 || as_root apt-get update -qq
-    mapfile -t libraries < <(apt-cache depends --important "$1" | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
-    part=$(mktemp -d) && cd "$part" && trap 'rm -rf "$part"' EXIT && apt_install "${libraries[@]}" &&
+    mapfile -t needed < <(apt-cache depends --important "$1" | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+    part=$(mktemp -d) && cd "$part" && trap 'rm -rf "$part"' EXIT && apt_install "${needed[@]}" &&
       apt-get download -qq "$1" 2>/dev/null && dpkg -x ./*.deb "$home.part" && mv "$home.part" "$home"
   ) 8>"$home.lock" >&2 || { warn "could not unpack the package $1"; return 1; }
   printf '%s' "$home"
