@@ -353,7 +353,11 @@ impl NodeContext {
 
     /// The time stamp for the next log entry: never before the previous one, and always advancing.
     pub fn log_now(&self) -> Timestamp {
-        self.log_clock.now(self.applied.now().max(self.wall_clocks.now()))
+        match self.wall_clocks.reading() {
+            (wall, true) => self.log_clock.now(self.applied.now().max(wall)),
+            // No entry is stamped with a time that nothing confirms, and the log's clock must not keep it.
+            (wall, false) => self.log_clock.now(self.applied.now()).max(wall),
+        }
     }
 
     /// Bytes free on disk, at most [`FREE_SPACE_INTERVAL`] old.

@@ -5,7 +5,6 @@
 //! meanwhile. Instead, this clock continues from the latest known time at 90 % of the true speed, until the wall
 //! clock is ahead again.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -18,19 +17,9 @@ pub(super) struct LogClock {
     /// The last time that was taken from `outside`, and when. Later times are computed from it, so that no fraction
     /// is lost between calls.
     anchor: Mutex<Option<(Timestamp, Instant)>>,
-    /// The last term in which this node stamped an entry.
-    term: AtomicU64,
 }
 
 impl LogClock {
-    /// Called before an entry of `term` is stamped. A new leader forgets the times that it returned before: they are in
-    /// no entry, and may come from a wrong clock.
-    pub fn lead(&self, term: u64) {
-        if self.term.fetch_max(term, Ordering::AcqRel) < term {
-            *self.anchor.lock() = None;
-        }
-    }
-
     /// The current time, never before the last returned one. `outside`: the later one of the members' time and the
     /// state's.
     pub fn now(&self, outside: Timestamp) -> Timestamp {
@@ -58,18 +47,7 @@ pub(crate) fn advance(anchor: &mut Option<(Timestamp, Instant)>, outside: Timest
 mod tests {
     use std::time::Duration;
 
-    use super::{LogClock, Timestamp, advance, clock};
-
-    #[test]
-    fn a_new_leader_forgets_the_time_of_its_wrong_clock() {
-        let (log_clock, right, wrong) = (LogClock::default(), Timestamp(1_000), Timestamp(3_600_000));
-        log_clock.now(wrong);
-        log_clock.lead(2);
-        assert_eq!(log_clock.now(right), right);
-        log_clock.now(wrong);
-        log_clock.lead(2);
-        assert!(log_clock.now(right) >= wrong, "within a term the clock never goes back");
-    }
+    use super::{Timestamp, advance, clock};
 
     #[test]
     fn time_advances_while_the_wall_clock_is_behind() {

@@ -110,7 +110,6 @@ async fn propose(core: &NodeContext, term: u64, proposals: &[PendingProposal], l
     if !timeout(left, wall_clocks::confirm(core)).await.unwrap_or(false) {
         return Outcome::Retry;
     }
-    core.log_clock.lead(term);
     let encoded = first_entry::commands(core).and_then(|(added, level)| {
         let commands = added.iter().chain(proposals.iter().map(|proposal| &proposal.commands));
         Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, core.log_now(), commands)?))

@@ -134,7 +134,13 @@ impl WallClocks {
     }
 
     pub fn now(&self) -> Timestamp {
-        self.known().time(clock::now(), clock::instant())
+        self.reading().0
+    }
+
+    /// The agreed time, and whether it is confirmed.
+    pub fn reading(&self) -> (Timestamp, bool) {
+        let mut known = self.known();
+        (known.time(clock::now(), clock::instant()), known.is_confirmed())
     }
 
     /// Describes how this node's clock differs from the others', if it does.
@@ -166,7 +172,7 @@ pub(super) async fn watch(core: Arc<NodeContext>) {
 /// Whether this node may stamp log entries. If nothing has confirmed its clock, it asks the other voters first. False if
 /// none answers: then no entry could be committed either.
 pub(super) async fn confirm(core: &NodeContext) -> bool {
-    if core.wall_clocks.known().is_confirmed() {
+    if core.wall_clocks.reading().1 {
         return true;
     }
     let ask = async |voter| (voter, ask(core, voter).await);
@@ -176,7 +182,7 @@ pub(super) async fn confirm(core: &NodeContext) -> bool {
         match answer {
             Answer::Time(time, at) => {
                 core.wall_clocks.known().record(voter, Some((time, at)));
-                return true;
+                return core.wall_clocks.reading().1;
             }
             Answer::Refused => has_no_other_clock = true,
             Answer::Silent => {}

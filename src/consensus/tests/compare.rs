@@ -96,6 +96,7 @@ async fn a_node_is_not_reported_after_a_snapshot_corrected_its_state() {
     let ((leader, _), wrong) = (cluster.leader().await, cluster.follower().await);
     let (client, late) = (cluster.client(leader), cluster.client(wrong));
     let mut written = 0;
+    write(&client, &mut written, 1).await;
     // Prevents comparisons until the snapshot is installed.
     cluster.hub.lose_answers(Lane::Forward);
     falsify(&late);

@@ -156,7 +156,7 @@ async fn a_forwarded_write_without_an_answer_is_unknown_and_sent_once() {
     let cluster = Cluster::new(3).await;
     let follower = cluster.follower().await;
     let (leader, term) = cluster.leader().await;
-    cluster.client(follower).wait_linearizable(LIMIT).await.unwrap();
+    submit_surely(&cluster, follower, 0).await;
     cluster.hub.lose_answers(Lane::Forward);
     let before = cluster.hub.carried::<Submit>();
 
