@@ -77,6 +77,9 @@ async fn removed_jobs_are_read_through_the_same_routes_by_their_own_clients() {
 
     let (listed, end) = list_in_pages(&cluster).await;
     assert_eq!((listed.len(), BTreeSet::from_iter(listed), end), (ids.len(), ids, 200));
+    // A rewind that can not proceed hides no job.
+    postgres.sql("update ciro.source set through = 'epoch', batch = 0; revoke insert on ciro.job_ends from ciro");
+    assert_eq!(list_in_pages(&cluster).await.0.len(), 701);
     postgres.script("stop", &[]);
     let (listed, end) = list_in_pages(&cluster).await;
     assert!((16..700).contains(&listed.len()) && end == 503, "the node's jobs come first: {} {end}", listed.len());

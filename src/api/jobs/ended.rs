@@ -41,7 +41,9 @@ pub(super) async fn list(api: &Api, request: &Request) -> Result<JobList, Proble
     let mut listing = Listing { view: client.view(), client, filter, page: Page::of(request), left };
     match history::reader(api).await {
         Ok((connection, source)) => {
-            listing = listing.add_of_node(api, source.through).await?;
+            // After a rewind the cursor is before jobs that only the database has.
+            let oldest = listing.view.first_end_since(source.through).unwrap_or(EndKey::MAX.at);
+            listing = listing.add_of_node(api, oldest).await?;
             listing = listing.add_of_history(api, &connection, source.kept_from).await?;
             listing = listing.add_of_node(api, Timestamp(0)).await?;
         }
