@@ -172,6 +172,7 @@ async fn check_finds_changed_rows_and_rewind_writes_them_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside check_finds_changed_rows_and_rewind_writes_them_again"]
 async fn old_days_are_removed_while_they_are_read_and_jobs_are_written() {
     let postgres = Postgres::start(&[]);
     let mut cluster = postgres.cluster(1, &[("CIRO__HISTORY__KEEP_DAYS", "0")]).await;

@@ -78,6 +78,7 @@ async fn a_database_that_was_set_back_gets_again_what_it_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_database_that_was_set_back_gets_again_what_it_lost"]
 async fn a_slow_full_or_newer_database_only_delays_the_history() {
     let postgres = Postgres::start(&[]);
     let mut cluster = postgres.cluster(1, &[]).await;
@@ -117,6 +118,7 @@ async fn a_slow_full_or_newer_database_only_delays_the_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_database_that_was_set_back_gets_again_what_it_lost"]
 async fn a_row_that_the_database_refuses_is_written_without_its_texts() {
     let postgres = Postgres::start(&[]);
     postgres.sql("create database latin owner ciro encoding 'LATIN1' template template0");
@@ -132,6 +134,7 @@ async fn a_row_that_the_database_refuses_is_written_without_its_texts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_database_that_was_set_back_gets_again_what_it_lost"]
 async fn a_restored_cluster_takes_the_history_over_and_another_cluster_gets_nothing() {
     let postgres = Postgres::start(&[]);
     let mut cluster = postgres.cluster(1, &[]).await;

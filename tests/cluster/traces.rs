@@ -57,6 +57,7 @@ async fn a_trace_joins_the_client_the_attempts_the_command_and_the_callback() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_trace_joins_the_client_the_attempts_the_command_and_the_callback"]
 async fn a_collector_that_hangs_costs_only_spans() {
     let tasks = Tasks::new();
     let mut cluster = start(1, Receiver::start(0, &tasks).await.url("/hang")).await;

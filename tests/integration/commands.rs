@@ -180,6 +180,7 @@ async fn backups_and_tokens_pass_through_pipes() {
     let script = r#"ciro() { "$0" --node "$API" "$@"; }
         ciro cluster backup - | ciro --json cluster inspect - | grep state_hash
         ciro cluster inspect <(ciro cluster backup /dev/stdout)
+        ciro cluster feature-level --raise
         ciro --local="$DATA" token create --name piped --can admin | ciro --token-file - token list | grep piped"#;
     let temporary = tempfile::tempdir().unwrap();
     let mut shell = Command::new("bash");

@@ -10,18 +10,21 @@ use serde_json::{Value, json};
 use crate::node::Node;
 use crate::results::Worker;
 
-/// Operations that a single node without Kafka and without a chain must refuse, with the error codes.
-const REFUSED: [(&str, &str); 13] = [
+/// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
+const REFUSED: [(&str, &str); 16] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
     ("DELETE /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("GET /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("GET /blockchain/events", "operation_not_available"),
+    ("GET /history/check", "no_history"),
+    ("GET /history/stats", "no_history"),
     ("GET /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("POST /blockchain/dead-letter-queue/{id}/retry", "unknown_dead_letter"),
     ("POST /blockchain/reset", "operation_not_available"),
     ("POST /cluster/transfer-leadership", "conflict"),
+    ("POST /history/rewind", "no_history"),
     ("POST /kafka/dead-letter-queue/{id}/replay", "unknown_dead_letter"),
     ("POST /kafka/intake/reset", "conflict"),
     ("POST /kafka/intake/seek", "conflict"),
@@ -75,6 +78,7 @@ impl Things {
             "/jobs/batch" => json!([{"type": "nobody", "payload": ""}]),
             "/workers" => json!({"id": ciro::domain::PeerId([7; 32]).to_string(), "capabilities": capabilities}),
             "/cluster/members" => json!({"node_id": self.node}),
+            "/history/rewind" => json!({}),
             "/kafka/intake/seek" => json!({"topic": "ciro.jobs", "partition": 0, "offset": 0}),
             "/kafka/intake/reset" => json!({"cluster_id": "another"}),
             "/blockchain/reset" => {
