@@ -271,6 +271,7 @@ mod tests {
                 prop_assert_eq!(map.get(key), model.get(key));
                 prop_assert_eq!(map.first(), model.first_key_value());
                 prop_assert!(map.after(Some(*key)).eq(model.range(key + 1..)));
+                prop_assert!(map.before(*key).eq(model.range(..key).rev()));
                 let (from, to) = (*key, u16::try_from(*value % 1_000).unwrap());
                 prop_assert_eq!(map.count(&from, &to), if from < to { model.range(from..to).count() } else { 0 });
             }

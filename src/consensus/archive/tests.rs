@@ -8,10 +8,11 @@ use std::path::Path;
 use nix::errno::Errno;
 
 use crate::consensus::archive::files::Error;
-use crate::consensus::archive::{Archive, ArchiveView, WAITING_MAX};
+use crate::consensus::archive::{Archive, ArchiveView, Ends, WAITING_MAX};
 use crate::consensus::tests::cluster::{job, submission};
 use crate::domain::apply::Position;
 use crate::domain::archive::Retain;
+use crate::domain::ends::{EndKey, Order};
 use crate::domain::{Command, JobState, Record, State, Timestamp};
 use crate::tasks::Tasks;
 
@@ -73,6 +74,34 @@ fn archived_jobs_are_readable_before_and_after_they_are_written() {
         assert_eq!(archive.after(Some(ids[3]), 1), [(ids[4], JobState::Cancelled)]);
     }
     assert_eq!(again.files_of(&state).unwrap().len(), 3);
+}
+
+#[test]
+fn ends_are_read_in_order_although_segments_overlap() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = open(dir.path());
+    let (mut state, mut all) = (ended(&archive, 0), Vec::new());
+    // Seven jobs end in each millisecond, not in the order of their ids.
+    for turn in 0..30 {
+        let (at, n) = (Timestamp(10 + turn / 7), turn * 11 % 31);
+        let commands = vec![submission(n), Command::Cancel { job: job(n), reason: String::new() }];
+        state.apply(Position { index: state.applied() + 1, term: 1 }, &Record { at, commands });
+        archive.queue_segments(&mut state);
+        all.push(EndKey { at, id: job(n) });
+        if turn == 20 {
+            archive.flush().unwrap();
+        }
+    }
+    all.sort();
+    let read = |range, order| {
+        let jobs = archive.ended(&state, &Ends { range, order, most: 3, bytes_max: 0 }).unwrap();
+        jobs.iter().map(|archived| EndKey::of(&archived.job)).collect::<Vec<_>>()
+    };
+    for (place, key) in all.iter().enumerate() {
+        assert!(read(*key..EndKey::MAX, Order::OldestFirst).iter().eq(all[place..].iter().take(3)), "from {place}");
+        let before = all[..place].iter().rev().take(3);
+        assert!(read(EndKey::default()..*key, Order::NewestFirst).iter().eq(before), "before {place}");
+    }
 }
 
 #[test]
