@@ -51,7 +51,7 @@ async fn a_node_serves_without_a_history_and_with_one_that_can_not_be_used() {
         let list = node.get("/jobs?order=ended").await.body;
         assert_eq!((&list["jobs"][0]["id"], &list["next_cursor"]), (&id, &Value::Null));
         assert_eq!(node.get("/jobs/018f0000-0000-7000-8000-000000000000").await.code(), "unknown_job");
-        assert_eq!(node.get(&format!("/jobs?order=ended&cursor={}", "0".repeat(32))).await.code(), "invalid_parameter");
+        assert_eq!(node.get(&format!("/jobs?order=ended&cursor={}", "0".repeat(32))).await.code(), "invalid_field");
     }
     assert_eq!(unusable.get("/history/status").await.body["alarms"][0]["code"], "misconfigured");
     assert_eq!(unusable.get("/health").await.body["components"]["database"]["status"], "degraded");

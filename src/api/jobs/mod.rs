@@ -137,7 +137,7 @@ fn lists() -> Vec<Route> {
                 "A page of jobs. While archived jobs are searched, a page can have few or no jobs and still a \
                  next_cursor: request the next page until there is none",
             )
-            .problems(&[Code::ArchiveDamaged, Code::HistoryUnavailable]),
+            .problems(&[Code::InvalidField, Code::ArchiveDamaged, Code::HistoryUnavailable]),
     ]
 }
 

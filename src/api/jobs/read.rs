@@ -123,7 +123,8 @@ fn runs_on(job: &Job, worker: WorkerId) -> bool {
 pub async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let is_by_end = request.text("order") == Some("ended");
     if request.text("cursor").is_some() && is_by_end != ended::position(&request).is_some() {
-        return Err(Problem::new(Code::InvalidParameter, "cursor is that of a list in another order").field("cursor"));
+        let problem = Problem::new(Code::InvalidField, "cursor is that of a list in another order");
+        return Err(problem.field("cursor").hint("Repeat the parameters of the first page."));
     }
     if is_by_end {
         return respond::json(&ended::list(&api, &request).await?);
