@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Measures the history of jobs (release build, one PostgreSQL on this machine), and prints rows for the table in
-# docs/internals/benchmarks.md.
+# Measures the history of jobs (release build, one PostgreSQL on this machine), and prints each figure with its target.
 #
 #   scripts/bench-history.sh [--jobs N] [--rows N] [--rounds N] [--seconds S] [PART...]
 #
@@ -47,7 +46,7 @@ memory_mib() { awk '/^VmRSS:/ { print int($2 / 1024) }' "/proc/$(devnet status -
 # ---------------------------------------------------------------- outage
 
 outage() {
-  local portion retries refused=0 memory='' begun took
+  local portion retries refused=0 memory='' left begun took
   CIRO__JOBS__RETENTION_COUNT=$((JOBS / PORTIONS)) fresh 1 --workers 2 --postgres
   ciro bench e2e --jobs 1 >/dev/null && until_true shows /history/status '.lag_ms == 0' && postgres stop
   for ((portion = 1; portion <= PORTIONS; portion++)); do
@@ -56,14 +55,14 @@ outage() {
     say "portion $portion of $PORTIONS; memory in MiB:$memory" >&2
   done
   postgres start >/dev/null && until_true shows /history/status '.unwritten < '"$JOBS"
-  begun=$(now_ms)
+  begun=$(now_ms) left=$(shows /history/status .unwritten)
   until_true shows /history/status '.lag_ms == 0'
   took=$(($(now_ms) - begun))
   row "database down for $JOBS jobs: batches refused" 0 "$refused"
   row 'memory of the node after each tenth of them, MiB' flat "${memory# }"
   row 'rows afterwards, and jobs that differ in `history check`' "$((JOBS + 1)), 0" \
     "$(sql -c 'select count(*) from ciro.jobs'), $(ciro history check | jq '.differing | length')"
-  row 'rows written while the database catches up' '≥ 20 000/s' "$((JOBS * 1000 / took))/s"
+  row 'rows written while the database catches up' '≥ 20 000/s' "$((left * 1000 / took))/s"
   row 'disk for a row, with indexes' '' \
     "$(sql -c "select sum(pg_total_relation_size(relid))::bigint / $JOBS from pg_partition_tree('ciro.job_ends')") bytes"
 }
@@ -84,8 +83,8 @@ submits() {
 
 # ---------------------------------------------------------------- reads
 
-# fill_day DAY ID: 20 types, 100 clients and 200 workers; every 50th job has failed. Only the rows of the day's last
-# minutes, from which pages are read, have the record of job ID. The others have none, to halve the disk that is needed.
+# fill_day DAY ID: 20 types, 100 clients and 200 workers; every 50th job has failed. Only the day's last 2 000
+# rows, from which pages are read, have the record of job ID. The others have none, to halve the disk that is needed.
 fill_day() {
   local table=ciro.job_ends_${1//-/} each=$((ROWS / 30))
   sql <<END
@@ -97,7 +96,7 @@ insert into $table (ended_at, job_id, log_index, state, type, client, source, pr
 select at, (lpad(to_hex(extract(epoch from timestamptz '$1 00:00Z')::bigint), 16, '0') || lpad(to_hex(n), 16, '0'))::uuid, n,
   case when n % 50 = 0 then 'failed' else 'completed' end, 'type_' || n % 20, 'client_' || n % 100, 'api', 5,
   'worker_' || n % 200, 1, case when n % 50 > 0 then n % 1000 end, case when n % 50 = 0 then 'timeout' end, at, n % 100, n % 5000, 0,
-  case when n > $each * 0.99 then (select record from ciro.job_ends where job_id = '$2') else '' end
+  case when n >= $each - 2000 then (select record from ciro.job_ends where job_id = '$2') else '' end
 from (select generate_series(0, $each - 1)) as numbers (n),
   lateral (select timestamptz '$1 00:00Z' + n::bigint * 86400000 / $each * interval '1 ms') as ended (at);
 alter table $table owner to ciro;
@@ -106,15 +105,15 @@ analyze $table (ended_at, job_id, state, type, client, worker_id, replaced_at);
 END
 }
 
-# slowest_ms PATH CONDITION: the slowest of five requests, whose answers must meet the condition.
-slowest_ms() {
+# timed_row LABEL PATH CONDITION: the slowest of five requests, whose answers must meet the condition.
+timed_row() {
   local begun slowest=0
   for _ in {1..5}; do
     begun=$(now_ms)
-    shows "$1" "$2" >/dev/null || die "the answer to $1 does not meet $2"
+    shows "$2" "$3" >/dev/null || die "the answer to $2 does not meet $3"
     slowest=$(($(now_ms) - begun > slowest ? $(now_ms) - begun : slowest))
   done
-  say "$slowest"
+  row "$1" '≤ 1 s' "$slowest ms"
 }
 
 reads() {
@@ -128,10 +127,10 @@ reads() {
   done
   count_all
   until=$(date -ud '15 days ago' +%FT00:00:00Z)
-  row "a page of 1 000 old jobs among $ROWS rows" '≤ 1 s' "$(slowest_ms "/jobs?order=ended&limit=1000&until=$until" '.jobs | length == 1000') ms"
+  timed_row "a page of 1 000 old jobs among $ROWS rows" "/jobs?order=ended&limit=1000&until=$until" '.jobs | length == 1000'
   for by in type client worker; do
-    row "\`stats\` of that month by $by and day" '≤ 1 s' \
-      "$(slowest_ms "/history/stats?by=$by&step=day" "[.rows[] | .completed + .failed] | add == $((ROWS / 30 * 30 + 1))") ms"
+    timed_row "\`stats\` of that month by $by and day" "/history/stats?by=$by&step=day" \
+      "[.rows[] | .completed + .failed] | add == $((ROWS / 30 * 30 + 1))"
   done
 }
 
