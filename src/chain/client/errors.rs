@@ -14,8 +14,8 @@ const WORD_MAX: usize = 40;
 const POOR: &str = "the account has less STRK than this may cost";
 
 /// Messages that accounts, the deployer and the system add around the contract's own message.
-const FRAMES: [&str; 6] =
-    ["ENTRYPOINT_FAILED", "argent/multicall-failed", "braavos/multicall-failed", "ENTRYPOINT_NOT_FOUND", "0x0", ""];
+const FRAMES: [&str; 5] =
+    ["ENTRYPOINT_FAILED", "argent/multicall-failed", "braavos/multicall-failed", "ENTRYPOINT_NOT_FOUND", ""];
 
 /// The error of a read request.
 pub(super) fn asking(error: ProviderError) -> Error {
@@ -190,8 +190,11 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The contract's own message in a node's answer, in lower case: the last quoted part that is not in [`FRAMES`].
+/// Numbers are no message: some nodes repeat the message as a list of felts.
 pub(crate) fn revert_code(text: &str) -> String {
-    let last = || quoted(text).filter(|word| !FRAMES.contains(word)).last().map(str::to_owned);
+    let is_number =
+        |word: &str| word.strip_prefix("0x").is_some_and(|hex| hex.bytes().all(|it| it.is_ascii_hexdigit()));
+    let last = || quoted(text).filter(|word| !FRAMES.contains(word) && !is_number(word)).last().map(str::to_owned);
     let known = [
         ("Insufficient max L", "out_of_gas"),
         ("Out of gas", "out_of_gas"),
@@ -252,6 +255,7 @@ mod tests {
             ("Failure reason: (\"Job is closed\", 0x454e ('ENTRYPOINT_FAILED')).", "job_is_closed"),
             ("Failure reason: (0x1 ('NO_SUCH_JOB'), \"\")", "no_such_job"),
             ("{\\\"error\\\": \\\"Job is closed\\\"}", "job_is_closed"),
+            ("0x504155534544 ('PAUSED').\n [\"0x504155534544\"]", "paused"),
             ("", "reverted"),
             ("('", "reverted"),
             ("(\"", "reverted"),
