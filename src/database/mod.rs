@@ -73,7 +73,7 @@ pub struct Options {
     pub readers: Vec<String>,
 }
 
-/// What this node knows of the database.
+/// The state of the database, as this node sees it.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     /// The outcome of the last probe; `None` before the first one.
@@ -83,7 +83,7 @@ pub struct View {
     pub duty: DutyView,
 }
 
-/// What the leader's duty reports. Empty on other nodes.
+/// Reports of the leader's duty. Empty on other nodes.
 #[derive(Clone, Debug, Default)]
 pub struct DutyView {
     pub writing: Option<Error>,

@@ -15,7 +15,7 @@ use crate::domain::{Job, JobState};
 /// Stands in an old job for a text that the history does not have.
 const NOT_KEPT: &str = "(not kept in the history)";
 
-/// What is written besides facts about the job.
+/// The texts and bytes that are written besides facts about the job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Include {
     pub error_text: bool,

@@ -192,7 +192,7 @@ impl<'a> Columns<'a> {
         self.list(|_, column| format!("{prefix}{}", column.name))
     }
 
-    /// What follows the table in `insert`. The arrays are the parameters from number `first` on.
+    /// The SQL after the table in `insert`. The arrays are the parameters from number `first` on.
     fn insert(&self, first: usize) -> String {
         let values = self.list(|_, column| format!("{}{}", column.name, column.cast));
         let (names, arrays) = (self.names(""), self.list(|place, _| format!("${}", first + place)));

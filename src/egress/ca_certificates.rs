@@ -42,7 +42,7 @@ const SYSTEM: &[&str] = &[
     "/etc/ssl/cert.pem",
 ];
 
-/// What this machine trusts: see [`files_of_system`].
+/// The authorities that this machine trusts: see [`files_of_system`].
 pub fn of_system(variable: impl Fn(&str) -> Option<OsString>) -> Vec<Authority> {
     files_of_system(variable).iter().filter_map(|path| read(path).ok()).flatten().collect()
 }

@@ -35,7 +35,7 @@ pub struct Retention {
 /// With less than this many times the free space at which new jobs are refused, nothing is kept for the history.
 const FREE_SPACE_FACTOR: u64 = 4;
 
-/// What stays for the history of jobs: those that ended at or after `from`, while the archive has at most `bytes`.
+/// The jobs that stay for the history: those that ended at or after `from`, while the archive has at most `bytes`.
 #[derive(Clone, Copy, Debug)]
 struct Needed {
     from: Timestamp,
