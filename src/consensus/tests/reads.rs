@@ -26,6 +26,8 @@ async fn lease_is_held(core: &NodeContext, wanted: bool) {
 async fn every_retry_requests_a_new_read_index() {
     let cluster = Cluster::new(3).await;
     let (leader, follower) = (cluster.leader().await.0, cluster.follower().await);
+    // Before its first entry, the leader asks for the time on the lane that loses answers below.
+    cluster.client(leader).submit(submission(0), LIMIT).await.unwrap().1.unwrap();
     cluster.client(follower).wait_linearizable(LIMIT).await.unwrap();
     cluster.hub.lose_answers(Lane::Forward);
     let before = cluster.hub.lost::<ReadIndex>();
