@@ -89,7 +89,10 @@ impl Listing {
             let wanted = Ends { range: range.clone(), order: Order::NewestFirst, most: READS_MAX, bytes_max: 0 };
             let jobs = self.client.ended(&self.view, &wanted)?;
             let jobs = jobs.into_iter().map(|archived| (EndKey::of(&archived.job), Some((archived, false))));
-            self.add(jobs.collect(), READS_MAX, range.start);
+            let jobs: Vec<_> = jobs.collect();
+            // Retention can cut through a millisecond: only the database has the jobs below the node's oldest one.
+            let lowest = jobs.last().map_or(range.end, |(key, _)| *key);
+            self.add(jobs, READS_MAX, lowest);
             Ok(self)
         })
         .await?
