@@ -37,6 +37,9 @@ fn main() -> ExitCode {
             let script = ciro::cli::completion_script(*shell, Args::command());
             std::io::stdout().write_all(&script).context("write to standard output").map(|()| ExitCode::SUCCESS)
         }
+        Some(Command::Man { directory }) => ciro::cli::write_manual(Args::command(), directory)
+            .with_context(|| format!("write to {}", directory.display()))
+            .map(|()| ExitCode::SUCCESS),
         Some(Command::RunWasm(args)) => return run_wasm(args),
         Some(Command::RunLimited(args)) => {
             let (code, reason) = worker::rlimits::become_command(args);

@@ -68,7 +68,7 @@ use credential::Credential;
 use error::{Failure, Kind};
 use login::Login;
 use serde_json::Value;
-pub use setup::completion_script;
+pub use setup::{completion_script, write_manual};
 
 use crate::bench;
 
@@ -96,7 +96,8 @@ const DEFAULT_NODE: &str = "http://127.0.0.1:8080";
 /// A peer-to-peer coordinator for a decentralized compute network: the node itself, and the command line of its
 /// cluster.
 #[derive(Debug, Parser)]
-#[command(name = "ciro-coordinator", version, after_help = CODES, propagate_version = true)]
+#[command(name = "ciro-coordinator", version, long_version = env!("CIRO_LONG_VERSION"))]
+#[command(after_help = CODES, propagate_version = true)]
 struct Cli {
     #[command(flatten)]
     remote: Remote,
@@ -268,6 +269,12 @@ enum Command {
         /// The shell to write them for
         shell: clap_complete::Shell,
     },
+    /// Write manual pages for this program and its commands
+    #[command(args(idle(&["node", "patience", "json"])))]
+    Man {
+        /// The directory to write them to
+        directory: std::path::PathBuf,
+    },
 }
 
 /// Global options that have no effect on a command: the command accepts them, but its help does not list them. If
@@ -328,6 +335,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         #[cfg(feature = "kafka")]
         Command::DevBroker(args) => dev_broker::run(args),
         Command::Completions { shell } => setup::completions(shell),
+        Command::Man { directory } => setup::man(&directory),
     }
 }
 

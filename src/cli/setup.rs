@@ -1,4 +1,4 @@
-//! Commands that need no cluster: `generate-config`, `identity`, `completions`.
+//! Commands that need no cluster: `generate-config`, `identity`, `completions`, `man`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -79,6 +79,21 @@ pub fn completion_script(shell: clap_complete::Shell, mut command: clap::Command
     String::from_utf8_lossy(&script).replace("ciro__subcmd__", "ciro__").into_bytes()
 }
 
+pub fn man(directory: &Path) -> Result<(), Failure> {
+    make_parent(directory)?;
+    write_manual(Cli::command(), directory).map_err(|error| cannot("write to", directory, &error))
+}
+
+/// Writes a manual page for a program, and one for each of its commands.
+///
+/// # Errors
+///
+/// The directory can not be made or written.
+pub fn write_manual(command: clap::Command, directory: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(directory)?;
+    clap_mangen::generate_to(command, directory)
+}
+
 /// Creates the directory of a file that is about to be written, unless its path looks like a mistake.
 fn make_parent(path: &Path) -> Result<(), Failure> {
     let typed = path.to_string_lossy();
@@ -135,6 +150,14 @@ mod tests {
         ] {
             assert!(script.contains(&format!("compgen -W \"{values}\"")), "{values}");
         }
+    }
+
+    #[test]
+    fn every_command_has_a_manual_page() {
+        let dir = tempfile::tempdir().unwrap();
+        man(&dir.path().join("man1")).unwrap();
+        let page = fs::read_to_string(dir.path().join("man1/ciro-coordinator-job-submit.1")).unwrap();
+        assert!(page.contains(r"\-\-type"), "{page}");
     }
 
     #[test]

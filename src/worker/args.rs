@@ -16,15 +16,16 @@ const TEXT_MAX: u64 = 4_096;
 /// A worker: bids for jobs, runs them with the configured commands, signs the results and delivers them to a
 /// coordinator.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "ciro-worker", version, max_term_width = 100, after_help = AFTER_HELP)]
+#[command(name = "ciro-worker", version, long_version = env!("CIRO_LONG_VERSION"), max_term_width = 100, after_help = AFTER_HELP)]
 pub struct Args {
     /// Configuration file; by default the built-in example is used (see generate-config)
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Address of a coordinator, such as /ip4/192.0.2.1/tcp/4001/p2p/12D3KooW…; repeat the option for several, in case
-    /// one is down. Replaces the addresses of the file. The worker learns the other coordinators from the leader
-    #[arg(long, value_name = "MULTIADDR")]
+    /// Address of a coordinator: HOST[:PORT], or a multiaddr that proves its identity, such as
+    /// /ip4/192.0.2.1/tcp/4001/p2p/12D3KooW…; repeat the option for several, in case one is down. Replaces the
+    /// addresses of the file. The worker learns the other coordinators from the leader
+    #[arg(long, value_name = "ADDRESS")]
     pub coordinator: Vec<String>,
 
     /// Directory for the key, undelivered results and working directories
@@ -150,6 +151,11 @@ pub enum Command {
         /// The shell to write them for
         shell: clap_complete::Shell,
     },
+    /// Write manual pages for this program and its commands
+    Man {
+        /// The directory to write them to
+        directory: PathBuf,
+    },
     /// Runs one module; the agent starts it
     #[command(name = wasm::SUBCOMMAND, hide = true)]
     RunWasm(wasm::Args),
@@ -171,7 +177,7 @@ finish; the rest is returned to the cluster. A second signal exits at once. RUST
 Exit codes: 0 stopped by a signal, 1 failed, 2 wrong usage or configuration, 130 second signal.
 
 Examples:
-  ciro-worker --coordinator /ip4/127.0.0.1/tcp/4001/p2p/12D3KooW…
+  ciro-worker --coordinator 127.0.0.1
   ciro-worker generate-config worker.toml
   ciro-worker --config worker.toml";
 

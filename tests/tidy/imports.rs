@@ -4,6 +4,8 @@
 /// enforces its rule.
 pub const IMPORTS: &[(&str, &[&str])] = &[
     ("domain", &[]),
+    // The build script.
+    ("build", &[]),
     ("tasks", &[]),
     // Atomic replacement of files.
     ("files", &[]),
