@@ -96,6 +96,17 @@ pub fn warn_if_open_to_all(file: &File, what: &str, path: &Path) -> io::Result<(
     Ok(())
 }
 
+/// The first line of a file with the secret called `what`.
+///
+/// # Errors
+///
+/// The file can not be read.
+pub fn read_secret(path: &Path, what: &str) -> io::Result<String> {
+    let file = File::open(path)?;
+    warn_if_open_to_all(&file, what, path)?;
+    Ok(read_text(file, 4 << 10)?.lines().next().unwrap_or_default().to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -165,6 +165,9 @@ fn is_long(silence: Option<Duration>) -> bool {
 
 /// Reports that there is no leader, and the reason, as far as this node knows it.
 fn no_leader(status: &consensus::Status) -> Option<String> {
+    if status.forming.is_some() {
+        return status.forming.clone();
+    }
     let what = match status.leader {
         _ if is_long(status.silence) => "this node hears no leader",
         None => "an election is in progress",

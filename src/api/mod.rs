@@ -56,7 +56,7 @@ use tokio::sync::Semaphore;
 pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket};
 pub use jobs::{ExplainService, receipt};
 pub use problem::{Code, Problem};
-pub use separate_cluster::ignored_join_warning;
+pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
 pub use server::serve;
 pub use session::is_older as is_older_session;
 pub use tls::{Certificates, Error as CertificateError, Files as CertificateFiles};
@@ -112,6 +112,8 @@ pub struct NodeInfo {
     pub started: Timestamp,
     /// Members of another cluster that this node was told to join after it had formed its own.
     pub ignored_join: Vec<NodeId>,
+    /// `cluster.expect`.
+    pub expected_nodes: u32,
 }
 
 /// The limits of the API, and what happens when they are exceeded.

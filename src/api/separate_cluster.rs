@@ -12,9 +12,15 @@ use warp::reply::Response;
 use super::Context;
 use crate::clock;
 use crate::domain::NodeId;
-use crate::mesh::{Lane, PeerView};
+use crate::mesh::PeerView;
 
 pub const HEADER: &str = "x-ciro-warning";
+
+/// For a node that is alone although it expects others.
+pub const IGNORED_EXPECT_WARNING: &str = "\
+this node is a cluster of its own, although cluster.expect is above 1: the key counts only at the first start. New \
+nodes with the same secret will join it. To make it join them instead, stop it, and move its data directory away \
+including node.key. Its jobs stay in the old directory";
 
 /// How long submissions reuse a result, because the check looks at all peers.
 const REUSE_FOR: Duration = Duration::from_secs(5);
@@ -57,6 +63,9 @@ pub fn warning(context: &Context) -> Option<String> {
     if let Some(member) = context.info.ignored_join.first() {
         return Some(ignored_join_warning(*member));
     }
+    if context.info.expected_nodes > 1 {
+        return Some(IGNORED_EXPECT_WARNING.to_owned());
+    }
     let strangers: Vec<PeerView> = context.mesh.peers().into_iter().filter(is_strange_coordinator).collect();
     let first = strangers.first()?;
     Some(format!(
@@ -79,7 +88,6 @@ pub fn ignored_join_warning(member: NodeId) -> String {
 }
 
 fn is_strange_coordinator(peer: &PeerView) -> bool {
-    let serves_nodes = || peer.protocols.iter().any(|name| name.ends_with(&format!("/{}/1", Lane::Join.name())));
     let long_here = peer.connected_since.is_some_and(|since| since.after_ms(JOINING_MS) <= clock::now());
-    peer.connected && !peer.member && long_here && serves_nodes()
+    !peer.member && long_here && peer.is_connected_coordinator()
 }

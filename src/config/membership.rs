@@ -1,15 +1,47 @@
-//! The keys about membership: initial members, joining, and the replacement of dead voters.
+//! The keys about membership: forming a cluster, joining one, elections, and the replacement of dead voters.
 
-use super::rule;
 use super::schema::{EMPTY, Key, OFF, flag, hidden, integer, list, word};
+use super::{Config, rule};
+use crate::domain::membership::MEMBERS_MAX;
+use crate::mesh::Host;
+
+/// Shortest `cluster.secret`. Whoever answers at a peer's address can try to guess the secret offline.
+pub const SECRET_MIN: usize = 24;
+
+pub(super) const PEERS: Key = list(
+    "cluster.peers",
+    host,
+    &[],
+    "Where the other nodes are: HOST or HOST:PORT, by default port 4001. A name may have several addresses, and this \
+     node may be among them. Needs cluster.secret.",
+);
+
+pub(super) const EXPECT: Key = integer(
+    "cluster.expect",
+    0,
+    MEMBERS_MAX as i64,
+    0,
+    "New nodes with cluster.secret form a cluster when this many have found each other, unless they find one that \
+     runs. 0: this node only joins. Ignored once the node belongs to a cluster.",
+);
+
+pub(super) const SECRET: Key = hidden(word(
+    "cluster.secret",
+    secret,
+    EMPTY,
+    "The same on all nodes, such as the output of `openssl rand -hex 32`. Every node that has it becomes a voter. Do \
+     not write it into the file: set CIRO__CLUSTER__SECRET, or use cluster.secret_file.",
+));
+
+pub(super) const SECRET_FILE: Key = word("cluster.secret_file", rule::path, EMPTY, "File with that secret.");
 
 pub(super) const INITIAL_MEMBERS: Key = list(
     "cluster.initial_members",
     rule::peer_multiaddr,
     &[],
     "The voters of a new cluster, this node included: multiaddrs with /p2p/ and the node's id, which \
-     `ciro-coordinator identity --data-dir DIR` prints. The same list on all nodes. Empty: a cluster of this node \
-     alone. Ignored once the node belongs to a cluster.",
+     `ciro-coordinator identity --data-dir DIR` prints. The same list on all nodes. Empty, and no cluster.secret: \
+     a cluster of this node alone. Ignored once the node belongs to a cluster.",
 );
 
 pub(super) const JOIN: Key = list(
@@ -34,3 +66,50 @@ pub(super) const AUTOPILOT: Key =
 
 pub(super) const AUTOPILOT_AFTER_SECS: Key =
     integer("cluster.autopilot_after_secs", 5, 86_400, 60, "How long a voter must have been silent to be replaced.");
+
+pub(super) const ELECTION_MIN_MS: Key = integer(
+    "cluster.election_min_ms",
+    50,
+    60_000,
+    300,
+    "Shortest election timeout: a follower that has not heard the leader for this long starts an election. It \
+     waits at least half of election_max_ms and one heartbeat; only half of election_max_ms if the leader's \
+     host reports that the process has ended.",
+);
+
+pub(super) const ELECTION_MAX_MS: Key = integer(
+    "cluster.election_max_ms",
+    60,
+    120_000,
+    600,
+    "Longest election timeout. Each timeout is random between the two. Must be the same on all nodes with \
+     lease reads.",
+);
+
+fn host(text: &str) -> Result<(), &'static str> {
+    text.parse::<Host>().map(drop)
+}
+
+/// The error never contains the value.
+fn secret(text: &str) -> Result<(), &'static str> {
+    let fits = text.is_empty() || (SECRET_MIN..=1_024).contains(&text.trim().len());
+    rule::ensure(fits, "expected 24 to 1024 random characters, as from `openssl rand -hex 32`, or empty for none")
+}
+
+pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
+    let cluster = &config.cluster;
+    let has_file = !cluster.secret_file.as_os_str().is_empty();
+    if cluster.secret.is_some() && has_file {
+        refuse("cluster.secret_file", "can not be combined with cluster.secret: set one of them".to_owned());
+    }
+    for (key, is_set) in [("cluster.expect", cluster.expect > 0), ("cluster.peers", !cluster.peers.is_empty())] {
+        if is_set && cluster.secret.is_none() && !has_file {
+            refuse(key, "needs cluster.secret or cluster.secret_file, the same on all nodes".to_owned());
+        }
+    }
+    let has_invitation = cluster.invitation.is_some() || !cluster.invitation_file.as_os_str().is_empty();
+    if cluster.expect > 0 && (has_invitation || !cluster.join.is_empty() || !cluster.initial_members.is_empty()) {
+        let reason = "can not be combined with cluster.initial_members, cluster.join or an invitation: remove those";
+        refuse("cluster.expect", reason.to_owned());
+    }
+}

@@ -53,6 +53,7 @@ pub use history::History;
 pub use jobs::Jobs;
 pub use kafka::Kafka;
 pub use layers::{Layered, Origin, Sources};
+pub use membership::SECRET_MIN as CLUSTER_SECRET_MIN;
 pub use metrics::{Graphite, Metrics};
 pub use traces::Traces;
 
@@ -216,6 +217,14 @@ impl Network {
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
     pub tokens: Tokens,
+    /// Hosts of the other nodes.
+    pub peers: Vec<String>,
+    /// 0 if this node starts no cluster with the secret.
+    pub expect: u32,
+    #[serde(deserialize_with = "unless_empty")]
+    pub secret: Option<Secret>,
+    /// Empty if there is none.
+    pub secret_file: PathBuf,
     /// Voters of a new cluster. Empty if this node forms one alone.
     pub initial_members: Vec<String>,
     /// Members of an existing cluster, which this node asks for admission.

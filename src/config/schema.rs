@@ -241,6 +241,10 @@ const KEYS: &[Key] = &[
     integer("network.max_connections", 8, 100_000, 4_096, "Maximum number of connected peers, including workers."),
     // cluster
     access_keys::TOKENS,
+    membership::PEERS,
+    membership::EXPECT,
+    membership::SECRET,
+    membership::SECRET_FILE,
     membership::INITIAL_MEMBERS,
     membership::JOIN,
     membership::INVITATION,
@@ -248,23 +252,8 @@ const KEYS: &[Key] = &[
     membership::AUTOPILOT,
     membership::AUTOPILOT_AFTER_SECS,
     integer("cluster.heartbeat_ms", 10, 10_000, 100, "Interval of the leader's heartbeats."),
-    integer(
-        "cluster.election_min_ms",
-        50,
-        60_000,
-        300,
-        "Shortest election timeout: a follower that has not heard the leader for this long starts an election. It \
-         waits at least half of election_max_ms and one heartbeat; only half of election_max_ms if the leader's \
-         host reports that the process has ended.",
-    ),
-    integer(
-        "cluster.election_max_ms",
-        60,
-        120_000,
-        600,
-        "Longest election timeout. Each timeout is random between the two. Must be the same on all nodes with \
-         lease reads.",
-    ),
+    membership::ELECTION_MIN_MS,
+    membership::ELECTION_MAX_MS,
     integer("cluster.snapshot_every_entries", 100, 10_000_000, 20_000, "Log entries between two snapshots."),
     integer("cluster.snapshot_every_mb", 1, 4_096, 64, "Log size between two snapshots, MiB."),
     integer(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::layers::{Layered, Origin};
-use super::{Config, access_keys, backup, callbacks, chain, jobs, kafka, rule};
+use super::{Config, access_keys, backup, callbacks, chain, jobs, kafka, membership, rule};
 
 /// With a lower value, a worker can count as offline after a single late heartbeat, or because it sends heartbeats at
 /// the longest permitted interval.
@@ -18,6 +18,7 @@ pub(super) fn problems(config: &Config, layered: &Layered) -> Vec<String> {
     ports(config, &mut refuse);
     timing(config, &mut refuse);
     members(config, &mut refuse);
+    membership::problems(config, &mut refuse);
     access_keys::problems(config, &mut refuse);
     discovery(config, layered, &mut refuse);
     missing_parts(config, layered, &mut refuse);

@@ -25,6 +25,7 @@ use super::leadership::step_down::Snapshots;
 use super::leadership::transfer::HandedOver;
 use super::log_clock::LogClock;
 use super::log_store::LogStore;
+use super::membership::formation;
 use super::network::{Link, Transport};
 use super::pause_detector::PauseDetector;
 use super::snapshot::streaming::Receiver;
@@ -57,6 +58,7 @@ pub(super) struct NodeContext {
     pub options: Options,
     /// Members as the configuration or other members named them; used while this node's log does not list this node.
     pub trusted: Trusted,
+    pub formation: formation::Progress,
     /// Used on the leader only.
     pub followers: Followers,
     /// Current addresses of members, copied from the replicated state.
@@ -439,6 +441,7 @@ impl NodeContext {
             ready: self.recovered.load(Ordering::Acquire) && caught_up && self.has_leader(),
             silence: self.silence_by(&metrics),
             candidacy: election::candidacy(self),
+            forming: self.formation.waiting.lock().clone(),
             clock: self.wall_clocks.problem(),
         }
     }

@@ -7,6 +7,8 @@
 //! an answer may repeat it.
 
 pub(super) mod controller;
+pub(super) mod formation;
+mod formation_rules;
 pub(super) mod join;
 pub(super) mod join_request;
 

@@ -11,7 +11,8 @@
 //! * Reads and writes: [`client`], [`proposal_queue`], [`propose`], [`linearizable_read`].
 //! * Leadership: [`leadership`] watches it, [`leadership::transfer`] hands it over, [`leadership::step_down`] decides
 //!   when the leader should do that.
-//! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`].
+//! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`],
+//!   [`membership::formation`].
 //! * Upgrades: [`feature_level`].
 //! * Time: [`log_clock`], corrected by [`wall_clocks`].
 //! * Faults: [`pause_detector`] detects that this process was suspended, [`divergence`] that its state is wrong.
@@ -59,6 +60,7 @@ pub use leadership::election::Candidacy;
 pub use leadership::transfer::{HandedOver, Reason};
 #[cfg(test)]
 pub(crate) use log_clock::advance;
+pub use membership::formation::Formation;
 pub use membership::{Change, Changed, Invited, even_voters};
 pub use recovery::{Findings, Segments, Survivor, found, survey};
 
@@ -178,6 +180,8 @@ pub struct Status {
     pub clock: Option<String>,
     /// Outcome of this node's last candidacy, unless it has heard a leader since.
     pub candidacy: Option<Candidacy>,
+    /// What this node waits for while it belongs to no cluster yet.
+    pub forming: Option<String>,
 }
 
 impl Status {
@@ -242,6 +246,8 @@ pub struct Options {
     pub initial_members: Vec<String>,
     /// How to join a running cluster. Ignored once this node is a member.
     pub join: Option<Joining>,
+    /// How to find or form a cluster with a shared secret. A member admits other nodes with it.
+    pub formation: Option<Formation>,
     /// Addresses at which others reach this node, if they differ from the listen addresses: multiaddrs with `/p2p/…`.
     pub external: Vec<String>,
     /// A dead voter is replaced by a learner after this time. `None`: never.
@@ -342,6 +348,7 @@ async fn start_over(
     let core = startup::open(store, transport, options, &tasks).await?;
     let proposals = proposal_queue::ProposalQueue::open(core.clone(), &tasks);
     let client = Client { core, proposals };
+    tasks.spawn_until_stopped("formation", membership::formation::run(client.clone()));
     tasks.spawn_until_stopped("join", membership::join::follow(client.clone()));
     tasks.spawn_until_stopped("membership", membership::controller::watch(client.clone()));
     Ok(Raft { client, tasks })

@@ -95,6 +95,7 @@ pub(super) async fn open(
         receiver: Receiver::new(directory, tasks),
         options,
         trusted: Trusted::new(initial.keys().copied().collect()),
+        formation: Default::default(),
         followers: Default::default(),
         moved: Default::default(),
         removed: false.into(),

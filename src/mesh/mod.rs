@@ -16,6 +16,7 @@ mod gossip;
 mod gossip_events;
 mod gossip_filter;
 mod handle;
+mod hosts;
 mod identity;
 mod inbound;
 mod learn_network;
@@ -35,6 +36,7 @@ pub use gossip::{Gossip, Validation};
 pub use handle::start_with_metrics;
 pub use handle::{Handle, Inbox, start, start_light};
 
+pub use hosts::{Host, find};
 pub use identity::{Identity, verify};
 pub use inbound::{BUSY, Reply, Request};
 pub use learn_network::learn_network;
@@ -207,6 +209,13 @@ pub struct PeerView {
     pub member: bool,
     /// Invalid messages, refused requests and rate violations since this node first saw the peer.
     pub offences: u64,
+}
+
+impl PeerView {
+    /// Only coordinators serve the join lane.
+    pub fn is_connected_coordinator(&self) -> bool {
+        self.connected && self.protocols.iter().any(|name| name.ends_with(&format!("/{}/1", Lane::Join.name())))
+    }
 }
 
 #[derive(Clone, Debug, Default)]

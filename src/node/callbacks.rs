@@ -1,6 +1,5 @@
 //! Creation of the callback client, with the secret for signing.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +7,8 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::{api, leader, operator_files};
 
-/// Shortest secret, and largest part of its file that is read, in bytes.
+/// Shortest secret, in bytes.
 const SECRET_MIN: usize = 16;
-const FILE_MAX: u64 = 4 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -60,11 +58,8 @@ fn authorities(file: &Path) -> Result<Vec<leader::CallbackAuthority>, Error> {
 
 fn read(path: &Path) -> Result<String, Error> {
     let fail = |source| Error::Read { file: path.to_owned(), source };
-    let file = File::open(path).map_err(fail)?;
-    operator_files::warn_if_open_to_all(&file, "secret of the callbacks", path).map_err(fail)?;
-    let text = operator_files::read_text(file, FILE_MAX).map_err(fail)?;
-    let line = text.lines().next().unwrap_or_default();
-    if line.len() < SECRET_MIN { Err(Error::Short(path.to_owned())) } else { Ok(line.to_owned()) }
+    let line = operator_files::read_secret(path, "secret of the callbacks").map_err(fail)?;
+    if line.len() < SECRET_MIN { Err(Error::Short(path.to_owned())) } else { Ok(line) }
 }
 
 #[cfg(test)]

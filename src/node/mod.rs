@@ -12,6 +12,7 @@ mod join;
 mod leadership;
 mod node_file;
 mod options;
+mod peers;
 mod restart_notice;
 mod route;
 
@@ -70,6 +71,8 @@ pub enum Error {
     },
     #[error("join a cluster")]
     Join(#[source] join::Error),
+    #[error(transparent)]
+    Secret(#[from] peers::Error),
     #[error("start mesh")]
     Mesh(#[source] mesh::Error),
     #[error("start consensus")]
@@ -142,6 +145,7 @@ async fn start(
         warn_of_new_directory(&config);
     }
     let plan = join::plan(&config, joins, new).map_err(Error::Join)?;
+    let cluster_key = peers::key(&config)?;
     let ignored_join: Vec<NodeId> =
         plan.iter().filter(|_| !new).flat_map(|plan| plan.joining.peers.clone()).filter(|peer| *peer != id).collect();
     let bind = config.api.bind;
@@ -156,7 +160,8 @@ async fn start(
     let mesh_options = config.mesh_options(plan.as_ref());
     let (mesh, inbox) = start_mesh(identity.clone(), mesh_options, &groups.mesh).await.map_err(Error::Mesh)?;
     restart_notice::start(&mesh, &groups.mesh);
-    let options = config.consensus_options(&mesh.addresses(), plan);
+    let formation = cluster_key.map(|key| peers::start(&config, key, &mesh, &groups.mesh));
+    let options = config.consensus_options(&mesh.addresses(), plan, formation);
     let raft = consensus::start(store, mesh.clone(), options, &groups.mesh).await;
     let raft = Arc::new(raft.map_err(Error::Consensus)?);
     let heartbeats = Heartbeats::default();
@@ -183,7 +188,7 @@ async fn start(
         certificates: certificate::open(&config, &identity).map_err(Error::Certificate)?,
         heartbeats,
         identity,
-        info: node_info(&config, ignored_join.clone()),
+        info: node_info(&config, ignored_join),
         limits: config.api_limits(),
         backup: start_backups(&config, raft.client(), &groups.api),
         network: config.network.name.clone(),
@@ -195,17 +200,16 @@ async fn start(
     record_metrics(&config, context.clone(), &groups.api);
     job_log::start(raft.client(), &groups.api);
     explain.open(context.clone(), groups.api.clone());
-    let socket = admin_socket(&config);
-    groups.api.spawn("api", api::serve(listener, socket, context, groups.api.clone()));
     let file = node_file::NodeFile::new(id, api_address, mesh.addresses());
-    let announced = node_file::announce(file, config.node.data_dir.clone(), raft.client(), ignored_join);
+    let announced = node_file::announce(file, config.node.data_dir.clone(), raft.client(), context.info.clone());
+    groups.api.spawn("api", api::serve(listener, admin_socket(&config), context, groups.api.clone()));
     groups.api.spawn_until_stopped("ready", announced);
     Ok(raft)
 }
 
 fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {
     let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), config.environment.as_str().to_owned());
-    api::NodeInfo { version, environment, started: clock::now(), ignored_join }
+    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes: config.cluster.expect }
 }
 
 fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {

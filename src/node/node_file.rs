@@ -1,6 +1,6 @@
-//! The file `<data_dir>/node.json`, which tells other programs that this node is up.
+//! Tells other programs that this node is up: the service manager, and readers of `<data_dir>/node.json`.
 //!
-//! It contains the addresses that were actually bound (configured ports may be 0). It is written when the node is
+//! The file contains the addresses that were actually bound (configured ports may be 0). It is written when the node is
 //! ready, and deleted when it stops. After a `kill -9` it remains, so readers should check the pid.
 
 use std::net::SocketAddr;
@@ -10,14 +10,17 @@ use std::time::Duration;
 use serde::Serialize;
 use tracing::{info, warn};
 
-use crate::api;
-use crate::consensus::Client;
+use crate::consensus::{Client, Status};
 use crate::domain::NodeId;
+use crate::{api, clock, telemetry};
 
 const FILE: &str = "node.json";
 
 /// Interval of checks whether the node is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a service manager waits for a node that knows no leader. The other nodes may be started only after this one.
+const LEADER_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
 pub(super) struct NodeFile {
@@ -34,17 +37,28 @@ impl NodeFile {
 }
 
 /// Waits until the node is ready, then writes the file. Deletes an old one first.
-pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: Client, ignored_join: Vec<NodeId>) {
+pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: Client, node: api::NodeInfo) {
     withdraw(&dir);
-    while !client.status().ready {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let begun = clock::instant();
+    until(&client, |status| status.ready || (status.leader.is_none() && begun.elapsed() > LEADER_WAIT)).await;
+    telemetry::notify_ready();
+    until(&client, |status| status.ready).await;
     info!(node = %file.node_id, api = file.api, p2p = ?file.p2p, "ready");
-    if let Some(member) = ignored_join.first().filter(|_| client.status().is_alone()) {
-        warn!("{}", api::ignored_join_warning(*member));
+    if client.status().is_alone() {
+        match node.ignored_join.first() {
+            Some(member) => warn!("{}", api::ignored_join_warning(*member)),
+            None if node.expected_nodes > 1 => warn!("{}", api::IGNORED_EXPECT_WARNING),
+            None => {}
+        }
     }
     if let Err(error) = write(&file, &dir) {
         warn!(%error, "write node.json");
+    }
+}
+
+async fn until(client: &Client, holds: impl Fn(Status) -> bool) {
+    while !holds(client.status()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

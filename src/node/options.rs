@@ -62,8 +62,15 @@ impl Config {
     }
 
     /// `own`: the listen addresses of this node. If no members are configured, it is the only one.
-    pub(super) fn consensus_options(&self, own: &[String], join: Option<JoinTargets>) -> consensus::Options {
+    pub(super) fn consensus_options(
+        &self,
+        own: &[String],
+        join: Option<JoinTargets>,
+        formation: Option<consensus::Formation>,
+    ) -> consensus::Options {
         let cluster = &self.cluster;
+        // A node with the secret learns during the formation whom to ask.
+        let join = join.map(|plan| plan.joining).or_else(|| formation.as_ref().map(|_| Default::default()));
         let external = !self.network.external_addresses.is_empty();
         consensus::Options {
             initial_members: match cluster.initial_members.as_slice() {
@@ -71,7 +78,8 @@ impl Config {
                 [] => self.told_addresses(own).into_iter().take(1).collect(),
                 members => members.to_vec(),
             },
-            join: join.map(|plan| plan.joining),
+            join,
+            formation,
             external: if external { self.told_addresses(own) } else { vec![] },
             autopilot: cluster.autopilot.then(|| Duration::from_secs(cluster.autopilot_after_secs)),
             heartbeat: Duration::from_millis(cluster.heartbeat_ms),
@@ -361,7 +369,7 @@ mod tests {
         let forwarded = config("/ip4/203.0.113.7/tcp/9,/dns4/node.example/tcp/9");
         let told = ["/ip4/203.0.113.7/tcp/9/p2p/12D3KooWx", "/dns4/node.example/tcp/9/p2p/12D3KooWx"];
         assert_eq!(forwarded.coordinator_addresses(&own), told);
-        assert_eq!(forwarded.consensus_options(&own, None).initial_members, told[..1]);
+        assert_eq!(forwarded.consensus_options(&own, None, None).initial_members, told[..1]);
         assert_eq!(config("").coordinator_addresses(&own), own);
     }
 

@@ -26,6 +26,7 @@ mod metric;
 pub mod metrics;
 mod process;
 pub mod request;
+mod service_manager;
 #[cfg(feature = "prometheus")]
 mod text;
 pub mod topic_rates;
@@ -33,6 +34,7 @@ pub mod traces;
 
 pub use log::flush as flush_log;
 pub use process::raise_file_limit;
+pub use service_manager::notify_ready;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;

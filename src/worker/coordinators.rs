@@ -1,6 +1,6 @@
 //! The known coordinators, and which one to ask next.
 //!
-//! Configured coordinators are permanent. The others are those of the last announcement, so the list follows the
+//! Configured coordinators are permanent, also those that were found at a configured host name. The others are those of the last announcement, so the list follows the
 //! cluster and stays bounded. It is saved on disk. A worker takes orders only from listed peers. It opens no port, so
 //! every announcement arrives through a coordinator that it dialled, and coordinators forward only announcements of
 //! members.
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use super::settings;
 use crate::domain::PeerId;
 use crate::files;
+use crate::mesh::{self, Host};
 use crate::tasks::Tasks;
 
 /// Most addresses taken from one announcement, and the longest allowed one in bytes.
@@ -24,6 +25,9 @@ const ADDRESS_LENGTH_MAX: usize = 256;
 
 /// How long a coordinator that did not answer is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(5);
+
+/// Interval of lookups of host names while no coordinator is connected.
+const LOOK_UP_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub(super) struct Coordinators {
@@ -85,6 +89,18 @@ impl Coordinators {
         drop(inner);
         self.changed.notify_one();
         told
+    }
+
+    /// Looks `hosts` up again whenever no coordinator is connected: all of them may have moved, or been replaced.
+    pub async fn follow_hosts(self, hosts: Vec<Host>, mesh: mesh::Handle) {
+        loop {
+            tokio::time::sleep(LOOK_UP_EVERY).await;
+            if !self.any(|peer| mesh.is_connected(peer)) {
+                let (peers, addresses): (BTreeSet<_>, _) = mesh::find(&hosts).await.into_iter().unzip();
+                self.lock().configured.extend(peers);
+                mesh.keep(addresses);
+            }
+        }
     }
 
     /// Saves the list whenever it changes. A slow disk delays nothing else.

@@ -20,6 +20,7 @@ use crate::domain::PeerId;
 use crate::domain::access::WorkerInvitation;
 use crate::domain::chain::Felt;
 use crate::domain::worker::{Capabilities, Location};
+use crate::mesh::Host;
 use crate::text_input::{bare, spellings};
 use crate::{operator_files, wire};
 
@@ -40,6 +41,8 @@ pub struct Settings {
     pub network: String,
     /// Multiaddrs with their peer ids.
     pub coordinators: Vec<(PeerId, String)>,
+    /// Coordinators that are given by host name.
+    pub hosts: Vec<Host>,
     pub capabilities: Capabilities,
     pub location: Location,
     pub terms: BTreeMap<String, JobTypeTerms>,
@@ -80,6 +83,7 @@ impl Settings {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,
             coordinators: coordinators(layered)?,
+            hosts: file.network.coordinators.iter().filter_map(|address| bare(address).parse().ok()).collect(),
             capabilities: Capabilities {
                 input_schemes: transfers.inputs.schemes.clone(),
                 ..capabilities(layered, gpu::detect)?
@@ -142,19 +146,20 @@ fn check_text(layered: &Layered, key: &str, text: &str) -> Result<(), config::Er
 fn coordinators(layered: &Layered) -> Result<Vec<(PeerId, String)>, config::Error> {
     let addresses = &layered.file.network.coordinators;
     if addresses.is_empty() {
-        let detail = "the list is empty: set at least one address, such as \"/ip4/192.0.2.1/tcp/4001/p2p/12D3KooW…\", \
-                      or use --coordinator";
+        let detail = "the list is empty: set at least one address, such as \"node-1.example\", or use --coordinator";
         return Err(layered.refuse("network.coordinators", detail));
     }
     let parse = |address: &String| {
         let address = bare(address);
         let peer = parse_peer(address).ok_or_else(|| {
-            let detail = format!("{address:?} is not a coordinator's address: expected /ip4/…/tcp/…/p2p/12D3KooW…");
+            let detail = format!(
+                "{address:?} is not a coordinator's address: expected HOST[:PORT], or /ip4/…/tcp/…/p2p/12D3KooW…"
+            );
             layered.refuse("network.coordinators", detail)
         })?;
         Ok((peer, address.to_owned()))
     };
-    addresses.iter().map(parse).collect()
+    addresses.iter().filter(|address| bare(address).parse::<Host>().is_err()).map(parse).collect()
 }
 
 /// The peer id at the end of a multiaddr.

@@ -30,9 +30,9 @@ use crate::domain::{Digest, WorkerId};
 use crate::files;
 use crate::mesh::{self, Handle, Identity, Inbox, Role};
 use crate::tasks::Tasks;
-use crate::wire;
 use crate::wire::proto::mesh::v1::worker_request::Body;
 use crate::wire::proto::mesh::v1::{Leave, Register, Report, report};
+use crate::{telemetry, wire};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
 const DONE_MAX: usize = 1_024;
@@ -77,6 +77,8 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
     for warning in &settings.warnings {
         warn!("{warning}");
     }
+    // A service manager must not wait for the cluster, which may be started later.
+    telemetry::notify_ready();
     let Some(settings) = with_network(settings, &stop).await? else { return Ok(()) };
     let tasks = Tasks::new();
     let ended = open(settings, &tasks).await?.run(&stop, &tasks).await;
@@ -84,26 +86,33 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
     ended
 }
 
-/// Returns the settings, with the name of the coordinators' network if they had none. `None` if `stop` came first.
-pub(super) async fn with_network(mut settings: Settings, stop: &CancellationToken) -> Result<Option<Settings>, Error> {
-    if !settings.network.is_empty() {
-        return Ok(Some(settings));
-    }
-    let identity = Identity::load_or_create(&settings.data_dir.join("worker.key"))?;
-    let coordinators = Coordinators::new(&settings.coordinators, settings.data_dir.join("coordinators.json"));
-    let learned = mesh::learn_network(&identity, mesh_options(&settings, &coordinators));
-    tokio::pin!(learned);
+/// Returns the settings, with the coordinators behind their host names, and with the name of the coordinators' network
+/// if they had none. `None` if `stop` came first.
+pub(super) async fn with_network(settings: Settings, stop: &CancellationToken) -> Result<Option<Settings>, Error> {
     loop {
         tokio::select! {
-            name = &mut learned => {
-                settings.network = name?;
-                info!(network = settings.network, "using the network name of a coordinator");
-                return Ok(Some(settings));
-            }
+            completed = ask_coordinators(settings.clone()) => return completed.map(Some),
             () = stop.cancelled() => return Ok(None),
             () = tokio::time::sleep(UNANSWERED) => warn!("no coordinator answers yet: check their addresses"),
         }
     }
+}
+
+async fn ask_coordinators(mut settings: Settings) -> Result<Settings, Error> {
+    let remembered = settings.data_dir.join("coordinators.json");
+    let knows_none = Coordinators::new(&settings.coordinators, remembered.clone()).all(|_| true).is_empty();
+    settings.coordinators.extend(mesh::find(&settings.hosts).await);
+    while knows_none && settings.coordinators.is_empty() {
+        tokio::time::sleep(UNANSWERED / 10).await;
+        settings.coordinators = mesh::find(&settings.hosts).await;
+    }
+    if settings.network.is_empty() {
+        let identity = Identity::load_or_create(&settings.data_dir.join("worker.key"))?;
+        let options = mesh_options(&settings, &Coordinators::new(&settings.coordinators, remembered));
+        settings.network = mesh::learn_network(&identity, options).await?;
+        info!(network = settings.network, "using the network name of a coordinator");
+    }
+    Ok(settings)
 }
 
 fn runs_commands(settings: &Settings) -> bool {
@@ -199,6 +208,7 @@ async fn open(settings: Settings, tasks: &Tasks) -> Result<RunningWorker, Error>
     let coordinators = Coordinators::new(&settings.coordinators, directory.join("coordinators.json"));
     let mesh = mesh::start(identity.clone(), mesh_options(&settings, &coordinators), tasks).await?;
     tasks.spawn_until_stopped("coordinators", coordinators.clone().keep(tasks.clone()));
+    tasks.spawn_until_stopped("hosts", coordinators.clone().follow_hosts(settings.hosts.clone(), mesh.0.clone()));
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
     if settings.capabilities.gpu_count > 0 {
         tasks.spawn_until_stopped("graphics cards", gpu::watch(gauge.clone(), tasks.clone()));

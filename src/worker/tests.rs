@@ -68,6 +68,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         data_dir: directory.path().to_owned(),
         network: "worker-test".to_owned(),
         warnings: vec![],
+        hosts: vec![],
         coordinators: coordinators.iter().map(|coordinator| (coordinator.id(), coordinator.address())).collect(),
         capabilities: Capabilities {
             cpu_cores: 1,

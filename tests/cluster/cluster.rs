@@ -134,6 +134,11 @@ impl Cluster {
         cluster
     }
 
+    /// Nodes that do not run and are not members.
+    pub async fn not_started(nodes: usize) -> Self {
+        Self::prepare(nodes, 0, None, vec![]).await
+    }
+
     async fn build(nodes: usize, workers: usize, links: Option<Links>, settings: Vec<(String, String)>) -> Self {
         let mut cluster = Self::prepare(nodes, nodes, links, settings).await;
         cluster.begin(workers).await;

@@ -78,6 +78,7 @@ mod events;
 mod executors;
 mod explain;
 mod failover;
+mod formation;
 mod full_disk;
 mod handover;
 mod hostile;

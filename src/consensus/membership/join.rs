@@ -203,7 +203,7 @@ async fn knock(core: &NodeContext, peer: NodeId, with_secret: bool) -> Result<An
 
 /// Whether Raft's membership lists this node; `None` if it is empty, as before the log was read. Both are read at the
 /// same moment: else a starting node could see an empty list first, then the others, and believe that it was removed.
-fn logged(core: &NodeContext) -> Option<bool> {
+pub(super) fn logged(core: &NodeContext) -> Option<bool> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();

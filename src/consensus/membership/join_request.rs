@@ -1,4 +1,4 @@
-//! Join requests: the only request that nodes answer to non-members.
+//! Join requests. Nodes answer only these to non-members, and the questions of [`super::formation`].
 //!
 //! A request names a data directory and may contain an invitation; the sender is identified by its key. Any member
 //! accepts it, and the leader answers from the replicated state, so a repeated request gets the same answer. An
@@ -14,6 +14,7 @@ use crate::domain::command::{Command, Rejection};
 use crate::domain::membership::{ADDRESS_MAX, MemberRecord, MembershipCommand, MembershipError, Secret};
 use crate::mesh::Lane;
 
+use super::formation::{self, StanceRequest};
 use crate::consensus::client::Client;
 use crate::consensus::context::{NodeContext, Route};
 use crate::consensus::messages::{self, Answer, ForwardedJoinRequest, Frame, JoinRequest};
@@ -29,6 +30,10 @@ const LIMIT_MAX: Duration = Duration::from_secs(10);
 pub(in crate::consensus) async fn serve(client: &Client, peer: NodeId, body: &[u8]) -> Result<Bytes, Error> {
     let core = &client.core;
     let (kind, body) = body.split_first().ok_or_else(|| Error::Setup("empty request".into()))?;
+    if *kind == StanceRequest::KIND {
+        let request = messages::read_request(body).inspect_err(|_| core.transport.penalise(peer, "malformed_knock"))?;
+        return formation::serve(client, peer, request).await;
+    }
     if *kind != JoinRequest::KIND {
         core.transport.penalise(peer, "malformed_knock");
         return Err(Error::Setup(format!("unknown request kind {kind} on this lane")));

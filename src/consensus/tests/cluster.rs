@@ -37,6 +37,7 @@ pub fn options() -> Options {
     Options {
         initial_members: Vec::new(),
         join: None,
+        formation: None,
         external: Vec::new(),
         autopilot: None,
         heartbeat: Duration::from_millis(100),

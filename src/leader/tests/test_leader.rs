@@ -69,6 +69,7 @@ fn raft_options(initial_members: Vec<String>) -> consensus::Options {
     consensus::Options {
         initial_members,
         join: None,
+        formation: None,
         external: vec![],
         autopilot: None,
         heartbeat: Duration::from_millis(100),
