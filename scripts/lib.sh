@@ -105,6 +105,22 @@ unpacked() {
   printf '%s' "$home"
 }
 
+# python_tools NAME PACKAGE==VERSION...: prints the directory with the programs of these packages from PyPI, which it
+# installs into the cache once. The directory is called after NAME and the first version.
+python_tools() {
+  local home
+  home=$(cache_dir)/$1-${2##*==}
+  shift
+  [ -e "$home/installed" ] || {
+    need_tools python3
+    step "installing $* into $home"
+    rm -rf "$home"
+    python3 -m venv "$home" 2>/dev/null || { apt_install python3-venv && rm -rf "$home" && python3 -m venv "$home"; } &&
+      "$home/bin/pip" install --quiet --disable-pip-version-check "$@" && touch "$home/installed"
+  } >&2 || { warn "could not install $*"; return 1; }
+  printf '%s' "$home/bin"
+}
+
 PROFILE=release # of Cargo.toml; scripts/devnet.sh has its own
 
 # bin NAME: the path of a program, in $CIRO_BIN_DIR if that is set, otherwise in the build directory.
