@@ -1,0 +1,51 @@
+{{- $worker := .Values.worker -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-worker
+spec:
+  replicas: {{ $worker.replicas }}
+  selector:
+    matchLabels:
+      {{- include "ciro.selector" (list . "worker") | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "ciro.selector" (list . "worker") | nindent 8 }}
+      annotations:
+        checksum/config: {{ sha256sum $worker.config | quote }}
+    spec:
+      {{- include "ciro.pod" (list . $worker) | nindent 6 }}
+      # Well above worker.shutdown_grace_secs.
+      terminationGracePeriodSeconds: 60
+      containers:
+        - name: worker
+          image: {{ $worker.image | default (include "ciro.image" .) }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          # Every pod has a new key, so it unregisters when it stops.
+          args: [ciro-worker, --config, /app/config/worker.toml, --leave]
+          env:
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: CIRO_WORKER__NETWORK__COORDINATORS
+              value: {{ include "ciro.mesh" . }}
+            {{- range $worker.env }}
+            - {{ toJson . }}
+            {{- end }}
+          readinessProbe:
+            exec: {command: [test, -e, /var/lib/ciro-worker/worker.json]}
+            periodSeconds: 5
+          resources:
+            {{- toYaml $worker.resources | nindent 12 }}
+          {{- include "ciro.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/ciro-worker}
+            - {name: tmp, mountPath: /tmp}
+            - {name: config, mountPath: /app/config, readOnly: true}
+      volumes:
+        - {name: data, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
+        - name: config
+          configMap:
+            name: {{ .Release.Name }}-config
+            items: [{key: worker.toml, path: worker.toml}]

@@ -1,0 +1,58 @@
+# See docs/guides/deploy.md.
+
+image:
+  # Build it with `docker build`, and push it to a registry that your cluster can read.
+  repository: ciro-coordinator
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# A Secret with the key cluster.secret. Empty: Helm makes one at the installation, and keeps it.
+# Set it if you apply the output of `helm template`, which would have another secret every time.
+existingSecret: ""
+
+clusterDomain: cluster.local
+
+# Lets only the pods of this release reach the mesh port. Everybody who reaches it can become a worker.
+networkPolicy: true
+
+node:
+  # 1, 3 or 5. New pods join by themselves. Before you lower it, remove the nodes from the cluster.
+  replicas: 3
+  # The configuration file. The chart sets the addresses and the keys for forming the cluster.
+  config: |
+    environment = "production"
+  # Further variables, as in a pod: for instance CIRO__DATABASE_URL from a Secret.
+  env: []
+  # Further volumes, such as a certificate or a keystore.
+  volumes: []
+  volumeMounts: []
+  storage:
+    size: 20Gi
+    # Empty: the default class.
+    className: ""
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  # Whether two nodes must not share a machine. If false, they only avoid it.
+  requireSeparateMachines: false
+  nodeSelector: {}
+  tolerations: []
+
+worker:
+  replicas: 2
+  # An image with the programs that your jobs run, built FROM the one above. Empty: that one.
+  image: ""
+  config: |
+    [jobs.sha256]
+    command = ["sha256sum"]
+
+    [jobs.wordcount]
+    command = ["wc", "-w"]
+  env: []
+  # The worker offers what its limits allow.
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+    limits: {cpu: "2", memory: 2Gi}
+  nodeSelector: {}
+  tolerations: []
