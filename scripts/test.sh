@@ -11,10 +11,11 @@
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
 . "$(dirname "$0")/test-places.sh"
+. "$(dirname "$0")/test-deploy.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts tests clippy features broker chaos demo contracts chain stories upgrade places docs dependencies advisories fuzz)
-LONG=' stories upgrade places docs dependencies advisories fuzz ' # only with --all, or by name
+STEPS=(format scripts alerts tests clippy features broker chaos demo contracts chain stories upgrade places manifests packages image docs dependencies advisories fuzz)
+LONG=' stories upgrade places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
 TOOLS=$(cache_dir)/tools
@@ -39,13 +40,14 @@ step_format() {
 step_scripts() {
   options_as_documented && demo_table_is_short || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
-  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh contracts/*.sh .ci/run
+  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
 }
 
 step_alerts() {
   local promtool
   promtool=$(type -P promtool) || promtool=$(unpacked prometheus)/usr/bin/promtool || return
-  "$promtool" check rules deploy/prometheus/ciro.yml && "$promtool" test rules deploy/prometheus/ciro.test.yml
+  "$promtool" check rules deploy/prometheus/ciro.yml && "$promtool" test rules deploy/prometheus/ciro.test.yml &&
+    "$promtool" check config deploy/prometheus/compose.yml
 }
 
 # What takes too long to be run here is asked for help behind its options: before that it refuses those it does not know.
@@ -353,7 +355,7 @@ client_on_a_node() {
 some_tests() {
   local out=$LOG.some status=0
   cargo_test "$@" 2>&1 | tee "$out" || status=1
-  grep -q '^test result: ok\. [1-9]' "$out" || { say "no test was run by cargo test $*"; status=1; }
+  grep -qE '^test result: (FAILED|ok\. [1-9])' "$out" || { say "no test was run by cargo test $*"; status=1; }
   rm -f "$out"
   return "$status"
 }
@@ -426,16 +428,7 @@ install_deny() {
   env -u CARGO_TARGET_DIR cargo install cargo-deny --version "$DENY_VERSION" --locked --debug --force --root "$TOOLS"
 }
 
-install_schemathesis() {
-  local home
-  home=$(cache_dir)/schemathesis-$SCHEMATHESIS_VERSION
-  [ -x "$home/bin/schemathesis" ] && return
-  need_tools python3
-  say "installing schemathesis $SCHEMATHESIS_VERSION into $home"
-  rm -rf "$home"
-  python3 -m venv "$home" 2>/dev/null || { apt_install python3-venv && rm -rf "$home" && python3 -m venv "$home"; } || return
-  "$home/bin/pip" install --quiet --disable-pip-version-check "schemathesis==$SCHEMATHESIS_VERSION" || { rm -rf "$home"; return 1; }
-}
+install_schemathesis() { python_tools schemathesis "schemathesis==$SCHEMATHESIS_VERSION" >/dev/null; }
 
 has_node() { scripts/starknet.sh status --json | jq -e .installed >/dev/null; }
 
