@@ -154,7 +154,7 @@ package_upgrade() {
   done
   for machine in "${machines[@]}"; do
     on "$machine" "printf 'CIRO__API__BIND=0.0.0.0:8080\nCIRO__CLUSTER__INITIAL_MEMBERS=$members\n' >/etc/ciro-coordinator/node.env
-      printf 'CIRO_WORKER__NETWORK__NAME=ciro\nCIRO_WORKER__NETWORK__COORDINATORS=$members\n' >/etc/ciro-coordinator/worker.env
+      sed -i 's|^coordinators = .*|name = \"ciro\"\ncoordinators = [\"${members//,/\",\"}\"]|' /etc/ciro-coordinator/worker.toml
       systemctl enable --quiet --now ciro-coordinator ciro-worker" || return
   done
   within 60 'the old cluster runs a job' client old-1 job submit --type sha256 --payload hello --wait --wait-timeout 10 &&
