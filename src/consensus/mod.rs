@@ -180,7 +180,7 @@ pub struct Status {
     pub clock: Option<String>,
     /// Outcome of this node's last candidacy, unless it has heard a leader since.
     pub candidacy: Option<Candidacy>,
-    /// What this node waits for while it belongs to no cluster yet.
+    /// The reason why this node belongs to no cluster yet.
     pub forming: Option<String>,
 }
 

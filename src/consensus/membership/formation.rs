@@ -66,12 +66,12 @@ impl Formation {
     }
 }
 
-/// What other tasks see of the formation.
+/// The state of the formation that other tasks read.
 #[derive(Default)]
 pub(in crate::consensus) struct Progress {
     /// `None` until it is certain that this node is new: a member must never answer like a new node.
     stance: Mutex<Option<Stance>>,
-    /// What this node waits for, in words for the operator.
+    /// The reason why this node still waits, in words for the operator.
     pub waiting: Mutex<Option<String>>,
 }
 

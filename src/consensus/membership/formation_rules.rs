@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::NodeId;
 
-/// What a node tells the others about itself.
+/// A node's part in the formation, as it reports it to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stance {
     #[default]
