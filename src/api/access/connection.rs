@@ -4,11 +4,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use warp::http::HeaderValue;
 
-use super::Options;
 use super::need::{Need, Scope, decide};
+use super::{Options, parse_token};
 use crate::consensus::Client;
-use crate::domain::access::{Caller, Identity};
+use crate::domain::Digest;
+use crate::domain::access::{Caller, Identity, TokenId};
 
 /// How often open connections are compared with the state.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -27,6 +29,8 @@ pub struct Connection {
     pub local_user: Option<u32>,
     /// The caller of the current request, what its route needs, and the jobs that the caller can see.
     current: Mutex<Option<(Caller, Need, Scope)>>,
+    /// The last token that was shown, by the hash of its header.
+    shown: Mutex<Option<(blake3::Hash, (TokenId, Digest))>>,
 }
 
 impl Connection {
@@ -36,6 +40,16 @@ impl Connection {
 
     pub fn from_local_user(user: u32) -> Self {
         Self { local_user: Some(user), is_local: true, ..Self::default() }
+    }
+
+    /// The id of the token in an `Authorization` header, and the digest of its secret. Clients repeat the header, and
+    /// decoding it each time would take 2 % of a node's time. Whether the token is valid is never remembered.
+    pub(super) fn token_in(&self, header: &HeaderValue) -> Result<(TokenId, Digest), &'static str> {
+        let (hash, mut shown) = (blake3::hash(header.as_bytes()), self.shown.lock());
+        match *shown {
+            Some((last, token)) if last == hash => Ok(token),
+            _ => parse_token(header).map(|secret| shown.insert((hash, (secret.id, secret.digest()))).1),
+        }
     }
 
     pub fn begin(&self, caller: Caller, need: Need, scope: Scope) {
@@ -66,5 +80,22 @@ impl Connection {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::access::TokenSecret;
+
+    #[test]
+    fn every_request_of_a_connection_counts_with_its_own_token() {
+        let (connection, id) = (Connection::default(), TokenId(Default::default()));
+        for byte in [1, 1, 2, 1] {
+            let token = TokenSecret { id, secret: [byte; 32] };
+            let header = HeaderValue::try_from(format!("Bearer {token}")).unwrap();
+            assert_eq!(connection.token_in(&header), Ok((id, token.digest())));
+        }
+        assert!(connection.token_in(&HeaderValue::from_static("Bearer wrong")).is_err());
     }
 }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use warp::http::{HeaderMap, header};
+use warp::http::{HeaderMap, HeaderValue, header};
 
 pub use connection::Connection;
 pub use need::{Need, Scope};
@@ -171,7 +171,7 @@ async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need
     let address = transport::check(&api.limits().access, connection, headers, need)?;
     let shown = match connection.local_user {
         Some(user) => Ok(Identity::Local { node: api.client().summary().node, user }),
-        None => identify(api, address, headers, need).await,
+        None => identify(api, connection, address, headers, need).await,
     };
     // Before the state is read below: the cluster may begin to require tokens at any moment.
     if need != Need::Open && connection.local_user.is_none() && api.client().is_token_rule_unknown() {
@@ -205,18 +205,20 @@ async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need
 
 /// The identity in the `Authorization` header. A token that is not valid is an error, which counts only if the route
 /// needs a token.
-async fn identify(api: &Api, address: Option<IpAddr>, headers: &HeaderMap, need: Need) -> Result<Identity, Problem> {
-    let Some(secret) = shown_token(headers) else { return Ok(Identity::Anonymous) };
-    let secret = secret.map_err(|wrong| Problem::new(Code::TokenUnknown, wrong))?;
+async fn identify(
+    api: &Api,
+    connection: &Connection,
+    address: Option<IpAddr>,
+    headers: &HeaderMap,
+    need: Need,
+) -> Result<Identity, Problem> {
+    let Some(header) = headers.get(header::AUTHORIZATION) else { return Ok(Identity::Anonymous) };
+    let (id, digest) = connection.token_in(header).map_err(|wrong| Problem::new(Code::TokenUnknown, wrong))?;
     let proved = || {
         api.client().read(|state| {
             let (access, now) = (state.access(), state.now());
-            let token = access.valid(secret.id, now)?;
-            if token.is_proved_by(&secret, now) {
-                Ok(Identity::Token(secret.id))
-            } else {
-                Err(AccessError::TokenUnknown)
-            }
+            let token = access.valid(id, now)?;
+            if token.is_proved_by(digest, now) { Ok(Identity::Token(id)) } else { Err(AccessError::TokenUnknown) }
         })
     };
     let first = proved();
@@ -236,11 +238,11 @@ async fn identify(api: &Api, address: Option<IpAddr>, headers: &HeaderMap, need:
     Ok(proved()?)
 }
 
-/// The token in the `Authorization` header. `None`: there is no such header.
-fn shown_token(headers: &HeaderMap) -> Option<Result<TokenSecret, &'static str>> {
-    let parts = headers.get(header::AUTHORIZATION)?.to_str().ok().and_then(|value| value.split_once(' '));
+/// The token in an `Authorization` header.
+fn parse_token(header: &HeaderValue) -> Result<TokenSecret, &'static str> {
+    let parts = header.to_str().ok().and_then(|value| value.split_once(' '));
     let text = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer")).map(|(_, text)| text);
-    Some(text.ok_or("expected `Authorization: Bearer` and a token").and_then(str::parse))
+    text.ok_or("expected `Authorization: Bearer` and a token").and_then(str::parse)
 }
 
 impl Counters {

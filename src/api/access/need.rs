@@ -76,7 +76,7 @@ pub fn decide(access: &Access, now: Timestamp, need: Need, identity: Identity) -
         Identity::Local { .. } => (Rights::of([Right::Admin]), None),
         Identity::Token(id) => {
             let token = access.valid(id, now)?;
-            (token.rights, Some(ClientId::of(&token.client)))
+            (token.rights, Some(&token.client))
         }
     };
     let (all, own) = match need {
@@ -88,7 +88,7 @@ pub fn decide(access: &Access, now: Timestamp, need: Need, identity: Identity) -
     };
     match client {
         _ if rights.has(all) => Ok(Scope::All),
-        Some(client) if own && rights.has(Right::Submit) => Ok(Scope::Client(client)),
+        Some(client) if own && rights.has(Right::Submit) => Ok(Scope::Client(ClientId::of(client))),
         _ => Err(AccessError::NotAllowed(all)),
     }
 }

@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Deserialize;
 use warp::http::HeaderMap;
+use warp::http::header::AUTHORIZATION;
 
-use super::{Connection, Need, Options, shown_token};
+use super::{Connection, Need, Options};
 use crate::api::problem::{Code, Problem};
 
 /// The requests that are served over plain HTTP, beside those from this machine and those that need no right.
@@ -34,7 +35,9 @@ pub fn check(
     }
     let is_safe = connection.is_tls || connection.is_local || need == Need::Open;
     match options.plain_http {
-        PlainHttp::NoTokens if !is_safe && matches!(shown_token(headers), Some(Ok(_))) => {
+        PlainHttp::NoTokens
+            if !is_safe && headers.get(AUTHORIZATION).is_some_and(|it| connection.token_in(it).is_ok()) =>
+        {
             Err(Problem::new(Code::PlainHttp, "the token came over plain HTTP, so others could read it on its way"))
         }
         PlainHttp::Local if !is_safe => {

@@ -97,9 +97,8 @@ impl Token {
         self.revoked_at.or(self.expires_at.filter(|end| *end <= now))
     }
 
-    /// Whether this is the token's secret, or that before its last rotation while it is still valid.
-    pub fn is_proved_by(&self, secret: &TokenSecret, now: Timestamp) -> bool {
-        let shown = secret.digest();
+    /// Whether this is the digest of the token's secret, or of that before its last rotation while it is still valid.
+    pub fn is_proved_by(&self, shown: Digest, now: Timestamp) -> bool {
         // The digests of random secrets tell nothing about each other, so the time of the comparison does not matter.
         shown == self.digest || self.earlier.is_some_and(|(digest, until)| now < until && shown == digest)
     }

@@ -160,7 +160,11 @@ fn a_repeated_creation_is_the_same_token_and_a_rotation_leaves_time_for_the_old_
     let token = log.state.access().token(newer.id).unwrap();
     for (at, old) in [(0, true), (999, true), (1_000, false)] {
         let now = Timestamp(log.at + at);
-        assert_eq!((token.is_proved_by(&newer, now), token.is_proved_by(&secret(1), now)), (true, old), "{at}");
+        assert_eq!(
+            (token.is_proved_by(newer.digest(), now), token.is_proved_by(secret(1).digest(), now)),
+            (true, old),
+            "{at}"
+        );
     }
 }
 
