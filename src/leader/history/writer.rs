@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -46,6 +47,8 @@ pub(super) struct Writer<'a> {
     /// The number of ends when everything was last written; `None`: there is more.
     caught_up: Option<u64>,
     checked_at: Instant,
+    /// The next batch of a backlog, which is read while the database works. It is dropped unless that write succeeds.
+    ahead: Option<JoinHandle<Result<Prepared, Error>>>,
 }
 
 /// A batch before it is written.
@@ -75,6 +78,7 @@ impl<'a> Writer<'a> {
             rows_max: ROWS_MAX,
             caught_up: None,
             checked_at: clock::instant(),
+            ahead: None,
         };
         writer.start_at_source().await?;
         Ok(writer)
@@ -92,8 +96,14 @@ impl<'a> Writer<'a> {
                 return self.idle().await;
             }
         }
-        let mut prepared = self.prepare().await?;
-        match self.write(&prepared).await {
+        let preparing = self.ahead.take().unwrap_or_else(|| self.prepare(self.source.clone(), self.cursor));
+        let mut prepared = preparing.await.map_err(|_| Error::new(ErrorKind::Down, "this node is shutting down"))??;
+        if prepared.caught_up.is_none() {
+            let mut written = self.source.clone();
+            (written.through, written.passed) = (prepared.cursor.through(), prepared.passed);
+            self.ahead = Some(self.prepare(written, prepared.cursor));
+        }
+        match self.write(&prepared).await.inspect_err(|_| self.ahead = None) {
             Err(error) if error.kind == ErrorKind::InvalidValue && prepared.rows.len() > 1 => {
                 (self.rows_max, self.caught_up) = (prepared.rows.len() / 2, None);
                 Ok(())
@@ -115,7 +125,7 @@ impl<'a> Writer<'a> {
     async fn start_at_source(&mut self) -> Result<(), Error> {
         let Some(cluster) = self.client().read(Cluster::of) else { return Ok(()) };
         let source = self.connection.claim(&self.database.options().network, &cluster).await?;
-        (self.cursor, self.caught_up) = (Cursor::at(source.through), None);
+        (self.cursor, self.caught_up, self.ahead) = (Cursor::at(source.through), None, None);
         self.days.clear();
         self.note(source);
         Ok(())
@@ -141,11 +151,9 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    async fn prepare(&self) -> Result<Prepared, Error> {
-        let (client, source) = (self.client().clone(), self.source.clone());
-        let (cursor, most, include) = (self.cursor, self.rows_max, self.database.options().include);
-        let prepared = Tasks::new().spawn_blocking(move || prepare(&client, &source, cursor, most, include)).await;
-        prepared.map_err(|_| Error::new(ErrorKind::Down, "this node is shutting down"))?
+    fn prepare(&self, source: Source, cursor: Cursor) -> JoinHandle<Result<Prepared, Error>> {
+        let (client, most, include) = (self.client().clone(), self.rows_max, self.database.options().include);
+        Tasks::new().spawn_blocking(move || prepare(&client, &source, cursor, most, include))
     }
 
     async fn write(&mut self, prepared: &Prepared) -> Result<(), Error> {
