@@ -193,10 +193,12 @@ impl<'a> Columns<'a> {
     }
 
     /// The SQL after the table in `insert`. The arrays are the parameters from number `first` on.
+    ///
+    /// `unnest` stands in the select list, because in `from` PostgreSQL would first copy each array into a table.
     fn insert(&self, first: usize) -> String {
         let values = self.list(|_, column| format!("{}{}", column.name, column.cast));
-        let (names, arrays) = (self.names(""), self.list(|place, _| format!("${}", first + place)));
-        format!("({names}) select {values} from unnest({arrays}) as new ({names})")
+        let (names, arrays) = (self.names(""), self.list(|place, _| format!("unnest(${})", first + place)));
+        format!("({names}) select {values} from (select {arrays}) as new ({names})")
     }
 
     fn list(&self, item: impl Fn(usize, &Column) -> String) -> String {
