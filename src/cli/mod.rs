@@ -53,6 +53,7 @@ mod unfinished;
 mod wasm;
 mod watch;
 mod worker;
+pub mod worker_program;
 
 #[cfg(test)]
 mod tests;
@@ -68,7 +69,6 @@ use credential::Credential;
 use error::{Failure, Kind};
 use login::Login;
 use serde_json::Value;
-pub use setup::{completion_script, write_manual};
 
 use crate::bench;
 

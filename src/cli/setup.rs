@@ -67,7 +67,7 @@ pub fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
 }
 
 /// The completion script for a program's command line.
-pub fn completion_script(shell: clap_complete::Shell, mut command: clap::Command) -> Vec<u8> {
+pub(super) fn completion_script(shell: clap_complete::Shell, mut command: clap::Command) -> Vec<u8> {
     let name = command.get_name().to_owned();
     let mut script = vec![];
     clap_complete::generate(shell, &mut command, name, &mut script);
@@ -89,7 +89,7 @@ pub fn man(directory: &Path) -> Result<(), Failure> {
 /// # Errors
 ///
 /// The directory can not be made or written.
-pub fn write_manual(command: clap::Command, directory: &Path) -> std::io::Result<()> {
+pub(super) fn write_manual(command: clap::Command, directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
     clap_mangen::generate_to(command, directory)
 }

@@ -1,0 +1,147 @@
+//! The program `ciro-worker`: its arguments, signals and exit codes. The work is done in [`crate::worker`].
+
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, anyhow};
+use clap::{CommandFactory, Parser};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::setup::{completion_script, write_manual};
+use crate::operator_files;
+use crate::telemetry;
+use crate::worker::args::{Args, Command};
+use crate::worker::config::{EXAMPLE, File, Layered, LogFormat};
+use crate::worker::simulate::{self, SimulationConfig};
+use crate::worker::{self, Settings};
+
+const FAILED: u8 = 1;
+const WRONG_USAGE: u8 = 2;
+const SECOND_SIGNAL: u8 = 130;
+
+/// Limit of open files: enough for 1024 jobs. It is not raised to the system's maximum, because jobs inherit it, and
+/// some programs close every possible file descriptor when they start.
+const FILES: u64 = 16_384;
+
+pub fn main() -> ExitCode {
+    let args = Args::parse();
+    let done = match &args.command {
+        Some(Command::GenerateConfig { path }) => generate_config(path).map(|()| ExitCode::SUCCESS),
+        Some(Command::Completions { shell }) => {
+            let script = completion_script(*shell, Args::command());
+            std::io::stdout().write_all(&script).context("write to standard output").map(|()| ExitCode::SUCCESS)
+        }
+        Some(Command::Man { directory }) => write_manual(Args::command(), directory)
+            .with_context(|| format!("write to {}", directory.display()))
+            .map(|()| ExitCode::SUCCESS),
+        Some(Command::RunWasm(args)) => return run_wasm(args),
+        Some(Command::RunLimited(args)) => {
+            let (code, reason) = worker::rlimits::become_command(args);
+            // If standard error is closed, the message is lost.
+            let _ = writeln!(std::io::stderr(), "{reason}");
+            return code;
+        }
+        None => start(&args),
+    };
+    telemetry::flush_log();
+    done.unwrap_or_else(|error| complain(&error, FAILED))
+}
+
+/// Runs a client's WebAssembly module. This process has no other task.
+fn run_wasm(args: &worker::wasm::Args) -> ExitCode {
+    telemetry::abort_on_panic(|| false);
+    worker::wasm::child(args)
+}
+
+fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
+    // If standard error is closed, the message is lost.
+    let _ = writeln!(std::io::stderr(), "ciro-worker: {error:#}");
+    ExitCode::from(code)
+}
+
+fn start(args: &Args) -> anyhow::Result<ExitCode> {
+    if let Some(code) = worker::init::run_below().context("run the worker below process 1")? {
+        return Ok(code);
+    }
+    let layered = match Layered::read(args.config.as_deref(), operator_files::variables(), args.flags()) {
+        Ok(layered) => layered,
+        Err(error) => return Ok(complain(&error.into(), WRONG_USAGE)),
+    };
+    if args.print_config {
+        print_config(layered.file.clone())?;
+    }
+    let invitation = match args.read_invitation() {
+        Ok(invitation) => invitation,
+        Err(problem) => return Ok(complain(&anyhow!(problem), WRONG_USAGE)),
+    };
+    let settings = match Settings::check(&layered) {
+        Ok(settings) => Settings { leave: args.leave, invitation, ..settings },
+        Err(error) => return Ok(complain(&error.into(), WRONG_USAGE)),
+    };
+    if args.print_config {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let format = match settings.log_format {
+        LogFormat::Text => telemetry::Format::Text,
+        LogFormat::Json => telemetry::Format::Json,
+    };
+    telemetry::init("info", format)?;
+    // A worker that has lost one of its tasks would accept jobs and not finish them.
+    telemetry::abort_on_panic(|| false);
+    telemetry::raise_file_limit(FILES);
+    let runtime = tokio::runtime::Runtime::new().context("start runtime")?;
+    let code = runtime.block_on(run(settings, SimulationConfig::of(&args.simulate)));
+    runtime.shutdown_background();
+    code
+}
+
+/// Runs until the first signal, and then shuts down. A second signal ends the process at once.
+async fn run(settings: Settings, plan: Option<SimulationConfig>) -> anyhow::Result<ExitCode> {
+    let data_dir = settings.data_dir.clone();
+    let mut terminate = signal(SignalKind::terminate()).context("watch SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("watch SIGINT")?;
+    let stop = CancellationToken::new();
+    let signals = async {
+        for _ in 0..2 {
+            tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+            if stop.is_cancelled() {
+                return;
+            }
+            stop.cancel();
+        }
+    };
+    let work = async {
+        match plan {
+            None => worker::run(settings, stop.clone()).await,
+            Some(plan) => simulate::run(settings, plan, stop.clone()).await,
+        }
+    };
+    tokio::select! {
+        result = work => result.map(|()| ExitCode::SUCCESS).map_err(Into::into),
+        () = signals => {
+            worker::kill_commands(&data_dir);
+            Ok(complain(&anyhow!("second signal: stopped without waiting for jobs"), SECOND_SIGNAL))
+        }
+    }
+}
+
+fn generate_config(path: &Path) -> anyhow::Result<()> {
+    let file = std::fs::OpenOptions::new().write(true).create_new(true).open(path);
+    file.and_then(|mut file| file.write_all(EXAMPLE.as_bytes())).with_context(|| path.display().to_string())?;
+    let next = format!("wrote {0}: set network.coordinators, then run ciro-worker --config {0}\n", path.display());
+    std::io::stdout().write_all(next.as_bytes()).context("write to standard output")
+}
+
+/// Prints the effective configuration, without the values of `env` and `headers`, which may be secret.
+fn print_config(mut file: File) -> anyhow::Result<()> {
+    for job in file.jobs.values_mut() {
+        let headers = job.http.iter_mut().flat_map(|http| http.headers.values_mut());
+        for value in job.env.values_mut().chain(headers) {
+            "(hidden)".clone_into(value);
+        }
+    }
+    let text = toml::to_string(&file).context("print configuration")?;
+    std::io::stdout().write_all(text.as_bytes()).context("write to standard output")
+}
