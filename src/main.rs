@@ -1,5 +1,8 @@
 //! The program `ciro-coordinator`. All of it is in `ciro::cli`.
 //!
+//! A copy or hard link with the name `ciro-worker` is the worker. The two programs share most of their code, so the
+//! image has one file with both names.
+//!
 //! The allocator is jemalloc, because it returns the memory of finished jobs to
 //! the system (see `.cargo/config.toml`), which the default allocator does not.
 
@@ -8,5 +11,12 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    ciro::cli::main()
+    if is_named_worker() { ciro::cli::worker_program::main() } else { ciro::cli::main() }
+}
+
+/// Reads the name of the file, not the first argument: the worker starts itself as `/proc/self/exe`. Linux appends
+/// ` (deleted)` to the name when the file was replaced.
+fn is_named_worker() -> bool {
+    let file = std::env::current_exe().unwrap_or_default();
+    file.ends_with("ciro-worker") || file.ends_with("ciro-worker (deleted)")
 }

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
@@ -24,6 +26,21 @@ fn said(args: &[&str]) -> String {
     let output = ciro(args);
     assert!(output.status.success(), "{args:?}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn the_program_is_the_worker_under_that_name_also_when_it_starts_itself_after_an_upgrade() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let link = directory.path().join("ciro-worker");
+    fs::hard_link(env!("CARGO_BIN_EXE_ciro-coordinator"), &link).unwrap();
+    let version = |program: &Path| Command::new(program).arg("--version").output().unwrap().stdout;
+    assert!(version(&link).starts_with(b"ciro-worker "));
+
+    let file = fs::File::open(&link).unwrap();
+    fs::remove_file(&link).unwrap();
+    let removed = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
+    assert!(version(removed.as_ref()).starts_with(b"ciro-worker "));
+    assert!(said(&["--version"]).starts_with("ciro-coordinator "));
 }
 
 #[tokio::test]
