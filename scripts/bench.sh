@@ -38,7 +38,7 @@ ROUNDS=30 SECS=20 JOBS='' WRITE=yes SOAK=no CROWDS=yes CROWD=1000 KILLS=30
 PAGE=docs/internals/benchmarks.md
 PARTS=(defaults tokens clearing market notice hostile reads life backup kafka chain million proof) ONLY=()
 DEFAULTS_JOBS=30000 # by workers with default settings
-TOKENS_ROUNDS=5   # of submits without and with a token, in turns, because the speed of a machine varies
+TOKENS_ROUNDS=8   # of submits with and without a token
 WAITING=170000    # jobs that wait while nodes explain why, beside the crowd; one client may have nine tenths of 200 000
 KAFKA_JOBS=50000  # through Kafka, each way
 LIFE_ROUNDS=100   # of fail-overs and of hand-overs under load
@@ -83,6 +83,7 @@ done
 COMMIT=$(git -C "$ROOT" describe --always --dirty --exclude '*' 2>/dev/null || printf unknown)
 
 OUT=$ROOT/run/bench
+SECURE_DIR=$ROOT/run/bench-devnet-secure
 export CIRO_DEVNET_DIR=$ROOT/run/bench-devnet RUST_LOG=${RUST_LOG:-warn} NO_COLOR=1
 
 devnet() { "$ROOT/scripts/devnet.sh" "$@"; }
@@ -202,7 +203,7 @@ load_table() {
 | submission to result, $(whole .jobs) no-op jobs, workers with 256 slots | ≥ 1 000/s | $(value e2e .results.jobs_per_sec)/s |
 TEXT
   row "the same, $DEFAULTS_JOBS jobs, workers with one slot per core (the default)" "≥ 500/s" defaults "$(value defaults .results.jobs_per_sec)/s"
-  row "jobs accepted with tokens, relative to without, $TOKENS_ROUNDS rounds of $SECS s" "≥ 98 %" tokens "$(tenths tokens .results.percent) %"
+  row "jobs accepted with tokens, relative to a network beside it without, $TOKENS_ROUNDS rounds of $SECS s" "≥ 98 %" tokens "$(tenths tokens .results.percent) %"
   cat <<TEXT
 | linearizable reads, 64 clients | | $(value reads .results.reads_per_sec)/s (p50 $(ms reads .results.request_latency.p50_us) ms) |
 TEXT
@@ -379,15 +380,20 @@ defaults() {
 
 # -------------------------------------------------------------------- tokens
 
-# The bench shows the token that the network wrote into a file.
+secure_devnet() { CIRO_DEVNET_DIR=$SECURE_DIR devnet "$@"; }
+
+# Two networks run at the same time and share the cores. Measured one after the other, equal networks differ by more
+# than tokens cost, because the speed of a machine varies. The bench shows the token that the network wrote into a file.
 tokens() {
   local round
   rm -f "$OUT"/tokens*.json
   for ((round = 1; round <= TOKENS_ROUNDS; round++)); do
     fresh
-    try_bench "tokens_off_$round" submit --clients 256 --duration-secs "$SECS"
-    devnet down >/dev/null && devnet up 3 --workers 3 --kafka none --secure || die "no cluster to measure"
-    CIRO_TOKEN_FILE=$CIRO_DEVNET_DIR/admin.token try_bench "tokens_on_$round" submit --clients 256 --duration-secs "$SECS"
+    secure_devnet up 3 --workers 3 --kafka none --secure || die "no cluster to measure"
+    CIRO_DEVNET_DIR=$SECURE_DIR CIRO_TOKEN_FILE=$SECURE_DIR/admin.token \
+      bench "tokens_on_$round" submit --clients 256 --duration-secs "$SECS" &
+    bench "tokens_off_$round" submit --clients 256 --duration-secs "$SECS"
+    wait $! && secure_devnet down >/dev/null || exit 1
   done
   jq -n --arg commit "$COMMIT" --slurpfile off <(cat "$OUT"/tokens_off_*.json) --slurpfile on <(cat "$OUT"/tokens_on_*.json) '
     def rate: map(.results.jobs_per_sec) | add / length;
@@ -512,8 +518,8 @@ backup() {
 
 need_tools curl jq findmnt:util-linux
 mkdir -p "$OUT"
-trap '[ -z "$SAMPLER" ] || kill "$SAMPLER" 2>/dev/null; disperse; devnet down >/dev/null 2>&1' EXIT
-devnet down >/dev/null 2>&1
+trap '[ -z "$SAMPLER" ] || kill "$SAMPLER" 2>/dev/null; disperse; { devnet down; secure_devnet down; } >/dev/null 2>&1' EXIT
+{ devnet down; secure_devnet down; } >/dev/null 2>&1
 export CIRO_DEVNET_WORKER_FLAGS="--noop --max-parallel-jobs 256"
 cd "$ROOT" || exit 1 # the fail-over bench calls scripts/devnet.sh from here
 
