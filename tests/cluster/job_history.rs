@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Stdio;
 
+use ciro::clock;
+use ciro::submission::json_format;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, WITH_TOKENS};
@@ -84,6 +86,26 @@ async fn removed_jobs_are_read_through_the_same_routes_by_their_own_clients() {
     let (listed, end) = list_in_pages(&cluster).await;
     assert!((16..700).contains(&listed.len()) && end == 503, "the node's jobs come first: {} {end}", listed.len());
     assert_eq!(alice.get(0, &format!("/jobs/{own}")).await.unwrap().code(), "history_unavailable");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside removed_jobs_are_read_through_the_same_routes_by_their_own_clients"]
+async fn a_list_has_all_jobs_of_a_millisecond_that_retention_cut_through() {
+    let postgres = Postgres::start(&[]);
+    let cluster = postgres.cluster(1, &SHORT_RETENTION).await;
+    // No worker runs them, so one log entry ends them all.
+    let job = json!({"type": "other", "payload": "", "deadline": json_format::time(clock::now().after_ms(10_000))});
+    let answer = cluster.client.post(0, "/jobs/batch", "late", &json!(vec![job; 700])).await.unwrap();
+    assert_eq!(answer.body["accepted"], 700);
+    postgres.until_shows("select count(*), count(distinct ended_at) from ciro.jobs", "700|1").await;
+    let is_cut = |list: &Value| {
+        let jobs = list["jobs"].as_array().into_iter().flatten();
+        (1..700).contains(&jobs.filter(|job| job["kept_by"] == "history").count())
+    };
+    cluster.until_shows("/jobs?order=ended&limit=1000", is_cut).await;
+    postgres.sql("update ciro.source set through = 'epoch', batch = 0; revoke insert on ciro.job_ends from ciro");
+    assert_eq!(list_in_pages(&cluster).await.0.len(), 700);
     cluster.finish().await;
 }
 
