@@ -182,7 +182,7 @@ step_image() {
   PYTHON=$(python_tools kubernetes-validate "$VALIDATOR")/python || return
   # shellcheck disable=SC2317 # close_network calls it
   before_close() { podman rm --all --force --time 0 >/dev/null; umount "$SITE/store/overlay" 2>/dev/null; }
-  build_image && single_container && pods && return
+  build_image && single_container && single_pod && pods && return
   for name in $(podman ps --all --format '{{.Names}}'); do say "--- $name" && podman logs --tail 25 "$name" 2>&1; done
   return 1
 }
@@ -226,6 +226,15 @@ single_container() {
     podman exec node ciro-coordinator --local job submit --type sha256 --payload hello --wait || return
   ! client node job list || { say 'a node in production must require a token'; return 1; }
   stop_container worker && stop_container node
+}
+
+# A Deployment with `replicas: 1` and nothing but a ConfigMap, which a kubelet mounts read-only and as links.
+single_pod() {
+  step 'one pod with a ConfigMap'
+  mkdir -p "$SITE/map/..data" && cp config/production.toml "$SITE/map/..data" && ln -s ..data/production.toml "$SITE/map" &&
+    plug_in pod && container pod --image-volume ignore --volume "$SITE/map:/app/config:ro" ciro-coordinator &&
+    within 60 'the pod is ready' answers pod /health/ready &&
+    podman exec pod ciro-coordinator --local job submit --type sha256 --payload hello && stop_container pod
 }
 
 # render REPLICAS
