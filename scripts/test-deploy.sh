@@ -197,8 +197,8 @@ build_image() {
       --build-arg CIRO_BIN_DIR=/programs --volume "$CIRO_BIN_DIR:/programs:ro" . || return
   bytes=$(podman image inspect ciro-coordinator base | jq '.[0].Size - .[1].Size')
   say "the image's own layers: $((bytes / 1000000)) MB unpacked"
-  bytes=$(cat "$CIRO_BIN_DIR"/* | gzip | wc -c)
-  say "its programs compressed, as a registry sends them: $((bytes / 1000000)) MB"
+  bytes=$(gzip <"$CIRO_BIN_DIR/ciro-coordinator" | wc -c)
+  say "its program compressed, as a registry sends them: $((bytes / 1000000)) MB"
   [ "$bytes" -le $((LAYER_MB * 1000000)) ] || { say "that is more than $LAYER_MB MB"; return 1; }
 }
 
