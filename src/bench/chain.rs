@@ -134,7 +134,7 @@ fn priced(kind: &str, status: &Status) -> anyhow::Result<Value> {
 }
 
 /// The same job with another settlement.
-fn settled(job: &Value, settlement: &str) -> Value {
+fn with_settlement(job: &Value, settlement: &str) -> Value {
     let mut job = job.clone();
     job["settlement"] = json!(settlement);
     job
@@ -151,7 +151,7 @@ async fn rate(
 ) -> anyhow::Result<Settled> {
     let before = counts(cluster).await?;
     let paused: Paused = devnet.pause_chain().await?;
-    load(args, &settled(job, LATER), cluster, tasks).await?;
+    load(args, &with_settlement(job, LATER), cluster, tasks).await?;
     drop(paused);
     let took = settling(cluster, before.calls, args.limit()).await?;
     let after = counts(cluster).await?;
@@ -204,8 +204,10 @@ async fn latencies(args: &ChainArgs, job: &Value, cluster: &Cluster) -> anyhow::
     let (mut off, mut before) = (Histogram::new(), Histogram::new());
     let run: u64 = rand::random();
     for number in 0..args.latency_jobs {
-        off.add(one(cluster, &format!("bench-chain-{run:016x}-{number}-off"), &settled(job, OFF)).await?);
-        before.add(one(cluster, &format!("bench-chain-{run:016x}-{number}-before"), &settled(job, BEFORE)).await?);
+        off.add(one(cluster, &format!("bench-chain-{run:016x}-{number}-off"), &with_settlement(job, OFF)).await?);
+        before.add(
+            one(cluster, &format!("bench-chain-{run:016x}-{number}-before"), &with_settlement(job, BEFORE)).await?,
+        );
     }
     Ok((off.summary(), before.summary()))
 }
@@ -265,7 +267,7 @@ async fn throughput(
     devnet: &Devnet,
     tasks: &Tasks,
 ) -> anyhow::Result<Speeds> {
-    let (off, later) = (settled(job, OFF), settled(job, LATER));
+    let (off, later) = (with_settlement(job, OFF), with_settlement(job, LATER));
     let mut speeds = Speeds::default();
     for turn in (0..args.rounds).flat_map(order) {
         match turn {
@@ -330,7 +332,7 @@ mod tests {
         let job = priced("noop", &status).unwrap();
         for settlement in [OFF, LATER, BEFORE] {
             let wanted = json!({"type": "noop", "payload": "", "max_price": "7", "settlement": settlement});
-            assert_eq!(settled(&job, settlement), wanted);
+            assert_eq!(with_settlement(&job, settlement), wanted);
         }
     }
 

@@ -122,7 +122,11 @@ impl Devnet {
 
 impl Devnet {
     /// The leader and the other nodes, once all are ready and one leads.
-    pub(super) async fn settled(&self, cluster: &Cluster, patience: Duration) -> anyhow::Result<(Member, Vec<Member>)> {
+    pub(super) async fn until_ready(
+        &self,
+        cluster: &Cluster,
+        patience: Duration,
+    ) -> anyhow::Result<(Member, Vec<Member>)> {
         let mut members = self.wait_ready(cluster, patience).await?;
         if members.len() < 2 {
             bail!("the network has only one node, so no other can take over");

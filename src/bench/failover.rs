@@ -80,7 +80,7 @@ impl Rounds<'_> {
     }
 
     async fn round(&mut self, round: u32) -> anyhow::Result<()> {
-        let (leader, others) = self.devnet.settled(self.cluster, RECOVERY_LIMIT).await?;
+        let (leader, others) = self.devnet.until_ready(self.cluster, RECOVERY_LIMIT).await?;
         let others = self.cluster.with_nodes(others.into_iter().map(|member| member.api).collect());
         let key = format!("bench-failover-{:016x}-{round}", self.run);
         let began = clock::instant();

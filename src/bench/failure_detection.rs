@@ -69,7 +69,7 @@ struct Bench<'a> {
 
 impl Bench<'_> {
     async fn round(&mut self, group: &[WorkerProcess], takes_leader: bool) -> anyhow::Result<()> {
-        let (leader, others) = self.devnet.settled(self.cluster, STEP_LIMIT).await?;
+        let (leader, others) = self.devnet.until_ready(self.cluster, STEP_LIMIT).await?;
         let mut watching = if takes_leader { vec![] } else { vec![leader.api.clone()] };
         watching.extend(others.into_iter().map(|member| member.api));
         let survivors = self.cluster.with_nodes(watching);
@@ -89,7 +89,7 @@ impl Bench<'_> {
 
     async fn come_back(&self, leader: &Member) -> anyhow::Result<()> {
         self.devnet.restart(leader).await?;
-        self.devnet.settled(self.cluster, STEP_LIMIT).await.map(drop)
+        self.devnet.until_ready(self.cluster, STEP_LIMIT).await.map(drop)
     }
 }
 

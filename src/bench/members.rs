@@ -65,7 +65,7 @@ async fn turns(
 ) -> anyhow::Result<Seen> {
     let mut seen = Seen { gaps: Histogram::new(), grown: Histogram::new(), shrunk: Histogram::new() };
     for turn in 0..args.turns as usize {
-        devnet.settled(cluster, CHANGE_LIMIT).await?;
+        devnet.until_ready(cluster, CHANGE_LIMIT).await?;
         writers.flowing().await?;
         let founders = voters(cluster).await?.context("another change of the members is in progress")?;
         let begun = clock::instant();

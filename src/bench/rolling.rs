@@ -51,7 +51,7 @@ async fn turns(
 ) -> anyhow::Result<(Histogram, Histogram)> {
     let (mut gaps, mut restarts) = (Histogram::new(), Histogram::new());
     for turn in 0..args.turns {
-        let (leader, others) = devnet.settled(cluster, RESTART_LIMIT).await?;
+        let (leader, others) = devnet.until_ready(cluster, RESTART_LIMIT).await?;
         let mut order = others;
         if turn % 2 == 0 {
             order.push(leader)

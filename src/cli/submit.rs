@@ -139,7 +139,7 @@ impl Args {
         set("callback_url", self.callback.clone().map(Value::from));
         set("policy", self.policy.clone().map(Value::from));
         set("tags", texts(&self.tags));
-        set("settlement", self.settled());
+        set("settlement", self.settlement_field());
         let named: Vec<PathBuf> = self.paths.iter().chain(&self.files).cloned().collect();
         set("input", self.reference.input(&named)?);
         if self.reference.is_given() {
@@ -161,7 +161,7 @@ impl Args {
         }
     }
 
-    fn settled(&self) -> Option<Value> {
+    fn settlement_field(&self) -> Option<Value> {
         match (&self.settlement, &self.confirmation) {
             (None, None) => None,
             (Some(policy), None) => Some(json!(policy)),

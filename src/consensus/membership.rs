@@ -266,7 +266,7 @@ async fn wait_until_done(
 ) -> Result<bool, Error> {
     let mut applied = client.applied();
     loop {
-        if client.read(|state| state.members().is_settled(node)) {
+        if client.read(|state| state.members().is_stable(node)) {
             return Ok(true);
         }
         let left = deadline.saturating_duration_since(clock::instant());

@@ -119,7 +119,7 @@ fn check_level(state: &State, newest: u32) -> io::Result<()> {
 
 /// Makes appends and truncations durable before a snapshot replaces log entries. If entries of an older leader
 /// reappeared behind such a snapshot, the node could not start again.
-async fn settle_log(store: &Store) -> io::Result<()> {
+async fn sync_log(store: &Store) -> io::Result<()> {
     store.barrier().await.map_err(io::Error::other)
 }
 
@@ -285,7 +285,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: snapshot::File) -> io::Result<()> {
-        settle_log(&self.store).await?;
+        sync_log(&self.store).await?;
         let directory = self.directory.clone();
         let (wanted, newest, archive) = (meta.clone(), self.newest_level, self.archive.clone());
         let load = move || {
@@ -344,7 +344,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let begun = clock::instant();
-        settle_log(&self.store).await?;
+        sync_log(&self.store).await?;
         // Freeing a large state takes long: the thread that writes it does that, not the one that drops this builder.
         let state = self.state.take().ok_or_else(|| io::Error::other("a builder writes one snapshot"))?;
         let (directory, meta) = (self.directory.clone(), self.meta.clone());

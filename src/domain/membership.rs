@@ -175,7 +175,7 @@ pub struct MemberRecord {
 
 impl MemberRecord {
     /// Whether the node has the role that it shall have.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         matches!(
             (self.wish, self.seat),
             (DesiredRole::Voter, Some(CurrentRole::Voter))
@@ -253,7 +253,7 @@ impl Members {
 
     /// The node and the kind of the change under way.
     pub fn in_flight(&self) -> Option<(NodeId, &'static str)> {
-        let odd = self.all().find(|(_, known)| !known.is_settled()).map(|(node, known)| (node, known.under_way()));
+        let odd = self.all().find(|(_, known)| !known.is_stable()).map(|(node, known)| (node, known.under_way()));
         odd.or_else(|| {
             let voter = self.seated().next().filter(|_| self.joint)?;
             Some((voter.0, "settling the voters with"))
@@ -261,14 +261,14 @@ impl Members {
     }
 
     /// Whether no change of `node` is under way.
-    pub fn is_settled(&self, node: NodeId) -> bool {
-        !self.joint && self.known(node).is_none_or(MemberRecord::is_settled)
+    pub fn is_stable(&self, node: NodeId) -> bool {
+        !self.joint && self.known(node).is_none_or(MemberRecord::is_stable)
     }
 
     /// Fails if a change of another node is under way. The two nodes of a replacement count as one.
     fn free_but_for(&self, node: Option<NodeId>) -> Result<(), MembershipError> {
         let pair = [node, node.and_then(|node| self.partner(node))];
-        let others = self.all().find(|(id, known)| !pair.contains(&Some(*id)) && !known.is_settled());
+        let others = self.all().find(|(id, known)| !pair.contains(&Some(*id)) && !known.is_stable());
         let other = others.map(|(node, known)| (node, known.under_way()));
         match other.or_else(|| self.in_flight().filter(|_| self.joint)) {
             Some((node, what)) => Err(MembershipError::InFlight { node, what: what.to_owned() }),

@@ -137,7 +137,7 @@ impl OpenOptions {
         ballast.release_if_full(dir)?;
         let files = dir.join("files");
         dirs::create(&files)?;
-        let (db, Settled { identity, mark, ledger }) = open_settled(dir, found, owner)?;
+        let (db, Verified { identity, mark, ledger }) = open_verified(dir, found, owner)?;
         ballast.restore(dir);
         let written = segments::written(&db);
         sync_log(dir)?;
@@ -240,21 +240,21 @@ fn check_ours(dir: &Path) -> Result<(), Error> {
 }
 
 /// The verified parts of an opened store.
-struct Settled {
+struct Verified {
     identity: Identity,
     mark: Mark,
     ledger: ChecksumLedger,
 }
 
-fn open_settled(dir: &Path, found: Option<Identity>, owner: NodeId) -> Result<(sled::Db, Settled), Error> {
+fn open_verified(dir: &Path, found: Option<Identity>, owner: NodeId) -> Result<(sled::Db, Verified), Error> {
     // sled remembers durably how far it has read the log. So what a killed process wrote must be durable first.
     sync_log(dir)?;
     if found.is_none() {
         interrupted::remove_torn_settings(&dir.join(DB))?;
     }
     let db = open_db(dir)?;
-    match catch(|| settle(dir, &db, found, owner)) {
-        Ok(Ok(settled)) => Ok((db, settled)),
+    match catch(|| verify(dir, &db, found, owner)) {
+        Ok(Ok(verified)) => Ok((db, verified)),
         Ok(Err(error)) => {
             // Closing damaged data may panic too.
             let _ = catch(|| drop(db));
@@ -268,7 +268,7 @@ fn open_settled(dir: &Path, found: Option<Identity>, owner: NodeId) -> Result<(s
 }
 
 /// Checks that the file and sled name the same identity, and that the content is complete.
-fn settle(dir: &Path, db: &sled::Db, found: Option<Identity>, owner: NodeId) -> Result<Settled, Error> {
+fn verify(dir: &Path, db: &sled::Db, found: Option<Identity>, owner: NodeId) -> Result<Verified, Error> {
     let inside = Identity::read_inside(db, dir)?;
     let complete = found.is_some();
     let identity = match (found, inside) {
@@ -297,7 +297,7 @@ fn settle(dir: &Path, db: &sled::Db, found: Option<Identity>, owner: NodeId) -> 
         interrupted::sync_settings(&dir.join(DB))?;
         identity.write(dir)?;
     }
-    Ok(Settled { identity, mark, ledger })
+    Ok(Verified { identity, mark, ledger })
 }
 
 fn not_ours(dir: &Path) -> Error {
@@ -308,7 +308,7 @@ fn not_ours(dir: &Path) -> Error {
 }
 
 /// Makes everything durable, including file names, before the identity file is written.
-fn create(dir: &Path, db: &sled::Db, owner: NodeId) -> Result<Settled, Error> {
+fn create(dir: &Path, db: &sled::Db, owner: NodeId) -> Result<Verified, Error> {
     if fs::exists(dir.join(durable_mark::NAME)).is_ok_and(|exists| exists) && Mark::holds_promise(dir)? {
         return Err(lost(dir));
     }
@@ -320,7 +320,7 @@ fn create(dir: &Path, db: &sled::Db, owner: NodeId) -> Result<Settled, Error> {
     interrupted::sync_settings(&dir.join(DB))?;
     let mark = Mark::create(dir, identity.incarnation)?;
     identity.write(dir)?;
-    Ok(Settled { identity, mark, ledger })
+    Ok(Verified { identity, mark, ledger })
 }
 
 fn log_path(dir: &Path) -> PathBuf {

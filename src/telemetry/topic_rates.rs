@@ -1,6 +1,6 @@
 //! Messages per second by topic, from counters that only grow.
 //!
-//! `node` records the counters with each sample of the history; the last [`LOOKS`] records are
+//! `node` records the counters with each sample of the history; the last [`SAMPLES_KEPT`] records are
 //! kept. A rate is the difference between now and the oldest record, so it covers about a minute.
 //! Topics come from the configuration and the replicated state, which bound their number.
 //!
@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::histogram::as_f64;
 
 /// Records of the counters that are kept: a minute at one every ten seconds.
-const LOOKS: usize = 6;
+const SAMPLES_KEPT: usize = 6;
 
 /// Total messages of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,11 +33,11 @@ pub struct Rate {
 /// Counters by topic.
 pub type Topics = BTreeMap<String, Traffic>;
 
-static LOOKED: Mutex<Looks> = Mutex::new(Looks(VecDeque::new()));
+static SAMPLES: Mutex<Samples> = Mutex::new(Samples(VecDeque::new()));
 
 /// Oldest first.
 #[derive(Debug, Default)]
-struct Looks(VecDeque<(Instant, Topics)>);
+struct Samples(VecDeque<(Instant, Topics)>);
 
 /// Records the current counters.
 pub(super) fn record(now: Instant, topics: &Topics) {
@@ -49,13 +49,13 @@ pub fn rates(now: Instant, topics: &Topics) -> Option<BTreeMap<String, Rate>> {
     lock().rates(now, topics)
 }
 
-fn lock() -> MutexGuard<'static, Looks> {
-    LOOKED.lock()
+fn lock() -> MutexGuard<'static, Samples> {
+    SAMPLES.lock()
 }
 
-impl Looks {
+impl Samples {
     fn push(&mut self, now: Instant, topics: &Topics) {
-        if self.0.len() >= LOOKS {
+        if self.0.len() >= SAMPLES_KEPT {
             self.0.pop_front();
         }
         self.0.push_back((now, topics.clone()));
@@ -90,28 +90,28 @@ mod tests {
 
     #[test]
     fn a_rate_is_the_difference_to_the_oldest_record() {
-        let (mut looks, start) = (Looks::default(), clock::instant());
+        let (mut samples, start) = (Samples::default(), clock::instant());
         let at = |secs: u64| start + Duration::from_secs(secs);
-        assert_eq!(looks.rates(at(0), &topics(7, 7)), None, "nothing to compare with");
-        looks.push(at(0), &topics(100, 0));
-        assert_eq!(looks.rates(at(0), &topics(100, 0)), None);
-        looks.push(at(10), &topics(150, 0));
-        let rates = looks.rates(at(20), &topics(200, 40)).unwrap();
+        assert_eq!(samples.rates(at(0), &topics(7, 7)), None, "nothing to compare with");
+        samples.push(at(0), &topics(100, 0));
+        assert_eq!(samples.rates(at(0), &topics(100, 0)), None);
+        samples.push(at(10), &topics(150, 0));
+        let rates = samples.rates(at(20), &topics(200, 40)).unwrap();
         assert_eq!(rates["t"], Rate { read: 5.0, written: 2.0 });
         for turn in 2..=7 {
-            looks.push(at(turn * 10), &topics(1_000, 0));
+            samples.push(at(turn * 10), &topics(1_000, 0));
         }
-        assert_eq!(looks.0.len(), LOOKS);
-        assert_eq!(looks.rates(at(80), &topics(1_000, 0)).unwrap()["t"], Rate::default(), "a minute of silence");
+        assert_eq!(samples.0.len(), SAMPLES_KEPT);
+        assert_eq!(samples.rates(at(80), &topics(1_000, 0)).unwrap()["t"], Rate::default(), "a minute of silence");
     }
 
     #[test]
     fn reset_counters_and_new_topics_have_no_wrong_rates() {
-        let (mut looks, start) = (Looks::default(), clock::instant());
-        looks.push(start, &topics(100, 100));
+        let (mut samples, start) = (Samples::default(), clock::instant());
+        samples.push(start, &topics(100, 100));
         let later = start + Duration::from_secs(10);
-        assert_eq!(looks.rates(later, &topics(3, 100)).unwrap()["t"], Rate::default());
+        assert_eq!(samples.rates(later, &topics(3, 100)).unwrap()["t"], Rate::default());
         let fresh = Topics::from([("u".to_owned(), Traffic { read: 30, written: 0 })]);
-        assert_eq!(looks.rates(later, &fresh).unwrap()["u"], Rate { read: 3.0, written: 0.0 });
+        assert_eq!(samples.rates(later, &fresh).unwrap()["u"], Rate { read: 3.0, written: 0.0 });
     }
 }

@@ -73,13 +73,13 @@ impl Step<'_> {
                 _ => return,
             };
             let Some(event) = surplus else { return };
-            self.settle_notice(event, CallbackOutcome::GivenUp { tries: 0, code: OVERFLOW.into() });
+            self.end_callback(event, CallbackOutcome::GivenUp { tries: 0, code: OVERFLOW.into() });
         }
     }
 
     /// Records the outcome that the leader reports.
     pub(super) fn called_back(&mut self, event: u64, called: &CallbackOutcome) -> Reply {
-        if self.settle_notice(event, called.clone()) {
+        if self.end_callback(event, called.clone()) {
             Ok(Applied::CalledBack { event })
         } else {
             Ok(Applied::Unchanged)
@@ -87,7 +87,7 @@ impl Step<'_> {
     }
 
     /// Removes a callback; `false` if it is not waiting any more.
-    fn settle_notice(&mut self, event: u64, called: CallbackOutcome) -> bool {
+    fn end_callback(&mut self, event: u64, called: CallbackOutcome) -> bool {
         let Some(notice) = self.state.callbacks.remove(event) else { return false };
         self.touched.notices.insert(event);
         let at = self.state.now;

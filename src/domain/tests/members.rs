@@ -75,7 +75,7 @@ fn a_joining_node_is_a_learner_until_it_is_ready_to_vote() {
     assert_eq!(members.next_move(id(1), |_| true), Some(Move::SetVoters(ids(&[1, 2, 3, 4]))));
     // A leader died during the change.
     seat(&mut members, &[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4]);
-    assert!(members.in_flight().is_some() && !members.is_settled(id(4)));
+    assert!(members.in_flight().is_some() && !members.is_stable(id(4)));
     assert_eq!(members.next_move(id(2), |_| false), Some(Move::SetVoters(ids(&[1, 2, 3, 4]))));
     seat(&mut members, &[&[1, 2, 3, 4]], &[1, 2, 3, 4]);
     assert_eq!((members.in_flight(), members.next_move(id(2), |_| true)), (None, None));
