@@ -3,17 +3,19 @@
 //! Both use the same identity, so a message reaches one or the other. When the copy ends, everything that it
 //! confirmed is lost, and the original must get it again.
 //!
-//! No other faults are injected meanwhile, because entries that only the copy confirmed are on one node less than the
-//! leader counts. The copy takes no part in elections: it could vote in a term in which the original has voted for
-//! another candidate, and two leaders of one term break Raft. The manual tells operators never to run a copy.
+//! No other faults are injected until the original has caught up, because entries that the copy confirmed are on one
+//! node less than the leader counts. The copy takes no part in elections: it could vote in a term in which the original
+//! has voted for another candidate, and two leaders of one term break Raft. The manual tells operators never to run a
+//! copy.
 
 use std::time::Duration;
 
-use openraft::AsyncRuntime as _;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{AsyncRuntime as _, Instant as _};
 use rand::Rng as _;
 
-use super::runtime::Runtime;
-use super::{Inner, NODES, World};
+use super::runtime::{Instant, Runtime};
+use super::{Inner, NODES, RECOVERY, Raft, World, applied};
 
 /// The nodes and a copy of each.
 pub const SEATS: usize = 2 * NODES;
@@ -46,7 +48,18 @@ impl World {
         self.start(copy).await;
         self.pause(100, 4_000).await;
         self.crash(copy);
-        self.come_together().await;
+        catch_up(&self.come_together().await).await;
         self.with(|it| it.copy_running = false);
+    }
+}
+
+/// Waits until every entry of the nodes' logs is applied by all of them, or was replaced. The leader may count the
+/// copy's confirmation for an entry that it has not acknowledged yet.
+async fn catch_up(nodes: &[Raft]) {
+    let longest = || nodes.iter().filter_map(|raft| raft.metrics().borrow_watched().last_log_index).max();
+    let (begun, written) = (Instant::now(), longest());
+    while nodes.iter().any(|raft| applied(raft) < written.min(longest())) {
+        assert!(begun.elapsed() < RECOVERY, "the nodes do not reach index {written:?}");
+        Runtime::sleep(Duration::from_millis(50)).await;
     }
 }

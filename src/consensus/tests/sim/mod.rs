@@ -395,6 +395,12 @@ fn a_leader_compares_its_clock_before_its_first_entry() {
     assert!(play(5448, false).writes > 0);
 }
 
+/// In this seed the leader acknowledges an entry just after the end of the copy that confirmed it.
+#[test]
+fn the_original_gets_all_entries_that_its_copy_confirmed() {
+    assert_eq!(play(7193, false).copies, 1);
+}
+
 #[test]
 fn a_seed_always_gives_the_same_run() {
     assert_eq!(play(7, false), play(7, false));
