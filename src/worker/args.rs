@@ -22,7 +22,7 @@ pub struct Args {
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Address of a coordinator: HOST[:PORT], or a multiaddr that proves its identity, such as
+    /// Address of a coordinator: HOST, HOST:PORT, or a multiaddr that proves its identity, such as
     /// /ip4/192.0.2.1/tcp/4001/p2p/12D3KooW…; repeat the option for several, in case one is down. Replaces the
     /// addresses of the file. The worker learns the other coordinators from the leader
     #[arg(long, value_name = "ADDRESS")]
