@@ -19,6 +19,9 @@ use crate::{secs, until};
 /// Size of an output that does not fit into the buffers between a node and a client.
 const OUTPUT_MIB: u64 = 32;
 
+/// Settings for stories that an election would fail, because their requests are not repeated.
+const STEADY: [(&str, &str); 3] = [WITH_TOKENS, LONG_ELECTION_TIMEOUTS[0], LONG_ELECTION_TIMEOUTS[1]];
+
 /// Callers without a token, one at each node. They keep the answers that nobody should get without one.
 #[derive(Clone, Default)]
 struct Strangers {
@@ -125,7 +128,7 @@ async fn until_strangers_get(cluster: &Cluster, wanted: u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgraded_cluster_needs_no_token_until_that_is_required() {
-    let cluster = Cluster::start(3, 2).await;
+    let cluster = Cluster::start_with(3, 2, &LONG_ELECTION_TIMEOUTS).await;
     let jobs = Counted::start(&cluster, 3);
     let early = cluster.client.submit(0, &cluster.client.mark(0.1)).await;
     let path = format!("/jobs/{}", early.id);
@@ -222,7 +225,7 @@ async fn a_cluster_whose_leader_dies_at_its_first_entry_is_never_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_token_works_on_another_node_at_once() {
-    let cluster = Cluster::start_with(3, 1, &[WITH_TOKENS]).await;
+    let cluster = Cluster::start_with(3, 1, &STEADY).await;
     for (maker, user) in [(0, 1), (1, 2), (2, 0)] {
         let wish = json!({"name": format!("ci-{maker}"), "rights": ["submit"]});
         let made = cluster.client.post(maker, "/tokens", "new", &wish).await.expect("the node answers");
@@ -237,8 +240,7 @@ async fn a_new_token_works_on_another_node_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "scripts/test.sh --all: beside a_new_token_works_on_another_node_at_once"]
 async fn a_token_is_valid_on_nodes_whose_clocks_are_wrong() {
-    let [shortest, longest] = LONG_ELECTION_TIMEOUTS;
-    let mut cluster = Cluster::start_with(3, 1, &[WITH_TOKENS, shortest, longest]).await;
+    let mut cluster = Cluster::start_with(3, 1, &STEADY).await;
     let leader = cluster.leader().await;
     let hour = 3_600_000;
     for (follower, shift) in (0..3).filter(|node| *node != leader).zip([-hour, hour]) {
@@ -428,7 +430,7 @@ async fn a_node_that_is_cut_off_answers_only_probes_metrics_and_its_socket() {
 /// Workers need no token. In a closed cluster they need to be admitted, by an invitation or by an operator.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_closed_cluster_takes_only_admitted_workers() {
-    let mut cluster = Cluster::start_with(3, 1, &[WITH_TOKENS]).await;
+    let mut cluster = Cluster::start_with(3, 1, &STEADY).await;
     cluster.cli(0, &["worker", "admission", "closed"]);
     let stranger = cluster.add_worker();
     cluster.until_worker_logged(stranger, "has not admitted this worker").await;
