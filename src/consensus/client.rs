@@ -20,11 +20,14 @@ use crate::storage;
 use super::codec::{Blob, Encoded, encode};
 use super::context::NodeContext;
 use super::first_entry;
-use super::leadership::transfer::{self, HandedOver};
-use super::proposal_queue::{CommandBatch, ProposalQueue, RECORD_BYTES, Scope};
+use super::leadership::transfer;
+use super::proposal::Scope;
+use super::proposal_queue::{CommandBatch, ProposalQueue, RECORD_BYTES};
+use super::trackers::clocks;
+use super::trackers::hand_over::HandedOver;
 use super::{
     ArchiveView, Committed, Ends, Error, Leadership, NodeSummary, SegmentFile, Status, StorageView, Unreadable,
-    linearizable_read, wall_clocks,
+    linearizable_read, status,
 };
 
 /// Largest encoded command. Twice the usual size of a log entry, and below the mesh's frame limit.
@@ -156,7 +159,7 @@ impl Client {
     /// The time by which clients mean deadlines, and by how many milliseconds the log's clock is ahead of it. That is
     /// more than 0 only after a clock was wrong. Then the deadlines of new jobs must be postponed by as much.
     pub fn real_time(&self) -> (Timestamp, u64) {
-        wall_clocks::real_time(self.core.log_now(), self.core.wall_clocks.now())
+        clocks::real_time(self.core.log_now(), self.core.wall_clocks.now())
     }
 
     /// Reads this node's applied state. Keep `look` short: `apply` waits meanwhile.
@@ -301,11 +304,11 @@ impl Client {
     }
 
     pub fn summary(&self) -> NodeSummary {
-        self.core.summary()
+        status::summary(&self.core)
     }
 
     pub fn status(&self) -> Status {
-        self.core.status()
+        status::status(&self.core)
     }
 
     /// Disk usage and sync times of this node.

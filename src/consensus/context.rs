@@ -1,6 +1,8 @@
 //! State that the parts of this module share: the Raft node and everything around it.
+//!
+//! The context imports stores, the link to other members, and [`super::trackers`]. It imports no file that uses it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,27 +15,29 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use crate::clock;
-use crate::domain::{NodeId, State, Timestamp};
+use crate::domain::{NodeId, Timestamp};
 use crate::storage::Store;
 use crate::tasks::Tasks;
 
 use super::archive::Archive;
-use super::handshake::Peers;
-use super::leadership::election::{self, Elections};
-use super::leadership::followers::{self, Followers};
-use super::leadership::step_down::Snapshots;
-use super::leadership::transfer::HandedOver;
+use super::handshake::{Peers, fail};
+use super::link::Link;
 use super::log_clock::LogClock;
 use super::log_store::LogStore;
-use super::membership::formation;
-use super::network::{Link, Transport};
-use super::pause_detector::PauseDetector;
-use super::snapshot::streaming::Receiver;
+use super::snapshot::receiver::Receiver;
 use super::staleness::Freshness;
-use super::state_machine::AppliedState;
-use super::types::{Metrics, Node, TypeConfig};
-use super::wall_clocks::WallClocks;
-use super::{Error, Leadership, Member, NodeSummary, Options, Role, Status};
+use super::state_machine::{AppliedState, Node};
+use super::trackers::clocks::WallClocks;
+use super::trackers::elections::Elections;
+use super::trackers::followers::Followers;
+use super::trackers::formation;
+use super::trackers::hand_over::HandedOver;
+use super::trackers::pauses::PauseDetector;
+use super::trackers::snapshots::Snapshots;
+use super::trackers::trusted::Trusted;
+use super::transport::Transport;
+use super::types::{Metrics, TypeConfig};
+use super::{Error, Leadership, Options};
 
 /// How long a measurement of the free disk space is reused.
 const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,50 +97,6 @@ pub(super) struct NodeContext {
 /// Lower bound for the silence after which a voter is reported as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
 
-/// Peers that count as members although this node's own log does not say so: first those of the configuration, then
-/// those that a member named in its answer to a join request.
-#[derive(Default)]
-pub(super) struct Trusted {
-    nodes: Mutex<BTreeSet<NodeId>>,
-    /// The log is behind: a member named the current members, and the leader may be one that the log does not know.
-    ahead: AtomicBool,
-    /// Incremented at each change.
-    version: AtomicU64,
-}
-
-impl Trusted {
-    pub fn new(nodes: BTreeSet<NodeId>) -> Self {
-        Self { nodes: Mutex::new(nodes), ahead: false.into(), version: AtomicU64::new(0) }
-    }
-
-    pub fn contains(&self, node: NodeId) -> bool {
-        self.nodes.lock().contains(&node)
-    }
-
-    pub fn all(&self) -> BTreeSet<NodeId> {
-        self.nodes.lock().clone()
-    }
-
-    pub fn replace(&self, nodes: BTreeSet<NodeId>) {
-        let mut known = self.nodes.lock();
-        if *known != nodes {
-            *known = nodes;
-            self.version.fetch_add(1, Ordering::Release);
-        }
-    }
-
-    pub fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
-    }
-
-    /// Sets whether members named the current membership and this node's log may not have it yet.
-    pub fn set_ahead(&self, ahead: bool) {
-        if self.ahead.swap(ahead, Ordering::AcqRel) != ahead {
-            self.version.fetch_add(1, Ordering::Release);
-        }
-    }
-}
-
 /// Where a proposal or query has to go, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
@@ -195,7 +155,7 @@ impl NodeContext {
     }
 
     /// Age of the newest message from a leader whose commits this node has applied: 0 on a leader with a quorum.
-    fn staleness_by(&self, metrics: &Metrics) -> Option<Duration> {
+    pub fn staleness_by(&self, metrics: &Metrics) -> Option<Duration> {
         let silence = self.silence_by(metrics)?;
         // A leader that has applied an entry of its own term has everything that was acknowledged before.
         let whole = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
@@ -208,7 +168,7 @@ impl NodeContext {
     }
 
     /// Age of the newest message from a leader, whether or not this node has caught up with it.
-    fn silence_by(&self, metrics: &Metrics) -> Option<Duration> {
+    pub fn silence_by(&self, metrics: &Metrics) -> Option<Duration> {
         if metrics.state == ServerState::Leader {
             let age = self.quorum_age(metrics)?;
             return Some(if age < self.options.election_min { Duration::ZERO } else { age });
@@ -220,7 +180,7 @@ impl NodeContext {
 
     /// Whether this node believes that it leads, but no quorum has answered it for so long that another leader may
     /// have been elected.
-    fn may_be_deposed(&self, metrics: &Metrics) -> bool {
+    pub fn may_be_deposed(&self, metrics: &Metrics) -> bool {
         metrics.state == ServerState::Leader
             && self.quorum_age(metrics).is_some_and(|age| age > self.options.election_max)
     }
@@ -302,7 +262,7 @@ impl NodeContext {
     /// Whether this node's own log is no reliable source for the membership.
     pub fn heeds_trusted(&self, metrics: &Metrics) -> bool {
         let out = metrics.membership_config.membership().get_node(&self.node).is_none();
-        out || self.removed.load(Ordering::Acquire) || self.trusted.ahead.load(Ordering::Acquire)
+        out || self.removed.load(Ordering::Acquire) || self.trusted.is_ahead()
     }
 
     /// Whether the current leader is a member according to this node's own log.
@@ -400,96 +360,6 @@ impl NodeContext {
     pub fn fail(&self, error: Error) {
         fail(&self.failure, error);
     }
-
-    /// The summary in every API response. Copies nothing that grows with the cluster.
-    pub fn summary(&self) -> NodeSummary {
-        let metrics = self.raft.metrics();
-        self.summary_from(&metrics.borrow_watched())
-    }
-
-    fn summary_from(&self, metrics: &Metrics) -> NodeSummary {
-        let deposed = self.may_be_deposed(metrics);
-        NodeSummary {
-            node: self.node,
-            role: if deposed { Role::Candidate } else { role(metrics.state) },
-            term: metrics.current_term,
-            leader: metrics.current_leader.filter(|_| !deposed),
-            staleness_ms: self.staleness_by(metrics).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-        }
-    }
-
-    pub fn status(&self) -> Status {
-        let metrics = self.metrics();
-        let NodeSummary { node, role, term, leader, staleness_ms } = self.summary_from(&metrics);
-        let leading = metrics.state == ServerState::Leader;
-        let caught_up = !leading || *self.leadership.borrow() != Leadership::Following;
-        Status {
-            node,
-            role,
-            term,
-            leader,
-            applied: *self.applied.index().borrow(),
-            committed: metrics.local_committed.map_or(0, |id| id.index),
-            last_log: metrics.last_log_index.unwrap_or(0),
-            snapshot: metrics.snapshot.map_or(0, |id| id.index),
-            purged: metrics.purged.map_or(0, |id| id.index),
-            staleness_ms,
-            level: self.applied.read(State::level),
-            members: members(self, &metrics),
-            removed: self.removed.load(Ordering::Acquire),
-            states_differ: self.states_differ.load(Ordering::Relaxed),
-            ready: self.recovered.load(Ordering::Acquire) && caught_up && self.has_leader(),
-            silence: self.silence_by(&metrics),
-            candidacy: election::candidacy(self),
-            forming: self.formation.waiting.lock().clone(),
-            clock: self.wall_clocks.problem(),
-        }
-    }
-}
-
-/// Keeps the first reason.
-pub(super) fn fail(failure: &watch::Sender<Option<Error>>, error: Error) {
-    failure.send_if_modified(|failure| {
-        let first = failure.is_none();
-        failure.get_or_insert(error);
-        first
-    });
-}
-
-fn role(state: ServerState) -> Role {
-    match state {
-        ServerState::Leader => Role::Leader,
-        ServerState::Candidate => Role::Candidate,
-        ServerState::Learner => Role::Learner,
-        ServerState::Follower | ServerState::Shutdown => Role::Follower,
-    }
-}
-
-fn members(core: &NodeContext, metrics: &Metrics) -> Vec<Member> {
-    let node = core.node;
-    let leads = metrics.state == ServerState::Leader;
-    // Not read from the state: the caller may hold its lock.
-    let moved = core.moved.lock();
-    let membership = metrics.membership_config.membership();
-    let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-    let matched = |id: &NodeId| {
-        let replication = metrics.replication.as_ref()?;
-        if *id == node { metrics.last_log_index } else { (*replication.get(id)?).map(|log_id| log_id.index) }
-    };
-    let silence = |id: &NodeId| core.followers.silence(*id).filter(|_| leads);
-    let behind = |id: &NodeId| core.followers.behind(*id).filter(|_| leads);
-    let member = |(id, address): (&NodeId, &String)| Member {
-        id: *id,
-        address: moved.get(id).unwrap_or(address).clone(),
-        voter: voters.contains(id),
-        matched: matched(id),
-        newest_level: core.newest_level_of(*id),
-        silence: silence(id),
-        dead: silence(id).is_some_and(|silence| silence >= core.dead_after()),
-        behind: behind(id),
-        late: followers::is_late(behind(id)),
-    };
-    membership.nodes().map(member).collect()
 }
 
 /// Other hosts can not dial a loopback address.

@@ -14,13 +14,11 @@
 //! Deliberately absent: repair. A restarted node rebuilds its state from its snapshot and the log. A majority that is
 //! wrong in the same way is not detected.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::domain::{Digest, NodeId};
@@ -30,52 +28,13 @@ use crate::storage;
 use super::Error;
 use super::context::NodeContext;
 use super::messages::{self, StateHashRequest};
-
-/// Log entries between marks. Builds with different values have fewer marks in common.
-pub(super) const MARK_EVERY: u64 = if cfg!(test) { 50 } else { 1_000 };
-
-/// Number of stored hashes. Nodes that are further apart in the log are not compared until they are closer.
-const MARKS_MAX: usize = 16;
+use super::trackers::state_hashes::Hashes;
 
 /// Interval of comparisons.
 const COMPARE_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(10) };
 
 /// Time limit for a voter's answer.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
-
-/// Hashes of the state, by log index.
-pub(super) type Hashes = BTreeMap<u64, Digest>;
-
-/// The hashes of this node's state at the latest marks.
-#[derive(Default)]
-pub(super) struct HashHistory(Mutex<Hashes>);
-
-impl HashHistory {
-    fn hashes(&self) -> MutexGuard<'_, Hashes> {
-        self.0.lock()
-    }
-
-    /// Called for each applied index; stores the hash if the index is a mark.
-    pub fn pass(&self, index: u64, hash: Digest) {
-        if !index.is_multiple_of(MARK_EVERY) {
-            return;
-        }
-        let mut hashes = self.hashes();
-        hashes.insert(index, hash);
-        if hashes.len() > MARKS_MAX {
-            hashes.pop_first();
-        }
-    }
-
-    /// Drops all hashes, when another state replaces this one.
-    pub fn forget(&self) {
-        self.hashes().clear();
-    }
-
-    pub fn all(&self) -> Hashes {
-        self.hashes().clone()
-    }
-}
 
 /// The result of a comparison, with the log index that it is based on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +89,7 @@ pub(super) async fn compare(core: &NodeContext) -> Divergence {
     judge(&own, &said)
 }
 
-/// Does not use [`super::network::Link`], which takes a refusal as a sign that the peer has forgotten this node, and
+/// Does not use [`super::link::Link`], which takes a refusal as a sign that the peer has forgotten this node, and
 /// requires a new hello. An older build refuses this request every time.
 async fn ask(core: &NodeContext, voter: NodeId) -> Option<Hashes> {
     let question = messages::request(&StateHashRequest {}).ok()?;
@@ -205,15 +164,5 @@ mod tests {
             let said: Vec<Hashes> = voters.split(' ').map(hashes).collect();
             assert_eq!(judge(&hashes(own), &said), verdict, "{own} among {voters}");
         }
-    }
-
-    #[test]
-    fn the_last_marks_are_remembered() {
-        let marks = HashHistory::default();
-        let last = 2 * MARKS_MAX as u64 * MARK_EVERY;
-        (1..=last).for_each(|index| marks.pass(index, Digest::default()));
-        let known: Vec<u64> = marks.all().into_keys().collect();
-        assert_eq!((known.len(), known.last()), (MARKS_MAX, Some(&last)));
-        assert!(known.iter().all(|index| index.is_multiple_of(MARK_EVERY)), "{known:?}");
     }
 }

@@ -10,7 +10,7 @@ use crate::domain::{Command, NodeId};
 
 use super::client::Client;
 use super::membership::ALIVE;
-use super::propose::jitter;
+use super::transport::jitter;
 use super::{Error, Status};
 
 /// The outcome of a request to raise the level.

@@ -21,9 +21,8 @@ use crate::mesh::Lane;
 use crate::storage::{Store, Tree};
 
 use super::Error;
-use super::context::fail;
 use super::messages::{self, Hello, VERSION};
-use super::network::{Failure, Transport};
+use super::transport::{Failure, Transport};
 
 /// What to do with a node that lost its data.
 pub(super) const WAY_OUT: &str = "remove this node with `ciro-coordinator cluster remove`, move its whole data \
@@ -224,4 +223,13 @@ impl Peers {
     fn session(&self) -> MutexGuard<'_, Session> {
         self.session.lock()
     }
+}
+
+/// Records why the node can not continue, and keeps the first reason.
+pub(super) fn fail(failure: &watch::Sender<Option<Error>>, error: Error) {
+    failure.send_if_modified(|failure| {
+        let first = failure.is_none();
+        failure.get_or_insert(error);
+        first
+    });
 }

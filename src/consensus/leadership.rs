@@ -4,7 +4,6 @@
 //! committed before, and only while a quorum answers.
 
 pub(super) mod election;
-pub(super) mod followers;
 pub(super) mod step_down;
 pub(super) mod transfer;
 
@@ -21,7 +20,7 @@ use crate::clock;
 use crate::domain::NodeId;
 
 use super::context::NodeContext;
-use super::startup::initial_members;
+use super::membership::initial_members;
 use super::types::{LogId, Metrics};
 use super::{Error, Leadership, linearizable_read};
 
@@ -211,7 +210,7 @@ pub(super) async fn recover(core: Arc<NodeContext>) {
 /// Warns if `cluster.initial_members` names nodes that were never members: a node that was first started without that
 /// list has formed a cluster of its own. Former members are remembered, so they cause no warning.
 fn warn_of_strangers(core: &NodeContext) {
-    let initial = initial_members(&core.options.initial_members).unwrap_or_default();
+    let initial = initial_members::parse(&core.options.initial_members).unwrap_or_default();
     let never = |node: &NodeId| core.applied.read(|state| state.members().known(*node).is_none());
     let strangers: Vec<String> = initial.keys().filter(|node| never(node)).map(ToString::to_string).collect();
     if !strangers.is_empty() {

@@ -23,7 +23,7 @@ use crate::telemetry::request;
 use super::Error;
 use super::context::{NodeContext, Route};
 use super::messages::{LeaseIndex, ReadIndex};
-use super::propose::jitter;
+use super::transport::jitter;
 
 /// After this time, a leader that does not answer is asked again.
 const ASK_LIMIT: Duration = Duration::from_secs(1);

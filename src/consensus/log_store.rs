@@ -26,7 +26,7 @@ use crate::storage::{self, Batch, Store, Tree};
 use crate::tasks::Tasks;
 
 use super::codec::{decode, encode};
-use super::leadership::election::Elections;
+use super::trackers::elections::Elections;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Limit for the bytes of entries in one replication request, which has at least one entry of any size.

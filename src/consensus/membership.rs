@@ -6,16 +6,17 @@
 //! even number of voters. Repeating a request that is fulfilled already gives the same answer, so a client that lost
 //! an answer may repeat it.
 
+pub(super) mod change;
 pub(super) mod controller;
 pub(super) mod formation;
-mod formation_rules;
+pub(super) mod formation_rules;
+pub(super) mod initial_members;
 pub(super) mod join;
 pub(super) mod join_request;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::clock;
@@ -27,70 +28,20 @@ use crate::domain::{Digest, NodeId, Timestamp};
 use crate::mesh::Lane;
 use crate::telemetry::request;
 
+use self::change::{Change, Changed};
 use super::Error;
 use super::client::Client;
 use super::context::{NodeContext, Route};
-use super::leadership::transfer::{self, Reason};
+use super::leadership::transfer;
 use super::messages::{ChangeMembers, RemoteError};
-use super::network::Failure;
-use super::propose::jitter;
+use super::trackers::hand_over::Reason;
+use super::transport::{Failure, jitter};
 
 /// A voter that was silent for longer does not count as alive when a change is checked and carried out.
 pub(super) const ALIVE: Duration = Duration::from_secs(2);
 
 /// How long to wait for a node that must contact the cluster itself.
 const COMING: Duration = Duration::from_millis(500);
-
-/// An operator's request for one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
-    /// Admits a node that asks to join without an invitation.
-    Add {
-        node: NodeId,
-        address: String,
-        voter: bool,
-    },
-    SetVoter {
-        node: NodeId,
-        voter: bool,
-    },
-    Remove {
-        node: NodeId,
-    },
-}
-
-impl Change {
-    pub fn node(&self) -> NodeId {
-        match self {
-            Self::Add { node, .. } | Self::SetVoter { node, .. } | Self::Remove { node } => *node,
-        }
-    }
-
-    /// Whether the change takes a voter's vote away.
-    fn unseats(&self) -> bool {
-        matches!(self, Self::SetVoter { voter: false, .. } | Self::Remove { .. })
-    }
-
-    fn promotes(&self) -> bool {
-        matches!(self, Self::SetVoter { voter: true, .. } | Self::Add { voter: true, .. })
-    }
-
-    fn act(&self) -> MembershipCommand {
-        match self.clone() {
-            Self::Add { node, address, voter } => MembershipCommand::Add { node, address, voter },
-            Self::SetVoter { node, voter } => MembershipCommand::SetVoter { node, voter },
-            Self::Remove { node } => MembershipCommand::Remove { node },
-        }
-    }
-}
-
-/// The outcome of a change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
-    /// Whether the change is complete; if not, the leader is still working on it.
-    pub settled: bool,
-    pub warnings: Vec<String>,
-}
 
 /// A new invitation. The token is stored nowhere else.
 #[derive(Clone, Debug)]

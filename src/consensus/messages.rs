@@ -24,9 +24,8 @@ use crate::storage;
 
 use super::Error;
 use super::codec::{Blob, Encoded, decode, encode};
-use super::divergence::Hashes;
-use super::leadership::step_down::MemberHealth;
-use super::membership::{Change, Changed};
+use super::membership::change::{Change, Changed};
+use super::trackers::state_hashes::Hashes;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// Protocol version. Members with different ones refuse each other, so it can not change in a rolling upgrade. A
@@ -224,6 +223,7 @@ pub(super) enum Answer {
     /// A retry may help.
     Later(String),
 }
+
 /// Like [`ReadIndex`], but answered at once, under the leader's lease, or refused.
 #[derive(Serialize, Deserialize)]
 pub(super) struct LeaseIndex {}
@@ -231,6 +231,15 @@ pub(super) struct LeaseIndex {}
 /// Asks a voter for its condition, to find a better leader.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MemberHealthRequest {}
+
+/// A member's condition, as it reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct MemberHealth {
+    /// Of the last seconds; 0 if there was nothing to sync.
+    pub sync_p99_us: u64,
+    /// The member writes and serves snapshots, its disk has room, and its clock is right.
+    pub sound: bool,
+}
 
 /// Asks for hashes of past states. Sent at every feature level: an older build refuses it, which does no harm.
 #[derive(Serialize, Deserialize)]

@@ -5,10 +5,12 @@
 //! to the leader, over at most one hop. A reply means that the command is durable on a majority and applied on this
 //! node.
 //!
-//! * Start: [`startup`] opens the stores and forms a cluster.
+//! * Start: [`startup`] opens the [`stores`] and forms a cluster.
+//! * Shared by all tasks: [`context`], which holds the [`trackers`].
 //! * Storage: [`log_store`], [`state_machine`], [`snapshot`], and [`archive`] for finished jobs that left the state.
-//! * Network: [`network`], [`rpc_server`], [`messages`], [`snapshot::streaming`]. [`handshake`] checks identities.
-//! * Reads and writes: [`client`], [`proposal_queue`], [`propose`], [`linearizable_read`].
+//! * Network: [`transport`], [`link`], [`network`], [`rpc_server`], [`messages`], [`snapshot::streaming`].
+//!   [`handshake`] checks identities.
+//! * Reads and writes: [`client`], [`proposal_queue`], [`propose`], [`linearizable_read`], [`status`].
 //! * Leadership: [`leadership`] watches it, [`leadership::transfer`] hands it over, [`leadership::step_down`] decides
 //!   when the leader should do that.
 //! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`],
@@ -32,12 +34,14 @@ mod handshake;
 mod heartbeat;
 mod leadership;
 mod linearizable_read;
+mod link;
 mod log_clock;
 mod log_store;
 mod membership;
 mod messages;
 mod network;
 mod pause_detector;
+mod proposal;
 mod proposal_queue;
 mod propose;
 mod rate_limit;
@@ -48,21 +52,26 @@ mod snapshot;
 mod staleness;
 mod startup;
 mod state_machine;
+mod status;
+mod stores;
 #[cfg(test)]
 pub(crate) mod tests;
+mod trackers;
+mod transport;
 mod types;
 mod wall_clocks;
 
 pub use archive::{ArchiveView, Ends, SegmentFile, Unreadable};
 pub use client::Client;
 pub use feature_level::Raised;
-pub use leadership::election::Candidacy;
-pub use leadership::transfer::{HandedOver, Reason};
 #[cfg(test)]
 pub(crate) use log_clock::advance;
+pub use membership::change::{Change, Changed};
 pub use membership::formation::Formation;
-pub use membership::{Change, Changed, Invited, even_voters};
+pub use membership::{Invited, even_voters};
 pub use recovery::{Findings, Segments, Survivor, found, survey};
+pub use trackers::elections::Candidacy;
+pub use trackers::hand_over::{HandedOver, Reason};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -218,7 +227,7 @@ pub struct Member {
 ///
 /// The store can not be read.
 pub fn is_new(store: &storage::Store) -> Result<bool, Error> {
-    log_store::is_new(store).map_err(startup::unopened)
+    log_store::is_new(store).map_err(stores::unopened)
 }
 
 /// How a node that is not a member becomes one.
@@ -340,7 +349,7 @@ pub async fn start_in(
 
 async fn start_over(
     store: storage::Store,
-    transport: Arc<dyn network::Transport>,
+    transport: Arc<dyn transport::Transport>,
     options: Options,
     tasks: &Tasks,
 ) -> Result<Raft, Error> {

@@ -1,19 +1,13 @@
 //! Raft's network: requests to other members.
 //!
-//! [`Transport`] is all that consensus needs of the mesh, so that tests can cut, delay and pause connections. Log
-//! entries use the append lane. Votes, heartbeats and leadership transfers use the control lane, so they never wait
-//! behind entries. Snapshots have a lane of their own. Before anything else, both sides exchange hellos, see
-//! [`super::handshake`].
+//! Log entries use the append lane. Votes, heartbeats and leadership transfers use the control lane, so they never wait
+//! behind entries. Snapshots have a lane of their own.
 
-use std::collections::BTreeSet;
 use std::future::Future;
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -25,147 +19,15 @@ use tracing::warn;
 
 use crate::clock;
 use crate::domain::NodeId;
-use crate::mesh::{self, Lane};
+use crate::mesh::Lane;
 
-use super::handshake::Peers;
-use super::leadership::election::{Elections, PATIENCE_MAX};
-use super::leadership::step_down::Snapshots;
-use super::messages::{self, Append, Ballot, Frame, PreBallot, Transfer};
-use super::rate_limit::RateLimiter;
+use super::link::{FRAME_LIMIT, Link};
+use super::messages::{Append, Ballot, Frame, PreBallot, Transfer};
 use super::runtime::own_limit;
-use super::snapshot;
-use super::snapshot::streaming;
-use super::snapshot::streaming::Sends;
-use super::types::{RpcError, Snapshot, TypeConfig, Vote};
-
-/// What consensus needs of the mesh.
-pub(super) trait Transport: Send + Sync + 'static {
-    fn id(&self) -> NodeId;
-
-    fn request(
-        &self,
-        peer: NodeId,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<Bytes, mesh::Error>>;
-
-    /// Replaces the set of peers that may use the members' lanes.
-    fn set_members(&self, members: BTreeSet<NodeId>);
-
-    /// Listen addresses of this node: multiaddrs with `/p2p/…`.
-    fn addresses(&self) -> Vec<String>;
-
-    /// Passes addresses of members to the mesh.
-    fn learn(&self, addresses: Vec<(NodeId, String)>);
-
-    /// Whether a peer's host reports that the peer's process has ended.
-    fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool>;
-
-    /// Reports a peer that sent a forbidden or malformed request.
-    fn penalise(&self, peer: NodeId, reason: &'static str);
-}
-
-impl Transport for mesh::Handle {
-    fn id(&self) -> NodeId {
-        mesh::Handle::id(self)
-    }
-
-    fn request(
-        &self,
-        peer: NodeId,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<Bytes, mesh::Error>> {
-        Box::pin(mesh::Handle::request(self, peer, lane, body, timeout))
-    }
-
-    fn set_members(&self, members: BTreeSet<NodeId>) {
-        mesh::Handle::set_members(self, members);
-    }
-
-    fn addresses(&self) -> Vec<String> {
-        mesh::Handle::addresses(self)
-    }
-
-    fn learn(&self, addresses: Vec<(NodeId, String)>) {
-        mesh::Handle::learn(self, &addresses);
-    }
-
-    fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool> {
-        Box::pin(mesh::Handle::is_process_dead(self, peer))
-    }
-
-    fn penalise(&self, peer: NodeId, reason: &'static str) {
-        mesh::Handle::penalise(self, peer, reason);
-    }
-}
-
-/// The outcome of a failed request, as far as the sender knows.
-#[derive(Debug)]
-pub(super) enum Failure {
-    /// The request certainly had no effect.
-    NotSent(String),
-    /// The request may have had an effect.
-    Timeout,
-    /// The request may have had an effect.
-    Lost(String),
-}
-
-impl From<mesh::Error> for Failure {
-    fn from(error: mesh::Error) -> Self {
-        match error {
-            mesh::Error::Timeout(_) => Self::Timeout,
-            mesh::Error::Lost(_) => Self::Lost(error.to_string()),
-            _ => Self::NotSent(error.to_string()),
-        }
-    }
-}
-
-/// Sends frames to members. Cheap to clone.
-#[derive(Clone)]
-pub(super) struct Link {
-    transport: Arc<dyn Transport>,
-    peers: Arc<Peers>,
-    /// Whether snapshots can be written and sent.
-    pub snapshots: Arc<Snapshots>,
-    /// Bandwidth limit for snapshots and segments.
-    pub pace: Arc<RateLimiter>,
-    pub sends: Arc<Sends>,
-    /// Entries before this index are no longer replicated: a member that lacks them gets a snapshot.
-    pub log_from: Arc<AtomicU64>,
-}
-
-impl Link {
-    pub fn new(transport: Arc<dyn Transport>, peers: Arc<Peers>, snapshots: Arc<Snapshots>, pace: RateLimiter) -> Self {
-        let (pace, sends, log_from) = (Arc::new(pace), Arc::default(), Arc::default());
-        Self { transport, peers, snapshots, pace, sends, log_from }
-    }
-
-    /// Sends one frame, after a hello if this member has not had one yet.
-    pub async fn send<F: Frame>(
-        &self,
-        peer: NodeId,
-        lane: Lane,
-        frame: &F,
-        limit: Duration,
-    ) -> Result<F::Answer, Failure> {
-        let begun = clock::instant();
-        self.peers.greet(&*self.transport, peer, limit).await?;
-        let body = messages::request(frame).map_err(not_sent)?;
-        let sent = self.transport.request(peer, lane, body, limit.saturating_sub(begun.elapsed())).await;
-        if let Err(mesh::Error::Refused { .. }) = sent {
-            // The member may have restarted and forgotten this node: say hello again next time.
-            self.peers.forget(peer);
-        }
-        messages::read_answer::<F>(&sent?).map_err(|error| Failure::Lost(error.to_string()))
-    }
-}
-
-fn not_sent(error: io::Error) -> Failure {
-    Failure::NotSent(error.to_string())
-}
+use super::snapshot::{self, Snapshot, streaming};
+use super::trackers::elections::{Elections, PATIENCE_MAX};
+use super::transport::Failure;
+use super::types::{RpcError, TypeConfig, Vote};
 
 /// Creates a client for each member and purpose.
 pub(super) struct Factory {
@@ -303,7 +165,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = streaming::send(&self.link, self.target, vote, &snapshot) => {
-                sent.map_err(|failure| self.rpc_error(failure, RPCTypes::InstallSnapshot, streaming::FRAME_LIMIT).into())
+                sent.map_err(|failure| self.rpc_error(failure, RPCTypes::InstallSnapshot, FRAME_LIMIT).into())
             }
         }
     }

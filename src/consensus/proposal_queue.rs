@@ -12,19 +12,19 @@
 //!   proposal holds its permits until its outcome is known.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicU8;
+use std::time::Duration;
 
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{AcquireError, Semaphore, mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 use crate::clock;
-use crate::domain::feature_level::ACCESS;
 use crate::tasks::Tasks;
 use crate::telemetry::request;
 
 use super::codec::Encoded;
-use super::context::{NodeContext, Route};
+use super::context::NodeContext;
+use super::proposal::{PendingProposal, Permits, QUEUED, Scope, cancel};
 use super::propose;
 use super::{Committed, Error};
 
@@ -46,20 +46,6 @@ const LINGER: Duration = Duration::from_millis(5);
 /// Extra time after a proposal's limit, so that its outcome can still be reported.
 const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 
-/// Where a proposal may enter the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
-    Anywhere,
-    /// By this node, if it leads: the proposal was forwarded once already.
-    Here,
-    /// By this node, if it leads in this term.
-    Term(u64),
-}
-
-const QUEUED: u8 = 0;
-const SENT: u8 = 1;
-const CANCELLED: u8 = 2;
-
 /// Commands to propose together.
 pub(super) struct CommandBatch {
     pub commands: Encoded,
@@ -70,51 +56,6 @@ pub(super) struct CommandBatch {
     pub submits: bool,
     /// Whether a client waits for their effect.
     pub urgent: bool,
-}
-
-/// Queued or proposed commands, and the channel for their outcome.
-pub(super) struct PendingProposal {
-    pub commands: Encoded,
-    has_callers: bool,
-    pub submits: bool,
-    urgent: bool,
-    /// Continues a submission that has begun, so it waits for capacity, here and at the leader.
-    pub patient: bool,
-    /// The id of the client's request.
-    pub request: Option<Arc<str>>,
-    pub scope: Scope,
-    pub deadline: Instant,
-    state: Arc<AtomicU8>,
-    reply: oneshot::Sender<Result<Committed, Error>>,
-    permits: Permits,
-}
-
-/// Permits for the number of commands and for their size.
-type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
-
-impl PendingProposal {
-    /// Marks the proposal as sent: it may take effect from now on. False if the caller has given up.
-    pub fn claim(&self) -> bool {
-        self.state.compare_exchange(QUEUED, SENT, Ordering::AcqRel, Ordering::Acquire).is_ok()
-    }
-
-    /// Whether clients' commands in it lack their callers although the cluster's feature level has them. They could
-    /// come from a client that needs a token now.
-    pub fn is_outdated(&self, level: u32) -> bool {
-        !self.has_callers && level >= ACCESS
-    }
-
-    /// Marks the proposal as queued again: it certainly had no effect.
-    pub fn release(&self) {
-        let _ = self.state.compare_exchange(SENT, QUEUED, Ordering::AcqRel, Ordering::Acquire);
-    }
-
-    /// Releases the permits before it reports the outcome, so that the caller's next proposal finds them free.
-    pub fn answer(self, result: Result<Committed, Error>) {
-        drop(self.permits);
-        // Fails if the caller has given up.
-        let _ = self.reply.send(result);
-    }
 }
 
 /// Cheap to clone.
@@ -212,20 +153,6 @@ impl ProposalQueue {
     }
 }
 
-impl Scope {
-    pub fn allows(self, route: Route) -> bool {
-        match (self, route) {
-            (Self::Anywhere, _) | (Self::Here, Route::Here { .. }) => true,
-            (Self::Term(wanted), Route::Here { term }) => wanted == term,
-            _ => false,
-        }
-    }
-}
-
-fn cancel(state: &AtomicU8) -> bool {
-    state.compare_exchange(QUEUED, CANCELLED, Ordering::AcqRel, Ordering::Acquire).is_ok()
-}
-
 /// Packs queued proposals into batches, and delivers them.
 async fn run(core: Arc<NodeContext>, mut proposals: mpsc::Receiver<PendingProposal>, tasks: Tasks) {
     let slots = Arc::new(Semaphore::new(PIPELINE));
@@ -278,10 +205,11 @@ async fn gather(
 mod tests {
     use std::future::Future;
     use std::pin::pin;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Context, Wake, Waker};
 
     use super::*;
+    use crate::consensus::proposal::SENT;
 
     /// Records how many permits were free when it was woken.
     struct Client {

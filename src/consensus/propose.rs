@@ -19,8 +19,8 @@ use crate::telemetry::metrics;
 use super::codec::{Blob, Encoded, Proposal, record};
 use super::context::{NodeContext, Route};
 use super::messages::{RemoteError, Submit, SubmitWithCallers, Submitted};
-use super::network::Failure;
-use super::proposal_queue::PendingProposal;
+use super::proposal::PendingProposal;
+use super::transport::{Failure, jitter};
 use super::types::{WriteError, Written};
 use super::{Committed, Error, first_entry, wall_clocks};
 
@@ -235,9 +235,4 @@ fn answer_all(proposals: Vec<PendingProposal>, error: &Error) {
     for proposal in proposals {
         proposal.answer(Err(error.clone()));
     }
-}
-
-/// Random delay, so that members do not retry at the same time.
-pub(super) fn jitter() -> Duration {
-    Duration::from_millis(rand::random_range(5..25))
 }

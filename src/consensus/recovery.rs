@@ -38,9 +38,10 @@ use super::archive::{self, Files};
 use super::codec::encode;
 use super::handshake;
 use super::log_store::{self, LogStore};
+use super::membership::initial_members;
 use super::snapshot::Directory;
-use super::startup::{initial_members, open_files};
 use super::state_machine::Machine;
+use super::stores::open_files;
 use super::types::{LogId, LogTerm, Membership, SnapshotMeta, Vote};
 use super::{Error, Member};
 
@@ -76,7 +77,7 @@ impl Segments {
 ///
 /// [`Error::Setup`] if the store is not new or the members are invalid, else the disk's errors.
 pub async fn found(store: &Store, node: NodeId, members: &[String], state: &State) -> Result<(), Error> {
-    let members = initial_members(members)?;
+    let members = initial_members::parse(members)?;
     if !members.contains_key(&node) {
         return Err(Error::Setup(format!("this node {node} is not among the members")));
     }

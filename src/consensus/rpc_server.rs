@@ -18,13 +18,15 @@ use super::archive::fetch;
 use super::client::{Client, is_submit};
 use super::codec::Blob;
 use super::context::NodeContext;
-use super::leadership::transfer::Reason;
 use super::messages::{
     Append, Ballot, ChangeMembers, ClockRequest, ForwardedJoinRequest, Frame, HandOver, Hello, LeaseIndex,
     MemberHealthRequest, PreBallot, ReadIndex, RemoteError, SegmentRead, SnapshotBegin, SnapshotChunk, SnapshotEnd,
     StateHashRequest, Submit, SubmitWithCallers, Submitted, Transfer, answer, read_request,
 };
-use super::proposal_queue::{CommandBatch, Scope};
+use super::proposal::Scope;
+use super::proposal_queue::CommandBatch;
+use super::snapshot::install;
+use super::trackers::hand_over::Reason;
 use super::types::TypeConfig;
 use super::{Error, heartbeat, linearizable_read, membership};
 use super::{
@@ -118,7 +120,7 @@ async fn snapshot(core: &NodeContext, peer: NodeId, kind: u8, body: &[u8]) -> Re
             core.receiver.chunk(peer, read_request(body)?).await?;
             answer::<SnapshotChunk>(&())
         }
-        SnapshotEnd::KIND => answer::<SnapshotEnd>(&core.receiver.end(core, peer, read_request(body)?).await?),
+        SnapshotEnd::KIND => answer::<SnapshotEnd>(&install::end(core, peer, read_request(body)?).await?),
         SegmentRead::KIND => {
             let ask: SegmentRead = read_request(body)?;
             let archive = core.archive.clone();

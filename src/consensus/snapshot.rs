@@ -7,6 +7,8 @@
 //! the node runs, a new one is written. An intact file that this build can not read is left alone, for the build that
 //! wrote it, and the start fails.
 
+pub(super) mod install;
+pub(super) mod receiver;
 pub(super) mod streaming;
 
 use std::fs;
@@ -19,7 +21,9 @@ use blake3::Hasher;
 use crate::domain::State;
 
 use super::codec::{decode, encode};
-use super::types::{LogId, SnapshotMeta};
+use super::types::{LogId, SnapshotMeta, TypeConfig};
+
+pub(super) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, File>;
 
 const MAGIC: &[u8; 8] = b"ciroSNP1";
 const KEPT: usize = 2;

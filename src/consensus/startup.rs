@@ -11,23 +11,27 @@ use tokio::time::timeout;
 
 use crate::clock;
 use crate::domain::{NodeId, State};
-use crate::storage::{self, Store};
+use crate::storage::Store;
 use crate::tasks::Tasks;
 
 use super::archive::fetch;
-use super::context::{NodeContext, Trusted};
+use super::context::NodeContext;
 use super::handshake::Peers;
-use super::leadership::step_down::Snapshots;
 use super::leadership::{election, step_down, transfer};
+use super::link::Link;
 use super::log_store::LogStore;
+use super::membership::initial_members;
 use super::membership::join_request::KNOCKS_MAX;
-use super::network::{Factory, Link, Transport};
-use super::pause_detector::PauseDetector;
+use super::network::Factory;
 use super::rate_limit::RateLimiter;
 use super::snapshot::Directory;
-use super::snapshot::streaming::Receiver;
-use super::state_machine::Machine;
-use super::types::{LogId, Node};
+use super::snapshot::receiver::Receiver;
+use super::state_machine::{Machine, Node};
+use super::stores::{open_files, unopened};
+use super::trackers::pauses::PauseDetector;
+use super::trackers::snapshots::Snapshots;
+use super::trackers::trusted::Trusted;
+use super::transport::Transport;
 use super::{
     Error, Leadership, Options, divergence, first_entry, leadership, membership, pause_detector, recovery, wall_clocks,
 };
@@ -49,7 +53,7 @@ pub(super) async fn open(
     tasks: &Tasks,
 ) -> Result<Arc<NodeContext>, Error> {
     let node = transport.id();
-    let initial = initial_members(&options.initial_members)?;
+    let initial = initial_members::parse(&options.initial_members)?;
     if recovery::is_recovering(&store)? {
         return Err(half_recovered());
     }
@@ -67,7 +71,7 @@ pub(super) async fn open(
     let unreadable = |error: std::io::Error| Error::Setup(format!("read the log: {error}"));
     let pristine = log.is_pristine().map_err(unreadable)?;
     if pristine && !initial.is_empty() && !initial.contains_key(&node) {
-        return Err(not_listed(node, &initial));
+        return Err(initial_members::not_listed(node, &initial));
     }
     transport.set_members(initial.keys().copied().collect());
 
@@ -92,7 +96,7 @@ pub(super) async fn open(
         link,
         transport,
         peers,
-        receiver: Receiver::new(directory, tasks),
+        receiver: Receiver::new(directory),
         options,
         trusted: Trusted::new(initial.keys().copied().collect()),
         formation: Default::default(),
@@ -133,49 +137,10 @@ fn open_and_scan(
     Ok((files, tokens_ahead))
 }
 
-/// Opens the log, and loads the state from the newest snapshot. Blocking.
-pub(super) fn open_files(
-    store: &Store,
-    newest_level: u32,
-    noted: Arc<Snapshots>,
-    tasks: &Tasks,
-) -> std::io::Result<(LogStore, Machine, Directory)> {
-    let directory = Directory::open(&store.file_dir().join("snapshots"))?;
-    let machine = Machine::open(directory.clone(), store, newest_level, noted, tasks)?;
-    let log = LogStore::open(store, tasks)?;
-    check_reach(&log, &machine, &directory)?;
-    Ok((log, machine, directory))
-}
-
-/// Checks that the log begins at or before the end of the newest snapshot: the state is both together.
-fn check_reach(log: &LogStore, machine: &Machine, directory: &Directory) -> std::io::Result<()> {
-    let (purged, snapshot) = (log.purged(), machine.last());
-    if purged <= snapshot {
-        return Ok(());
-    }
-    let text = |id: Option<LogId>| id.map_or("none".to_owned(), |id| format!("up to entry {}", id.index));
-    let what = format!(
-        "{}: the log begins after entry {}, but the newest intact snapshot is: {}{}",
-        directory.path().display(),
-        purged.map_or(0, |id| id.index),
-        text(snapshot),
-        directory.damaged()?
-    );
-    Err(std::io::Error::new(std::io::ErrorKind::InvalidData, storage::Error::damaged(what)))
-}
-
 fn half_recovered() -> Error {
     let what = "a recovery of this node was interrupted: finish it with `ciro-coordinator cluster recover`, then start \
                 the node";
     Error::Setup(what.to_owned())
-}
-
-/// Keeps the message of a storage error, which says what to do.
-pub(super) fn unopened(error: std::io::Error) -> Error {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<storage::Error>()) {
-        Some(storage) => Error::Storage(storage.clone()),
-        None => Error::Setup(format!("open the log: {error}")),
-    }
 }
 
 fn run(core: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks: &Tasks) {
@@ -208,27 +173,6 @@ fn run(core: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks: &
         }
         tasks.spawn_until_stopped("form-cluster", form_cluster(core.clone(), members));
     }
-}
-
-/// Parses `/…/p2p/<id>` addresses, and returns them by id.
-pub(super) fn initial_members(addresses: &[String]) -> Result<BTreeMap<NodeId, String>, Error> {
-    let mut members = BTreeMap::new();
-    for address in addresses {
-        let id = address.rsplit_once("/p2p/").and_then(|(_, id)| id.parse().ok());
-        let id = id.ok_or_else(|| Error::Setup(format!("initial member {address} does not end in /p2p/<peer id>")))?;
-        if members.insert(id, address.clone()).is_some() {
-            return Err(Error::Setup(format!("initial member {id} is listed twice")));
-        }
-    }
-    Ok(members)
-}
-
-fn not_listed(node: NodeId, members: &BTreeMap<NodeId, String>) -> Error {
-    let known: Vec<String> = members.keys().map(ToString::to_string).collect();
-    Error::Setup(format!(
-        "this node {node} is not among the initial members {}: add its address, or let it join a running cluster",
-        known.join(", ")
-    ))
 }
 
 /// Raft's configuration. It contains the lease; when to stand for election is decided in [`election`].

@@ -27,10 +27,13 @@ use crate::telemetry::metrics;
 
 use super::archive::{self, Archive};
 use super::codec::way_out;
-use super::divergence::{HashHistory, Hashes};
-use super::leadership::step_down::Snapshots;
-use super::snapshot::{self, Directory};
-use super::types::{Entry, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
+use super::snapshot::{self, Directory, Snapshot};
+use super::trackers::snapshots::Snapshots;
+use super::trackers::state_hashes::{HashHistory, Hashes};
+use super::types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig};
+
+/// Raft with this state machine.
+pub(super) type Node = openraft::Raft<TypeConfig, Machine>;
 
 /// Disk space that must stay free while a snapshot is written.
 const SNAPSHOT_ROOM: u64 = 64 << 20;

@@ -8,7 +8,6 @@ use crate::domain::NodeId;
 use crate::domain::command::Reply;
 
 use super::codec::Proposal;
-use super::state_machine::Machine;
 
 openraft::declare_raft_types!(
     /// A node's data in the membership is its multiaddr.
@@ -21,7 +20,6 @@ openraft::declare_raft_types!(
         AsyncRuntime = super::runtime::Runtime,
 );
 
-pub(super) type Node = openraft::Raft<TypeConfig, Machine>;
 pub(super) type Entry = alias::EntryOf<TypeConfig>;
 pub(super) type LogId = alias::LogIdOf<TypeConfig>;
 /// The term of a log position.
@@ -29,7 +27,6 @@ pub(super) type LogTerm = alias::CommittedLeaderIdOf<TypeConfig>;
 pub(super) type Vote = alias::VoteOf<TypeConfig>;
 pub(super) type Membership = alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, super::snapshot::File>;
 pub(super) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// Raft's result for a proposal.

@@ -17,11 +17,11 @@ use crate::domain::{Digest, NodeId};
 use crate::mesh::Lane;
 use crate::tasks::Tasks;
 
-use super::super::context::NodeContext;
-use super::super::messages::SegmentRead;
-use super::super::network::{Failure, Link};
 use super::Archive;
-use crate::consensus::snapshot::streaming::FRAME_LIMIT;
+use crate::consensus::context::NodeContext;
+use crate::consensus::link::{FRAME_LIMIT, Link};
+use crate::consensus::messages::SegmentRead;
+use crate::consensus::transport::Failure;
 
 /// Bytes of one part.
 pub(in crate::consensus) const PART: usize = 512 << 10;

@@ -12,23 +12,21 @@
 //!   it from moving back and forth.
 //! * Only leadership changes: no lease of a job is revoked, no member leaves.
 
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::clock;
 use crate::domain::NodeId;
 use crate::mesh::Lane;
 
-use super::transfer::{self, Reason};
+use super::transfer;
 use crate::consensus::Leadership;
 use crate::consensus::context::NodeContext;
-use crate::consensus::messages::MemberHealthRequest;
+use crate::consensus::messages::{MemberHealth, MemberHealthRequest};
+use crate::consensus::trackers::hand_over::Reason;
 
 /// Interval of checks of this node's own disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,64 +43,6 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// Time limits for a member's answer, and for the hand-over.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 const MOVE_LIMIT: Duration = Duration::from_secs(5);
-
-/// Failures to write or read snapshots, until the next one is written or installed.
-#[derive(Default)]
-pub(in crate::consensus) struct Snapshots(Mutex<Troubles>);
-
-#[derive(Default)]
-struct Troubles {
-    unwritten: Option<String>,
-    damaged: Option<String>,
-    succeeded: Option<Instant>,
-}
-
-impl Snapshots {
-    fn troubles(&self) -> MutexGuard<'_, Troubles> {
-        self.0.lock()
-    }
-
-    /// Records that no snapshot can be written.
-    pub fn mark_failed(&self, why: impl Into<String>) {
-        self.troubles().unwritten = Some(why.into());
-    }
-
-    /// Records that the newest snapshot, as of `since`, can not be read: none is sent until there is another. False
-    /// if that was known, or a new snapshot was written meanwhile.
-    pub fn mark_damaged(&self, since: Instant, error: &io::Error) -> bool {
-        let mut troubles = self.troubles();
-        let news = troubles.damaged.is_none() && troubles.succeeded.is_none_or(|at| at < since);
-        if news {
-            troubles.damaged = Some(format!("the newest snapshot is damaged: {error}"));
-        }
-        news
-    }
-
-    /// Records that there is a new snapshot.
-    pub fn mark_written(&self) {
-        *self.troubles() = Troubles { succeeded: Some(clock::instant()), ..Troubles::default() };
-    }
-
-    /// Why no snapshot can be sent.
-    pub fn damaged(&self) -> Option<String> {
-        self.troubles().damaged.clone()
-    }
-
-    /// Why this node should not lead.
-    pub fn problem(&self) -> Option<String> {
-        let troubles = self.troubles();
-        troubles.damaged.as_ref().or(troubles.unwritten.as_ref()).cloned()
-    }
-}
-
-/// A member's condition, as it reports it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::consensus) struct MemberHealth {
-    /// Of the last seconds; 0 if there was nothing to sync.
-    pub sync_p99_us: u64,
-    /// The member writes and serves snapshots, its disk has room, and its clock is right.
-    pub sound: bool,
-}
 
 pub(in crate::consensus) fn condition(core: &NodeContext) -> MemberHealth {
     let since = clock::instant().checked_sub(WINDOW);

@@ -12,15 +12,15 @@ use openraft::{Instant as _, ServerState};
 use tokio::time::{sleep, timeout};
 
 use crate::clock;
-use crate::domain::{NodeId, Timestamp};
+use crate::domain::NodeId;
 use crate::mesh::Lane;
 use crate::telemetry::{metrics, request};
 
 use crate::consensus::Error;
 use crate::consensus::context::{NodeContext, Route};
 use crate::consensus::messages::{HandOver, MemberHealthRequest, RemoteError};
-use crate::consensus::network::Failure;
-use crate::consensus::propose::jitter;
+use crate::consensus::trackers::hand_over::{HandedOver, Reason};
+use crate::consensus::transport::{Failure, jitter};
 use crate::consensus::types;
 
 /// A member that acknowledged an append or heartbeat within this time counts as alive.
@@ -40,49 +40,6 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// Interval of checks whether another voter is reachable.
 const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Why a leader gives leadership away.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// On an operator's request.
-    Asked,
-    Stopping,
-    /// Its disk is slow; with the measured times.
-    SlowDisk(String),
-    /// The node can not write or serve a snapshot; with the cause.
-    Snapshot(String),
-    /// Its clock differs from that of most members; with the difference.
-    Clock(String),
-}
-
-impl Reason {
-    /// A stable identifier for API and metrics.
-    pub fn as_str(&self) -> &'static str {
-        match self {
-            Self::Asked => "asked",
-            Self::Stopping => "stopping",
-            Self::SlowDisk(_) => "slow_disk",
-            Self::Snapshot(_) => "snapshot",
-            Self::Clock(_) => "clock",
-        }
-    }
-
-    pub fn detail(&self) -> &str {
-        match self {
-            Self::Asked => "requested by an operator",
-            Self::Stopping => "the node is stopping",
-            Self::SlowDisk(why) | Self::Snapshot(why) | Self::Clock(why) => why,
-        }
-    }
-}
-
-/// A leadership that this node gave away.
-#[derive(Clone, Debug)]
-pub struct HandedOver {
-    pub at: Timestamp,
-    pub to: NodeId,
-    pub reason: Reason,
-}
 
 /// Moves leadership to `to`, or to the voter with the newest log, whichever node leads. The request is repeated only
 /// if it certainly had no effect: without a target, a second one would move leadership on from the new leader.

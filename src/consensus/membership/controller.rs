@@ -20,8 +20,9 @@ use super::ALIVE;
 use crate::consensus::Leadership;
 use crate::consensus::client::Client;
 use crate::consensus::context::NodeContext;
-use crate::consensus::leadership::followers::Reported;
-use crate::consensus::leadership::transfer::{self, Reason};
+use crate::consensus::leadership::transfer;
+use crate::consensus::trackers::followers::is_late;
+use crate::consensus::trackers::hand_over::Reason;
 use crate::consensus::types::Metrics;
 
 /// Interval of comparisons.
@@ -128,4 +129,40 @@ fn replacement(client: &Client, ready: impl Fn(NodeId) -> bool) -> Option<Member
     let (dead, by) = client.read(|state| state.members().replacement(dead, ready))?;
     tracing::warn!(%dead, %by, "a dead voter is replaced by a learner");
     Some(MembershipCommand::Replace { dead, by })
+}
+
+/// The dead and late members that were logged as such.
+#[derive(Default)]
+struct Reported {
+    dead: BTreeSet<NodeId>,
+    late: BTreeSet<NodeId>,
+}
+
+impl Reported {
+    /// Logs when a member becomes dead or late, and when it recovers.
+    fn report(&mut self, core: &NodeContext) {
+        let (voters, others) = core.applied.read(|state| {
+            let members = state.members();
+            (members.voters(), members.seated().map(|(id, _)| id).collect::<BTreeSet<NodeId>>())
+        });
+        let silence = |id: &NodeId| core.followers.silence(*id).unwrap_or_default();
+        let behind = |id: &NodeId| core.followers.behind(*id).unwrap_or_default();
+        let dead: BTreeSet<NodeId> = voters.into_iter().filter(|voter| silence(voter) >= core.dead_after()).collect();
+        let late = others.into_iter().filter(|id| !dead.contains(id) && is_late(Some(behind(id)))).collect();
+        for voter in dead.difference(&self.dead) {
+            let silent_secs = silence(voter).as_secs();
+            tracing::warn!(%voter, silent_secs, "a voter is dead: replace or remove it before another one fails");
+        }
+        for voter in self.dead.difference(&dead) {
+            tracing::info!(%voter, "the voter answers again");
+        }
+        for member in self.late.difference(&late) {
+            tracing::info!(%member, "the member has caught up, or no longer answers");
+        }
+        for member in late.difference(&self.late) {
+            let behind_secs = behind(member).as_secs();
+            tracing::warn!(%member, behind_secs, "a member answers but does not catch up: check its log and its disk");
+        }
+        (self.dead, self.late) = (dead, late);
+    }
 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -64,15 +63,6 @@ impl Formation {
     fn proof(&self, from: NodeId, to: NodeId) -> blake3::Hash {
         blake3::keyed_hash(&self.key.0, &[from.0, to.0].concat())
     }
-}
-
-/// The state of the formation that other tasks read.
-#[derive(Default)]
-pub(in crate::consensus) struct Progress {
-    /// `None` until it is certain that this node is new: a member must never answer like a new node.
-    stance: Mutex<Option<Stance>>,
-    /// The reason why this node still waits, in words for the operator.
-    pub waiting: Mutex<Option<String>>,
 }
 
 /// The question for a node's stance. On the join lane.

@@ -18,7 +18,7 @@ use crate::domain::NodeId;
 
 /// A node's part in the formation, as it reports it to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Stance {
+pub(in crate::consensus) enum Stance {
     #[default]
     Idle,
     /// `ballot` is random and names this candidacy. The cluster will have at least `expect` voters.

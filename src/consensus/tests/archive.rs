@@ -12,7 +12,7 @@ use crate::clock;
 use crate::consensus::Options;
 use crate::consensus::codec::{Blob, Encoded, Proposal, encode, record};
 use crate::consensus::messages::SegmentRead;
-use crate::consensus::snapshot::{Directory, File};
+use crate::consensus::snapshot::{Directory, File, install};
 use crate::consensus::state_machine::Machine;
 use crate::consensus::tests::cluster::{Cluster, LIMIT, job, steady, submission_of, wait_until};
 use crate::consensus::types::{Entry, LogId, LogTerm};
@@ -221,7 +221,7 @@ async fn segments_are_not_fetched_without_disk_space() {
         let (sha256, first) = (Digest::of(b"nowhere"), Timestamp(1));
         Arc::new(Segment { number, sha256, bytes: 500, jobs: [1, 0, 0], first, last: first })
     };
-    let complete = |room| client.core.receiver.complete(&client.core, leader, vec![segment(1), segment(2)], room);
+    let complete = |room| install::complete(&client.core, leader, vec![segment(1), segment(2)], room);
     assert!(complete(999).await.unwrap_err().to_string().contains("not enough disk space"));
     complete(1_000).await.unwrap();
     cluster.shutdown().await;

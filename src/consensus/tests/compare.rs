@@ -3,8 +3,9 @@
 use tokio::time::timeout;
 
 use crate::clock;
-use crate::consensus::divergence::{Divergence, MARK_EVERY, compare};
+use crate::consensus::divergence::{Divergence, compare};
 use crate::consensus::tests::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
+use crate::consensus::trackers::state_hashes::MARK_EVERY;
 use crate::consensus::{Client, Options};
 use crate::domain::Record;
 use crate::domain::apply::Position;

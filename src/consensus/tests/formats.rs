@@ -16,14 +16,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::consensus::codec::{Blob, Encoded, Proposal, decode, encode, record};
-use crate::consensus::divergence::Hashes;
-use crate::consensus::leadership::step_down::MemberHealth;
-use crate::consensus::membership::{Change, Changed};
+use crate::consensus::membership::change::{Change, Changed};
+use crate::consensus::messages::MemberHealth;
 use crate::consensus::messages::{
     Answer, Append, Ballot, ChangeMembers, ClockRequest, ForwardedJoinRequest, Frame, HandOver, Hello, JoinRequest,
     KINDS, LeaseIndex, MemberHealthRequest, PreBallot, ReadIndex, RemoteError, SegmentRead, SnapshotBegin,
     SnapshotChunk, SnapshotEnd, StateHashRequest, Submit, Submitted, Transfer,
 };
+use crate::consensus::trackers::state_hashes::Hashes;
 use crate::consensus::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::domain::feature_level::FIRST;
 use crate::domain::membership::MembershipError;

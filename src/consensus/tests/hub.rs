@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::consensus::Raft;
 use crate::consensus::messages::Frame;
-use crate::consensus::network::Transport;
+use crate::consensus::transport::Transport;
 use crate::domain::NodeId;
 use crate::mesh::{Error, Lane};
 

@@ -12,7 +12,7 @@ use openraft::vote::RaftLeaderId;
 use crate::consensus::Error;
 use crate::consensus::codec::Blob;
 use crate::consensus::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
-use crate::consensus::snapshot::Directory;
+use crate::consensus::snapshot::{Directory, install};
 use crate::consensus::state_machine::Machine;
 use crate::consensus::tests::cluster::{Cluster, LIMIT, submission};
 use crate::consensus::types::{LogId, SnapshotMeta};
@@ -124,7 +124,7 @@ async fn a_follower_refuses_an_unreadable_snapshot_and_continues() {
         receiver.begin(leader, SnapshotBegin { transfer, meta, length }, length).await.unwrap();
         let hash = blake3::hash(&bytes).into();
         receiver.chunk(leader, SnapshotChunk { transfer, offset: 0, bytes: Blob(bytes.into()) }).await.unwrap();
-        let refused = receiver.end(&client.core, leader, SnapshotEnd { transfer, vote, hash }).await;
+        let refused = install::end(&client.core, leader, SnapshotEnd { transfer, vote, hash }).await;
         assert!(matches!(refused, Err(Error::Setup(_))), "{refused:?}");
         client.submit(submission(length), LIMIT).await.unwrap().1.unwrap();
     }
@@ -157,7 +157,7 @@ async fn an_interrupted_snapshot_transfer_resumes_with_any_leader() {
     receiver.chunk(other, chunk(2, 400, 1_000)).await.unwrap();
     // Only the checksum of the whole file shows whether it was the same snapshot. If not, the transfer starts again.
     let end = SnapshotEnd { transfer: 2, vote, hash: [0; 32] };
-    receiver.end(&client.core, other, end).await.unwrap_err();
+    install::end(&client.core, other, end).await.unwrap_err();
     assert_eq!(receiver.begin(other, begin(3, 900), 1_000).await.unwrap(), 0);
     receiver.chunk(other, chunk(3, 0, 400)).await.unwrap();
     assert_eq!(

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::consensus::codec::{Blob, Encoded};
 use crate::consensus::messages::Submit;
-use crate::consensus::proposal_queue::{CommandBatch, Scope};
+use crate::consensus::proposal::Scope;
+use crate::consensus::proposal_queue::CommandBatch;
 use crate::consensus::tests::cluster::{Cluster, LIMIT, has, job, steady, submission, submission_of, wait_until};
 use crate::consensus::{Error, Leadership, Role};
 use crate::domain::command::Applied;

@@ -21,7 +21,7 @@ use super::journal::{self, Change, Disk, Event, Mood};
 use super::script::{Logical, log_id, models, run, script};
 use super::{open_store, read_back, seed};
 use crate::consensus::snapshot::Directory;
-use crate::consensus::startup;
+use crate::consensus::stores;
 use crate::consensus::types::{Entry, SnapshotMeta};
 use crate::domain::State;
 use crate::domain::feature_level::NEWEST;
@@ -253,7 +253,7 @@ async fn entries_replaced_by_a_snapshot_do_not_come_back() {
     let (home, image, tasks) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), Tasks::new());
     let dir = home.path().join("store");
     let store = open_store(&dir).unwrap();
-    let (mut log, mut machine, _) = startup::open_files(&store, NEWEST, Default::default(), &tasks).unwrap();
+    let (mut log, mut machine, _) = stores::open_files(&store, NEWEST, Default::default(), &tasks).unwrap();
     let blank = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
     log.append((0..10).map(blank).collect::<Vec<_>>(), IOFlushed::noop()).await.unwrap();
     store.barrier().await.unwrap();

@@ -14,7 +14,7 @@ use std::path::Path;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 
 use self::script::{Logical, print_of};
-use crate::consensus::startup;
+use crate::consensus::stores;
 use crate::domain::NodeId;
 use crate::storage::{OpenOptions, Store};
 use crate::tasks::Tasks;
@@ -41,8 +41,8 @@ async fn read_back(dir: &Path) -> Result<Logical, String> {
 
 async fn read_with(dir: &Path, tasks: &Tasks) -> Result<Logical, String> {
     let store = open_store(dir).map_err(|error| error.to_string())?;
-    let opened = startup::open_files(&store, crate::domain::feature_level::NEWEST, Default::default(), tasks);
-    let (mut log, machine, _) = opened.map_err(|error| chain(&startup::unopened(error)))?;
+    let opened = stores::open_files(&store, crate::domain::feature_level::NEWEST, Default::default(), tasks);
+    let (mut log, machine, _) = opened.map_err(|error| chain(&stores::unopened(error)))?;
     let missing = machine.archive().missing().len();
     let vote = log.read_vote().await.unwrap().map(|vote| vote.leader_id.term);
     let purged = log.purged().map(|id| id.index);

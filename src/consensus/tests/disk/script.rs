@@ -21,8 +21,8 @@ use super::{OWNER, open_store};
 use crate::clock;
 use crate::consensus::codec::{Blob, Encoded, Proposal, encode, record};
 use crate::consensus::log_store::LogStore;
-use crate::consensus::startup;
 use crate::consensus::state_machine::Machine;
+use crate::consensus::stores;
 use crate::consensus::tests::cluster::{job, submission_of};
 use crate::consensus::types::{Entry, LogId, Vote};
 use crate::domain::archive::Retain;
@@ -213,7 +213,7 @@ impl OpenStore {
         };
         let tasks = Tasks::new();
         let (log, machine, _) =
-            startup::open_files(&store, crate::domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
+            stores::open_files(&store, crate::domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
         Self { store, log, machine, tasks }
     }
 

@@ -7,7 +7,7 @@ use rand::Rng as _;
 
 use super::runtime::{Instant, Runtime};
 use super::{NODES, World};
-use crate::consensus::wall_clocks::{Known, TOLERATED};
+use crate::consensus::trackers::clocks::{Known, TOLERATED};
 use crate::domain::Timestamp;
 
 /// Time on all clocks at the beginning. Not 0, so that a clock can be set back.

@@ -16,7 +16,6 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::clock;
 use crate::domain::NodeId;
 
-use crate::consensus::context::NodeContext;
 use crate::consensus::types::Metrics;
 
 /// A member that has lagged behind for this long is reported.
@@ -92,42 +91,6 @@ impl Followers {
 /// Whether a member that has lagged for this long is to be reported.
 pub(in crate::consensus) fn is_late(behind: Option<Duration>) -> bool {
     behind.is_some_and(|behind| behind >= LATE_AFTER)
-}
-
-/// The dead and late members that were logged as such.
-#[derive(Default)]
-pub(in crate::consensus) struct Reported {
-    dead: BTreeSet<NodeId>,
-    late: BTreeSet<NodeId>,
-}
-
-impl Reported {
-    /// Logs when a member becomes dead or late, and when it recovers.
-    pub fn report(&mut self, core: &NodeContext) {
-        let (voters, others) = core.applied.read(|state| {
-            let members = state.members();
-            (members.voters(), members.seated().map(|(id, _)| id).collect::<BTreeSet<NodeId>>())
-        });
-        let silence = |id: &NodeId| core.followers.silence(*id).unwrap_or_default();
-        let behind = |id: &NodeId| core.followers.behind(*id).unwrap_or_default();
-        let dead: BTreeSet<NodeId> = voters.into_iter().filter(|voter| silence(voter) >= core.dead_after()).collect();
-        let late = others.into_iter().filter(|id| !dead.contains(id) && is_late(Some(behind(id)))).collect();
-        for voter in dead.difference(&self.dead) {
-            let silent_secs = silence(voter).as_secs();
-            tracing::warn!(%voter, silent_secs, "a voter is dead: replace or remove it before another one fails");
-        }
-        for voter in self.dead.difference(&dead) {
-            tracing::info!(%voter, "the voter answers again");
-        }
-        for member in self.late.difference(&late) {
-            tracing::info!(%member, "the member has caught up, or no longer answers");
-        }
-        for member in late.difference(&self.late) {
-            let behind_secs = behind(member).as_secs();
-            tracing::warn!(%member, behind_secs, "a member answers but does not catch up: check its log and its disk");
-        }
-        (self.dead, self.late) = (dead, late);
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,13 @@
+//! How far this node has come in forming or joining a cluster with a shared secret.
+
+use parking_lot::Mutex;
+
+use crate::consensus::membership::formation_rules::Stance;
+
+#[derive(Default)]
+pub(in crate::consensus) struct Progress {
+    /// `None` until it is certain that this node is new: a member must never answer like a new node.
+    pub stance: Mutex<Option<Stance>>,
+    /// The reason why this node still waits, in words for the operator.
+    pub waiting: Mutex<Option<String>>,
+}

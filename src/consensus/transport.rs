@@ -1,0 +1,99 @@
+//! All that consensus needs of the mesh, as a trait, so that tests can cut, delay and pause connections.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+use crate::domain::NodeId;
+use crate::mesh::{self, Lane};
+
+pub(super) trait Transport: Send + Sync + 'static {
+    fn id(&self) -> NodeId;
+
+    fn request(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, mesh::Error>>;
+
+    /// Replaces the set of peers that may use the members' lanes.
+    fn set_members(&self, members: BTreeSet<NodeId>);
+
+    /// Listen addresses of this node: multiaddrs with `/p2p/…`.
+    fn addresses(&self) -> Vec<String>;
+
+    /// Passes addresses of members to the mesh.
+    fn learn(&self, addresses: Vec<(NodeId, String)>);
+
+    /// Whether a peer's host reports that the peer's process has ended.
+    fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool>;
+
+    /// Reports a peer that sent a forbidden or malformed request.
+    fn penalise(&self, peer: NodeId, reason: &'static str);
+}
+
+impl Transport for mesh::Handle {
+    fn id(&self) -> NodeId {
+        mesh::Handle::id(self)
+    }
+
+    fn request(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, mesh::Error>> {
+        Box::pin(mesh::Handle::request(self, peer, lane, body, timeout))
+    }
+
+    fn set_members(&self, members: BTreeSet<NodeId>) {
+        mesh::Handle::set_members(self, members);
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        mesh::Handle::addresses(self)
+    }
+
+    fn learn(&self, addresses: Vec<(NodeId, String)>) {
+        mesh::Handle::learn(self, &addresses);
+    }
+
+    fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(mesh::Handle::is_process_dead(self, peer))
+    }
+
+    fn penalise(&self, peer: NodeId, reason: &'static str) {
+        mesh::Handle::penalise(self, peer, reason);
+    }
+}
+
+/// The outcome of a failed request, as far as the sender knows.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// The request certainly had no effect.
+    NotSent(String),
+    /// The request may have had an effect.
+    Timeout,
+    /// The request may have had an effect.
+    Lost(String),
+}
+
+impl From<mesh::Error> for Failure {
+    fn from(error: mesh::Error) -> Self {
+        match error {
+            mesh::Error::Timeout(_) => Self::Timeout,
+            mesh::Error::Lost(_) => Self::Lost(error.to_string()),
+            _ => Self::NotSent(error.to_string()),
+        }
+    }
+}
+
+/// Random delay, so that members do not retry at the same time.
+pub(super) fn jitter() -> Duration {
+    Duration::from_millis(rand::random_range(5..25))
+}
