@@ -1,9 +1,9 @@
 //! The archive of finished jobs.
 //!
-//! The newest finished jobs stay in memory. When there is one batch more than [`State::memory_limits`] allows, the
+//! The newest finished jobs stay in memory. When there is one batch more than `State::memory_limits` allows, the
 //! oldest jobs that every sink has are *sealed* into a segment: a numbered sequence of bytes that never changes and is
 //! the same on every node. The state keeps only the metadata of segments. The caller of `apply` takes the bytes
-//! ([`State::take_sealed`]) and writes them to disk before the log entries are purged; replaying the log makes them
+//! (`State::take_sealed`) and writes them to disk before the log entries are purged; replaying the log makes them
 //! again.
 //!
 //! Jobs with unfinished settlement stay in memory, because a segment cannot be updated. Their number is bounded. If
@@ -20,9 +20,9 @@
 //! * `apply` never reads a segment. Of an archived job it knows the id and the fingerprint, if the job was
 //!   submitted with an idempotency key.
 
+mod sealing;
 mod segment;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -30,12 +30,9 @@ use serde::{Deserialize, Serialize};
 pub(super) use segment::seal;
 pub use segment::{Archived, Damage, Entry, HEAD, Head, head, index, record};
 
-use super::chain::Settlement;
 use super::cow_map::Map;
-use super::ids::{Digest, JobId};
-use super::job::{Job, JobState};
-use super::journal::Sink;
-use super::state::State;
+use super::ids::Digest;
+use super::job::JobState;
 use super::time::Timestamp;
 
 /// The final states, in the order in which they are counted.
@@ -207,135 +204,4 @@ impl Archive {
         let newest = self.segments.get(&self.last).map(|segment| segment.sha256);
         (self.hold, [self.last, self.dropped, self.removed_total], newest)
     }
-}
-
-impl State {
-    /// The archive of finished jobs.
-    pub fn archive(&self) -> &Archive {
-        &self.archive
-    }
-
-    /// How many finished jobs stay in memory, and how many are archived together.
-    pub fn memory_limits(&self) -> (usize, usize) {
-        let (hot, batch) = (self.limits.finished, self.limits.segment_jobs);
-        match self.archive.hold {
-            Some((hold, size)) => (to_usize(hold).min(hot), to_usize(size).min(batch)),
-            None => (hot, batch),
-        }
-    }
-
-    /// Number of finished jobs in memory.
-    pub fn hot_jobs(&self) -> usize {
-        self.index.finished.len()
-    }
-
-    /// Whether [`Retain::Expire`] would remove a job: one that ended before this time, and that every sink has.
-    pub fn expires(&self, before: Timestamp) -> bool {
-        let undelivered = self.journal.undelivered_since();
-        let oldest = self.index.finished.first().map(|(&(at, _), ())| at);
-        oldest.is_some_and(|at| at < before && undelivered.is_none_or(|since| at < since))
-    }
-
-    /// Segments sealed since the last call.
-    pub fn take_sealed(&mut self) -> Vec<SealedSegment> {
-        std::mem::take(&mut self.archive.fresh)
-    }
-
-    /// A state with little more than this archived job, for answering requests about it.
-    pub fn with_archived_job(&self, archived: Archived) -> Self {
-        let mut beside = Self::within(self.limits);
-        let Archived { job, payload, output, settlement } = archived;
-        let id = job.id;
-        (beside.now, beside.applied, beside.applied_term, beside.hash) =
-            (self.now, self.applied, self.applied_term, self.hash);
-        beside.chain.counters = self.chain.counters.clone();
-        beside.index.open = self.index.open;
-        beside.jobs.insert(id, job);
-        if let Some(payload) = payload {
-            beside.payloads.insert(id, payload);
-        }
-        if let Some(output) = output {
-            beside.outputs.insert(id, output);
-        }
-        if let Some(settlement) = settlement {
-            beside.chain.settlements.insert(id, settlement);
-        }
-        beside
-    }
-
-    /// The oldest jobs that can be archived together; `None` if there are too few.
-    pub(super) fn batch(&self) -> Option<Vec<JobId>> {
-        self.batch_before(self.journal.undelivered_since())
-    }
-
-    /// Whether this sink keeps finished jobs from being archived.
-    pub(super) fn keeps_jobs_for(&self, sink: Sink) -> bool {
-        self.batch_before(self.journal.lacking_since(sink)).is_none() && self.batch_before(None).is_some()
-    }
-
-    /// Like [`Self::batch`], if sinks lack all events from `since` on; `None`: they lack nothing.
-    fn batch_before(&self, since: Option<Timestamp>) -> Option<Vec<JobId>> {
-        let (hot, batch) = self.memory_limits();
-        let too_large = self.index.finished_bytes > self.limits.finished_bytes;
-        let full = self.index.finished.len() >= self.limits.finished.saturating_mul(2);
-        // Jobs with unfinished settlement are not archived, so they count toward the jobs that stay.
-        let stay = hot.max(self.settling_most());
-        if self.index.finished.len() < stay.saturating_add(batch) && !too_large && !full {
-            return None;
-        }
-        let settling = self.settling();
-        let settled = self.oldest(since, batch, too_large, settling);
-        // The limits on memory take precedence over unfinished settlement.
-        settled.or_else(|| if too_large || full { self.oldest(since, batch, too_large, |_| false) } else { None })
-    }
-
-    /// A filter for jobs whose settlement is not finished: transactions are in flight, or stages are parked.
-    fn settling(&self) -> impl Fn(JobId) -> bool {
-        let chain = &self.chain;
-        let again: BTreeSet<JobId> = chain.retries().map(|again| again.item.job).collect();
-        let sent = |of: &Arc<Settlement>| of.links.iter().any(|link| chain.slot(link.nonce).is_some());
-        move |id| again.contains(&id) || chain.is_parked(id) || chain.settlement(id).is_some_and(sent)
-    }
-
-    /// Upper bound on the number of jobs with unfinished settlement.
-    pub(super) fn settling_most(&self) -> usize {
-        let sent: usize = self.chain.tracked().map(|(_, slot)| slot.items().len()).sum();
-        sent + self.chain.retries_len() + self.chain.parked_len()
-    }
-
-    /// The oldest jobs for which `stays` is false: a full segment, or fewer if `few` is set.
-    fn oldest(
-        &self,
-        undelivered: Option<Timestamp>,
-        batch: usize,
-        few: bool,
-        stays: impl Fn(JobId) -> bool,
-    ) -> Option<Vec<JobId>> {
-        let (mut ids, mut bytes) = (Vec::with_capacity(batch), 0usize);
-        for &(ended, id) in self.index.finished.keys() {
-            // The sink still needs the output of this job.
-            if undelivered.is_some_and(|since| ended >= since) {
-                return None;
-            }
-            if stays(id) {
-                continue;
-            }
-            ids.push(id);
-            bytes = bytes.saturating_add(self.jobs.get(&id).map_or(0, |job| self.size_of(job)));
-            if ids.len() >= batch || bytes >= self.limits.segment_bytes {
-                return Some(ids);
-            }
-        }
-        // A few very large jobs: the limit on bytes takes precedence over full segments.
-        (few && !ids.is_empty()).then_some(ids)
-    }
-
-    fn size_of(&self, job: &Job) -> usize {
-        let bytes = self.outputs.get(&job.id).map_or(0, |output| output.len());
-        bytes + self.payloads.get(&job.id).map_or(0, |payload| payload.len())
-    }
-}
-
-fn to_usize(number: u32) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -10,6 +10,8 @@
 //! * `heads` has the first job of each client in each class, under the client's current slice.
 //! * A job is held by exactly the workers of its runs in force and of its disconnected runs.
 
+mod queues;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -19,7 +21,7 @@ use super::fair_queueing::{Client, ClientShares, client};
 use super::ids::{JobId, WorkerId};
 use super::job::{Job, JobSpec, JobState, Outcome, Source};
 use super::matching::Class;
-use super::queue::{PriorityKey, QueueHead, QueueKey};
+use super::queue_key::{PriorityKey, QueueHead, QueueKey};
 use super::run::Run;
 use super::time::Timestamp;
 

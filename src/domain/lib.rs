@@ -7,6 +7,7 @@
 pub mod access;
 pub mod apply;
 pub mod archive;
+mod attempt_fence;
 pub mod auction;
 pub mod bid_proof;
 pub mod boxed_default;
@@ -33,6 +34,7 @@ pub mod matching;
 pub mod membership;
 pub mod price_limit;
 pub mod queue;
+mod queue_key;
 pub mod queue_position;
 pub mod reputation;
 pub mod restore;

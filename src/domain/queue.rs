@@ -24,14 +24,11 @@ use std::sync::Arc;
 
 use super::fair_queueing::{Client, EVEN_AWARDS, client, start};
 use super::ids::JobId;
-use super::index::Index;
 use super::job::{Job, JobSpec, Source};
 use super::matching::{Class, class};
+use super::queue_key::{FIRST, PriorityKey, QueueHead, QueueKey};
 use super::state::State;
 use super::time::Timestamp;
-
-/// Waiting time, in milliseconds, that is worth one priority.
-pub const AGE_MS: u64 = 60_000;
 
 /// A job whose deadline is nearer than this, in milliseconds, may be served out of turn.
 pub const URGENT_MS: u64 = 60_000;
@@ -44,127 +41,6 @@ const URGENT_SHARE: usize = 4;
 
 /// Maximum number of jobs taken whose retry time has passed while the log's clock stood still.
 const LATE_MAX: usize = 10_000;
-
-/// Order among the jobs of a client: level, deadline, arrival.
-pub(super) type PriorityKey = (u64, Timestamp, u64, JobId);
-
-pub(super) const FIRST: PriorityKey = (0, Timestamp(0), 0, JobId([0; 16]));
-pub(super) const LAST: PriorityKey = (u64::MAX, Timestamp(u64::MAX), u64::MAX, JobId([u8::MAX; 16]));
-
-pub(super) fn priority_key(job: &Job) -> PriorityKey {
-    let level = (job.queued_at.0 / AGE_MS).saturating_add(u64::from(10_u8.saturating_sub(job.spec.priority)));
-    (level, job.spec.deadline.unwrap_or(Timestamp(u64::MAX)), job.submitted_index, job.id)
-}
-
-/// The position of an open job in the queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct QueueKey {
-    pub(super) client: Client,
-    pub(super) class: Class,
-    pub(super) priority_key: PriorityKey,
-}
-
-impl QueueKey {
-    pub(super) fn of(job: &Job) -> Self {
-        Self { client: client(job.source, &job.spec), class: class(&job.spec), priority_key: priority_key(job) }
-    }
-
-    fn deadline(&self) -> Option<Timestamp> {
-        Some(self.priority_key.1).filter(|deadline| deadline.0 != u64::MAX)
-    }
-}
-
-/// The first job of a client in a class. The number is the client's slice.
-pub(super) type QueueHead = (Class, u64, PriorityKey, Client);
-
-impl Index {
-    /// The first job of a client in a class.
-    fn head(&self, client: Client, class: Class) -> Option<PriorityKey> {
-        self.next_turn(client, class, FIRST)
-    }
-
-    fn next_turn(&self, client: Client, class: Class, after: PriorityKey) -> Option<PriorityKey> {
-        let next = self.lines.keys_after(Some((client, class, after))).next()?;
-        ((next.0, next.1) == (client, class)).then_some(next.2)
-    }
-
-    /// Changes the queue of one client and class, and updates its head. Returns whether it had jobs before and has now.
-    fn change_line(&mut self, line: &QueueKey, slice: u64, change: impl FnOnce(&mut Self)) -> (bool, bool) {
-        let was = self.head(line.client, line.class);
-        let known = self.knows(line.class);
-        change(self);
-        let is = self.head(line.client, line.class);
-        if was != is {
-            if let Some(turn) = was {
-                self.heads.remove(&(line.class, slice, turn, line.client));
-            }
-            if let Some(turn) = is {
-                self.heads.add((line.class, slice, turn, line.client));
-            }
-        }
-        match (known, self.knows(line.class)) {
-            (false, true) => self.classes += 1,
-            (true, false) => self.classes -= 1,
-            _ => {}
-        }
-        (was.is_some(), is.is_some())
-    }
-
-    /// Whether a job of this class is open.
-    fn knows(&self, class: Class) -> bool {
-        self.next_head((class, 0, FIRST, 0)).is_some()
-    }
-
-    pub(super) fn enqueue(&mut self, line: &QueueKey, pass: u64) -> (bool, bool) {
-        if let Some(deadline) = line.deadline() {
-            self.urgent.add((line.class, deadline, line.priority_key.3));
-        }
-        self.open += 1;
-        self.change_line(line, pass / EVEN_AWARDS, |index| {
-            index.lines.add((line.client, line.class, line.priority_key))
-        })
-    }
-
-    pub(super) fn dequeue(&mut self, line: &QueueKey, pass: u64) -> (bool, bool) {
-        if let Some(deadline) = line.deadline() {
-            self.urgent.remove(&(line.class, deadline, line.priority_key.3));
-        }
-        self.open -= 1;
-        let key = (line.client, line.class, line.priority_key);
-        self.change_line(line, pass / EVEN_AWARDS, |index| _ = index.lines.remove(&key))
-    }
-
-    /// Moves the heads of a client's queues to another slice.
-    pub(super) fn reslice(&mut self, client: Client, was: u64, is: u64) {
-        let mut after = (client, 0, FIRST);
-        while let Some(&(owner, class, turn)) = self.lines.keys_after(Some(after)).next() {
-            if owner != client {
-                return;
-            }
-            self.heads.remove(&(class, was, turn, client));
-            self.heads.add((class, is, turn, client));
-            after = (client, class, LAST);
-        }
-    }
-
-    fn next_head(&self, after: QueueHead) -> Option<QueueHead> {
-        self.heads.keys_after(Some(after)).next().filter(|head| head.0 == after.0).copied()
-    }
-
-    fn next_urgent(&self, after: (Class, Timestamp, JobId)) -> Option<(Class, Timestamp, JobId)> {
-        self.urgent.keys_after(Some(after)).next().filter(|next| next.0 == after.0).copied()
-    }
-
-    /// Classes with open jobs, each with one of its jobs.
-    fn classes(&self) -> impl Iterator<Item = (Class, JobId)> {
-        let mut after: Option<QueueHead> = None;
-        std::iter::from_fn(move || {
-            let head = self.heads.keys_after(after).next().copied()?;
-            after = Some((head.0, u64::MAX, LAST, Client::MAX));
-            Some((head.0, head.2.3))
-        })
-    }
-}
 
 /// How a job came into the heap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,7 +8,7 @@ use super::cow_map::Set;
 use super::fair_queueing::Client;
 use super::job::Job;
 use super::matching::Class;
-use super::queue::{FIRST, LAST, PriorityKey, QueueKey};
+use super::queue_key::{FIRST, LAST, PriorityKey, QueueKey};
 use super::state::State;
 use super::time::Timestamp;
 

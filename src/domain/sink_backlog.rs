@@ -4,12 +4,11 @@
 //! is switched off fills three limits: events, finished jobs, and their bytes. When the first one is reached, new
 //! jobs are refused, however they are submitted. With large outputs that is the limit on bytes.
 
+mod usage;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
-use super::journal::Sink;
-use super::state::State;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Limit {
@@ -66,37 +65,6 @@ impl fmt::Display for Limit {
 impl fmt::Display for Backlog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} {}", self.amount, self.limit, self.what)
-    }
-}
-
-impl State {
-    /// Usage caused by one sink, for the limit that is fullest; `None` if the sink is not registered.
-    pub fn kept_for(&self, sink: Sink) -> Option<Backlog> {
-        let waiting = self.journal.count_after(self.journal.cursor(sink)?);
-        let events = Backlog { amount: waiting, ..self.events() };
-        let ended = self.ended().into_iter().filter(|_| self.keeps_jobs_for(sink));
-        ended.chain([events]).max_by_key(Backlog::percent)
-    }
-
-    /// The limit that prevents a new job.
-    pub(super) fn overfull(&self) -> Option<Backlog> {
-        let [jobs, bytes] = self.ended();
-        let events = self.events();
-        let next = Backlog { amount: events.amount.saturating_add(1), ..events };
-        [next, jobs, bytes].into_iter().find(|kept| kept.amount > kept.limit)
-    }
-
-    fn events(&self) -> Backlog {
-        Backlog::new(Limit::Events, self.journal.len(), self.limits.journal_max)
-    }
-
-    /// Finished jobs. Up to half of these limits is used even if no sink lags.
-    fn ended(&self) -> [Backlog; 2] {
-        let (limits, index) = (&self.limits, &self.index);
-        [
-            Backlog::new(Limit::Jobs, index.finished.len(), limits.finished.saturating_mul(2)),
-            Backlog::new(Limit::Bytes, index.finished_bytes, limits.finished_bytes.saturating_mul(2)),
-        ]
     }
 }
 

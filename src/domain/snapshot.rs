@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TOKENS_MAX, Token};
 use super::archive::{Archive, Segment};
+use super::attempt_fence::AttemptFence;
 use super::byte_serde::{Owned, Slice};
 use super::callback::{Callbacks, PendingCallback};
 use super::chain::{
@@ -43,7 +44,6 @@ use super::journal::{Entry, Journal, Passed, Sink};
 use super::kafka::{Epochs, Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
 use super::membership::Members;
 use super::reputation::Rules;
-use super::restore::AttemptFence;
 use super::state::{LIMITS, Limits, State};
 use super::time::Timestamp;
 use super::worker::Worker;

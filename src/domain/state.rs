@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use super::access::{Access, Token};
 use super::archive::Archive;
+use super::attempt_fence::AttemptFence;
 use super::callback::Callbacks;
 use super::chain::ChainState;
 use super::command::Command;
@@ -30,7 +31,6 @@ use super::journal::{JOURNAL_MAX, Journal, KEEP};
 use super::kafka::Kafka;
 use super::membership::Members;
 use super::reputation::{self, Rules, is_banned};
-use super::restore::AttemptFence;
 use super::run::Run;
 use super::time::Timestamp;
 use super::worker::{Liveness, REPUTATION_START, Worker, WorkerState};

@@ -1,0 +1,43 @@
+//! The keys by which open jobs are sorted. [`super::queue`] explains the order.
+
+use super::fair_queueing::{Client, client};
+use super::ids::JobId;
+use super::job::Job;
+use super::matching::{Class, class};
+use super::time::Timestamp;
+
+/// Waiting time, in milliseconds, that is worth one priority.
+pub const AGE_MS: u64 = 60_000;
+
+/// Order among the jobs of a client: level, deadline, arrival.
+pub(super) type PriorityKey = (u64, Timestamp, u64, JobId);
+
+pub(super) const FIRST: PriorityKey = (0, Timestamp(0), 0, JobId([0; 16]));
+
+pub(super) const LAST: PriorityKey = (u64::MAX, Timestamp(u64::MAX), u64::MAX, JobId([u8::MAX; 16]));
+
+pub(super) fn priority_key(job: &Job) -> PriorityKey {
+    let level = (job.queued_at.0 / AGE_MS).saturating_add(u64::from(10_u8.saturating_sub(job.spec.priority)));
+    (level, job.spec.deadline.unwrap_or(Timestamp(u64::MAX)), job.submitted_index, job.id)
+}
+
+/// The position of an open job in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct QueueKey {
+    pub(super) client: Client,
+    pub(super) class: Class,
+    pub(super) priority_key: PriorityKey,
+}
+
+impl QueueKey {
+    pub(super) fn of(job: &Job) -> Self {
+        Self { client: client(job.source, &job.spec), class: class(&job.spec), priority_key: priority_key(job) }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        Some(self.priority_key.1).filter(|deadline| deadline.0 != u64::MAX)
+    }
+}
+
+/// The first job of a client in a class. The number is the client's slice.
+pub(super) type QueueHead = (Class, u64, PriorityKey, Client);
