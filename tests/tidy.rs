@@ -15,6 +15,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+#[path = "tidy/circles.rs"]
+mod circles;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/tokens.rs"]
@@ -63,6 +65,22 @@ fn the_source_is_tidy() {
     }
     findings.extend(check_words("README.md", &fs::read_to_string(root.join("README.md")).unwrap()));
     assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
+}
+
+#[test]
+fn consensus_and_the_state_are_in_no_circle_of_imports() {
+    let circles = |module: &str, root: &[String]| {
+        let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let files = files_under(&project.join("src").join(module), "rs").into_iter().map(|file| {
+            let path = module_path(&file.strip_prefix(project).unwrap().to_string_lossy()).unwrap();
+            (path, fs::read_to_string(&file).unwrap())
+        });
+        circles::in_circles(root, &files.filter(|(path, _)| !path.iter().any(|part| part == "tests")).collect())
+    };
+    assert_eq!(circles("consensus", &[]), [""; 0]);
+    // Records such as jobs, runs and commands contain each other, but none of them knows the state.
+    let records = circles("domain", &["domain".to_owned()]);
+    assert!(!records.iter().any(|file| file == "domain::state"), "{records:?}");
 }
 
 /// Every file below `folder`, sorted. Only those with `extension`, unless it is empty.

@@ -1,0 +1,76 @@
+//! Circles of imports between the files of one module.
+//!
+//! Only `use` counts. Re-exports, tests, and imports from a file's own parents do not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::tokens::{Token, text, tokens};
+
+type ModulePath = Vec<String>;
+
+/// The files that import themselves through other files. `root`: the path that `crate` stands for.
+pub fn in_circles(root: &[String], sources: &BTreeMap<ModulePath, String>) -> Vec<String> {
+    let imports_of = |file: &ModulePath| -> BTreeSet<&ModulePath> {
+        let named = used_paths(&tokens(&sources[file])).into_iter().map(|path| absolute(root, file, &path));
+        let files = named.filter_map(|path| sources.keys().filter(|known| path.starts_with(known)).max());
+        files.filter(|other| !file.starts_with(other)).collect()
+    };
+    let imports: BTreeMap<_, _> = sources.keys().map(|file| (file, imports_of(file))).collect();
+    let imports_itself = |file: &&ModulePath| {
+        let (mut reached, mut open) = (BTreeSet::new(), vec![*file]);
+        while let Some(next) = open.pop() {
+            open.extend(imports[next].iter().copied().filter(|other| reached.insert(*other)));
+        }
+        reached.contains(file)
+    };
+    sources.keys().filter(imports_itself).map(|file| file.join("::")).collect()
+}
+
+/// Every path of every `use`, with its groups expanded.
+fn used_paths(tokens: &[Token]) -> Vec<ModulePath> {
+    let is_test_module = |at: &usize| [0, 1, 2].map(|step| text(tokens, at + step)) == ["mod", "tests", "{"];
+    let end = (0..tokens.len()).find(is_test_module).unwrap_or(tokens.len());
+    let is_import =
+        |at: &usize| text(tokens, *at) == "use" && (*at == 0 || !["pub", ")"].contains(&text(tokens, at - 1)));
+    let mut paths = Vec::new();
+    for start in (0..end).filter(is_import) {
+        let (mut path, mut groups) = (ModulePath::new(), Vec::new());
+        for token in tokens[start + 1..].iter().take_while(|token| token.text != ";") {
+            match token.text.as_str() {
+                "{" => groups.push(path.len()),
+                "}" => drop(groups.pop()),
+                "," => {
+                    paths.push(path.clone());
+                    path.truncate(groups.last().copied().unwrap_or(0));
+                }
+                "::" | "self" => {}
+                word => path.push(word.to_owned()),
+            }
+        }
+        paths.push(path);
+    }
+    paths
+}
+
+fn absolute(root: &[String], file: &[String], path: &[String]) -> ModulePath {
+    if path.first().is_some_and(|first| first == "crate") {
+        return [root, &path[1..]].concat();
+    }
+    let ups = path.iter().take_while(|part| *part == "super").count();
+    [&file[..file.len().saturating_sub(ups)], &path[ups..]].concat()
+}
+
+#[test]
+fn a_circle_is_found_however_it_is_written() {
+    let circles = |last: &str| {
+        let files = [("m a", "use super::b::B;"), ("m b", "use crate::m::{c::{self, C}, Error};"), ("m c", last)];
+        let files = files.map(|(path, source)| (path.split(' ').map(str::to_owned).collect(), source.to_owned()));
+        in_circles(&[], &files.into())
+    };
+    for closing in ["use super::a;", "use super::{Error, a::A};", "fn f() { use crate::m::a::A; }"] {
+        assert_eq!(circles(closing), ["m::a", "m::b", "m::c"], "{closing}");
+    }
+    for open in ["use super::Error;", "// use super::a;", "mod tests { use crate::m::a; }"] {
+        assert_eq!(circles(open), [""; 0], "{open}");
+    }
+}
