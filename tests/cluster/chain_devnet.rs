@@ -82,7 +82,9 @@ impl Devnet {
         let dir = tempfile::Builder::new().prefix("ciro-starknet-").tempdir().unwrap();
         let port = ports::free();
         // No idle connections: the devnet outlives the runtime of the test that opened them.
-        let http = reqwest::Client::builder().timeout(secs(30)).no_proxy().pool_max_idle_per_host(0).build().unwrap();
+        let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0);
+        // The first answer can take more than 30 s while other tests use the processor.
+        let http = http.timeout(secs(180)).build().unwrap();
         let url = format!("http://127.0.0.1:{port}");
         let devnet =
             Self { url, port, kind, remove_dir, dir, http, kept: Mutex::default(), accounts: Mutex::default() };
@@ -110,7 +112,7 @@ impl Devnet {
             Kind::Archived => arguments.extend(["--state-archive-capacity", "full"]),
         }
         *self.kept.lock().unwrap() = Some(Kept::start(&binary(), &arguments, self.dir.path(), self.remove_dir));
-        until(secs(60), "starknet-devnet is up", async || {
+        until(secs(180), "starknet-devnet is up", async || {
             if self.kept.lock().unwrap().as_ref().is_some_and(|kept| !kept.runs()) {
                 panic!("starknet-devnet ended while it started\n{}", self.log_tail());
             }
