@@ -107,17 +107,18 @@ END
 
 # timed_row LABEL PATH CONDITION: the slowest of five requests, whose answers must meet the condition.
 timed_row() {
-  local begun slowest=0
+  local begun slowest=0 answer=$CIRO_DEVNET_DIR/answer.json
   for _ in {1..5}; do
     begun=$(now_ms)
-    shows "$2" "$3" >/dev/null || die "the answer to $2 does not meet $3"
+    curl -sf -o "$answer" "${NODES%%,*}$2" || die "the request for $2 failed"
     slowest=$(($(now_ms) - begun > slowest ? $(now_ms) - begun : slowest))
+    jq -e "$3" "$answer" >/dev/null || die "the answer to $2 does not meet $3"
   done
   row "$1" '≤ 1 s' "$slowest ms"
 }
 
 reads() {
-  local ago id until by
+  local ago id
   CIRO__HISTORY__KEEP_GB=0 fresh 1 --workers 1 --postgres
   id=$("$(bin ciro-coordinator)" --node "$NODES" job submit --type noop --payload '') &&
     until_true shows /history/stats '.rows[0].completed == 1'
@@ -126,8 +127,14 @@ reads() {
     fill_day "$(date -ud "$ago days ago" +%F)" "$id"
   done
   count_all
-  until=$(date -ud '15 days ago' +%FT00:00:00Z)
-  timed_row "a page of 1 000 old jobs among $ROWS rows" "/jobs?order=ended&limit=1000&until=$until" '.jobs | length == 1000'
+  time_reads
+}
+
+# The page begins at a cursor, which is a time and a job id. The filter `until` would see the time in the copied record.
+time_reads() {
+  local cursor by
+  cursor=$(printf '%016x%032x' "$(date -ud "$(date -ud '15 days ago' +%F)" +%s000)" 0)
+  timed_row "a page of 1 000 old jobs among $ROWS rows" "/jobs?order=ended&limit=1000&cursor=$cursor" '.jobs | length == 1000'
   for by in type client worker; do
     timed_row "\`stats\` of that month by $by and day" "/history/stats?by=$by&step=day" \
       "[.rows[] | .completed + .failed] | add == $((ROWS / 30 * 30 + 1))"

@@ -115,7 +115,7 @@ python_tools() {
     need_tools python3
     step "installing $* into $home"
     rm -rf "$home"
-    python3 -m venv "$home" 2>/dev/null || { apt_install python3-venv && rm -rf "$home" && python3 -m venv "$home"; } &&
+    python3 -m venv "$home" >/dev/null 2>&1 || { apt_install python3-venv && rm -rf "$home" && python3 -m venv "$home"; } &&
       "$home/bin/pip" install --quiet --disable-pip-version-check "$@" && touch "$home/installed"
   } >&2 || { warn "could not install $*"; return 1; }
   printf '%s' "$home/bin"

@@ -10,7 +10,7 @@ CHART=deploy/helm/ciro-coordinator
 HELM=helm.sh/helm/v3/cmd/helm@v3.22.2
 KUSTOMIZE=sigs.k8s.io/kustomize/kustomize/v5@v5.8.3
 VALIDATOR=kubernetes-validate==1.37.0
-LAYER_MB=60 # compressed
+LAYER_MB=60 # unpacked
 
 # ------------------------------------------------------------------ manifests
 
@@ -196,9 +196,7 @@ build_image() {
     podman build --quiet --network none --format docker --tag ciro-coordinator --build-arg BUILDER=builder --build-arg BASE=base \
       --build-arg CIRO_BIN_DIR=/programs --volume "$CIRO_BIN_DIR:/programs:ro" . || return
   bytes=$(podman image inspect ciro-coordinator base | jq '.[0].Size - .[1].Size')
-  say "the image's own layers: $((bytes / 1000000)) MB unpacked"
-  bytes=$(gzip <"$CIRO_BIN_DIR/ciro-coordinator" | wc -c)
-  say "its program compressed, as a registry sends them: $((bytes / 1000000)) MB"
+  say "the image's own layers: $((bytes / 1000000)) MB"
   [ "$bytes" -le $((LAYER_MB * 1000000)) ] || { say "that is more than $LAYER_MB MB"; return 1; }
 }
 
