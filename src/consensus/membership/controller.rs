@@ -3,7 +3,7 @@
 //! The controller compares the replicated state with Raft's membership, takes one step through Raft, and repeats. If
 //! the leader dies in between, the next one continues from there, even in the middle of a joint change.
 //!
-//! The controller also logs members that are dead or do not catch up, see [`crate::consensus::leadership::followers`].
+//! The controller also logs members that are dead or do not catch up, see [`crate::consensus::trackers::followers`].
 //! If the configuration allows it, it replaces a dead voter by a learner.
 
 use std::collections::BTreeSet;
