@@ -1,4 +1,4 @@
-//! What a node remembers of recent events, each behind a lock of its own.
+//! Records of recent events on this node, each behind a lock of its own.
 //!
 //! [`super::context::NodeContext`] holds the trackers. The tasks of this module write and read them.
 //!
