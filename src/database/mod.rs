@@ -11,6 +11,7 @@
 //!
 //! Deliberately absent: which jobs to write and when, see `leader::history`; rows for jobs that have not ended.
 
+mod columns;
 mod connection;
 mod counts;
 mod error;

@@ -1,0 +1,116 @@
+//! Rows as parameters of a statement: one array for each column of `job_ends`.
+
+use tokio_postgres::types::{ToSql, Type};
+use uuid::Uuid;
+
+use super::connection::{Parameter, bigint, time};
+use super::row::{self, Row};
+use crate::domain::JobState;
+use crate::domain::job::Source as Submitted;
+
+/// Rows as one array for each column.
+pub(super) struct Columns<'a> {
+    rows: &'a [Row],
+    all: Vec<Column<'a>>,
+}
+
+struct Column<'a> {
+    name: &'static str,
+    /// Converts a value that is sent as text.
+    cast: &'static str,
+    array: Type,
+    values: Box<dyn ToSql + Send + Sync + 'a>,
+}
+
+impl<'a> Columns<'a> {
+    pub(super) fn of(rows: &'a [Row]) -> Self {
+        let mut columns = Self { rows, all: Vec::new() };
+        columns.add_job();
+        columns.add_run();
+        columns.add_texts();
+        columns
+    }
+
+    fn add_job(&mut self) {
+        self.add("ended_at", Type::TIMESTAMPTZ_ARRAY, |row| time(row.key().at));
+        self.add("job_id", Type::UUID_ARRAY, |row| Uuid::from_bytes(row.job.id.0));
+        self.add("log_index", Type::INT8_ARRAY, |row| bigint(row.job.history.last().map_or(0, |line| line.index)));
+        self.add("state", Type::TEXT_ARRAY, |row| row.job.state.as_str());
+        self.add("type", Type::TEXT_ARRAY, |row| row.job.spec.kind.as_str());
+        self.add("client", Type::TEXT_ARRAY, |row| row.client.as_deref());
+        self.add("owner", Type::TEXT_ARRAY, |row| row::owner(row.job.source));
+        self.add("source", Type::TEXT_ARRAY, |row| match row.job.source {
+            Submitted::Api | Submitted::Client(_) => "api",
+            Submitted::Kafka => "kafka",
+            Submitted::Chain => "chain",
+        });
+        self.add("priority", Type::INT2_ARRAY, |row| i16::from(row.job.spec.priority));
+        self.add("submitted_at", Type::TIMESTAMPTZ_ARRAY, |row| time(row.job.submitted_at));
+        self.add("input_bytes", Type::INT8_ARRAY, |row| bigint(row.job.spec.input.size));
+        self.add("record", Type::BYTEA_ARRAY, |row| row.record.as_slice());
+    }
+
+    fn add_run(&mut self) {
+        let is_completed = |row: &Row| row.job.state == JobState::Completed;
+        self.add("worker_id", Type::TEXT_ARRAY, |row| Some(row.attempt.as_ref()?.worker?.to_string()));
+        self.add("attempts", Type::INT4_ARRAY, |row| i32::try_from(row.job.attempt).unwrap_or(i32::MAX));
+        self.add("awarded_at", Type::TIMESTAMPTZ_ARRAY, |row| Some(time(row.attempt.as_ref()?.awarded_at)));
+        self.add("started_at", Type::TIMESTAMPTZ_ARRAY, |row| row.attempt.as_ref()?.started_at.map(time));
+        self.add("wait_ms", Type::INT8_ARRAY, |row| row.job.wait_ms().map(bigint));
+        self.add("run_ms", Type::INT8_ARRAY, |row| row.job.run_ms().map(bigint));
+        self.add("exit_code", Type::INT4_ARRAY, |row| Some(row.job.outcome.as_ref()?.exit_code));
+        self.add("output_bytes", Type::INT8_ARRAY, |row| Some(bigint(row.job.outcome.as_ref()?.output_size)));
+        self.add("output_sha256", Type::TEXT_ARRAY, |row| Some(row.job.outcome.as_ref()?.output_sha256.to_string()));
+        self.add("error_code", Type::TEXT_ARRAY, |row| {
+            row.job.error.as_ref().filter(|_| !is_completed(row)).map(|error| row::text(&error.code, usize::MAX))
+        });
+        self.add_as("price", "::numeric", |row| row.job.price().filter(|_| is_completed(row)).map(|it| it.to_string()));
+    }
+
+    fn add_texts(&mut self) {
+        self.add_as("tags", "::text[]", |row| row.tags.as_deref());
+        self.add_as("steps", "::jsonb", |row| row.steps.as_deref());
+        self.add("error_text", Type::TEXT_ARRAY, |row| row.error_text.as_deref());
+        self.add("input_uri", Type::TEXT_ARRAY, |row| row.input_uri.as_deref());
+        self.add("input", Type::BYTEA_ARRAY, |row| row.input.as_ref().map(|bytes| &bytes[..]));
+        self.add("output", Type::BYTEA_ARRAY, |row| row.output.as_ref().map(|bytes| &bytes[..]));
+    }
+
+    fn add<T: ToSql + Send + Sync + 'a>(&mut self, name: &'static str, array: Type, value: impl Fn(&'a Row) -> T) {
+        let values = Box::new(self.rows.iter().map(value).collect::<Vec<T>>());
+        self.all.push(Column { name, cast: "", array, values });
+    }
+
+    fn add_as<T: ToSql + Send + Sync + 'a>(
+        &mut self,
+        name: &'static str,
+        cast: &'static str,
+        text: impl Fn(&'a Row) -> T,
+    ) {
+        let values = Box::new(self.rows.iter().map(text).collect::<Vec<T>>());
+        self.all.push(Column { name, cast, array: Type::TEXT_ARRAY, values });
+    }
+
+    pub(super) fn names(&self, prefix: &str) -> String {
+        self.list(|_, column| format!("{prefix}{}", column.name))
+    }
+
+    /// The SQL after the table in `insert`. The arrays are the parameters from number `first` on.
+    ///
+    /// `unnest` stands in the select list, because in `from` PostgreSQL would first copy each array into a table.
+    pub(super) fn insert(&self, first: usize) -> String {
+        let values = self.list(|_, column| format!("{}{}", column.name, column.cast));
+        let (names, arrays) = (self.names(""), self.list(|place, _| format!("unnest(${})", first + place)));
+        format!("({names}) select {values} from (select {arrays}) as new ({names})")
+    }
+
+    fn list(&self, item: impl Fn(usize, &Column) -> String) -> String {
+        self.all.iter().enumerate().map(|(place, column)| item(place, column)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The parameters of a statement: `first`, then the arrays.
+    pub(super) fn after<'p>(&'p self, first: &[Parameter<'p>]) -> Vec<Parameter<'p>> {
+        let arrays = self.all.iter().map(|column| (&*column.values as _, column.array.clone()));
+        first.iter().cloned().chain(arrays).collect()
+    }
+}
