@@ -82,7 +82,7 @@ pub(super) enum Admission {
     Pass,
     /// Over the rate of this peer, which is to blame.
     OverRate(PeerId),
-    /// The publisher may not use this topic.
+    /// The sender has no key of the kind that nodes and workers use.
     Forbidden,
     /// Not decidable yet, so no peer is to blame.
     Unclear,
@@ -102,6 +102,10 @@ impl GossipLimiter {
     /// In a closed cluster, bids and heartbeats of outsiders are ignored. They are not to blame: they may have been
     /// admitted a moment ago.
     ///
+    /// Announcements of non-members are ignored too, and only [`excess`] limits them. Honest peers send them: a removed
+    /// node that does not know it yet, a member that this node has not heard of, or the leader of another cluster. If
+    /// they were blocked, they would not learn what is wrong.
+    ///
     /// A worker need not know every coordinator: it accepts announcements that a coordinator it trusts has forwarded.
     ///
     /// If a coordinator forwards a message, the message counts against its publisher's rate. If another peer does, it
@@ -119,7 +123,7 @@ impl GossipLimiter {
         let trusted = shared.is_coordinator(from);
         let vouched = shared.role == Role::Worker && trusted;
         if topic == Topic::Announcements && !shared.is_coordinator(source) && !vouched {
-            return if shared.is_newcomer() { Admission::Unclear } else { Admission::Forbidden };
+            return Admission::Unclear;
         }
         if topic != Topic::Announcements && [source, from].into_iter().any(|peer| shared.is_outsider(peer)) {
             return Admission::Unclear;
@@ -254,15 +258,12 @@ mod tests {
         for shared in [&coordinator, &worker] {
             let mut admit = |topic, source, from| gate.admit(shared, topic, source, Some(from), now);
             assert_eq!(admit(Topic::Announcements, leader, stranger), Admission::Pass);
-            assert_eq!(admit(Topic::Announcements, stranger, stranger), Admission::Forbidden);
+            assert_eq!(admit(Topic::Announcements, stranger, stranger), Admission::Unclear);
             assert_eq!(admit(Topic::Bids, stranger, stranger), Admission::Pass);
         }
         let vouched = gate.admit(&worker, Topic::Announcements, stranger, Some(leader), now);
         assert_eq!(vouched, Admission::Pass, "a trusted coordinator forwarded the message");
         let vouched = gate.admit(&coordinator, Topic::Announcements, stranger, Some(leader), now);
-        assert_eq!(vouched, Admission::Forbidden, "coordinators know the members themselves");
-        coordinator.set_members([leader].into());
-        let early = gate.admit(&coordinator, Topic::Announcements, stranger, Some(stranger), now);
-        assert_eq!(early, Admission::Unclear, "a node that has not joined does not know the members");
+        assert_eq!(vouched, Admission::Unclear, "coordinators know the members themselves");
     }
 }

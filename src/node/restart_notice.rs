@@ -6,8 +6,7 @@
 //! notice. Other nodes forward it to the workers, which close connections that are older than this process, and dial
 //! again.
 //!
-//! Only members send it: announcements of other nodes count as forged, and a new node would be blocked by the members
-//! that are to admit it.
+//! Only members send it. Announcements of other nodes are ignored, and members of earlier versions block their sender.
 //!
 //! Gossip may be lost. So the notice is repeated a few times, also because at first no peer may be connected, and a
 //! worker may have lost the other nodes too.

@@ -140,29 +140,37 @@ async fn a_flood_is_limited_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn announcements_of_a_stranger_are_rejected() {
+async fn announcements_of_a_stranger_are_ignored_and_it_may_still_ask_to_join() {
     let mut c = node(1, coordinator()).await;
-    let w = node(20, worker(&[&c])).await;
-    say(&w, Topic::Announcements, b"fake job");
-    eventually("rejected", || count(&c, Topic::Announcements, |stats| stats.rejected) == 1).await;
-    assert!(c.inbox.as_mut().unwrap().gossip.try_recv().is_err(), "the message reached the inbox");
-    eventually("the score falls", || {
-        c.handle.peers().iter().any(|peer| peer.id == w.id() && peer.gossip_score < 0.0 && peer.offences > 0)
-    })
-    .await;
+    // It takes itself for a member, as a removed node does after a restart, or a node of another cluster.
+    let removed = node(9, Options { persistent: addresses(&[&c]), members: [1, 9].map(id).into(), ..coordinator() });
+    let removed = removed.await;
+    eventually("subscribed", || count(&removed, Topic::Announcements, |stats| stats.mesh_peers) == 1).await;
+    for n in 0u8..20 {
+        removed.handle.publish(Topic::Announcements, Bytes::copy_from_slice(&[n])).unwrap();
+    }
+    eventually("all are ignored", || count(&c, Topic::Announcements, |stats| stats.ignored) == 20).await;
+    assert!(c.inbox.as_mut().unwrap().gossip.try_recv().is_err(), "a message reached the inbox");
+    let c = c.echo();
+    assert_eq!(removed.ask(c.id(), Lane::Join, b"am I a member").await.unwrap(), "am I a member");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_sends_many_invalid_messages_is_disconnected() {
-    let c = node(1, coordinator()).await;
+    let mut c = node(1, coordinator()).await;
     let w = node(20, worker(&[&c])).await;
-    say(&w, Topic::Announcements, b"fake job");
-    for n in 0u8..20 {
-        w.handle.publish(Topic::Announcements, Bytes::copy_from_slice(&[n])).unwrap();
+    w.connected_to(c.id()).await;
+    for n in 0u8..5 {
+        w.handle.publish(Topic::Bids, Bytes::copy_from_slice(&[n])).unwrap();
     }
+    let mut heard = Vec::new();
+    for _ in 0..5 {
+        heard.push(hear(&mut c, Topic::Bids).await);
+    }
+    heard.into_iter().for_each(|gossip| gossip.verdict.reject());
     let noted = || c.handle.peers().iter().find(|peer| peer.id == w.id()).map(|peer| (peer.connected, peer.offences));
     eventually("the sender is disconnected", || noted().is_some_and(|(connected, _)| !connected)).await;
-    assert!(noted().is_some_and(|(_, offences)| (1..100).contains(&offences)), "{:?}", noted());
+    assert!(noted().is_some_and(|(_, offences)| (1..=5).contains(&offences)), "{:?}", noted());
 }
 
 /// A peer that uses plain gossipsub.
