@@ -222,9 +222,12 @@ async fn identify(
         })
     };
     let first = proved();
+    if first != Err(AccessError::TokenUnknown) {
+        return Ok(first?);
+    }
     let (is_required, level) = api.client().read(|state| (state.requires_tokens(), state.level()));
     let is_needed = need == Need::AlwaysAdmin || (is_required && need != Need::Open);
-    if first != Err(AccessError::TokenUnknown) || level < ACCESS || !is_needed {
+    if level < ACCESS || !is_needed {
         return Ok(first?);
     }
     if let Some(address) = address {
