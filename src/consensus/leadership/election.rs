@@ -15,6 +15,7 @@
 //! * With fast disks no election waits for them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use openraft::ServerState;
@@ -32,7 +33,7 @@ use crate::consensus::types::Metrics;
 /// Interval of checks whether an election is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Interval of log messages about a missing leader.
+/// Interval of log messages about a missing leader, and of the candidacies of a removed node.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
 /// The role of this node in the next election.
@@ -72,7 +73,9 @@ pub(in crate::consensus) async fn watch(core: Arc<NodeContext>) {
             ask_at = now + missed;
             turn = gone_turn(&core).await;
         }
-        let due = due(&core, part, turn.unwrap_or(draw));
+        // A removed node stands rarely. Its removal may be incomplete, and the others may need its log to finish it.
+        let is_removed = core.removed.load(Ordering::Acquire);
+        let due = due(&core, part, turn.unwrap_or(draw)).map(|due| if is_removed { due.max(say_at) } else { due });
         if due.is_some_and(|due| due <= now) {
             if now >= say_at {
                 say_at = now + SAY_EVERY;

@@ -216,21 +216,19 @@ fn was_member(core: &NodeContext) -> bool {
     core.applied.read(|state| state.members().known(core.node).is_some())
 }
 
-/// Other members say that this node is no member: it stops standing for election.
+/// Other members say that this node is no member.
 fn put_out(core: &NodeContext) {
     if !core.removed.swap(true, Ordering::AcqRel) {
         tracing::warn!(
             node = %core.node,
             "this node was removed from the cluster. It still serves its last state, and can be stopped"
         );
-        core.raft.runtime_config().elect(false);
     }
 }
 
 fn back_in(core: &NodeContext) {
     if core.removed.swap(false, Ordering::AcqRel) {
         tracing::info!("this node is a member again");
-        core.raft.runtime_config().elect(true);
     }
 }
 

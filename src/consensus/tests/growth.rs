@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::consensus::membership::controller::{CLOSE, is_ready};
-use crate::consensus::messages::{JoinRequest, SnapshotEnd};
+use crate::consensus::messages::{Hello, JoinRequest, SnapshotEnd};
 use crate::consensus::tests::cluster::{Cluster, LIMIT, has, options, steady, submission, wait_until};
 use crate::consensus::{Change, Error, Joining, Leadership, Options};
 use crate::domain::membership::{CurrentRole, MembershipCommand, MembershipError, Secret, Token};
@@ -140,6 +140,23 @@ async fn learners_are_promoted_demoted_and_removed_only_on_request() {
     wait_until("the node notices its removal", || cluster.client(learner).status().removed).await;
     let never = Change::Remove { node: PeerId([99; 32]) };
     assert_eq!(change(&cluster, follower, never).await, Err(MembershipError::NotAMember(PeerId([99; 32]))));
+    cluster.shutdown().await;
+}
+
+/// Members count each of its requests as an offence, and block it if there are many.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_was_removed_while_it_was_down_learns_it_and_becomes_quiet() {
+    let mut cluster = Cluster::with(3, options()).await;
+    let follower = cluster.follower().await;
+    cluster.kill(follower).await;
+    remove(&cluster, cluster.leader().await.0, follower).await;
+    cluster.start(follower).await.unwrap();
+    wait_until("the node notices its removal", || cluster.client(follower).status().removed).await;
+    let (before, begun) = (cluster.hub.carried::<Hello>(), crate::clock::instant());
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Each of the two members gets one a second, and one with each rare candidacy.
+    let (hellos, secs) = (cluster.hub.carried::<Hello>() - before, begun.elapsed().as_secs());
+    assert!(hellos <= 2 * (secs + secs / 10 + 4), "{hellos} hellos in {secs} s");
     cluster.shutdown().await;
 }
 
