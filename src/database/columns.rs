@@ -1,6 +1,11 @@
 //! Rows as parameters of a statement: one array for each column of `job_ends`.
+//!
+//! The arrays are encoded at once, so that this can be done while the database writes the batch before.
 
-use tokio_postgres::types::{ToSql, Type};
+use std::error::Error;
+
+use bytes::BytesMut;
+use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use uuid::Uuid;
 
 use super::connection::{Parameter, bigint, time};
@@ -8,29 +13,71 @@ use super::row::{self, Row};
 use crate::domain::JobState;
 use crate::domain::job::Source as Submitted;
 
-/// Rows as one array for each column.
-pub(super) struct Columns<'a> {
-    rows: &'a [Row],
-    all: Vec<Column<'a>>,
-}
+/// Rows, encoded for the database.
+pub struct Columns(Vec<Column>);
 
-struct Column<'a> {
+#[derive(Debug)]
+struct Column {
     name: &'static str,
     /// Converts a value that is sent as text.
     cast: &'static str,
     array: Type,
-    values: Box<dyn ToSql + Send + Sync + 'a>,
+    /// The error is reported when the column is sent.
+    encoded: Result<BytesMut, String>,
 }
 
-impl<'a> Columns<'a> {
-    pub(super) fn of(rows: &'a [Row]) -> Self {
-        let mut columns = Self { rows, all: Vec::new() };
-        columns.add_job();
-        columns.add_run();
-        columns.add_texts();
-        columns
+impl ToSql for Column {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        out.extend_from_slice(self.encoded.as_ref().map_err(String::as_str)?);
+        Ok(IsNull::No)
     }
 
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    to_sql_checked!();
+}
+
+impl Columns {
+    pub fn of(rows: &[Row]) -> Self {
+        let mut encoder = Encoder { rows, columns: Vec::new() };
+        encoder.add_job();
+        encoder.add_run();
+        encoder.add_texts();
+        Self(encoder.columns)
+    }
+
+    pub(super) fn names(&self, prefix: &str) -> String {
+        self.list(|_, column| format!("{prefix}{}", column.name))
+    }
+
+    /// The SQL after the table in `insert`. The arrays are the parameters from number `first` on.
+    ///
+    /// `unnest` stands in the select list, because in `from` PostgreSQL would first copy each array into a table.
+    pub(super) fn insert(&self, first: usize) -> String {
+        let values = self.list(|_, column| format!("{}{}", column.name, column.cast));
+        let (names, arrays) = (self.names(""), self.list(|place, _| format!("unnest(${})", first + place)));
+        format!("({names}) select {values} from (select {arrays}) as new ({names})")
+    }
+
+    fn list(&self, item: impl Fn(usize, &Column) -> String) -> String {
+        self.0.iter().enumerate().map(|(place, column)| item(place, column)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The parameters of a statement: `first`, then the arrays.
+    pub(super) fn after<'p>(&'p self, first: &[Parameter<'p>]) -> Vec<Parameter<'p>> {
+        let arrays = self.0.iter().map(|column| (column as _, column.array.clone()));
+        first.iter().cloned().chain(arrays).collect()
+    }
+}
+
+struct Encoder<'a> {
+    rows: &'a [Row],
+    columns: Vec<Column>,
+}
+
+impl<'a> Encoder<'a> {
     fn add_job(&mut self) {
         self.add("ended_at", Type::TIMESTAMPTZ_ARRAY, |row| time(row.key().at));
         self.add("job_id", Type::UUID_ARRAY, |row| Uuid::from_bytes(row.job.id.0));
@@ -76,41 +123,17 @@ impl<'a> Columns<'a> {
         self.add("output", Type::BYTEA_ARRAY, |row| row.output.as_ref().map(|bytes| &bytes[..]));
     }
 
-    fn add<T: ToSql + Send + Sync + 'a>(&mut self, name: &'static str, array: Type, value: impl Fn(&'a Row) -> T) {
-        let values = Box::new(self.rows.iter().map(value).collect::<Vec<T>>());
-        self.all.push(Column { name, cast: "", array, values });
+    fn add<T: ToSql>(&mut self, name: &'static str, array: Type, value: impl Fn(&'a Row) -> T) {
+        self.push(name, "", array, value);
     }
 
-    fn add_as<T: ToSql + Send + Sync + 'a>(
-        &mut self,
-        name: &'static str,
-        cast: &'static str,
-        text: impl Fn(&'a Row) -> T,
-    ) {
-        let values = Box::new(self.rows.iter().map(text).collect::<Vec<T>>());
-        self.all.push(Column { name, cast, array: Type::TEXT_ARRAY, values });
+    fn add_as<T: ToSql>(&mut self, name: &'static str, cast: &'static str, text: impl Fn(&'a Row) -> T) {
+        self.push(name, cast, Type::TEXT_ARRAY, text);
     }
 
-    pub(super) fn names(&self, prefix: &str) -> String {
-        self.list(|_, column| format!("{prefix}{}", column.name))
-    }
-
-    /// The SQL after the table in `insert`. The arrays are the parameters from number `first` on.
-    ///
-    /// `unnest` stands in the select list, because in `from` PostgreSQL would first copy each array into a table.
-    pub(super) fn insert(&self, first: usize) -> String {
-        let values = self.list(|_, column| format!("{}{}", column.name, column.cast));
-        let (names, arrays) = (self.names(""), self.list(|place, _| format!("unnest(${})", first + place)));
-        format!("({names}) select {values} from (select {arrays}) as new ({names})")
-    }
-
-    fn list(&self, item: impl Fn(usize, &Column) -> String) -> String {
-        self.all.iter().enumerate().map(|(place, column)| item(place, column)).collect::<Vec<_>>().join(", ")
-    }
-
-    /// The parameters of a statement: `first`, then the arrays.
-    pub(super) fn after<'p>(&'p self, first: &[Parameter<'p>]) -> Vec<Parameter<'p>> {
-        let arrays = self.all.iter().map(|column| (&*column.values as _, column.array.clone()));
-        first.iter().cloned().chain(arrays).collect()
+    fn push<T: ToSql>(&mut self, name: &'static str, cast: &'static str, array: Type, value: impl Fn(&'a Row) -> T) {
+        let (values, mut bytes) = (self.rows.iter().map(value).collect::<Vec<T>>(), BytesMut::new());
+        let encoded = values.to_sql_checked(&array, &mut bytes).map(|_| bytes).map_err(|error| error.to_string());
+        self.columns.push(Column { name, cast, array, encoded });
     }
 }

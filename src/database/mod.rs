@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+pub use columns::Columns;
 pub use connection::Connection;
 pub use counts::{Count, CountQuery};
 pub use error::{Error, Kind as ErrorKind};

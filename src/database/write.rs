@@ -7,15 +7,19 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::columns::Columns;
-use super::connection::{Connection, Parameter, bigint, time};
+use super::connection::{Connection, Parameter, bigint, get, get_time, time};
 use super::error::Error;
 use super::row::Row;
 use super::source::Source;
-use crate::domain::Timestamp;
+use crate::domain::ends::EndKey;
+use crate::domain::{JobId, Timestamp};
 
 /// Rows, and the cursor after them.
 pub struct Batch<'a> {
+    /// In the order of their keys.
     pub rows: &'a [Row],
+    /// The same rows.
+    pub columns: &'a Columns,
     pub through: Timestamp,
     pub passed: u64,
     /// The number of jobs that were removed unwritten before these, and the latest time of their ends.
@@ -32,8 +36,9 @@ impl Connection {
     /// Returns `source` after the batch. `None`: it is not `expected` any more, and the cursor has not moved.
     pub async fn write(&self, expected: &Source, batch: &Batch<'_>) -> Result<Option<Source>, Error> {
         self.replace_earlier_ends(expected, batch.rows).await?;
-        let columns = Columns::of(batch.rows);
-        let (new, old) = (columns.names("excluded."), columns.names("old."));
+        let columns = batch.columns;
+        // An insert that looks for conflicts takes a quarter longer.
+        let on_conflict = if self.are_new(batch.rows).await? { String::new() } else { update_if_different(columns) };
         let sql = format!(
             "with here as (
                 update ciro.source set batch = $8, through = $2, passed = $3, node = $4, written_at = now()
@@ -41,12 +46,10 @@ impl Connection {
             gap as (insert into ciro.gaps (first, last, jobs) select $5, $6, $7 from here where $7 > 0),
             changed as (
                 insert into ciro.job_ends as old {insert} where exists (select from here)
-                on conflict (ended_at, job_id) do update set ({names}, replaced_at) = ({new}, null)
-                where ({old}, old.replaced_at) is distinct from ({new}, null) returning ended_at),
+                {on_conflict} returning ended_at),
             hours as ({MARK_HOURS})
             select 1 from here",
             insert = columns.insert(9),
-            names = columns.names(""),
         );
         let (lost, last) = batch.gap;
         // Random, because a count could reach the same number again after the database was set back.
@@ -65,6 +68,19 @@ impl Connection {
         let written = !self.query(&sql, &columns.after(&own)).await?.is_empty();
         let Batch { through, passed, .. } = *batch;
         Ok(written.then(|| Source { batch: number, through, passed, lost: expected.lost + lost, ..expected.clone() }))
+    }
+
+    /// Whether the table has no row among these. If another writer adds one meanwhile, the batch has no effect or fails.
+    async fn are_new(&self, rows: &[Row]) -> Result<bool, Error> {
+        let (Some(first), Some(last)) = (rows.first().map(Row::key), rows.last().map(Row::key)) else {
+            return Ok(true);
+        };
+        let sql = "select ended_at, job_id from ciro.job_ends where ended_at between $1 and $2
+            order by ended_at desc, job_id desc limit 1";
+        let times: [Parameter; 2] = [(&time(first.at), Type::TIMESTAMPTZ), (&time(last.at), Type::TIMESTAMPTZ)];
+        let Some(newest) = self.query(sql, &times).await?.pop() else { return Ok(true) };
+        let id = JobId(get::<Uuid>(&newest, "job_id")?.into_bytes());
+        Ok(EndKey { at: get_time(&newest, "ended_at")?, id } < first)
     }
 
     /// For jobs that may have ended before: adds the rows of those ends that are missing, and sets their `replaced_at`.
@@ -103,4 +119,12 @@ impl Connection {
         ];
         self.query(&sql, &parameters).await.map(drop)
     }
+}
+
+fn update_if_different(columns: &Columns) -> String {
+    let (names, new, old) = (columns.names(""), columns.names("excluded."), columns.names("old."));
+    format!(
+        "on conflict (ended_at, job_id) do update set ({names}, replaced_at) = ({new}, null)
+        where ({old}, old.replaced_at) is distinct from ({new}, null)"
+    )
 }

@@ -71,13 +71,20 @@ impl Archive {
         let mut segments: Vec<_> = view.archive().segments().filter(overlaps).collect();
         segments.sort_by_key(|segment| nearest(segment));
         let mut found = Found { wanted, jobs: BTreeMap::new() };
-        found.add(view.ended_in_memory(range.clone(), *order));
+        // Memory has mostly the newest jobs. Taken at the wrong end, they would only be replaced.
+        let in_memory = || view.ended_in_memory(range.clone(), *order);
+        if *order == Order::NewestFirst {
+            found.add(in_memory());
+        }
         for segment in in_order(segments, *order) {
             if !found.takes(nearest(segment)) {
                 break;
             }
             let jobs = in_order(self.jobs_of(segment)?, *order);
             found.add(jobs.into_iter().filter(|job| range.contains(&EndKey::of(&job.job))));
+        }
+        if *order == Order::OldestFirst {
+            found.add(in_memory());
         }
         Ok(in_order(found.jobs.into_values().collect(), *order))
     }

@@ -10,7 +10,7 @@ use tracing::warn;
 use super::cursor::Cursor;
 use crate::clock;
 use crate::consensus::{Client, Ends};
-use crate::database::{Batch, Cluster, Connection, Day, Error, ErrorKind, Handle, Include, Row, Source};
+use crate::database::{Batch, Cluster, Columns, Connection, Day, Error, ErrorKind, Handle, Include, Row, Source};
 use crate::domain::access::ClientId;
 use crate::domain::archive::Archived;
 use crate::domain::ends::{EndKey, Order};
@@ -54,6 +54,7 @@ pub(super) struct Writer<'a> {
 /// A batch before it is written.
 struct Prepared {
     rows: Vec<Row>,
+    columns: Columns,
     cursor: Cursor,
     passed: u64,
     gap: (u64, Timestamp),
@@ -112,6 +113,7 @@ impl<'a> Writer<'a> {
                 warn!(job = %prepared.rows[0].job.id, %error, "the database refuses a row: leaving out its texts");
                 self.database.report(|view| view.duty.shortened = Some((clock::instant(), error)));
                 prepared.rows[0].remove_texts();
+                prepared.columns = Columns::of(&prepared.rows);
                 self.write(&prepared).await
             }
             written => written,
@@ -157,14 +159,14 @@ impl<'a> Writer<'a> {
     }
 
     async fn write(&mut self, prepared: &Prepared) -> Result<(), Error> {
-        let Prepared { rows, cursor, passed, gap, caught_up } = prepared;
+        let Prepared { rows, columns, cursor, passed, gap, caught_up } = prepared;
         for day in days_of(rows, self.source.kept_from) {
             if !self.days.contains(&day) {
                 self.connection.add_partition(day).await?;
                 self.days.insert(day);
             }
         }
-        let batch = Batch { rows, through: cursor.through(), passed: *passed, gap: *gap, node: &self.node };
+        let batch = Batch { rows, columns, through: cursor.through(), passed: *passed, gap: *gap, node: &self.node };
         let begun = clock::instant();
         let Some(source) = self.connection.write(&self.source, &batch).await? else {
             sleep(LINGER).await;
@@ -196,6 +198,7 @@ fn prepare(client: &Client, source: &Source, cursor: Cursor, most: usize, includ
     let cursor = cursor.after(&view, rows.last().map(Row::key), is_all);
     rows.retain(|row| row.key().at >= source.kept_from);
     Ok(Prepared {
+        columns: Columns::of(&rows),
         rows,
         cursor,
         passed: passed.min(view.finished_total()),
