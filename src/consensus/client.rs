@@ -333,7 +333,12 @@ impl Client {
 }
 
 fn with_caller(commands: Vec<Command>, caller: Caller) -> Vec<Command> {
-    commands.into_iter().map(|command| Command::ByClient { caller, command: Box::new(command) }).collect()
+    let wrap = |command| {
+        // Only the audit needs the address, and submissions are not audited.
+        let address = caller.address.filter(|_| !matches!(command, Command::Submit(_)));
+        Command::ByClient { caller: Caller { address, ..caller }, command: Box::new(command) }
+    };
+    commands.into_iter().map(wrap).collect()
 }
 
 /// Encodes commands and packs them, in order, into batches that fit a log entry.

@@ -52,6 +52,8 @@ pub(super) struct Index {
     pub(super) active: Set<JobId>,
     /// Number of unfinished jobs that were submitted through Kafka.
     pub(super) taken_in: usize,
+    /// Number of jobs that were submitted through the API without a token.
+    pub(super) anonymous: usize,
     pub(super) finished: Set<(Timestamp, JobId)>,
     /// Finished jobs that still have award evidence.
     pub(super) evidenced: Set<(Timestamp, JobId)>,
@@ -72,6 +74,7 @@ pub(super) struct Facets {
     client: Client,
     /// Submitted through Kafka, and not finished.
     taken_in: bool,
+    anonymous: bool,
     open: Option<QueueKey>,
     waiting: Option<(Timestamp, JobId)>,
     held: Option<WorkerId>,
@@ -101,6 +104,7 @@ impl Facets {
             state: job.state,
             client: if is_final { 0 } else { client(job.source, &job.spec) },
             taken_in: job.source == Source::Kafka && !is_final,
+            anonymous: job.source == Source::Api,
             open: (wanting && due).then(|| QueueKey::of(job)),
             waiting: (wanting && !due).then_some((job.next_attempt_at, job.id)),
             held: holders.next(),
@@ -199,6 +203,7 @@ impl Index {
             *self.bytes(was.state) -= was.bytes;
             self.ballot_bytes -= was.ballots;
             self.taken_in -= usize::from(was.taken_in);
+            self.anonymous -= usize::from(was.anonymous);
             self.evidence_bytes -= was.evidence;
         }
         if let Some(is) = is {
@@ -206,6 +211,7 @@ impl Index {
             *self.bytes(is.state) += is.bytes;
             self.ballot_bytes += is.ballots;
             self.taken_in += usize::from(is.taken_in);
+            self.anonymous += usize::from(is.anonymous);
             self.evidence_bytes += is.evidence;
         }
     }

@@ -26,7 +26,7 @@ use super::feature_level;
 use super::idempotency_keys::IdempotencyKeys;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, state_index};
-use super::job::{Job, JobState};
+use super::job::{Job, JobState, Source};
 use super::journal::{JOURNAL_MAX, Journal, KEEP};
 use super::kafka::Kafka;
 use super::membership::Members;
@@ -239,6 +239,13 @@ impl State {
     /// Whether the job is in memory, or its idempotency key is still known: then a submission with it is no new job.
     pub fn remembers(&self, id: JobId) -> bool {
         self.jobs.contains(&id) || self.retired.get(id).is_some()
+    }
+
+    /// [`Self::remembers`], for the id of a key that was used through the API without a token. Where all callers have
+    /// tokens, the jobs are not searched: that would take 1 % of a node's time.
+    pub fn remembers_anonymous(&self, id: JobId) -> bool {
+        let is_anonymous = || self.job(id).is_some_and(|job| job.source == Source::Api);
+        (self.index.anonymous > 0 && is_anonymous()) || self.retired.get(id).is_some()
     }
 
     /// Jobs after `cursor` in id order, which for UUIDv7 is by age.

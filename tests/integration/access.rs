@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use ciro::backup::format;
 use ciro::clock;
-use ciro::domain::access::{TokenId, TokenSecret, WorkerInvitation};
+use ciro::domain::JobId;
+use ciro::domain::access::{ClientId, TokenId, TokenSecret, WorkerInvitation};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join, join_all};
 use serde_json::{Value, json};
@@ -57,11 +58,16 @@ async fn until_tokens_required(api: &str) {
     }
 }
 
-/// Creates an administrator's token as a user of the node's machine.
+/// Creates an administrator's token.
 fn first_token(node: &Node) -> String {
+    local(node, &["token", "create", "--name", "ops", "--can", "admin"])
+}
+
+/// Runs a command as a user of the node's machine, and returns its output.
+fn local(node: &Node, arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_ciro-coordinator"))
         .arg(format!("--local={}", node.dir().join("data").display()))
-        .args(["token", "create", "--name", "ops", "--can", "admin"])
+        .args(arguments)
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -121,6 +127,20 @@ async fn a_new_cluster_requires_tokens_from_its_first_answer_on() {
     let me = node.ask("GET", "/access/me").token(&admin).send().await;
     assert_eq!((&me.body["rights"], &me.body["required"]), (&json!(["admin"]), &json!(true)), "{}", me.text);
     submit(&node, &admin).await;
+}
+
+#[tokio::test]
+async fn a_retry_with_a_token_finds_the_job_that_was_submitted_without_one() {
+    let node = Node::start().await;
+    let early = node.ask("POST", "/jobs").header("idempotency-key", "early").json(&job()).send().await;
+    assert_eq!(early.status, 201, "{}", early.text);
+    local(&node, &["cluster", "feature-level", "--raise"]);
+    let token = first_token(&node);
+    let retry = node.ask("POST", "/jobs").token(&token).header("idempotency-key", "early").json(&job()).send().await;
+    assert_eq!((retry.status, &retry.body["id"]), (200, &early.body["id"]), "{}", retry.text);
+    // Retries go on across upgrades, so the id of a client's key never changes.
+    let scope = format!("api {}", hex::encode(ClientId::of("ops").0));
+    assert_eq!(submit(&node, &token).await, JobId::from_key(&scope, "same").to_string());
 }
 
 #[tokio::test]

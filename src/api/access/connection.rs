@@ -10,7 +10,7 @@ use super::need::{Need, Scope, decide};
 use super::{Options, parse_token};
 use crate::consensus::Client;
 use crate::domain::Digest;
-use crate::domain::access::{Caller, Identity, TokenId};
+use crate::domain::access::{Caller, ClientId, Identity, Token, TokenId};
 
 /// How often open connections are compared with the state.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -31,6 +31,8 @@ pub struct Connection {
     current: Mutex<Option<(Caller, Need, Scope)>>,
     /// The last token that was shown, by the hash of its header.
     shown: Mutex<Option<(blake3::Hash, (TokenId, Digest))>>,
+    /// The client of the last valid token.
+    client: Mutex<Option<(Box<str>, ClientId)>>,
 }
 
 impl Connection {
@@ -49,6 +51,15 @@ impl Connection {
         match *shown {
             Some((last, token)) if last == hash => Ok(token),
             _ => parse_token(header).map(|secret| shown.insert((hash, (secret.id, secret.digest()))).1),
+        }
+    }
+
+    /// The id of a token's client, which is a digest too.
+    pub(super) fn client_of(&self, token: &Token) -> ClientId {
+        let mut last = self.client.lock();
+        match &*last {
+            Some((name, client)) if *name == token.client => *client,
+            _ => last.insert((token.client.clone(), ClientId::of(&token.client))).1,
         }
     }
 

@@ -39,7 +39,7 @@ use super::problem::{Code, Problem};
 use crate::clock;
 use crate::consensus::Client;
 use crate::domain::State;
-use crate::domain::access::{AccessError, Caller, ClientId, Identity, Right, Token, TokenSecret};
+use crate::domain::access::{AccessError, Caller, Identity, Right, Token, TokenSecret};
 use crate::domain::feature_level::ACCESS;
 use crate::domain::job::Source;
 
@@ -108,6 +108,8 @@ pub struct Authorized {
     pub caller: Caller,
     pub token: Option<Arc<Token>>,
     pub scope: Scope,
+    /// How a job is recorded that this caller submits.
+    pub source: Source,
 }
 
 impl Authorized {
@@ -129,15 +131,10 @@ impl Authorized {
         !is_required || self.token.as_ref().is_some_and(may) || matches!(self.caller.identity, Identity::Local { .. })
     }
 
-    /// How a job is recorded that this caller submits.
-    pub fn source(&self) -> Source {
-        self.token.as_ref().map_or(Source::Api, |token| Source::Client(ClientId::of(&token.client)))
-    }
-
     #[cfg(test)]
     pub fn anonymous() -> Self {
         let caller = Caller { identity: Identity::Anonymous, address: None };
-        Self { caller, token: None, scope: Scope::All }
+        Self { caller, token: None, scope: Scope::All, source: Source::Api }
     }
 }
 
@@ -200,7 +197,8 @@ async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need
     }
     let caller = Caller { identity, address };
     connection.begin(caller, need, scope);
-    Ok(Authorized { caller, token, scope })
+    let source = token.as_ref().map_or(Source::Api, |token| Source::Client(connection.client_of(token)));
+    Ok(Authorized { caller, token, scope, source })
 }
 
 /// The identity in the `Authorization` header. A token that is not valid is an error, which counts only if the route

@@ -25,7 +25,7 @@ const PARSE_INLINE: usize = 64 << 10;
 const CANCEL_REASON: &str = "cancelled by the client";
 
 pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
-    let (key, source) = (request.idempotency_key()?, request.caller.source());
+    let (key, source) = (request.idempotency_key()?, request.caller.source);
     let trace = ClientTrace::of(&request);
     let submission_limits = api.limits().submission_limits;
     let checked =
@@ -66,11 +66,10 @@ impl ClientTrace {
 fn id_of_key(api: &Api, source: Source, scope: &str, key: &str) -> JobId {
     let common = JobId::from_key(scope, key);
     let Source::Client(ClientId(client)) = source else { return common };
-    let was_used_without_token = api.client().read(|state| {
-        let job = state.job(common);
-        job.map_or_else(|| state.remembers(common), |job| !matches!(job.source, Source::Client(_)))
-    });
-    if was_used_without_token { common } else { JobId::from_key(&format!("{scope} {}", hex::encode(client)), key) }
+    if api.client().read(|state| state.remembers_anonymous(common)) {
+        return common;
+    }
+    JobId::from_key(&format!("{scope} {:016x}", u64::from_be_bytes(client)), key)
 }
 
 /// The conditions for a new job that change with time, or depend on its submitter.
@@ -110,7 +109,7 @@ async fn accept_retry_or(api: &Api, keyed: bool, id: JobId, refused: Problem) ->
 }
 
 pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
-    let (key, source) = (request.idempotency_key()?, request.caller.source());
+    let (key, source) = (request.idempotency_key()?, request.caller.source);
     let trace = ClientTrace::of(&request);
     let lines = media_type(&request.headers).is_some_and(|name| name == "application/x-ndjson");
     let bounds = Bounds::of(api.limits());
@@ -294,7 +293,7 @@ async fn note_change(api: &Api, action: &str, job: JobId, caller: &Authorized) -
         return Ok(());
     }
     match newest_source_of(api, job).await? {
-        Some(source) if caller.token.is_none() || source != caller.source() => api.note(action, job.to_string()).await,
+        Some(source) if caller.token.is_none() || source != caller.source => api.note(action, job.to_string()).await,
         _ => Ok(()),
     }
 }
