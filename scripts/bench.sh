@@ -38,7 +38,8 @@ ROUNDS=30 SECS=20 JOBS='' WRITE=yes SOAK=no CROWDS=yes CROWD=1000 KILLS=30
 PAGE=docs/internals/benchmarks.md
 PARTS=(defaults tokens clearing market notice hostile reads life backup kafka chain million proof) ONLY=()
 DEFAULTS_JOBS=30000 # by workers with default settings
-TOKENS_ROUNDS=8   # of submits with and without a token
+TOKENS_ROUNDS=20  # of submits with and without a token, ...
+TOKENS_SECS=10    # ... each so long
 WAITING=170000    # jobs that wait while nodes explain why, beside the crowd; one client may have nine tenths of 200 000
 KAFKA_JOBS=50000  # through Kafka, each way
 LIFE_ROUNDS=100   # of fail-overs and of hand-overs under load
@@ -203,7 +204,8 @@ load_table() {
 | submission to result, $(whole .jobs) no-op jobs, workers with 256 slots | ≥ 1 000/s | $(value e2e .results.jobs_per_sec)/s |
 TEXT
   row "the same, $DEFAULTS_JOBS jobs, workers with one slot per core (the default)" "≥ 500/s" defaults "$(value defaults .results.jobs_per_sec)/s"
-  row "jobs accepted with tokens, relative to a network beside it without, $TOKENS_ROUNDS rounds of $SECS s" "≥ 98 %" tokens "$(tenths tokens .results.percent) %"
+  row "jobs accepted with tokens, relative to without: mean and standard error of $TOKENS_ROUNDS rounds" "≥ 98 %" tokens \
+    "$(tenths tokens .results.percent) ± $(tenths tokens .results.standard_error) %"
   cat <<TEXT
 | linearizable reads, 64 clients | | $(value reads .results.reads_per_sec)/s (p50 $(ms reads .results.request_latency.p50_us) ms) |
 TEXT
@@ -382,23 +384,51 @@ defaults() {
 
 secure_devnet() { CIRO_DEVNET_DIR=$SECURE_DIR devnet "$@"; }
 
-# Two networks run at the same time and share the cores. Measured one after the other, equal networks differ by more
-# than tokens cost, because the speed of a machine varies. The bench shows the token that the network wrote into a file.
+# The speed of a machine varies by more than tokens cost, even from second to second. So two networks are loaded together,
+# and take turns. Equal networks differ too, so each round starts new ones. Both have the feature level that tokens need.
 tokens() {
   local round
-  rm -f "$OUT"/tokens*.json
+  rm -f "$OUT"/tokens*
   for ((round = 1; round <= TOKENS_ROUNDS; round++)); do
-    fresh
-    secure_devnet up 3 --workers 3 --kafka none --secure || die "no cluster to measure"
-    CIRO_DEVNET_DIR=$SECURE_DIR CIRO_TOKEN_FILE=$SECURE_DIR/admin.token \
-      bench "tokens_on_$round" submit --clients 256 --duration-secs "$SECS" &
-    bench "tokens_off_$round" submit --clients 256 --duration-secs "$SECS"
-    wait $! && secure_devnet down >/dev/null || exit 1
+    step "tokens: round $round of $TOKENS_ROUNDS"
+    { devnet down && devnet up 3 --workers 0 --kafka none && secure_devnet up 3 --workers 0 --kafka none --secure &&
+      "$(bin ciro-coordinator)" --node "$(apis | head -n 1)" cluster feature-level --raise; } >/dev/null || die "no cluster to measure"
+    (tokens_round) >>"$OUT/tokens_rounds.json" && secure_devnet down >/dev/null || die "round $round with tokens failed, see $OUT/tokens.log"
   done
-  jq -n --arg commit "$COMMIT" --slurpfile off <(cat "$OUT"/tokens_off_*.json) --slurpfile on <(cat "$OUT"/tokens_on_*.json) '
-    def rate: map(.results.jobs_per_sec) | add / length;
-    {$commit, results: {off: ($off | rate), on: ($on | rate), percent: (100 * ($on | rate) / ($off | rate))}}' >"$OUT/tokens.json"
+  jq -s --arg commit "$COMMIT" '
+    (add / length) as $percent | (map(pow(. - $percent; 2)) | add / length / (length - 1) | sqrt) as $standard_error
+    | {$commit, results: {$percent, $standard_error, rounds: .}}' "$OUT/tokens_rounds.json" >"$OUT/tokens.json"
   jq -c . "$OUT/tokens.json"
+}
+
+# Prints the rate with tokens in percent of that without. Each network and its load have the machine for 50 ms at a time.
+tokens_round() {
+  local off on side=0
+  local -a nodes=("$(node_pids)" "$(CIRO_DEVNET_DIR=$SECURE_DIR node_pids)") pids
+  submit_load >"$OUT/tokens_off.raw" &
+  off=$!
+  CIRO_DEVNET_DIR=$SECURE_DIR CIRO_TOKEN_FILE=$SECURE_DIR/admin.token submit_load >"$OUT/tokens_on.raw" &
+  on=$!
+  pids=("${nodes[0]} $off" "${nodes[1]} $on")
+  # shellcheck disable=SC2064 # the processes of this round
+  trap "kill -CONT ${pids[*]} 2>/dev/null" EXIT
+  # shellcheck disable=SC2086 # lists of numbers
+  while kill -0 "$off" && kill -0 "$on"; do
+    kill -STOP ${pids[side]}
+    kill -CONT ${pids[side = 1 - side]}
+    sleep 0.05
+  done 2>/dev/null
+  # shellcheck disable=SC2086
+  kill -CONT ${pids[0]} ${pids[1]} 2>/dev/null
+  wait "$off" && wait "$on" && jq -se 'map(.results.jobs_per_sec) | 100 * .[1] / .[0]' "$OUT"/tokens_{off,on}.raw
+}
+
+node_pids() { devnet status --json | jq -r '[.nodes[].pid] | join(" ")'; }
+
+# Replaces its shell, so that the bench can be paused.
+submit_load() {
+  exec "$(bin ciro-coordinator)" --node "$(apis | paste -sd ,)" --json bench --disk-dir "$CIRO_DEVNET_DIR" \
+    submit --clients 256 --duration-secs "$TOKENS_SECS" 2>>"$OUT/tokens.log"
 }
 
 # -------------------------------------------------------------------- market
