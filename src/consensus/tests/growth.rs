@@ -143,7 +143,7 @@ async fn learners_are_promoted_demoted_and_removed_only_on_request() {
     cluster.shutdown().await;
 }
 
-/// Members count each of its requests as an offence, and block it if there are many.
+/// Members count each request of a removed node as an offence, and block the node if there are many.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_was_removed_while_it_was_down_learns_it_and_becomes_quiet() {
     let mut cluster = Cluster::with(3, options()).await;
@@ -154,7 +154,8 @@ async fn a_voter_that_was_removed_while_it_was_down_learns_it_and_becomes_quiet(
     wait_until("the node notices its removal", || cluster.client(follower).status().removed).await;
     let (before, begun) = (cluster.hub.carried::<Hello>(), crate::clock::instant());
     tokio::time::sleep(Duration::from_secs(3)).await;
-    // Each of the two members gets one a second, and one with each rare candidacy.
+    // The pause is the period of counting. Each of the two members gets one hello a second,
+    // and one with each rare candidacy.
     let (hellos, secs) = (cluster.hub.carried::<Hello>() - before, begun.elapsed().as_secs());
     assert!(hellos <= 2 * (secs + secs / 10 + 4), "{hellos} hellos in {secs} s");
     cluster.shutdown().await;

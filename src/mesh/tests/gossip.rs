@@ -142,7 +142,7 @@ async fn a_flood_is_limited_and_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announcements_of_a_stranger_are_ignored_and_it_may_still_ask_to_join() {
     let mut c = node(1, coordinator()).await;
-    // It takes itself for a member, as a removed node does after a restart, or a node of another cluster.
+    // Node 9 takes itself for a member, as a removed node does after a restart, or a node of another cluster.
     let removed = node(9, Options { persistent: addresses(&[&c]), members: [1, 9].map(id).into(), ..coordinator() });
     let removed = removed.await;
     eventually("subscribed", || count(&removed, Topic::Announcements, |stats| stats.mesh_peers) == 1).await;
