@@ -179,13 +179,25 @@ port_free() {
   done
 }
 
-# Ports that were chosen but may not be in use yet, also by a script that started this one.
+# Prints the next port from 20000 to 31999, which is below the range of the kernel's own choice. A port looks free until
+# its server starts, and while that is stopped, so all scripts and tests (tests/cluster/ports.rs) share one counter.
+next_port() {
+  local counter port=$((20000 + RANDOM % 12000))
+  counter=$(cache_dir)/next-port
+  mkdir -p "${counter%/*}" 2>/dev/null && (
+    flock 7
+    [[ ! $(<"$counter") =~ ^(2[0-9]|3[01])[0-9]{3}$ ]] || port=${BASH_REMATCH[0]}
+    printf '%s' $((port < 31999 ? port + 1 : 20000)) >"$counter" && printf '%s' "$port"
+  ) 2>/dev/null 7>>"$counter" || printf '%s' "$port" # a user without a home has no counter
+}
+
+# Ports of this script that may not be in use yet: those that it chose, and those that its caller named.
 export PORTS_TAKEN="${PORTS_TAKEN:- }"
-# free_port VARIABLE: sets VARIABLE to a port that is free for TCP and UDP, below the range of the kernel's own choice.
+# free_port VARIABLE: sets VARIABLE to a port that is free for TCP and UDP.
 free_port() {
   local tries candidate
   for ((tries = 0; tries < 500; tries++)); do
-    candidate=$((20000 + RANDOM % 12000))
+    candidate=$(next_port)
     case "$PORTS_TAKEN" in *" $candidate "*) continue ;; esac
     port_free "$candidate" || continue
     PORTS_TAKEN+="$candidate "

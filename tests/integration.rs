@@ -31,6 +31,8 @@ mod kafka;
 mod members;
 #[path = "integration/node.rs"]
 mod node;
+#[path = "cluster/ports.rs"]
+mod ports;
 #[path = "integration/raw.rs"]
 mod raw;
 #[path = "integration/results.rs"]

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io::{Cursor, Read as _};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::node::Node;
+use crate::ports;
 
 /// The setting with which a new cluster requires tokens.
 const WITH_TOKENS: (&str, &str) = ("CIRO__CLUSTER__TOKENS", "required");
@@ -113,7 +113,7 @@ async fn submit(node: &Node, token: &str) -> String {
 
 #[tokio::test]
 async fn a_new_cluster_requires_tokens_from_its_first_answer_on() {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = format!("127.0.0.1:{}", ports::free());
     let (settings, api) = ([WITH_TOKENS, ("CIRO__API__BIND", address.as_str())], format!("http://{address}"));
     let (node, ()) = tokio::join!(Node::start_with(&settings), until_tokens_required(&api));
     for path in ["/health", "/health/live", "/health/ready", "/openapi.json", "/docs", "/"] {

@@ -1,7 +1,6 @@
 //! Invitations and changes of members, on clusters with one node.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use crate::node::Node;
+use crate::ports;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
 
@@ -149,9 +149,8 @@ async fn a_new_data_directory_gives_a_warning_in_staging_and_production() {
     for (environment, is_warned) in [("staging", true), ("production", true), ("test", false)] {
         let dir = tempfile::tempdir().unwrap();
         let (data, log) = (dir.path().join("data"), dir.path().join("log"));
-        // Port 0 is refused in these environments. Both ports are reserved at once, so they differ.
-        let [api, p2p] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()).map(|it| it.local_addr().unwrap());
-        let (api, p2p) = (api.to_string(), p2p.port().to_string());
+        // Port 0 is refused in these environments.
+        let (api, p2p) = (format!("127.0.0.1:{}", ports::free()), ports::free().to_string());
         let variables = [
             ("CIRO__API__BIND", api.as_str()),
             ("CIRO__NETWORK__P2P_PORT", p2p.as_str()),
