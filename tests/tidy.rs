@@ -68,7 +68,7 @@ fn the_source_is_tidy() {
 }
 
 #[test]
-fn consensus_and_the_state_are_in_no_circle_of_imports() {
+fn the_files_of_a_module_import_each_other_in_one_direction() {
     let circles = |module: &str, root: &[String]| {
         let project = Path::new(env!("CARGO_MANIFEST_DIR"));
         let files = files_under(&project.join("src").join(module), "rs").into_iter().map(|file| {
@@ -77,7 +77,10 @@ fn consensus_and_the_state_are_in_no_circle_of_imports() {
         });
         circles::in_circles(root, &files.filter(|(path, _)| !path.iter().any(|part| part == "tests")).collect())
     };
-    assert_eq!(circles("consensus", &[]), [""; 0]);
+    // The parts of the simulation, which is test code, are fields of one world and act on it.
+    for (module, _) in IMPORTS.iter().filter(|(module, _)| !["domain", "sim"].contains(module)) {
+        assert_eq!(circles(module, &[]), [""; 0]);
+    }
     // Records such as jobs, runs and commands contain each other, but none of them knows the state.
     let records = circles("domain", &["domain".to_owned()]);
     assert!(!records.iter().any(|file| file == "domain::state"), "{records:?}");

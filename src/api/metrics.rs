@@ -17,7 +17,8 @@ use crate::consensus::{Member, Role, Status};
 use crate::domain::access::Right;
 use crate::domain::archive::FINAL;
 use crate::telemetry;
-use crate::telemetry::metrics::{self, Follower, Gauges, Retained};
+use crate::telemetry::gauges::{Follower, Gauges, Retained};
+use crate::telemetry::{gauges, metrics};
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Prometheus' older text format. Browsers display it, but download OpenMetrics.
@@ -108,9 +109,9 @@ fn followers(status: &Status) -> Vec<Follower> {
     status.members.iter().filter_map(one).collect()
 }
 
-fn backup(context: &Context) -> metrics::Backup {
+fn backup(context: &Context) -> gauges::Backup {
     let view = context.backup.view();
-    metrics::Backup {
+    gauges::Backup {
         taken: view.taken,
         failed: view.failed,
         last_at_ms: view.last.as_ref().map(|done| done.at.0),

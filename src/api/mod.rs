@@ -69,7 +69,7 @@ use crate::mesh;
 use crate::soft_state::CallbackTries;
 use crate::submission::{Callbacks, SubmissionLimits, decode, json_format};
 use crate::tasks::Tasks;
-use crate::telemetry::metrics::Gauges;
+use crate::telemetry::gauges::Gauges;
 
 /// Finds the tries of a waiting callback by the number of its event. `None` unless this node leads.
 pub type CallbackTriesLookup = Arc<dyn Fn(u64) -> Option<CallbackTries> + Send + Sync>;

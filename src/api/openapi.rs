@@ -10,8 +10,8 @@ use warp::reply::Response;
 
 use self::page::{HTML, Page};
 use super::problem::{self, Code, Problem};
-use super::request::Request;
-use super::route::{Answer, BodySpec, Route};
+use super::request::{BodySpec, Request};
+use super::route::{Answer, Route};
 use super::{Api, Limits, json_format, respond};
 use crate::api::access::Need;
 use crate::clock;

@@ -14,7 +14,6 @@ use super::Limits;
 use super::access::Authorized;
 use super::params::looks_like_peer_id;
 use super::problem::{Code, Problem};
-use super::route::BodySpec;
 use crate::clock;
 use crate::domain::{JobId, NodeId, WorkerId};
 
@@ -147,6 +146,17 @@ fn visible(bytes: &[u8], max: usize) -> bool {
 
 fn clip(text: &str) -> String {
     text.chars().take(80).collect()
+}
+
+/// A body that the route accepts.
+#[derive(Clone)]
+pub struct BodySpec {
+    pub required: bool,
+    /// Maximum size in bytes.
+    pub limit: usize,
+    pub media: &'static [&'static str],
+    /// JSON Schema of each media type, in the same order.
+    pub schemas: Vec<serde_json::Value>,
 }
 
 /// The node's memory for request bodies, in bytes. When it is exhausted, requests get 429.

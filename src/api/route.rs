@@ -13,7 +13,7 @@ use super::access::Need;
 use super::consistency;
 use super::params::Param;
 use super::problem::{Code, Problem};
-use super::request::Request;
+use super::request::{BodySpec, Request};
 
 pub type Handler = Arc<dyn Fn(Api, Request) -> BoxFuture<'static, Result<Response, Problem>> + Send + Sync>;
 pub type Components = Vec<(String, RefOr<Schema>)>;
@@ -62,17 +62,6 @@ pub struct Header {
     pub name: &'static str,
     pub pattern: &'static str,
     pub about: &'static str,
-}
-
-/// A body that the route accepts.
-#[derive(Clone)]
-pub struct BodySpec {
-    pub required: bool,
-    /// Maximum size in bytes.
-    pub limit: usize,
-    pub media: &'static [&'static str],
-    /// JSON Schema of each media type, in the same order.
-    pub schemas: Vec<serde_json::Value>,
 }
 
 /// A successful response.

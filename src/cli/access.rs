@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::client::{Call, Client};
+use super::client::{Call, Client, fresh};
 use super::error::{Failure, Kind};
-use super::job::fresh;
-use super::members::{say, seconds};
+use super::members::seconds;
+use super::output::say;
 use super::{Remote, output};
 
 const FIRST_TOKEN: &str =

@@ -1,7 +1,7 @@
 //! `audit`: who did what, one entry a line.
 
+use super::client::fresh;
 use super::error::Failure;
-use super::job::fresh;
 use super::pages::pages_from;
 use super::{Remote, output};
 

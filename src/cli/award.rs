@@ -8,9 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::client::Client;
+use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind};
-use super::job::{fresh, job_path};
 use super::{Remote, output};
 use crate::api::award::score;
 use crate::domain::auction::{self, Evidence, Fate, ScoredBid};

@@ -9,8 +9,8 @@ use tokio::io::AsyncWriteExt;
 
 use super::backup_file::{BackupFile, is_stream};
 use super::client::Client;
-use super::error::{Failure, Kind};
-use super::members::say;
+use super::error::{Failure, Kind, cannot};
+use super::output::say;
 use super::{Remote, output};
 use crate::backup::read::{Backup, read};
 use crate::backup::{Error, format};
@@ -114,10 +114,6 @@ pub(super) fn refused(path: &Path, error: &Error) -> Failure {
             Failure::new(Kind::Refused, message)
         }
     }
-}
-
-pub(super) fn cannot(action: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Kind::Failed, format!("{action} {}: {error}", path.display()))
 }
 
 fn show(backup: &Backup, remote: &Remote) -> Result<(), Failure> {

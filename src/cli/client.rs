@@ -306,7 +306,7 @@ impl Client {
     fn warn_once(&self, response: &reqwest::Response) {
         let Some(warning) = response.headers().get(WARNING).and_then(|warning| warning.to_str().ok()) else { return };
         if !self.warned.swap(true, Ordering::Relaxed) {
-            super::members::say(&format!("warning: {warning}"));
+            super::output::say(&format!("warning: {warning}"));
         }
     }
 
@@ -433,6 +433,15 @@ async fn read(mut response: reqwest::Response) -> Result<Value, String> {
 pub fn segment(text: &str) -> String {
     let keep = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
     text.bytes().map(|byte| if keep(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+}
+
+pub(super) fn job_path(id: &str) -> String {
+    format!("/jobs/{}", segment(id))
+}
+
+/// A linearizable read: it includes every write that was acknowledged before, whichever node answers.
+pub(super) fn fresh(path: &str) -> Call {
+    Call::get(path).query("consistency", "linearizable")
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use reqwest::header::HeaderValue;
 
 use super::DEFAULT_NODE;
 use super::error::Failure;
-use super::login::Login;
-use super::members::say;
+use super::login_file::Login;
+use super::output::say;
 use super::{node_url, tls};
 use crate::operator_files::{check_path, mode_open_to_all};
 use crate::text_input::{bare, decode, without_line_end};

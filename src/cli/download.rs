@@ -12,9 +12,9 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::client::Client;
+use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind};
-use super::{Remote, job, output};
+use super::{Remote, output};
 use crate::clock;
 
 /// Time without data after which the download continues on another node.
@@ -25,7 +25,7 @@ const EMPTY_ATTEMPTS_MAX: u32 = 3;
 
 pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, remote: &Remote) -> Result<(), Failure> {
     let to = to.filter(|path| path != Path::new("-"));
-    let answer = client.call(&job::fresh(&format!("{}/result", job::job_path(id)))).await?;
+    let answer = client.call(&fresh(&format!("{}/result", job_path(id)))).await?;
     if remote.json && to.is_none() {
         return output::json(&answer.body);
     }
@@ -53,7 +53,7 @@ impl Wanted {
     fn of(id: &str, result: &Value) -> Result<Self, Failure> {
         let nonsense = || Failure::new(Kind::Failed, "the node's answer has neither an output nor a reference to one");
         let sha256 = result["output_sha256"].as_str().ok_or_else(nonsense)?.to_owned();
-        let path = format!("{}/output", job::job_path(id));
+        let path = format!("{}/output", job_path(id));
         if let Some(encoded) = result["output"].as_str() {
             let bytes = BASE64.decode(encoded).map_err(|error| Failure::because("decode output", &error))?;
             return Ok(Self { path, sha256, size: bytes.len() as u64, inline: Some(bytes) });

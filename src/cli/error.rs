@@ -2,6 +2,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -120,6 +121,10 @@ pub fn chain(error: &dyn StdError) -> String {
 /// Text from other programs, made safe for a terminal.
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+pub(super) fn cannot(action: &str, path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Kind::Failed, format!("{action} {}: {error}", path.display()))
 }
 
 #[cfg(test)]

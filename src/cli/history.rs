@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::client::{Call, Client};
+use super::client::{Call, Client, fresh};
 use super::error::{Failure, Kind};
-use super::job::fresh;
-use super::members::say;
+use super::output::say;
 use super::suggested::Suggested;
 use super::{Remote, idle, output};
 use crate::{clock, database};

@@ -1,35 +1,25 @@
 //! `job …`: submit, show, wait for and cancel jobs.
 
 use std::cmp::Reverse;
-use std::convert::Infallible;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
-use super::client::{Call, Client, segment};
-use super::error::{Failure, Kind, printable};
-use super::members::say;
+use super::client::{Call, Client, fresh, job_path};
+use super::error::{Failure, Kind};
 use super::pages::pages;
 use super::submission_log::interrupted;
 use super::suggested::Suggested;
+use super::wait::{Limit, STATES, judge};
 use super::{Remote, award, download, explain, history, idle, output, receipt, submit, watch};
-use crate::clock;
-
-/// How long one request waits for a job to end. Then it is repeated.
-const WAIT_PER_REQUEST: Duration = Duration::from_secs(25);
 
 /// How long an interrupted command may ask for the jobs that have ended.
 const LAST_LOOK: Duration = Duration::from_secs(2);
 
-/// If a job has not started after this time, the reason is shown.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
-
 /// Number of parallel cancellations.
 const CANCELLED_AT_ONCE: usize = 32;
-
-const STATES: &[&str] = &["pending", "assigned", "running", "completed", "failed", "cancelled", "active", "all"];
 
 /// The columns of a list of jobs.
 pub(super) const COLUMNS: &[(&str, &str)] = &[
@@ -178,15 +168,6 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn job_path(id: &str) -> String {
-    format!("/jobs/{}", segment(id))
-}
-
-/// A linearizable read: it includes every write that was acknowledged before, whichever node answers.
-pub(super) fn fresh(path: &str) -> Call {
-    Call::get(path).query("consistency", "linearizable")
-}
-
 async fn show(client: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
     let answer = client.call(call).await?;
     if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
@@ -306,84 +287,5 @@ async fn wait_all(client: &Client, ids: &[String], limit: Limit, remote: &Remote
     match failed.into_iter().find_map(Result::err) {
         Some(failure) => Err(failure),
         None => judge(&ended),
-    }
-}
-
-/// A time limit that starts once for all jobs together.
-#[derive(Clone, Copy)]
-pub(super) struct Limit {
-    total: Duration,
-    give_up: Instant,
-}
-
-impl Limit {
-    pub(super) fn new(total: Duration) -> Self {
-        Self { total, give_up: clock::instant() + total }
-    }
-
-    fn left(self) -> Duration {
-        self.give_up.saturating_duration_since(clock::instant())
-    }
-}
-
-/// Waits until the job has ended. `seen` is a log index that the answer must include.
-///
-/// # Errors
-///
-/// Also if `limit` passes first, with [`Kind::Timeout`].
-pub(super) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Limit) -> Result<Value, Failure> {
-    loop {
-        let left = limit.left();
-        // The request takes whole seconds: at least one while there is time left, then 0 for a last check.
-        let held = if left.is_zero() { 0 } else { left.min(WAIT_PER_REQUEST).as_secs().max(1) };
-        let call = Call::get(job_path(id)).query("wait", "terminal").query("timeout_secs", held);
-        let call = match seen {
-            Some(index) => call.query("min_index", index),
-            None => call.query("consistency", "linearizable"),
-        };
-        let answer = client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await?;
-        if is_final(&answer.body) {
-            return Ok(answer.body);
-        }
-        if limit.left().is_zero() {
-            let state = output::cell(&answer.body["state"]);
-            let message = format!("job {id} is still {state} after {} s", limit.total.as_secs());
-            return Err(Failure::new(Kind::Timeout, message).hint(format!(
-                "`ciro-coordinator job explain {id}` shows the reason; `job wait {id}` continues waiting"
-            )));
-        }
-    }
-}
-
-/// Prints once why a job waits, if it has waited for some time, for example because no worker runs its type. Never
-/// returns.
-pub(super) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infallible {
-    tokio::time::sleep(EXPLAIN_AFTER).await;
-    if let Some(id) = id
-        && let Ok(answer) = client.call(&fresh(&format!("{}/explain", job_path(id)))).await
-        && let (Some(reason), Some(detail)) = (answer.body["reason"].as_str(), answer.body["detail"].as_str())
-        && !STATES.contains(&reason)
-    {
-        say(&format!("job {id} waits: {}", printable(detail)));
-    }
-    std::future::pending().await
-}
-
-pub(super) fn is_final(job: &Value) -> bool {
-    matches!(job["state"].as_str(), Some("completed" | "failed" | "cancelled"))
-}
-
-/// Returns an error unless every job completed.
-pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
-    let bad: Vec<&Value> = jobs.iter().filter(|job| job["state"] != "completed").collect();
-    match bad.as_slice() {
-        [] => Ok(()),
-        [job] => {
-            let why = output::cell(output::at(job, "error.detail"));
-            let (id, state) = (output::cell(&job["id"]), output::cell(&job["state"]));
-            let why = if why == "-" { String::new() } else { format!(": {why}") };
-            Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
-        }
-        many => Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete", many.len(), jobs.len()))),
     }
 }

@@ -1,86 +1,21 @@
-//! `login` and `logout`: a node's URL and a token for that node, kept in a file that only its user can read.
+//! `login` and `logout`: store a node's URL and a token for that node, and remove them.
 
-use std::ffi::OsString;
-use std::fs;
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use serde::Deserialize;
-use serde_json::json;
-
-use super::backup::cannot;
 use super::client::Call;
 use super::credential::{Credential, tidy};
-use super::error::{Failure, Kind};
-use super::members::say;
+use super::error::{Failure, Kind, cannot};
+use super::login_file::{Login, own_file};
+use super::output::say;
 use super::{DEFAULT_NODE, Remote, node_url, output, typed};
 use crate::domain::access::TokenSecret;
 use crate::files;
 use crate::secret::Secret;
 
-/// The file, below the user's directory for configurations.
-const FILE: &str = "ciro-coordinator/login";
-
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// URL of the node; by default that of --node, or of the last login
     url: Option<String>,
-}
-
-/// The contents of the file.
-#[derive(Debug, Deserialize)]
-pub struct Login {
-    pub url: String,
-    pub token: Secret,
-}
-
-impl Login {
-    /// Reads what `login` stored for this user.
-    ///
-    /// # Errors
-    ///
-    /// The file is damaged, or the disk fails.
-    pub fn stored() -> Result<Option<Self>, Failure> {
-        file(|name| std::env::var_os(name)).map_or(Ok(None), |path| Self::read(&path))
-    }
-
-    fn read(path: &Path) -> Result<Option<Self>, Failure> {
-        let damaged = |_| Failure::usage(format!("{} is damaged", path.display())).hint("`login` writes it anew");
-        match fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(damaged),
-            // With `sudo -u`, the directory may belong to another user.
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => Ok(None),
-            Err(error) => Err(cannot("read", path, &error)),
-        }
-    }
-
-    fn write(&self, path: &Path) -> io::Result<()> {
-        let text = format!("{:#}\n", json!({ "url": self.url, "token": self.token.expose() }));
-        files::make_directory(files::parent(path))?;
-        let draft = files::temporary_name(path);
-        files::publish(&draft, path, files::PRIVATE, |file| file.write_all(text.as_bytes()))
-    }
-}
-
-fn file(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    user_file(("XDG_CONFIG_HOME", ".config"), FILE, variable)
-}
-
-/// The path of a file of this user: in the directory that a variable names, or else below the home directory. `None` if
-/// the variables name no directory.
-pub(super) fn user_file(
-    (named, usual): (&str, &str),
-    file: &str,
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> Option<PathBuf> {
-    let directory = |name: &str| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let base = directory(named).or_else(|| Some(directory("HOME")?.join(usual)))?;
-    Some(base.join(file))
-}
-
-fn own_file() -> Result<PathBuf, Failure> {
-    let homeless = || Failure::usage("there is no directory for the login").hint("set XDG_CONFIG_HOME or HOME");
-    file(|name| std::env::var_os(name)).ok_or_else(homeless)
 }
 
 /// Asks for a token, and stores it if the node knows it.
@@ -119,38 +54,4 @@ fn address(args: &Args, remote: &Remote, path: &Path) -> Result<String, Failure>
 pub fn logout() -> Result<(), Failure> {
     let path = own_file()?;
     files::remove(&path).map_err(|error| cannot("remove", &path, &error))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-
-    #[test]
-    fn a_login_is_stored_for_its_user_only() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = file(|name| (name == "XDG_CONFIG_HOME").then(|| dir.path().into())).unwrap();
-        assert!(Login::read(&path).unwrap().is_none());
-        for token in ["one", "two"] {
-            Login { url: "http://a:1".to_owned(), token: Secret::new(token) }.write(&path).unwrap();
-            let read = Login::read(&path).unwrap().unwrap();
-            assert_eq!((read.url.as_str(), read.token.expose()), ("http://a:1", token));
-            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        }
-        fs::write(&path, "{").unwrap();
-        assert_eq!(Login::read(&path).unwrap_err().code(), 2);
-    }
-
-    #[test]
-    fn the_file_lies_where_other_programs_keep_theirs() {
-        let of = |set: &[(&str, &str)]| {
-            file(|name| set.iter().find(|(set, _)| *set == name).map(|(_, value)| OsString::from(value)))
-        };
-        let home = ("HOME", "/home/a");
-        assert_eq!(of(&[home]), Some("/home/a/.config/ciro-coordinator/login".into()));
-        assert_eq!(of(&[home, ("XDG_CONFIG_HOME", "/etc/a")]), Some("/etc/a/ciro-coordinator/login".into()));
-        assert_eq!(of(&[home, ("XDG_CONFIG_HOME", "relative")]), of(&[home]));
-        assert_eq!(of(&[]), None);
-    }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::client::{Answer, Call, Client, segment};
 use super::error::{Failure, Kind};
-use super::status::milliseconds;
+use super::output::{milliseconds, say};
 use super::{Remote, output};
 use crate::clock;
 use crate::domain::membership::tolerated_failures;
@@ -202,12 +202,6 @@ fn warn(answer: &Value) {
     for warning in answer["warnings"].as_array().into_iter().flatten() {
         say(&format!("warning: {}", output::cell(warning)));
     }
-}
-
-/// Prints a message for the operator on standard error, so that standard output contains only the answer.
-pub(super) fn say(what: &str) {
-    use std::io::Write;
-    let _ = writeln!(std::io::stderr(), "{what}");
 }
 
 /// Prints a list that has no pages.

@@ -28,6 +28,7 @@ mod job;
 mod kafka;
 mod local;
 mod login;
+mod login_file;
 #[cfg(test)]
 #[cfg(feature = "chain")]
 #[cfg(feature = "kafka")]
@@ -50,6 +51,7 @@ mod tls;
 mod token;
 mod typed;
 mod unfinished;
+mod wait;
 mod wasm;
 mod watch;
 mod worker;
@@ -67,7 +69,7 @@ use clap::{Arg, Args, Parser, Subcommand};
 use client::Client;
 use credential::Credential;
 use error::{Failure, Kind};
-use login::Login;
+use login_file::Login;
 use serde_json::Value;
 
 use crate::bench;

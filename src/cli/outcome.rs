@@ -4,10 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::client::Client;
+use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind};
 use super::submission_log::SubmissionLog;
-use super::{Remote, job, output};
+use super::{Remote, output, wait};
 
 /// Maximum size of an output that is shown with its job, in bytes.
 const SHOWN_MAX: usize = 4 << 10;
@@ -95,7 +95,7 @@ pub(super) async fn show_one(
     }
     match (failure, job) {
         (Some(failure), _) => Err(failure),
-        (None, Some(job)) if waited => job::judge(&[job]),
+        (None, Some(job)) if waited => wait::judge(&[job]),
         (None, _) => Ok(()),
     }
 }
@@ -109,7 +109,7 @@ fn summary(job: &Value) -> Value {
 async fn show_output(client: &Client, job: &Value) -> Result<(), Failure> {
     let Some(id) = job["id"].as_str().filter(|_| job["state"] == "completed") else { return Ok(()) };
     // The job is complete, so an error while showing its result does not count.
-    let Ok(result) = client.call(&job::fresh(&format!("{}/result", job::job_path(id)))).await else { return Ok(()) };
+    let Ok(result) = client.call(&fresh(&format!("{}/result", job_path(id)))).await else { return Ok(()) };
     let bytes = result.body["output"].as_str().and_then(|text| BASE64.decode(text).ok());
     match bytes.as_deref().map(shown) {
         Some(Some(text)) => output::line(&format!("\noutput:\n{}", text.trim_end_matches('\n'))),
@@ -142,7 +142,7 @@ pub(super) fn show_many(
         return Err(Failure { message, hint, ..(*first).clone() });
     }
     let jobs: Vec<Value> = outcomes.iter().filter_map(|outcome| outcome.job.clone()).collect();
-    if waited { job::judge(&jobs) } else { Ok(()) }
+    if waited { wait::judge(&jobs) } else { Ok(()) }
 }
 
 /// Without a wait, the table has only columns that can differ: errors, and the keys of jobs that may have been

@@ -191,6 +191,26 @@ pub fn progress(total: u64, what: &'static str) -> ProgressBar {
     bar
 }
 
+/// Prints a message for the operator on standard error, so that standard output contains only the answer.
+pub(super) fn say(what: &str) {
+    let _ = writeln!(std::io::stderr(), "{what}");
+}
+
+/// In the two largest units that it has.
+pub(super) fn duration(seconds: u64) -> String {
+    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds} s"),
+        (0, 0, _) => format!("{minutes} min {} s", seconds % 60),
+        (0, ..) => format!("{hours} h {} min", minutes % 60),
+        _ => format!("{days} d {} h", hours % 24),
+    }
+}
+
+pub(super) fn milliseconds(ms: u64) -> String {
+    if ms < 1_000 { format!("{ms} ms") } else { duration(ms / 1_000) }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::client::{Call, Client};
 use super::error::Failure;
-use super::members::say;
+use super::output::say;
 use super::{Remote, output};
 
 /// The items of a list, and the cursor if there are more.

@@ -15,9 +15,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use super::award::{self, Deal, number, read};
-use super::client::Client;
+use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind, printable};
-use super::job::{fresh, job_path};
 use super::{Remote, output};
 use crate::api::receipt;
 use crate::domain::auction;

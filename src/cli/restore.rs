@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::backup::{cannot, given, open, refused as not_usable};
-use super::error::{Failure, Kind};
-use super::members::say;
+use super::backup::{given, open, refused as not_usable};
+use super::error::{Failure, Kind, cannot};
+use super::output::say;
 use super::start::{NodeArgs, refused, variables};
 use super::{Remote, output};
 use crate::backup::read::Backup;

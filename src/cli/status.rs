@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::error::Failure;
 use super::members;
-use super::output::{self, at, cell};
+use super::output::{self, at, cell, duration, milliseconds};
 
 pub(super) fn show(status: &Value) -> Result<(), Failure> {
     let rows = lines(status).into_iter().map(|(subject, told)| vec![subject.to_owned(), told]).collect();
@@ -71,21 +71,6 @@ fn counts(counts: &Value) -> String {
     let counts = counts.as_object().into_iter().flatten().filter(|(_, count)| **count != 0);
     let counts: Vec<String> = counts.map(|(state, count)| format!("{} {state}", cell(count))).collect();
     if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
-}
-
-/// In the two largest units that it has.
-fn duration(seconds: u64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds} s"),
-        (0, 0, _) => format!("{minutes} min {} s", seconds % 60),
-        (0, ..) => format!("{hours} h {} min", minutes % 60),
-        _ => format!("{days} d {} h", hours % 24),
-    }
-}
-
-pub(super) fn milliseconds(ms: u64) -> String {
-    if ms < 1_000 { format!("{ms} ms") } else { duration(ms / 1_000) }
 }
 
 #[cfg(test)]

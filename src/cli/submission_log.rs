@@ -8,8 +8,8 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::{Failure, Kind};
-use super::members::say;
 use super::output;
+use super::output::say;
 use crate::clock;
 use crate::domain::Digest;
 

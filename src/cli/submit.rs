@@ -12,12 +12,12 @@ use serde_json::{Map, Value, json};
 use super::client::{Call, Client};
 use super::error::Failure;
 use super::files::{self, Source};
-use super::members::say;
 use super::outcome::{self, Outcome};
+use super::output::say;
 use super::submission_log::{self, SubmissionLog};
 use super::suggested::Suggested;
 use super::unfinished::Unfinished;
-use super::{Remote, input_uri, job, output, wasm};
+use super::{Remote, input_uri, output, wait, wasm};
 use crate::clock;
 use crate::submission::spec_file;
 use crate::wire::wasm::Module;
@@ -318,7 +318,7 @@ async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, args: &Args) -> 
         let job = outcome.job.as_ref()?;
         Some((job["id"].as_str()?.to_owned(), job["submitted_index"].as_u64()))
     };
-    let limit = job::Limit::new(Duration::from_secs(args.wait_timeout));
+    let limit = wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let ended = wait_for(client, outcomes.iter().filter_map(accepted).collect(), limit).await;
     let waiting = outcomes.iter_mut().filter(|outcome| accepted(outcome).is_some());
     waiting.zip(ended).for_each(|(outcome, ended)| outcome.waited(ended));
@@ -329,21 +329,21 @@ async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, args: &Args) -> 
 pub(super) async fn wait_for(
     client: &Client,
     jobs: Vec<(String, Option<u64>)>,
-    limit: job::Limit,
+    limit: wait::Limit,
 ) -> Vec<Result<Value, Failure>> {
     let bar = output::progress(jobs.len() as u64, "waiting");
     let first = (jobs.len() == 1).then(|| jobs.first().map(|(id, _)| id.clone())).flatten();
     let waits = stream::iter(jobs).map(|(id, seen)| {
         let bar = bar.clone();
         async move {
-            let ended = job::wait(client, &id, seen, limit).await;
+            let ended = wait::wait(client, &id, seen, limit).await;
             bar.inc(1);
             ended
         }
     });
     let ended = tokio::select! {
         ended = waits.buffered(AT_ONCE).collect() => ended,
-        never = job::say_why_it_waits(client, first.as_deref()) => match never {},
+        never = wait::say_why_it_waits(client, first.as_deref()) => match never {},
     };
     bar.finish_and_clear();
     ended

@@ -256,7 +256,7 @@ fn the_time_limit_is_shared_by_all_jobs() {
     let client = client(&[&server.url], 1_000);
     let started = crate::clock::instant();
     block_on(async {
-        let limit = job::Limit::new(Duration::from_secs(1));
+        let limit = super::wait::Limit::new(Duration::from_secs(1));
         let jobs = (0..200).map(|number| (format!("j{number}"), None)).collect();
         let ended = submit::wait_for(&client, jobs, limit).await;
         assert!(ended.iter().all(|ended| ended.as_ref().is_err_and(|failure| failure.code() == 6)));

@@ -9,7 +9,7 @@ use std::io::{self, Read as _};
 use reqwest::{ClientBuilder, Identity, Url};
 
 use super::error::Failure;
-use super::members::say;
+use super::output::say;
 use crate::domain::PeerId;
 use crate::egress;
 use crate::operator_files::{check_path, mode_open_to_all};

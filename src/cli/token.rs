@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::client::{Call, Client, segment};
+use super::client::{Call, Client, fresh, segment};
 use super::error::{Failure, Kind};
-use super::job::fresh;
-use super::members::{rows, say, seconds};
+use super::members::{rows, seconds};
+use super::output::say;
 use super::suggested::Suggested;
 use super::{Remote, output};
 use crate::text_input::parse_duration;

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::files::Source;
-use super::login::user_file;
+use super::login_file::user_file;
 use crate::domain::{Digest, Timestamp};
 use crate::files;
 

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::client::{Call, Client, segment};
+use super::client::{Call, Client, fresh, job_path, segment};
 use super::error::{Failure, printable};
-use super::job::{self, fresh, job_path};
-use super::output;
+use super::{output, wait};
 use crate::clock;
 
 /// The history is read at least this often, even without events.
@@ -146,8 +145,8 @@ pub async fn job(client: &Client, id: &str, as_json: bool) -> Result<(), Failure
         for entry in shown.news(entries) {
             show(entry, as_json)?;
         }
-        if job::is_final(&job) {
-            return job::judge(&[job]);
+        if wait::is_final(&job) {
+            return wait::judge(&[job]);
         }
         // Waits for an event of this job, or for the time to read the history again.
         if let Ok(event) = tokio::time::timeout(REREAD_INTERVAL, events.next()).await {

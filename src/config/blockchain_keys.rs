@@ -2,8 +2,8 @@
 
 use super::Environment;
 use super::defaults::rpc_url;
+use super::key::{Const, Default, EMPTY, Key, OFF, always, flag, hidden, integer, list, word};
 use super::rule;
-use super::schema::{Const, Default, EMPTY, Key, OFF, always, flag, hidden, integer, list, word};
 
 const JOB_MANAGER: &str = "0x00bf025663b8a7c7e43393f082b10afe66bd9ddb06fb5e521e3adbcf693094bd";
 

@@ -1,7 +1,7 @@
 //! Defaults that depend on the environment.
 
 use super::Environment;
-use super::schema::Const;
+use super::key::Const;
 
 pub(super) fn data_dir(environment: Environment) -> Const {
     Const::Text(match environment {

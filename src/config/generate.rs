@@ -1,7 +1,8 @@
 //! Generates a complete, commented configuration file for an environment.
 
 use super::Environment;
-use super::schema::{Key, SECTIONS, keys};
+use super::key::Key;
+use super::schema::{SECTIONS, keys};
 
 /// Maximum width of a comment line.
 const WIDTH: usize = 100;

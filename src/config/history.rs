@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use super::schema::{Const, EMPTY, Key, always, hidden, integer, list, word};
+use super::key::{Const, EMPTY, Key, always, hidden, integer, list, word};
 use super::{rule, unless_empty};
 use crate::secret::Secret;
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
-use super::schema::{self, Key, Kind, Rule, SECTIONS, keys};
+use super::key::{Key, Kind, Rule};
+use super::schema::{self, SECTIONS, keys};
 use super::{Environment, Error, rule};
 use crate::operator_files;
 use crate::secret::redacted;

@@ -1,6 +1,6 @@
 //! The keys about membership: forming a cluster, joining one, elections, and the replacement of dead voters.
 
-use super::schema::{EMPTY, Key, OFF, flag, hidden, integer, list, word};
+use super::key::{EMPTY, Key, OFF, flag, hidden, integer, list, word};
 use super::{Config, rule};
 use crate::domain::membership::MEMBERS_MAX;
 use crate::mesh::Host;

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::schema::{self, Const, EMPTY, Key, OFF, always, flag, integer, word};
+use super::key::{self, Const, EMPTY, Key, OFF, always, flag, integer, word};
 use super::{Environment, rule};
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Graphite {
 
 pub(super) const ENABLED: Key = flag(
     "metrics.enabled",
-    schema::Default::By(|environment| Const::Bool(environment != Environment::Development)),
+    key::Default::By(|environment| Const::Bool(environment != Environment::Development)),
     "If false, /metrics has only the node's state, but no counters and histograms of what the node did.",
 );
 

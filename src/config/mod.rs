@@ -21,6 +21,7 @@ mod generate;
 mod history;
 mod jobs;
 mod kafka;
+mod key;
 mod layers;
 #[cfg(test)]
 #[path = "tests/manual.rs"]

@@ -1,6 +1,6 @@
 //! The section `[reputation]`: how much each event changes a worker's reputation.
 
-use super::schema::{Key, integer};
+use super::key::{Key, integer};
 use crate::domain::reputation::RULES;
 
 /// The largest possible change: from one end of the scale to the other.

@@ -1,7 +1,7 @@
 //! The keys about retention: finished jobs and copies of the state.
 
+use super::key::{EMPTY, Key, integer, word};
 use super::rule;
-use super::schema::{EMPTY, Key, integer, word};
 
 pub(super) const HOT: Key = integer(
     "jobs.hot",

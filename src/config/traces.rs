@@ -4,7 +4,7 @@ use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 
-use super::schema::{EMPTY, Key, hidden, integer, word};
+use super::key::{EMPTY, Key, hidden, integer, word};
 use super::{rule, unless_empty};
 use crate::secret::Secret;
 

@@ -30,7 +30,7 @@
 //! When Kafka is down, slow or refuses a batch, the batch is retried with exponential back-off. Nothing is dropped: the
 //! journal keeps the entries, and an alarm reports in time that they accumulate. Only a record that Kafka will never
 //! accept, because it is too long or the topic does not allow such records, is replaced: first by one without its
-//! output, then by a stub, and at last by a stub in the dead-letter topic, see [`record::RecordForm`]. If Kafka does
+//! output, then by a stub, and at last by a stub in the dead-letter topic, see [`form::RecordForm`]. If Kafka does
 //! not say which record of a batch it refuses, smaller batches are sent until that is clear. After any other failure
 //! records are sent one by one, and batches grow again as long as that succeeds. So a topic without write permission
 //! does not fill the other topics with duplicates.
@@ -44,6 +44,7 @@ mod alarms;
 mod batch;
 mod cursor;
 mod dead_letters;
+mod form;
 mod headers;
 mod record;
 mod sender;
@@ -75,7 +76,8 @@ use crate::telemetry::metrics;
 use self::alarms::{AlarmKind, Alarms};
 use self::batch::Batch;
 use self::cursor::Progress;
-use self::record::{RecordEncoder, RecordForm, Refused};
+use self::form::{RecordForm, Refused};
+use self::record::RecordEncoder;
 use self::sender::Sender;
 
 /// How many entries may be sent ahead of the committed cursor. A successor repeats at most about as many.

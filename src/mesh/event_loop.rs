@@ -3,6 +3,10 @@
 //! The loop passes events to their handlers and commands to the behaviours, and never waits or computes. Of requests it
 //! only opens the streams; their messages bypass it.
 
+mod gossip_events;
+mod outsiders;
+mod swarm_events;
+
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,10 +21,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use self::gossip_events::Unsent;
 use super::address_book::AddressBook;
 use super::behaviour::{Behaviour, BehaviourEvent};
 use super::gossip::{Gossip, Topics, ValidationResult};
-use super::gossip_events::Unsent;
 use super::identity::{from_libp2p, to_libp2p};
 use super::rate_limit::GossipLimiter;
 use super::shared::{Shared, count};
@@ -85,26 +89,26 @@ pub(super) struct Inputs {
 pub(super) struct EventLoop {
     pub(super) swarm: Swarm<Behaviour>,
     pub(super) shared: Arc<Shared>,
-    pub(super) address_book: AddressBook,
-    pub(super) network: String,
+    address_book: AddressBook,
+    network: String,
     max_connections: u32,
-    pub(super) topics: Topics,
-    pub(super) gossip_limiter: GossipLimiter,
-    pub(super) gossip: mpsc::Sender<Gossip>,
-    pub(super) verdicts: mpsc::Sender<ValidationResult>,
+    topics: Topics,
+    gossip_limiter: GossipLimiter,
+    gossip: mpsc::Sender<Gossip>,
+    verdicts: mpsc::Sender<ValidationResult>,
     waiting: HashMap<PeerId, Vec<Open>>,
-    pub(super) unsent: VecDeque<Unsent>,
+    unsent: VecDeque<Unsent>,
     blocked: VecDeque<(PeerId, Instant)>,
     /// The addresses of [`Command::Keep`], oldest first.
     kept: VecDeque<(PeerId, Multiaddr)>,
     members: BTreeSet<PeerId>,
     /// The last [`Shared::admitted`] that was handled.
-    pub(super) admitted: Option<Arc<BTreeSet<PeerId>>>,
+    admitted: Option<Arc<BTreeSet<PeerId>>>,
     /// Persistent peers of other networks, and the names of those networks.
-    pub(super) foreign: HashMap<PeerId, String>,
+    foreign: HashMap<PeerId, String>,
     /// Permits for concurrent dials, shared by all meshes of this process, and those that this mesh holds.
     pub(super) dials_left: Option<Arc<Semaphore>>,
-    pub(super) dials: HashMap<PeerId, OwnedSemaphorePermit>,
+    dials: HashMap<PeerId, OwnedSemaphorePermit>,
     slow_at: Instant,
     looked_at: Instant,
     pub(super) tick: Duration,

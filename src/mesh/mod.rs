@@ -13,7 +13,6 @@ mod event_loop;
 pub mod fetch;
 mod frame;
 mod gossip;
-mod gossip_events;
 mod gossip_filter;
 mod handle;
 mod hosts;
@@ -21,15 +20,14 @@ mod identity;
 mod inbound;
 mod learn_network;
 mod outbound;
-mod outsiders;
 mod pings;
 mod process_probe;
 mod rate_limit;
 mod shared;
 mod streams;
-mod swarm_events;
 #[cfg(test)]
 mod tests;
+mod token_bucket;
 
 pub use gossip::{Gossip, Validation};
 #[cfg(feature = "metrics")]

@@ -11,7 +11,7 @@ use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use super::rate_limit::Bucket;
+use super::token_bucket::Bucket;
 use super::{Lane, LaneStats, PeerView, Role, Stats, Topic, TopicStats};
 use crate::clock;
 use crate::domain::{PeerId, Timestamp};

@@ -23,7 +23,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::tree::Scan;
 use super::{Error, Inner};
 
 /// The tree of the seal. Trees of users never have a name that begins like this.
@@ -52,9 +51,14 @@ struct Seal {
 }
 
 impl ChecksumLedger {
-    /// Computes the sum of the existing values, and compares it. `promised`: the last batch that was acknowledged as
-    /// durable.
-    pub(super) fn open(db: &sled::Db, promised: u64, dir: &Path) -> Result<Self, Error> {
+    /// Compares the seal with the existing values, whose sum `sum_of` computes. `promised`: the last batch that was
+    /// acknowledged as durable.
+    pub(super) fn open(
+        db: &sled::Db,
+        promised: u64,
+        dir: &Path,
+        sum_of: fn(&sled::Db, &Path) -> Result<u64, Error>,
+    ) -> Result<Self, Error> {
         let read = |e| Error::sled("read seal", dir, e);
         let tree = db.open_tree(TREE).map_err(read)?;
         let seal = match tree.get(KEY).map_err(read)? {
@@ -145,19 +149,6 @@ fn mix(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-/// Reads and verifies every value of every tree, and returns their sum.
-fn sum_of(db: &sled::Db, dir: &Path) -> Result<u64, Error> {
-    let mut sum = 0u64;
-    for name in db.tree_names() {
-        if is_seal(&name) || name == db.name() {
-            continue;
-        }
-        let tree = db.open_tree(&name).map_err(|e| Error::sled("read", dir, e))?;
-        sum = sum.wrapping_add(Scan::new(&tree, dir).sum()?);
-    }
-    Ok(sum)
-}
-
 fn encode(seal: Seal) -> Vec<u8> {
     let mut bytes = [seal.number, seal.before, seal.after].map(u64::to_be_bytes).concat();
     let crc = crc32fast::hash(&bytes);
@@ -187,7 +178,7 @@ mod tests {
         let db = sled::Config::new().path(dir.path()).open().unwrap();
         let cut_off = Seal { number: 5, before: 0, after: 77 };
         db.open_tree(TREE).unwrap().insert(KEY, encode(cut_off).as_slice()).unwrap();
-        let ledger = ChecksumLedger::open(&db, 4, dir.path()).unwrap();
+        let ledger = ChecksumLedger::open(&db, 4, dir.path(), crate::storage::tree::sum_of).unwrap();
         assert_eq!(ledger.taken().load(Ordering::Acquire), 4, "else the next start finds less than was promised");
     }
 }

@@ -8,6 +8,9 @@ use std::path::Path;
 use super::Error;
 use crate::files;
 
+/// sled's own directory. Its log is the file `db` in it.
+pub(super) const DB: &str = "db";
+
 /// Creates `dir` and its missing parents, each durable in its parent, and accessible only to their owner.
 pub(super) fn create(dir: &Path) -> Result<(), Error> {
     let parent = files::parent(dir);

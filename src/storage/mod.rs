@@ -215,7 +215,7 @@ impl Store {
     /// Bytes used on disk by the trees and by [`Self::file_dir`], without the ballast. Blocking: reads the size of
     /// every file.
     pub fn used_bytes(&self) -> u64 {
-        dirs::used_bytes(&self.inner.dir.join(open::DB)) + dirs::used_bytes(&self.inner.files)
+        dirs::used_bytes(&self.inner.dir.join(dirs::DB)) + dirs::used_bytes(&self.inner.files)
     }
 
     /// Number and duration of recent barriers.

@@ -20,10 +20,11 @@ use tracing::warn;
 
 use super::ballast::{self, Ballast};
 use super::checksum_seal::ChecksumLedger;
+use super::dirs::DB;
 use super::durable_mark::{self, Mark};
 use super::identity::Identity;
 use super::sync::{Syncer, Thread};
-use super::{Error, Inner, Store, WAY_OUT, dirs, interrupted, segments};
+use super::{Error, Inner, Store, WAY_OUT, dirs, interrupted, segments, tree};
 use crate::clock;
 use crate::domain::NodeId;
 
@@ -32,13 +33,6 @@ pub const BALLAST_DEFAULT: u64 = 64 << 20;
 
 /// Size of the ballast where disks are small and stores are many.
 pub(super) const BALLAST_SMALL: u64 = 16 << 20;
-
-/// sled's own directory. Its log is the file `db` in it.
-pub(super) const DB: &str = "db";
-
-/// Keeps a leaf of 17 chunks (see `tree.rs`) below a quarter of a segment, above which sled moves it to a separate
-/// file. Fixed for the life of a store.
-pub(super) const SEGMENT_BYTES: usize = 4 << 20;
 
 const CACHE_BYTES: u64 = 32 << 20;
 
@@ -286,7 +280,7 @@ fn verify(dir: &Path, db: &sled::Db, found: Option<Identity>, owner: NodeId) -> 
         Err(error) if complete => return Err(error),
         mark => mark.ok().flatten(),
     };
-    let ledger = ChecksumLedger::open(db, mark.as_ref().map_or(0, Mark::through), dir)?;
+    let ledger = ChecksumLedger::open(db, mark.as_ref().map_or(0, Mark::through), dir, tree::sum_of)?;
     let mark = match mark {
         Some(mark) => mark,
         None if ledger.is_empty() => Mark::create(dir, identity.incarnation)?,
@@ -314,7 +308,7 @@ fn create(dir: &Path, db: &sled::Db, owner: NodeId) -> Result<Verified, Error> {
     }
     let identity = Identity::new(owner);
     identity.write_inside(db, dir)?;
-    let ledger = ChecksumLedger::open(db, 0, dir)?;
+    let ledger = ChecksumLedger::open(db, 0, dir, tree::sum_of)?;
     db.flush().map_err(|e| Error::sled("flush", dir, e))?;
     open_log(dir)?.sync_all().map_err(|e| Error::io("sync", dir, e))?;
     interrupted::sync_settings(&dir.join(DB))?;
@@ -380,7 +374,7 @@ fn open_unlocked(dir: &Path) -> Result<sled::Db, Failed> {
 fn open_sled(dir: &Path) -> Result<sled::Db, Failed> {
     let config = sled::Config::new()
         .path(dir.join(DB))
-        .segment_size(SEGMENT_BYTES)
+        .segment_size(segments::SEGMENT_BYTES)
         .cache_capacity(CACHE_BYTES)
         .flush_every_ms(None);
     match catch(|| config.open()) {

@@ -20,7 +20,9 @@
 
 use sled::LogKind;
 
-use super::open::SEGMENT_BYTES;
+/// Keeps a leaf of 17 chunks (see `tree.rs`) below a quarter of a segment, above which sled moves it to a separate
+/// file. Fixed for the life of a store.
+pub(super) const SEGMENT_BYTES: usize = 4 << 20;
 
 /// Bytes of one message that fills a segment. sled moves messages above a quarter of a segment to separate files.
 const FILLER: usize = SEGMENT_BYTES / 16;

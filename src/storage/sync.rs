@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tracing::error;
 
 use super::durable_mark::Mark;
-use super::{Error, SyncStats, open, segments};
+use super::{Error, SyncStats, dirs, segments};
 use crate::clock;
 use crate::tasks::Tasks;
 
@@ -114,7 +114,7 @@ impl Thread {
         let mut worker = Worker {
             db,
             dir: dir.to_owned(),
-            blobs: dir.join(open::DB).join("blobs"),
+            blobs: dir.join(dirs::DB).join("blobs"),
             syncer,
             taken,
             mark,

@@ -334,6 +334,19 @@ fn wrong_bytes(tree: &[u8], key: &[u8], dir: &Path) -> Error {
     ))
 }
 
+/// Reads and verifies every value of every tree, and returns their sum.
+pub(super) fn sum_of(db: &sled::Db, dir: &Path) -> Result<u64, Error> {
+    let mut sum = 0u64;
+    for name in db.tree_names() {
+        if checksum_seal::is_seal(&name) || name == db.name() {
+            continue;
+        }
+        let tree = db.open_tree(&name).map_err(|e| Error::sled("read", dir, e))?;
+        sum = sum.wrapping_add(Scan::new(&tree, dir).sum()?);
+    }
+    Ok(sum)
+}
+
 /// Reads a whole tree, to compute its part of the checksum.
 pub(super) struct Scan<'a> {
     tree: &'a sled::Tree,

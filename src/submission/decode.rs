@@ -10,7 +10,6 @@ use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, Visitor};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
 
-use super::serialized::is_utf16;
 use crate::text_input::misplaced_character;
 
 /// The end of the message about a repeated field.
@@ -265,6 +264,11 @@ fn offered(found: &str) -> String {
         "sequence" => "an array".to_owned(),
         other => other.replace('`', "").chars().take(80).collect(),
     }
+}
+
+/// Whether the value has a UTF-16 byte-order mark, or is a JSON object in UTF-16 without one.
+pub(super) fn is_utf16(value: &[u8]) -> bool {
+    matches!(value, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', 0, ..])
 }
 
 #[cfg(test)]

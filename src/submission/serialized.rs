@@ -5,6 +5,7 @@
 //! protobuf.
 
 use super::Rejected;
+use super::decode::is_utf16;
 use super::rejected::code;
 
 /// Length of the prefix in bytes: a 0 and the schema's id.
@@ -72,11 +73,6 @@ fn describe(rejected: &Rejected, value: &[u8]) -> Option<&'static str> {
             _ => is_text(value).then_some("it is plain text: send a JSON object, or protobuf"),
         },
     }
-}
-
-/// Whether the value has a UTF-16 byte-order mark, or is a JSON object in UTF-16 without one.
-pub(super) fn is_utf16(value: &[u8]) -> bool {
-    matches!(value, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', 0, ..])
 }
 
 fn is_text(value: &[u8]) -> bool {

@@ -1,7 +1,7 @@
 //! Metrics of scheduled backups.
 
+use super::gauges::Backup;
 use super::metric::{Metric, Unit, Value};
-use super::metrics::Backup;
 
 pub(super) fn figures(backup: &Backup) -> Vec<Metric> {
     let one = |name, unit, help, value| Metric::one(name, unit, help, value);

@@ -1,9 +1,9 @@
 //! Metrics of the chain.
 
 use super::alarms;
+use super::gauges::Chain;
 use super::histogram::as_f64;
 use super::metric::{Labels, Metric, Unit, Value};
-use super::metrics::Chain;
 
 pub(super) fn figures(chain: &Chain) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::one(name, Unit::None, help, Value::Gauge(value));

@@ -111,7 +111,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
-    use super::super::metrics::Gauges;
+    use super::super::gauges::Gauges;
     use super::*;
     use crate::tasks::Tasks;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value as Json, json};
 
+use super::gauges::Gauges;
 use super::histogram::as_f64;
-use super::metrics::Gauges;
 use super::process::Process;
 use super::topic_rates::{self, Traffic};
 use crate::clock;

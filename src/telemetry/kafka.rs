@@ -1,9 +1,9 @@
 //! Metrics of Kafka.
 
 use super::alarms;
+use super::gauges::{Kafka, KafkaPartition};
 use super::histogram::as_f64;
 use super::metric::{Labels, Metric, Unit, Value};
-use super::metrics::{Kafka, KafkaPartition};
 
 pub(super) fn figures(kafka: &Kafka) -> Vec<Metric> {
     let one = |name, help, value| Metric::one(name, Unit::None, help, gauge(value));

@@ -77,7 +77,8 @@ mod tests {
     use serde_json::Value as Json;
 
     use super::super::database;
-    use super::super::metrics::{self, Backup, Chain, Follower, Gauges, Kafka, KafkaPartition};
+    use super::super::gauges::{Backup, Chain, Follower, Gauges, Kafka, KafkaPartition};
+    use super::super::metrics;
     use super::super::topic_rates::{Topics, Traffic};
 
     const MANUAL: &str = include_str!("../../docs/operations/monitoring.md");

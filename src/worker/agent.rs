@@ -3,6 +3,8 @@
 //! It reads messages from the mesh, takes assignments, checks leases, and sends heartbeats and bids. It never waits for
 //! a disk, a process or a coordinator; other tasks do (`attempt`, `reporter`, `registrar`).
 
+mod coordinator_requests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,9 +17,9 @@ use super::Settings;
 use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
 use super::bidder::{self, WorkerCapacity};
-use super::coordinator_requests;
 use super::coordinators::Coordinators;
-use super::failure_pause::{FAILURE_PAUSE, FailurePauses, Unable};
+use super::executor::Unable;
+use super::failure_pause::{FAILURE_PAUSE, FailurePauses};
 use super::heartbeat::{HeartbeatTimer, Status};
 use super::machine::Gauge;
 use super::output_server::OutputServer;

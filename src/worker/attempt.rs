@@ -8,8 +8,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::executor::{Attempt, AttemptResult, Executor, Failure, OutputPolicy};
-use super::failure_pause::Unable;
+use super::executor::{Attempt, AttemptResult, Executor, Failure, OutputPolicy, Unable};
 use super::inputs::{self, Inputs};
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use super::transfer_settings;
 use crate::domain::Price;
 use crate::domain::worker::Tee;
 use crate::{operator_files, text_input};
@@ -45,8 +44,8 @@ pub struct File {
     pub bidding: Bidding,
     pub limits: Limits,
     pub wasm: Wasm,
-    pub inputs: transfer_settings::Inputs,
-    pub outputs: transfer_settings::Outputs,
+    pub inputs: Inputs,
+    pub outputs: Outputs,
     pub log: Log,
     pub jobs: BTreeMap<String, Job>,
 }
@@ -181,6 +180,50 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self { max_input_bytes: 512 * 1024, max_output_bytes: 100 << 20, max_run_secs: 86_400, refused_clients: vec![] }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Inputs {
+    pub schemes: Vec<String>,
+    pub file_roots: Vec<PathBuf>,
+    pub allow_private: bool,
+    pub ca_file: PathBuf,
+    pub max_bytes: u64,
+    pub cache_bytes: u64,
+    pub connect_secs: u64,
+    pub idle_secs: u64,
+    pub total_secs: u64,
+}
+
+impl Default for Inputs {
+    fn default() -> Self {
+        Self {
+            schemes: vec![],
+            file_roots: vec![],
+            allow_private: false,
+            ca_file: PathBuf::new(),
+            max_bytes: 100 << 20,
+            cache_bytes: 2 << 30,
+            connect_secs: 10,
+            idle_secs: 30,
+            total_secs: 600,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Outputs {
+    pub inline_bytes: u64,
+    pub store_bytes: u64,
+    pub keep_hours: u64,
+}
+
+impl Default for Outputs {
+    fn default() -> Self {
+        Self { inline_bytes: 256 * 1024, store_bytes: 10 << 30, keep_hours: 168 }
     }
 }
 

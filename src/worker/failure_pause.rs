@@ -7,21 +7,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::bidder::JobTypeTerms;
+use super::executor::Unable;
 
 /// How long a pause lasts.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(10);
-
-/// What a failure means for other jobs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Unable {
-    /// Nothing: only this job is affected.
-    #[default]
-    Nothing,
-    /// No other job of this type can be run either: its program is broken, or its server is down.
-    JobType,
-    /// No job at all can be run.
-    Worker,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct FailurePauses {

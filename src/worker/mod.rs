@@ -23,7 +23,6 @@ pub mod blob_store;
 mod cgroup;
 pub mod config;
 mod coordinator_client;
-mod coordinator_requests;
 mod coordinators;
 mod exec_error;
 pub mod executor;

@@ -4,9 +4,7 @@ use std::error::Error as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::config::{self, Layered};
+use super::config::{self, Inputs, Layered};
 use super::inputs::Policy;
 use crate::egress::{self, Authority};
 
@@ -18,50 +16,6 @@ const INLINE_MAX: u64 = 512 * 1024;
 
 /// Far above any real disk, and low enough that sums do not overflow.
 const BYTES_MAX: u64 = 1 << 40;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Inputs {
-    pub schemes: Vec<String>,
-    pub file_roots: Vec<PathBuf>,
-    pub allow_private: bool,
-    pub ca_file: PathBuf,
-    pub max_bytes: u64,
-    pub cache_bytes: u64,
-    pub connect_secs: u64,
-    pub idle_secs: u64,
-    pub total_secs: u64,
-}
-
-impl Default for Inputs {
-    fn default() -> Self {
-        Self {
-            schemes: vec![],
-            file_roots: vec![],
-            allow_private: false,
-            ca_file: PathBuf::new(),
-            max_bytes: 100 << 20,
-            cache_bytes: 2 << 30,
-            connect_secs: 10,
-            idle_secs: 30,
-            total_secs: 600,
-        }
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Outputs {
-    pub inline_bytes: u64,
-    pub store_bytes: u64,
-    pub keep_hours: u64,
-}
-
-impl Default for Outputs {
-    fn default() -> Self {
-        Self { inline_bytes: 256 * 1024, store_bytes: 10 << 30, keep_hours: 168 }
-    }
-}
 
 /// The checked settings.
 #[derive(Clone, Debug)]

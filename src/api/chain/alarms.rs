@@ -14,6 +14,12 @@ use crate::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
 
 pub type Alarm = SystemAlarm<Summary>;
 
+impl Summary {
+    pub fn alarms(&self) -> Vec<Alarm> {
+        Alarm::all(self)
+    }
+}
+
 impl Monitored for Summary {
     const SCHEMA: &'static str = "ChainAlarm";
     const ALARMS: &'static [(&'static str, Check<Self>)] = &[

@@ -8,6 +8,7 @@ mod admin;
 mod alarms;
 mod dead_letters;
 mod events;
+mod gauges;
 mod jobs;
 mod metrics;
 mod status;

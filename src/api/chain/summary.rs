@@ -7,7 +7,6 @@
 //! Status, health, alarms and metrics are all made from one [`Summary`], so that they can not disagree. Unknown values
 //! are `None`, never 0.
 
-use super::alarms::Alarm;
 use crate::api::Context;
 use crate::chain;
 use crate::clock;
@@ -15,7 +14,6 @@ use crate::domain::chain::{DeadLetter, ESCROW_LOW, SettlementTarget, Totals};
 use crate::domain::journal::Sink;
 use crate::domain::sink_backlog::Backlog;
 use crate::domain::{JobState, State, Timestamp};
-use crate::telemetry::{alarms, metrics};
 
 /// This node's configuration for the chain, and its view of it.
 #[derive(Clone, Debug)]
@@ -110,38 +108,9 @@ impl Summary {
         self.own.as_ref().map_or("disabled", |own| own.view.state.as_str())
     }
 
-    pub fn alarms(&self) -> Vec<Alarm> {
-        Alarm::all(self)
-    }
-
     /// Number of all transactions that were ever prepared.
     pub fn prepared(&self) -> u64 {
         let Totals { succeeded, reverted, abandoned, .. } = self.totals;
         succeeded.saturating_add(reverted).saturating_add(abandoned).saturating_add(self.waiting)
-    }
-
-    /// The summary as metrics.
-    pub fn gauges(&self) -> metrics::Chain {
-        let view = self.own.as_ref().map(|own| &own.view);
-        let account = view.and_then(|view| view.account.as_ref());
-        let Totals { succeeded, reverted, abandoned, calls, fees, reasons, arrived, refused } = &self.totals;
-        metrics::Chain {
-            connected: view.map(|view| matches!(view.state, chain::State::Connected | chain::State::Paused)),
-            block: view.and_then(|view| view.block).map(|block| block.number),
-            balance: account.map(|account| super::amount(account.balance)).and_then(|digits| digits.parse().ok()),
-            outcomes: [("succeeded", *succeeded), ("reverted", *reverted), ("abandoned", *abandoned)],
-            reverts: reasons.iter().map(|(reason, count)| (reason.to_string(), *count)).collect(),
-            calls: *calls,
-            fees: *fees,
-            arrived: *arrived,
-            refused: *refused,
-            waiting: self.waiting,
-            again: self.again,
-            parked: self.parked,
-            unsettled: self.unsettled,
-            epoch: self.epoch,
-            cursor: self.cursor,
-            alarms: alarms::gauges(self),
-        }
     }
 }

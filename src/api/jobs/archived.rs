@@ -6,7 +6,7 @@
 //! where to continue.
 
 use super::body::JobBody;
-use super::read::Filter;
+use super::filter::Filter;
 use crate::api::pagination::Page;
 use crate::api::problem::Problem;
 use crate::consensus::Client;

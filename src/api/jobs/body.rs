@@ -4,6 +4,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::callback::CallbackBody;
+use super::error_body::ErrorBody;
 use super::runs::RunBody;
 use crate::api::award::WeightsBody;
 use crate::api::json_format;
@@ -89,13 +90,6 @@ pub struct JobBody {
     /// history keeps them.
     #[schema(pattern = "^(nodes|history)$")]
     kept_by: &'static str,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobError)]
-pub struct ErrorBody {
-    pub code: String,
-    pub detail: String,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -230,12 +224,6 @@ impl JobBody {
     #[must_use]
     pub fn old_if(self, is_old: bool) -> Self {
         if is_old { Self { kept_by: "history", ..self } } else { self }
-    }
-}
-
-impl ErrorBody {
-    pub fn of(error: &crate::domain::job::JobError) -> Self {
-        Self { code: error.code.clone(), detail: error.detail.clone() }
     }
 }
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::body::{JobBody, JobList};
-use super::read::Filter;
+use super::filter::Filter;
 use crate::api::pagination::{Page, after};
 use crate::api::problem::Problem;
 use crate::api::request::Request;

@@ -31,7 +31,8 @@ use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};
 use relaxations::ChangeBody;
 
-use super::body::{ErrorBody, TransitionBody};
+use super::body::TransitionBody;
+use super::error_body::ErrorBody;
 use super::read::unknown;
 use super::runs::{RunBody, progress};
 use crate::api::award::AwardBody;

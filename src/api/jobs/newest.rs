@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::body::JobBody;
-use super::read::Filter;
+use super::filter::Filter;
 use crate::api::pagination::Page;
 use crate::domain::{Job, State};
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::body::ErrorBody;
+use super::error_body::ErrorBody;
 use crate::api::json_format;
 use crate::domain::Job;
 use crate::domain::run::{Run, Vote};

@@ -14,6 +14,12 @@ const DELAY_MAX_MS: u64 = 60_000;
 
 pub type Alarm = SystemAlarm<Summary>;
 
+impl Summary {
+    pub fn alarms(&self) -> Vec<Alarm> {
+        Alarm::all(self)
+    }
+}
+
 impl Monitored for Summary {
     const SCHEMA: &'static str = "KafkaAlarm";
     const ALARMS: &'static [(&'static str, Check<Self>)] = &[

@@ -6,6 +6,7 @@
 mod admin;
 mod alarms;
 mod dead_letters;
+mod gauges;
 mod summary;
 #[cfg(test)]
 mod tests;

@@ -11,14 +11,11 @@ use std::collections::BTreeMap;
 use crate::domain::journal::Sink;
 use crate::domain::kafka::{Intake, OutputTopic, Partition};
 use crate::domain::sink_backlog::Backlog;
-use crate::domain::state::LIMITS;
 use crate::domain::{State, Timestamp};
 use crate::kafka::{self, Topics};
-use crate::telemetry::alarms::{self, DutyAlarm};
-use crate::telemetry::metrics;
+use crate::telemetry::alarms::DutyAlarm;
 use crate::telemetry::topic_rates::Traffic;
 
-use super::alarms::Alarm;
 use crate::api::Context;
 
 /// This node's connection to Kafka, and how it is configured.
@@ -130,10 +127,6 @@ impl Summary {
         self.own.as_ref().map_or("disabled", |own| own.state)
     }
 
-    pub fn alarms(&self) -> Vec<Alarm> {
-        Alarm::all(self)
-    }
-
     /// Number of unread records of all partitions; `None` if it is not known for one of them.
     pub fn lag(&self) -> Option<u64> {
         self.readings.iter().map(Reading::lag).sum()
@@ -161,31 +154,6 @@ impl Summary {
             add(&topics.dead_letters(), 0, self.published(OutputTopic::DeadLetters));
         }
         topics
-    }
-
-    /// The summary as metrics.
-    pub fn gauges(&self) -> metrics::Kafka {
-        metrics::Kafka {
-            connected: self.own.as_ref().map(|own| own.state == "connected"),
-            partitions: self.readings.iter().map(partition_gauges).collect(),
-            lag: self.own.as_ref().and_then(|_| self.lag()),
-            letters: self.letters,
-            letter_bytes: self.letter_bytes,
-            undelivered: self.undelivered,
-            undelivered_limit: LIMITS.journal_max as u64,
-            cursor: self.cursor,
-            topics: self.traffic(),
-            alarms: alarms::gauges(self),
-        }
-    }
-}
-
-fn partition_gauges(reading: &Reading) -> metrics::KafkaPartition {
-    metrics::KafkaPartition {
-        topic: reading.partition.topic.to_string(),
-        number: reading.partition.number,
-        next: reading.intake.map(|intake| intake.next),
-        lag: reading.lag(),
     }
 }
 

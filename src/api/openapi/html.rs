@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 use super::super::problem::Code;
-use super::super::route::{BodySpec, Route};
+use super::super::request::BodySpec;
+use super::super::route::Route;
 use super::{codes, fields, tag};
 use crate::api::access::Need;
 

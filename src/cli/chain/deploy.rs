@@ -7,7 +7,7 @@ use super::session::{Session, failed};
 use crate::chain::deploy::{Deployed, Plan, Step, deploy};
 use crate::chain::keys::ACCOUNT_CLASS;
 use crate::cli::error::Failure;
-use crate::cli::members::say;
+use crate::cli::output::say;
 use crate::cli::{Remote, output};
 use crate::domain::chain::{Felt, U256};
 

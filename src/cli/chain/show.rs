@@ -2,10 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::client::{Call, Client, segment};
+use crate::cli::client::{Call, Client, fresh, segment};
 use crate::cli::error::Failure;
 use crate::cli::external::{each, show, show_with_lists, status, with_query};
-use crate::cli::job::fresh;
 use crate::cli::pages::pages;
 use crate::cli::{Remote, output};
 

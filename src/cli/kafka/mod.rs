@@ -12,10 +12,9 @@ mod tail;
 
 use serde_json::{Value, json};
 
-use super::client::{Call, Client, segment};
+use super::client::{Call, Client, fresh, segment};
 use super::error::Failure;
 use super::external::{each, show, status, with_query};
-use super::job::fresh;
 use super::pages::pages;
 use super::{Remote, idle, output};
 

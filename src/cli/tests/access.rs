@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{Asked, Reply, Server, client, problem};
 use crate::cli::client::{Call, Client};
 use crate::cli::credential::{Credential, choose};
-use crate::cli::login::Login;
+use crate::cli::login_file::Login;
 use crate::cli::{Cli, Remote, block_on, run};
 use crate::secret::Secret;
 use crate::tasks::Tasks;

@@ -4,7 +4,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::schema::{Key, Kind, SECTIONS, keys};
+use super::key::{Key, Kind};
+use super::schema::{SECTIONS, keys};
 use super::{Environment, generate};
 
 const INTRODUCTION: &str = "\

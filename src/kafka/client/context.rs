@@ -15,7 +15,7 @@ use rdkafka::message::{DeliveryResult, Message as _};
 use rdkafka::producer::ProducerContext;
 use tracing::{debug, trace};
 
-use super::producer::Ticket;
+use super::batch::Ticket;
 
 /// The maximum length of a stored reason, in bytes.
 const REASON_MAX: usize = 300;

@@ -1,11 +1,13 @@
 //! The Kafka client. Only this folder may use the client crate `rdkafka`.
 
 mod admin;
+mod batch;
 mod blocking;
 pub mod broker;
 mod context;
 mod errors;
 mod metadata;
+mod partitions;
 mod probe;
 mod producer;
 mod reader;

@@ -12,14 +12,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, Headers, Message};
-use rdkafka::{Offset, TopicPartitionList};
 use tokio::task::JoinHandle;
 
 use super::blocking::{Deadline, STEP_MAX, run_blocking};
 use super::context::ClientCallbacks;
+use super::partitions::{names, offsets, partition, signed};
 use super::truncation::{self, Epochs};
 use super::{errors, metadata, settings};
 use crate::domain::kafka::{Header, Partition};
@@ -372,10 +373,6 @@ fn positions(consumer: &BaseConsumer<ClientCallbacks>) -> (BTreeMap<Partition, u
     (positions, epochs)
 }
 
-pub(super) fn partition(topic: &str, number: i32) -> Partition {
-    Partition { topic: topic.into(), number: u32::try_from(number).unwrap_or_default() }
-}
-
 fn record(message: &BorrowedMessage<'_>) -> Record {
     let (headers, unreadable_headers) = headers(message);
     Record {
@@ -408,26 +405,4 @@ fn headers(message: &BorrowedMessage<'_>) -> (Vec<Header>, usize) {
         }
     }
     (headers, unreadable)
-}
-
-pub(super) fn offsets(at: &[(Partition, u64)]) -> Result<TopicPartitionList, Error> {
-    let mut list = TopicPartitionList::with_capacity(at.len());
-    for (partition, offset) in at {
-        let offset = Offset::Offset(i64::try_from(*offset).unwrap_or(i64::MAX));
-        list.add_partition_offset(&partition.topic, signed(partition.number), offset)
-            .map_err(|error| errors::of(&error, None, &partition.topic))?;
-    }
-    Ok(list)
-}
-
-fn names(partitions: &[Partition]) -> TopicPartitionList {
-    let mut list = TopicPartitionList::with_capacity(partitions.len());
-    for partition in partitions {
-        list.add_partition(&partition.topic, signed(partition.number));
-    }
-    list
-}
-
-pub(super) fn signed(number: u32) -> i32 {
-    i32::try_from(number).unwrap_or(i32::MAX)
 }

@@ -17,9 +17,10 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
+use super::batch::Batch;
 use super::blocking::{Deadline, run_blocking};
 use super::context::ClientCallbacks;
-use super::producer::{Batch, RecordProducer, ended, hand_over};
+use super::producer::{RecordProducer, ended, hand_over};
 use super::{errors, metadata, settings};
 use crate::kafka::catch_panic::guarded;
 use crate::kafka::{Error, Handle, Message, Options, Watermark, WatermarkStatus};

@@ -20,7 +20,7 @@ use rdkafka::message::Message;
 
 use super::blocking::{Deadline, STEP_MAX};
 use super::context::ClientCallbacks;
-use super::reader::{offsets, partition, signed};
+use super::partitions::{offsets, partition, signed};
 use super::{errors, settings};
 use crate::clock;
 use crate::domain::kafka::Partition;

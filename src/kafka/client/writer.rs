@@ -10,8 +10,9 @@ use std::time::Duration;
 use rdkafka::producer::Producer;
 use tokio::sync::oneshot;
 
+use super::batch::Batch;
 use super::blocking::{Deadline, run_blocking};
-use super::producer::{Batch, RecordProducer, ended, hand_over};
+use super::producer::{RecordProducer, ended, hand_over};
 use super::{metadata, settings};
 use crate::kafka::{Error, Handle, Message, RecordPosition};
 

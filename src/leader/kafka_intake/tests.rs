@@ -17,7 +17,7 @@ use crate::kafka::broker::Broker;
 use crate::kafka::{Delivery, Handle, Message, Mode, Options, Security, Start, Timing, Topics, hostile, read_two_more};
 use crate::submission::json_format;
 use crate::tasks::Tasks;
-use crate::telemetry::metrics;
+use crate::telemetry::{gauges, metrics};
 
 use super::{Duty, session};
 
@@ -321,7 +321,7 @@ async fn records_without_a_value_are_skipped() {
 
 /// The metric `ciro_kafka_intake_total{outcome="no_value"}` of this process.
 fn without_value() -> f64 {
-    let shown = metrics::render_json(&metrics::Gauges::default());
+    let shown = metrics::render_json(&gauges::Gauges::default());
     let samples = shown["metrics"]["ciro_kafka_intake_total"]["samples"].as_array().cloned().unwrap_or_default();
     let sample = samples.iter().find(|sample| sample["labels"]["outcome"] == "no_value");
     sample.and_then(|sample| sample["value"].as_f64()).unwrap_or_default()

@@ -11,11 +11,11 @@
 //! Headers with the names used here, which a record has if it was copied from a dead-letter topic, are replaced and not
 //! repeated.
 
+use super::form::{RecordForm, Refused};
 use super::headers::{cut, text, why};
-use super::record::{RecordEncoder, RecordForm, Refused};
 use crate::domain::Timestamp;
 use crate::domain::kafka::{DeadLetter, Header, QueuedDeadLetter};
-use crate::kafka::Message;
+use crate::kafka::{Message, Topics};
 use crate::submission::json_format::time;
 use crate::submission::record::{Parts, is_named, position_key};
 
@@ -28,9 +28,14 @@ const LEFT_OUT: &str = "dlq.value.left_out";
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// The record of a dead letter for the dead-letter topic.
-pub(super) fn dead_letter_record(dead: &QueuedDeadLetter, encoder: &RecordEncoder, form: &RecordForm) -> Message {
+pub(super) fn dead_letter_record(
+    dead: &QueuedDeadLetter,
+    topics: &Topics,
+    cluster: &str,
+    form: &RecordForm,
+) -> Message {
     let letter = &*dead.letter;
-    let mut ours = describing_headers(dead, &encoder.cluster);
+    let mut ours = describing_headers(dead, cluster);
     let (key, value, theirs) = match form {
         RecordForm::Full => (letter.key.clone(), letter.value.clone(), letter.headers.as_slice()),
         RecordForm::WithoutOutput => (letter.key.clone(), None, letter.headers.as_slice()),
@@ -45,7 +50,7 @@ pub(super) fn dead_letter_record(dead: &QueuedDeadLetter, encoder: &RecordEncode
         ours.push(text(LEFT_OUT, &left_out.max(letter.left_out).to_string()));
     }
     Message {
-        topic: encoder.topics.dead_letters(),
+        topic: topics.dead_letters(),
         partition: Some(PARTITION),
         key,
         value,
@@ -55,17 +60,17 @@ pub(super) fn dead_letter_record(dead: &QueuedDeadLetter, encoder: &RecordEncode
 
 /// The record that puts a dead letter back into the job topic. If the broker refuses it even without the added headers,
 /// a stub that says so goes to the dead-letter topic.
-pub(super) fn replay_record(dead: &QueuedDeadLetter, encoder: &RecordEncoder, form: &RecordForm) -> Message {
+pub(super) fn replay_record(dead: &QueuedDeadLetter, topics: &Topics, cluster: &str, form: &RecordForm) -> Message {
     let letter = &*dead.letter;
     let ours = match form {
         RecordForm::Stub(_) | RecordForm::DeadLetter(_) | RecordForm::Skipped => {
-            return dead_letter_record(dead, encoder, form);
+            return dead_letter_record(dead, topics, cluster, form);
         }
         RecordForm::Full => replay_headers(letter, dead.failed_at),
         RecordForm::WithoutOutput => idempotency_header(letter).into_iter().collect(),
     };
     Message {
-        topic: encoder.topics.jobs.clone(),
+        topic: topics.jobs.clone(),
         partition: None,
         key: letter.key.clone(),
         value: letter.value.clone(),
@@ -74,13 +79,13 @@ pub(super) fn replay_record(dead: &QueuedDeadLetter, encoder: &RecordEncoder, fo
 }
 
 /// The stub of a record, for the dead-letter topic, because the record's own topic refuses even the stub.
-pub(super) fn for_dead_letter_topic(stub: Message, encoder: &RecordEncoder, refused: &Refused) -> Message {
+pub(super) fn for_dead_letter_topic(stub: Message, topics: &Topics, refused: &Refused) -> Message {
     let ours: Vec<Header> = [text("dlq.original.topic", &stub.topic), text("dlq.error.code", refused.code)]
         .into_iter()
         .chain(why(refused))
         .collect();
     Message {
-        topic: encoder.topics.dead_letters(),
+        topic: topics.dead_letters(),
         partition: Some(PARTITION),
         headers: without(&stub.headers, &ours).cloned().chain(ours.iter().cloned()).collect(),
         ..stub

@@ -7,7 +7,7 @@
 //! Event types are named after the schemas, not after a domain. In `traceparent` the trace id is the job's id. So
 //! nothing has to be stored for it, and all attempts and records of a job are found by an id that is known.
 
-use super::record::Refused;
+use super::form::Refused;
 use crate::domain::kafka::Header;
 use crate::domain::{JobId, Timestamp};
 use crate::leader::event_id;

@@ -2,16 +2,13 @@
 //!
 //! Every item becomes exactly one record, in the order of the journal. A record's key is the job's or the worker's id,
 //! so the events of one job or worker stay in order.
-//!
-//! If the broker refuses a record, a smaller form is sent, see [`RecordForm`]: without the output but with its digest,
-//! then a stub that says why and what is missing, then the stub in the dead-letter topic. So no entry is silently
-//! skipped, and no record blocks those after it.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::batch::{Awarded, Ended, Fact, Item, WorkerChange};
 use super::dead_letters;
+use super::form::{RecordForm, Refused};
 use super::headers::{Event, why};
 use crate::domain::job::{Award, JobError, Outcome, Source};
 use crate::domain::run::{Run, Vote};
@@ -19,29 +16,6 @@ use crate::domain::worker::WorkerState;
 use crate::domain::{Job, JobId, JobState, Timestamp, Worker, WorkerId};
 use crate::kafka::{Message, Options, Topics};
 use crate::wire::proto::kafka::v1 as proto;
-
-/// How much of a record is sent.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum RecordForm {
-    #[default]
-    Full,
-    /// Without the bytes of the output or dead letter, which make the record large.
-    WithoutOutput,
-    /// Only the event's identity, and why the rest is missing.
-    Stub(Refused),
-    /// The stub, in the dead-letter topic, because its own topic refuses the stub as well.
-    DeadLetter(Refused),
-    /// Nothing is sent: Kafka refuses the record in every form and topic.
-    Skipped,
-}
-
-/// Why the broker did not take a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refused {
-    /// Stable, for programs.
-    pub code: &'static str,
-    pub message: String,
-}
 
 /// Encodes records for these topics, under this cluster's name.
 #[derive(Clone, Debug)]
@@ -68,14 +42,14 @@ impl RecordEncoder {
                 let (kind, r#type) = named(*change);
                 self.worker(item, *worker, None, kind, proto::WorkerEvent { r#type: r#type.into(), ..details })
             }
-            Fact::Letter(dead) => dead_letters::dead_letter_record(dead, self, form),
-            Fact::Replay(dead) => dead_letters::replay_record(dead, self, form),
+            Fact::Letter(dead) => dead_letters::dead_letter_record(dead, &self.topics, &self.cluster, form),
+            Fact::Replay(dead) => dead_letters::replay_record(dead, &self.topics, &self.cluster, form),
         }
     }
 
     fn dead_letter_stub(&self, item: &Item, refused: &Refused) -> Message {
         let stub = self.message(item, &RecordForm::Stub(refused.clone()));
-        dead_letters::for_dead_letter_topic(stub, self, refused)
+        dead_letters::for_dead_letter_topic(stub, &self.topics, refused)
     }
 
     fn result(&self, item: &Item, ended: &Ended, form: &RecordForm) -> Message {

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use crate::clock;
     use crate::domain::{Digest, JobId};
-    use crate::worker::failure_pause::Unable;
+    use crate::worker::executor::Unable;
 
     const OUTPUT_MAX: u64 = 1_000;
 

@@ -36,7 +36,6 @@ use tokio::sync::oneshot;
 
 use self::output::Sink;
 use super::blob_store::Pin;
-use super::failure_pause::Unable;
 use super::running_attempts::{Cause, Key};
 use crate::domain::Digest;
 use crate::telemetry::traces::Parent;
@@ -141,6 +140,18 @@ pub struct Failure {
     pub retryable: bool,
     /// Which other jobs this worker could not run either.
     pub unable: Unable,
+}
+
+/// What a failure means for other jobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Unable {
+    /// Nothing: only this job is affected.
+    #[default]
+    Nothing,
+    /// No other job of this type can be run either: its program is broken, or its server is down.
+    JobType,
+    /// No job at all can be run.
+    Worker,
 }
 
 impl Failure {

@@ -15,7 +15,7 @@ use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::tasks::Tasks;
 use crate::wire::wasm::{Call, Module};
-use crate::worker::failure_pause::Unable;
+use crate::worker::executor::Unable;
 use crate::worker::running_attempts::Cause;
 use crate::worker::wasm::module_cache::ModuleCache;
 use crate::worker::wasm::{Args, End};

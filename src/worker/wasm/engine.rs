@@ -4,7 +4,7 @@ use wasmi::errors::{ErrorKind, InstantiationError};
 use wasmi::{Config, Engine, Error, Linker, Module, Store, StoreLimits, StoreLimitsBuilder, TrapCode};
 
 use super::EXIT_MAX;
-use super::wasi::{self, Pipes};
+use super::wasi::{self, Host, Pipes};
 
 /// Elements of a table. Each takes some bytes of host memory.
 const TABLE_MAX: usize = 1 << 20;
@@ -79,12 +79,6 @@ impl End {
             _ => None,
         }
     }
-}
-
-/// The data of the store: the limits, and the module's pipes.
-pub(super) struct Host {
-    pub pipes: Pipes,
-    limits: StoreLimits,
 }
 
 fn store_limits(memory_bytes: u64) -> StoreLimits {

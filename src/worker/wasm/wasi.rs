@@ -9,8 +9,8 @@ use std::time::Instant;
 use rand::RngCore;
 use wasmi::{Caller, Error, ExternType, Linker, Memory, Module, Val};
 
-use super::engine::Host;
 use crate::clock;
+use wasmi::StoreLimits;
 
 const NAMESPACE: &str = "wasi_snapshot_preview1";
 
@@ -44,6 +44,12 @@ pub struct Pipes {
     pub output: Box<dyn Write + Send>,
     pub error: Box<dyn Write + Send>,
     started: Instant,
+}
+
+/// The data of the store: the limits, and the module's pipes.
+pub(super) struct Host {
+    pub pipes: Pipes,
+    pub limits: StoreLimits,
 }
 
 impl Pipes {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::jobs::body::ErrorBody;
+use crate::api::jobs::error_body::ErrorBody;
 use crate::api::json_format;
 use crate::domain::Timestamp;
 use crate::domain::job::{Cause, Job, JobState, Transition};

@@ -6,7 +6,8 @@ use crate::domain::Command;
 use crate::domain::journal::Sink;
 use crate::kafka::{Error, Watermark};
 use crate::leader::publish::batch::Batch;
-use crate::leader::publish::record::{RecordEncoder, RecordForm};
+use crate::leader::publish::form::RecordForm;
+use crate::leader::publish::record::RecordEncoder;
 use crate::leader::publish::watermark;
 
 async fn bench() -> Bench {

@@ -8,7 +8,8 @@ use crate::domain::worker::{Capabilities, Location};
 use crate::domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures, kafka};
 use crate::kafka::{Message, Topics};
 use crate::leader::publish::batch::{Batch, Item};
-use crate::leader::publish::record::{RecordEncoder, RecordForm};
+use crate::leader::publish::form::RecordForm;
+use crate::leader::publish::record::RecordEncoder;
 
 /// 2025-11-24T16:00:00Z. Each log entry is a millisecond later.
 pub const START: u64 = 1_764_000_000_000;

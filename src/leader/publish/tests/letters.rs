@@ -3,7 +3,7 @@
 use super::fixture::{World, header, ingest, letter, named, outlet, shown};
 use crate::domain::Command;
 use crate::domain::kafka::DeadLetter;
-use crate::leader::publish::record::{RecordForm, Refused};
+use crate::leader::publish::form::{RecordForm, Refused};
 
 fn refused() -> RecordForm {
     RecordForm::Stub(Refused { code: "record_too_large", message: "a record of 9 bytes".to_owned() })

@@ -7,7 +7,7 @@ use crate::domain::worker::Liveness;
 use crate::domain::{Command, Digest};
 use crate::kafka::Message;
 use crate::leader::publish::batch::Batch;
-use crate::leader::publish::record::{RecordForm, Refused};
+use crate::leader::publish::form::{RecordForm, Refused};
 use crate::wire::proto::kafka::v1 as proto;
 
 fn completed(output: &[u8]) -> World {

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::batch::Batch;
 use super::cursor::{self, Progress};
-use super::record::{RecordEncoder, RecordForm};
+use super::form::RecordForm;
+use super::record::RecordEncoder;
 use crate::domain::journal::Sink;
 use crate::domain::{Command, State};
 use crate::kafka::{Message, Topics};

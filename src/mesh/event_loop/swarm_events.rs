@@ -9,16 +9,15 @@ use libp2p::swarm::ConnectionId;
 use libp2p::{identify, kad, mdns, ping};
 use tracing::{debug, warn};
 
-use super::agent_version;
-use super::behaviour::{BehaviourEvent, network_name, network_protocol};
-use super::event_loop::EventLoop;
-use super::gossip::{Gossip, Validation, ValidationResult};
-use super::identity::{from_libp2p, to_libp2p};
-use super::rate_limit::Admission;
-use super::shared::{Link, count};
-use super::{address_book, gossip_filter};
+use super::EventLoop;
 use crate::clock;
 use crate::domain::PeerId;
+use crate::mesh::behaviour::{BehaviourEvent, network_name, network_protocol};
+use crate::mesh::gossip::{Gossip, Validation, ValidationResult};
+use crate::mesh::identity::{from_libp2p, to_libp2p};
+use crate::mesh::rate_limit::Admission;
+use crate::mesh::shared::{Link, count};
+use crate::mesh::{address_book, agent_version, gossip_filter};
 
 /// A connection this old cannot be the other half of a simultaneous dial.
 const NOT_SIMULTANEOUS: Duration = Duration::from_secs(3);
@@ -34,7 +33,7 @@ const PROTOCOLS_MAX: usize = 32;
 const TEXT_MAX: usize = 128;
 
 impl EventLoop {
-    pub(super) fn on_behaviour(&mut self, event: BehaviourEvent) {
+    pub(in crate::mesh) fn on_behaviour(&mut self, event: BehaviourEvent) {
         match event {
             BehaviourEvent::Gossip(gossip_filter::Event::Gossip(event)) => self.on_gossipsub(event),
             BehaviourEvent::Gossip(gossip_filter::Event::Dropped { from, topics }) => self.on_dropped(&from, &topics),

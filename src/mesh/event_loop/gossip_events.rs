@@ -7,14 +7,14 @@ use libp2p::gossipsub::{MessageAcceptance, PublishError, TopicHash};
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use super::event_loop::{EventLoop, Outgoing};
-use super::gossip::{Gossip, SHUNNED, ValidationResult};
-use super::identity::from_libp2p;
-use super::rate_limit::Admission;
-use super::shared::count;
-use super::{Audience, Topic};
+use super::{EventLoop, Outgoing};
 use crate::clock;
 use crate::domain::PeerId;
+use crate::mesh::gossip::{Gossip, SHUNNED, ValidationResult};
+use crate::mesh::identity::from_libp2p;
+use crate::mesh::rate_limit::Admission;
+use crate::mesh::shared::count;
+use crate::mesh::{Audience, Topic};
 
 /// Messages that wait for a first subscriber. Beyond this the oldest is dropped.
 const UNSENT_MAX: usize = 256;

@@ -13,12 +13,12 @@
 
 use tracing::debug;
 
-use super::event_loop::{EventLoop, MEMBER_SCORE};
-use super::identity::{from_libp2p, to_libp2p};
+use super::{EventLoop, MEMBER_SCORE};
 use crate::domain::PeerId;
+use crate::mesh::identity::{from_libp2p, to_libp2p};
 
 /// Application-specific gossip score of an outsider. Gossipsub multiplies it by 10: the result is below its threshold
-/// for publishing (-50), and above the one under which it ignores a peer's requests ([`super::gossip::SHUNNED`]).
+/// for publishing (-50), and above the one under which it ignores a peer's requests ([`crate::mesh::gossip::SHUNNED`]).
 const OUTSIDER_SCORE: f64 = -7.0;
 
 impl EventLoop {

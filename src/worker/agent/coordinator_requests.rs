@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use tracing::{debug, info};
 
-use super::agent::Agent;
-use super::executor::{Attempt, Reference};
-use super::registrar::Registration;
-use super::running_attempts::{AssignmentAnswer, Cause, Key};
-use crate::clock;
+use super::Agent;
 use crate::telemetry::traces::Parent;
-use crate::wire;
 use crate::wire::proto::mesh::v1::coordinator_request::Body;
 use crate::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
+use crate::worker::executor::{Attempt, Reference};
+use crate::worker::registrar::Registration;
+use crate::worker::running_attempts::{AssignmentAnswer, Cause, Key};
+use crate::{clock, wire};
 
 /// The reason in a [`Stop`] that tells the worker to register again.
 const UNKNOWN_WORKER: &str = "unknown_worker";
