@@ -109,7 +109,7 @@ async fn take_register(client: &Client, register: Command) -> proto::WorkerReply
 }
 
 async fn take_leave(client: &Client, worker: WorkerId) -> proto::WorkerReply {
-    let mut reply = submit(client, client.read(|state| state.dismissal(worker)), COMMIT_LIMIT).await;
+    let mut reply = submit(client, client.read(|state| state.removal_commands(worker)), COMMIT_LIMIT).await;
     // Only the last reply concerns the worker itself; the others are about jobs that it gave back.
     reply.items.drain(..reply.items.len().saturating_sub(1));
     reply

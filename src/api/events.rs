@@ -31,7 +31,7 @@ use warp::http::HeaderValue;
 use warp::reply::Response;
 use warp::sse::Event as Sent;
 
-use super::jobs::progress::Told;
+use super::jobs::progress::ProgressEvent;
 use super::jobs::read::source_of;
 use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
@@ -185,7 +185,7 @@ async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent
     let mut known = cursor;
     let mut look = tokio::time::interval(PROGRESS_EVERY);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told: Option<Told> = None;
+    let mut told: Option<ProgressEvent> = None;
     loop {
         applied.borrow_and_update();
         let (first, entries) = api.client().read(|state| {
@@ -214,7 +214,7 @@ async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent
             changed = applied.changed() => changed.is_err(),
             () = out.closed() => true,
             _ = look.tick(), if selection.job.is_some() => {
-                let now = selection.job.and_then(|job| Told::now(&api, job, selection.scope));
+                let now = selection.job.and_then(|job| ProgressEvent::now(&api, job, selection.scope));
                 let now = now.filter(|now| told.as_ref() != Some(now));
                 let event = now.as_ref().and_then(|now| Sent::default().event("progress").json_data(now).ok());
                 told = now.or(told);

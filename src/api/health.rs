@@ -233,43 +233,43 @@ fn backup(api: &Api) -> Component {
 }
 
 /// Kafka never makes a node unhealthy: only intake from Kafka and delivery to it depend on it.
-fn kafka(picture: &Summary) -> Component {
-    let alarms: Vec<String> = picture.alarms().into_iter().map(|alarm| alarm.detail).collect();
+fn kafka(summary: &Summary) -> Component {
+    let alarms: Vec<String> = summary.alarms().into_iter().map(|alarm| alarm.detail).collect();
     if !alarms.is_empty() {
         return Component::new(Condition::Degraded, alarms.join("; "));
     }
-    let Some(own) = &picture.own else { return Component::new(Condition::Disabled, "not configured") };
+    let Some(own) = &summary.own else { return Component::new(Condition::Disabled, "not configured") };
     if own.state != "connected" {
         let servers = own.bootstrap_servers.join(", ");
         return Component::new(Condition::Degraded, format!("{} to {servers}", own.state));
     }
-    let lag = picture.lag().map_or_else(|| "an unknown number of".to_owned(), |lag| lag.to_string());
+    let lag = summary.lag().map_or_else(|| "an unknown number of".to_owned(), |lag| lag.to_string());
     let detail = format!(
         "connected to {} brokers; {lag} records to read, {} events to deliver, {} dead letters",
         own.brokers.len(),
-        picture.undelivered,
-        picture.letters
+        summary.undelivered,
+        summary.letters
     );
     Component::new(Condition::Healthy, detail)
 }
 
 /// The chain never makes a node unhealthy: only jobs that must be registered before they are distributed wait for it.
-fn blockchain(picture: &super::chain::Summary) -> Component {
-    let alarms: Vec<String> = picture.alarms().into_iter().map(|alarm| alarm.detail).collect();
+fn blockchain(summary: &super::chain::Summary) -> Component {
+    let alarms: Vec<String> = summary.alarms().into_iter().map(|alarm| alarm.detail).collect();
     if !alarms.is_empty() {
         return Component::new(Condition::Degraded, alarms.join("; "));
     }
-    let Some(own) = &picture.own else {
+    let Some(own) = &summary.own else {
         let why = if cfg!(feature = "chain") { "not configured" } else { "not in this build" };
         return Component::new(Condition::Disabled, why);
     };
-    let Some(block) = own.view.block.filter(|_| picture.state() == "connected") else {
-        return Component::new(Condition::Degraded, format!("{} to the chain", picture.state()));
+    let Some(block) = own.view.block.filter(|_| summary.state() == "connected") else {
+        return Component::new(Condition::Degraded, format!("{} to the chain", summary.state()));
     };
     let known = own.view.generation() == Some(chain::ContractVersion::SubmissionOnly);
     let only = if known { "; the contract supports only the registration of jobs" } else { "" };
     let detail =
-        format!("block {}; {} transactions and {} events wait{only}", block.number, picture.waiting, picture.unsettled);
+        format!("block {}; {} transactions and {} events wait{only}", block.number, summary.waiting, summary.unsettled);
     Component::new(Condition::Healthy, detail)
 }
 

@@ -1,9 +1,9 @@
 //! Backups: the replicated state at one log index, written to a file and read back.
 //!
 //! Any node can take a backup. It writes a frozen view of the state as a stream and at a limited rate, so that `apply`
-//! and memory are hardly affected. [`mod@format`] defines the file format, [`mod@write`] writes backups, [`read`] checks
-//! and reads them, and [`schedule`] takes them regularly. Starting a cluster from a backup is up to `consensus` (the
-//! log) and `domain::restore` (the state).
+//! and memory are hardly affected. [`mod@format`] defines the file format, [`mod@write`] writes backups, [`read`]
+//! checks and reads them, and [`schedule`] takes them regularly. Starting a cluster from a backup is up to `consensus`
+//! (the log) and `domain::restore` (the state).
 //!
 //! Invariants
 //!

@@ -79,7 +79,7 @@ pub(super) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result
 }
 
 /// What is needed to check an award, in addition to its own fields.
-pub(super) struct Deal {
+pub(super) struct AwardTerms {
     pub job: JobId,
     pub attempt: u32,
     /// The highest price that the job offered at that time.
@@ -136,9 +136,9 @@ fn has_let_down(history: &[Value], attempt: u32, worker: WorkerId) -> bool {
     before.any(|line| read(&line["worker_id"]) == Some(worker) && cause(line).is_some_and(Cause::counts_against_worker))
 }
 
-fn shown(job: &Value, award: &Value) -> Result<(Deal, Evidence), String> {
+fn shown(job: &Value, award: &Value) -> Result<(AwardTerms, Evidence), String> {
     let unusable = |what: &str| format!("the node's answer has no valid {what}");
-    let deal = Deal {
+    let deal = AwardTerms {
         job: read(&job["id"]).ok_or_else(|| unusable("id"))?,
         attempt: number(&award["attempt"]).ok_or_else(|| unusable("attempt"))?,
         max_price: ceiling(job, award).ok_or_else(|| unusable("price_escalation"))?,
@@ -149,7 +149,7 @@ fn shown(job: &Value, award: &Value) -> Result<(Deal, Evidence), String> {
 }
 
 /// Checks that an award follows from its evidence and that the winner signed its bid. Returns the evidence.
-pub(super) fn judge(deal: &Deal, award: &Value) -> Result<Evidence, String> {
+pub(super) fn judge(deal: &AwardTerms, award: &Value) -> Result<Evidence, String> {
     let shown = |what: &str| format!("the node's answer has no valid {what}");
     let worker: WorkerId = read(&award["worker_id"]).ok_or_else(|| shown("worker_id"))?;
     let price: Price = read(&award["price"]).ok_or_else(|| shown("price"))?;

@@ -108,7 +108,7 @@ pub(super) fn refused(path: &Path, error: &Error) -> Failure {
     match error {
         Error::Io(error) => cannot("read", path, error),
         Error::CutShort(_) | Error::Damaged(_) => {
-            Failure::new(Kind::Untrue, message).hint("use another backup; nothing was restored")
+            Failure::new(Kind::Mismatch, message).hint("use another backup; nothing was restored")
         }
         Error::Foreign | Error::Format { .. } | Error::StateFormat { .. } | Error::Section(_) => {
             Failure::new(Kind::Refused, message)

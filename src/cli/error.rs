@@ -15,7 +15,7 @@ pub enum Kind {
     Refused = 4,
     JobFailed = 5,
     Timeout = 6,
-    Untrue = 7,
+    Mismatch = 7,
     /// 128 + SIGINT, like in shells.
     Interrupted = 130,
 }

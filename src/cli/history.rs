@@ -133,7 +133,7 @@ async fn check(client: &Client, remote: &Remote) -> Result<(), Failure> {
     if unwritten > 0 {
         say(&format!("{unwritten} newer jobs were not written yet; `history status` shows why"));
     }
-    let differ = Failure::new(Kind::Untrue, "the database differs from the node");
+    let differ = Failure::new(Kind::Mismatch, "the database differs from the node");
     if differing.is_empty() { Ok(()) } else { Err(differ.hint("`history rewind` writes the node's jobs again")) }
 }
 

@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::award::{self, Deal, number, read};
+use super::award::{self, AwardTerms, number, read};
 use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind, printable};
 use super::{Remote, output};
@@ -98,7 +98,7 @@ pub(super) fn verify(args: &Args, remote: &Remote) -> Result<(), Failure> {
     show(&checks, remote.json)?;
     match checks.iter().find_map(|check| Some((check.name, check.found.as_ref().err()?))) {
         None => Ok(()),
-        Some((name, why)) => Err(Failure::new(Kind::Untrue, format!("the receipt is not valid: {name}: {why}"))),
+        Some((name, why)) => Err(Failure::new(Kind::Mismatch, format!("the receipt is not valid: {name}: {why}"))),
     }
 }
 
@@ -244,7 +244,7 @@ fn awards(receipt: &Value) -> Result<String, String> {
         }
         let attempt = number(&run["attempt"]).ok_or("a result has no attempt")?;
         let max_price = award::ceiling(receipt, shown).ok_or("it has no valid price_escalation or times")?;
-        let deal = Deal { job, attempt, max_price, weights };
+        let deal = AwardTerms { job, attempt, max_price, weights };
         if shown["evidence"].is_null() {
             let price: Price = stated(shown, "price")?;
             if max_price.is_some_and(|most| price > most) {

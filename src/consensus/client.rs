@@ -36,7 +36,7 @@ const COMMAND_BYTES: usize = 2 << 20;
 /// Access to the replicated log and state. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
-    pub(super) core: Arc<NodeContext>,
+    pub(super) context: Arc<NodeContext>,
     pub(super) proposals: ProposalQueue,
 }
 
@@ -132,44 +132,44 @@ impl Client {
 
     /// Refuses new jobs while the disk has no room for them.
     pub(super) fn check_room(&self, submits: bool) -> Result<(), Error> {
-        if submits && self.core.free_bytes()? < self.core.options.min_free_bytes {
-            return Err(storage::Error::Full(self.core.store.file_dir().to_owned()).into());
+        if submits && self.context.free_bytes()? < self.context.options.min_free_bytes {
+            return Err(storage::Error::Full(self.context.store.file_dir().to_owned()).into());
         }
         Ok(())
     }
 
     /// Whether this is a new cluster whose first log entry is still missing, and must require tokens.
     pub fn needs_first_entry(&self) -> bool {
-        first_entry::is_due(&self.core)
+        first_entry::is_due(&self.context)
     }
 
     /// Whether this node may lack the log entry by which its cluster requires tokens.
     pub fn is_token_rule_unknown(&self) -> bool {
-        let is_new = self.core.options.new_cluster_requires_tokens
-            && self.read(|state| first_entry::is_before_admission(state, self.core.node));
-        let is_replaying = self.core.tokens_ahead && !self.core.recovered.load(Ordering::Acquire);
+        let is_new = self.context.options.new_cluster_requires_tokens
+            && self.read(|state| first_entry::is_before_admission(state, self.context.node));
+        let is_replaying = self.context.tokens_ahead && !self.context.recovered.load(Ordering::Acquire);
         is_new || (is_replaying && !self.read(State::requires_tokens))
     }
 
     /// The log's clock: the time stamp that this node would give an entry now. Takes no lock on the state.
     pub fn log_now(&self) -> Timestamp {
-        self.core.log_now()
+        self.context.log_now()
     }
 
     /// The time by which clients mean deadlines, and by how many milliseconds the log's clock is ahead of it. That is
     /// more than 0 only after a clock was wrong. Then the deadlines of new jobs must be postponed by as much.
     pub fn real_time(&self) -> (Timestamp, u64) {
-        clocks::real_time(self.core.log_now(), self.core.wall_clocks.now())
+        clocks::real_time(self.context.log_now(), self.context.wall_clocks.now())
     }
 
     /// Reads this node's applied state. Keep `look` short: `apply` waits meanwhile.
     pub fn read<R>(&self, look: impl FnOnce(&State) -> R) -> R {
-        self.core.applied.read(look)
+        self.context.applied.read(look)
     }
 
     /// A frozen view of the state, for longer work.
     pub fn view(&self) -> Arc<State> {
-        self.core.applied.view()
+        self.context.applied.view()
     }
 
     /// An archived job, in a state of its own like [`Self::view`]; `None`: there is no such job in the archive.
@@ -182,7 +182,7 @@ impl Client {
     pub async fn load_archived(&self, id: JobId) -> Result<Option<State>, Unreadable> {
         let client = self.clone();
         let stopping = |_| Unreadable { segment: String::new(), why: "this node is shutting down".to_owned() };
-        self.core.tasks.spawn_blocking(move || client.load_archived_blocking(id)).await.map_err(stopping)?
+        self.context.tasks.spawn_blocking(move || client.load_archived_blocking(id)).await.map_err(stopping)?
     }
 
     /// [`Self::load_archived`] for blocking callers.
@@ -200,17 +200,17 @@ impl Client {
     ///
     /// As [`Self::load_archived`].
     pub fn archived(&self, id: JobId) -> Result<Option<Archived>, Unreadable> {
-        self.core.archive.get(id)
+        self.context.archive.get(id)
     }
 
     /// The final state of an archived job; `None`: there is no such job in the archive.
     pub fn archived_state(&self, id: JobId) -> Option<JobState> {
-        self.core.archive.state_of(id)
+        self.context.archive.state_of(id)
     }
 
     /// At most `most` archived jobs after `cursor` in id order, with their final states.
     pub fn archived_after(&self, cursor: Option<JobId>, most: usize) -> Vec<(JobId, JobState)> {
-        self.core.archive.after(cursor, most)
+        self.context.archive.after(cursor, most)
     }
 
     /// Finished jobs of a view in the order of their ends, from memory and the archive. Blocking.
@@ -219,7 +219,7 @@ impl Client {
     ///
     /// A segment is missing or damaged here and another member may have it, or it was removed since the view was made.
     pub fn ended(&self, view: &State, wanted: &Ends) -> Result<Vec<Archived>, Unreadable> {
-        self.core.archive.ended(view, wanted)
+        self.context.archive.ended(view, wanted)
     }
 
     /// The files of the segments that a view names, whole and durable, except those that no member has any more.
@@ -229,12 +229,12 @@ impl Client {
     ///
     /// A segment is missing on this node, and another member may have it.
     pub fn segment_files(&self, view: &State) -> Result<Vec<SegmentFile>, Unreadable> {
-        self.core.archive.files_of(view)
+        self.context.archive.files_of(view)
     }
 
     /// Counters of the archive on this node.
     pub fn archive(&self) -> ArchiveView {
-        self.core.archive.view()
+        self.context.archive.view()
     }
 
     /// Linearizable read: waits until this node has applied everything that was committed before the call. Returns
@@ -244,7 +244,7 @@ impl Client {
     ///
     /// [`Error::NoLeader`] or [`Error::Timeout`] if that took longer than `limit`.
     pub async fn wait_linearizable(&self, limit: Duration) -> Result<u64, Error> {
-        linearizable_read::linearize(&self.core, limit).await
+        linearizable_read::linearize(&self.context, limit).await
     }
 
     /// Like [`Self::wait_linearizable`], but relies on the leader's lease if [`super::Options::lease_reads`] is set:
@@ -255,19 +255,19 @@ impl Client {
     /// As [`Self::wait_linearizable`].
     pub async fn wait_linearizable_by_lease(&self, limit: Duration) -> Result<u64, Error> {
         if self.lease_reads() {
-            linearizable_read::linearize_by_lease(&self.core, limit).await
+            linearizable_read::linearize_by_lease(&self.context, limit).await
         } else {
             self.wait_linearizable(limit).await
         }
     }
 
     pub fn lease_reads(&self) -> bool {
-        self.core.options.lease_reads
+        self.context.options.lease_reads
     }
 
     /// The last leadership that this node handed over since it started.
     pub fn handed_over(&self) -> Option<HandedOver> {
-        self.core.handed_over.lock().clone()
+        self.context.handed_over.lock().clone()
     }
 
     /// Waits until this node has applied `index`.
@@ -276,12 +276,12 @@ impl Client {
     ///
     /// [`Error::Timeout`] after `limit`.
     pub async fn wait_applied(&self, index: u64, limit: Duration) -> Result<(), Error> {
-        self.core.wait_applied(index, limit).await
+        self.context.wait_applied(index, limit).await
     }
 
     /// The applied index, for waiting on changes.
     pub fn applied(&self) -> watch::Receiver<u64> {
-        self.core.applied.index()
+        self.context.applied.index()
     }
 
     /// Completes when the applied state satisfies `condition`, which is asked again after each change; never, if the
@@ -300,24 +300,24 @@ impl Client {
     }
 
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.core.leadership.subscribe()
+        self.context.leadership.subscribe()
     }
 
     pub fn summary(&self) -> NodeSummary {
-        status::summary(&self.core)
+        status::summary(&self.context)
     }
 
     pub fn status(&self) -> Status {
-        status::status(&self.core)
+        status::status(&self.context)
     }
 
     /// Disk usage and sync times of this node.
     pub fn storage(&self) -> StorageView {
         StorageView {
-            used_bytes: self.core.used.load(Ordering::Relaxed),
-            free_bytes: self.core.free_bytes().unwrap_or(0),
-            min_free_bytes: self.core.options.min_free_bytes,
-            sync: self.core.store.sync_stats(),
+            used_bytes: self.context.used.load(Ordering::Relaxed),
+            free_bytes: self.context.free_bytes().unwrap_or(0),
+            min_free_bytes: self.context.options.min_free_bytes,
+            sync: self.context.store.sync_stats(),
         }
     }
 
@@ -328,7 +328,7 @@ impl Client {
     /// [`Error::Setup`] if `to` is not a voter; [`Error::Behind`] if it lacks too much of the log; [`Error::Timeout`]
     /// if no new leader was seen within `limit`.
     pub async fn transfer_leadership(&self, to: Option<NodeId>, limit: Duration) -> Result<NodeId, Error> {
-        transfer::transfer(&self.core, to, limit).await
+        transfer::transfer(&self.context, to, limit).await
     }
 }
 

@@ -72,7 +72,7 @@ pub(super) struct NodeContext {
     /// See [`super::Status::states_differ`].
     pub states_differ: AtomicBool,
     /// Limits the join requests that are answered at once; the rest is told to retry.
-    pub knocks: Semaphore,
+    pub join_permits: Semaphore,
     pub leadership: watch::Sender<Leadership>,
     pub failure: Arc<watch::Sender<Option<Error>>>,
     pub recovered: AtomicBool,

@@ -48,41 +48,41 @@ pub(super) enum Divergence {
 }
 
 /// Compares periodically, until the node stops or its state proves wrong.
-pub(super) async fn watch(core: Arc<NodeContext>) {
+pub(super) async fn watch(context: Arc<NodeContext>) {
     loop {
         sleep(COMPARE_INTERVAL).await;
         // A node that hears no leader may have been removed, and then has nobody to ask.
-        if !core.has_leader() {
+        if !context.has_leader() {
             continue;
         }
-        match compare(&core).await {
+        match compare(&context).await {
             Divergence::Unknown => {}
             Divergence::Right => {
-                if core.states_differ.swap(false, Ordering::Relaxed) {
+                if context.states_differ.swap(false, Ordering::Relaxed) {
                     tracing::info!("the voters' states agree again");
                 }
             }
             Divergence::Undecided(index) => {
-                if !core.states_differ.swap(true, Ordering::Relaxed) {
+                if !context.states_differ.swap(true, Ordering::Relaxed) {
                     tracing::error!(
                         index,
                         "the voters' states differ, and no majority agrees on one: restart the voters one by one"
                     );
                 }
             }
-            Divergence::Wrong(index) => return core.fail(wrong(index)),
+            Divergence::Wrong(index) => return context.fail(wrong(index)),
         }
     }
 }
 
 /// Asks all voters for their hashes, and compares them with this node's.
-pub(super) async fn compare(core: &NodeContext) -> Divergence {
-    let voters: Vec<NodeId> = core.metrics().membership_config.membership().voter_ids().collect();
-    let votes = voters.contains(&core.node);
-    let others = voters.into_iter().filter(|voter| *voter != core.node);
-    let mut said = join_all(others.map(async |voter| ask(core, voter).await.unwrap_or_default())).await;
+pub(super) async fn compare(context: &NodeContext) -> Divergence {
+    let voters: Vec<NodeId> = context.metrics().membership_config.membership().voter_ids().collect();
+    let votes = voters.contains(&context.node);
+    let others = voters.into_iter().filter(|voter| *voter != context.node);
+    let mut said = join_all(others.map(async |voter| ask(context, voter).await.unwrap_or_default())).await;
     // Read after the answers, because a snapshot may have been installed meanwhile.
-    let own = core.applied.hashes();
+    let own = context.applied.hashes();
     if votes {
         said.push(own.clone());
     }
@@ -91,9 +91,9 @@ pub(super) async fn compare(core: &NodeContext) -> Divergence {
 
 /// Does not use [`super::link::Link`], which takes a refusal as a sign that the peer has forgotten this node, and
 /// requires a new hello. An older build refuses this request every time.
-async fn ask(core: &NodeContext, voter: NodeId) -> Option<Hashes> {
+async fn ask(context: &NodeContext, voter: NodeId) -> Option<Hashes> {
     let question = messages::request(&StateHashRequest {}).ok()?;
-    let answer = core.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await.ok()?;
+    let answer = context.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await.ok()?;
     messages::read_answer::<StateHashRequest>(&answer).ok()
 }
 

@@ -58,10 +58,10 @@ impl Client {
     async fn ask_levels(&self, status: &Status, limit: Duration) {
         let others = status.members.iter().filter(|member| member.id != status.node);
         let asked = others.map(|member| async {
-            self.core.peers.forget_level(member.id);
+            self.context.peers.forget_level(member.id);
             let begun = clock::instant();
             let left = || limit.saturating_sub(begun.elapsed());
-            while self.core.peers.greet(&*self.core.transport, member.id, left()).await.is_err()
+            while self.context.peers.greet(&*self.context.transport, member.id, left()).await.is_err()
                 && begun.elapsed() < ALIVE.min(limit)
             {
                 sleep(jitter()).await;

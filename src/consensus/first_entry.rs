@@ -16,9 +16,9 @@ use crate::domain::feature_level::ACCESS;
 use crate::domain::{Command, NodeId, State};
 
 /// The commands that the next log entry must begin with, and its feature level.
-pub(super) fn commands(core: &NodeContext) -> io::Result<(Option<Encoded>, u32)> {
-    let level = core.applied.read(State::level);
-    if !is_due(core) {
+pub(super) fn commands(context: &NodeContext) -> io::Result<(Option<Encoded>, u32)> {
+    let level = context.applied.read(State::level);
+    if !is_due(context) {
         return Ok((None, level));
     }
     let commands = [Command::RaiseLevel { to: ACCESS }, Command::Access(AccessCommand::Require { trial_ms: None })];
@@ -27,8 +27,8 @@ pub(super) fn commands(core: &NodeContext) -> io::Result<(Option<Encoded>, u32)>
 }
 
 /// Whether this is a new cluster that still has to require tokens.
-pub(super) fn is_due(core: &NodeContext) -> bool {
-    core.options.new_cluster_requires_tokens && core.applied.read(State::history) == 0
+pub(super) fn is_due(context: &NodeContext) -> bool {
+    context.options.new_cluster_requires_tokens && context.applied.read(State::history) == 0
 }
 
 /// Whether nothing was applied yet, or only entries from before the node was admitted to its cluster. A later one may
@@ -37,8 +37,8 @@ pub(super) fn is_before_admission(state: &State, node: NodeId) -> bool {
     state.history() == 0 || state.members().known(node).is_none()
 }
 
-/// Whether the log has an entry behind `applied` that requires tokens. A node that starts does not know yet whether it is
-/// committed. Blocking.
+/// Whether the log has an entry behind `applied` that requires tokens. A node that starts does not know yet whether it
+/// is committed. Blocking.
 pub(super) fn is_ahead(log: &LogStore, applied: u64, newest: u32) -> io::Result<bool> {
     let end = log.last()?.map_or(0, |last| last.index + 1);
     let mut next = applied + 1;
@@ -75,7 +75,7 @@ mod tests {
         assert!(is_before_admission(&state, node));
         state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1), commands: vec![] });
         assert!(is_before_admission(&state, node), "the entry is from before its admission");
-        state.seat(Position { index: 2, term: 1 }, &[[node].into()], &[(node, String::new())].into());
+        state.set_raft_members(Position { index: 2, term: 1 }, &[[node].into()], &[(node, String::new())].into());
         assert!(!is_before_admission(&state, node));
     }
 }

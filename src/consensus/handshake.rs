@@ -165,7 +165,7 @@ impl Peers {
         }
         match hello.known {
             Some(DISMISSED) => return Err(self.given_up(peer)),
-            Some(known) if known != self.store.incarnation() => return Err(self.amnesiac(peer)),
+            Some(known) if known != self.store.incarnation() => return Err(self.lost_data(peer)),
             _ => {}
         }
         self.record(peer, hello.incarnation).await?;
@@ -200,7 +200,7 @@ impl Peers {
     }
 
     fn given_up(&self, peer: NodeId) -> Error {
-        let error = Error::Amnesiac(format!(
+        let error = Error::LostData(format!(
             "the cluster was recovered on {peer} without this node {}, which is no longer a member. Data that only \
              this node has is not in the cluster. Keep its data directory if you may need the data, and start the node \
              with a new key and a new data directory",
@@ -210,8 +210,8 @@ impl Peers {
         error
     }
 
-    fn amnesiac(&self, peer: NodeId) -> Error {
-        let error = Error::Amnesiac(format!(
+    fn lost_data(&self, peer: NodeId) -> Error {
+        let error = Error::LostData(format!(
             "{peer} knows this node {} with another data directory. A voter that lost its data could lose acknowledged \
              writes. Restore the original directory, never an older copy. If that is not possible: {WAY_OUT}",
             self.node

@@ -49,32 +49,32 @@ const ASKED_FOR: Duration = Duration::from_secs(5);
 const ASKED_AGAIN: Duration = Duration::from_millis(50);
 
 /// Interval of saying hello to members that this node has not met.
-const MEET_EVERY: Duration = Duration::from_secs(1);
+const GREET_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows Raft until it ends.
-pub(super) async fn watch(core: Arc<NodeContext>) {
-    let mut metrics = core.raft.metrics();
+pub(super) async fn watch(context: Arc<NodeContext>) {
+    let mut metrics = context.raft.metrics();
     let mut members = None;
     let mut kept = Kept::default();
     loop {
         let now = metrics.borrow_and_update().clone();
         if let Err(fatal) = &now.running_state {
-            core.leadership.send_if_modified(|leadership| step_to(leadership, Leadership::Following));
-            if !core.tasks.token().is_cancelled() {
+            context.leadership.send_if_modified(|leadership| step_to(leadership, Leadership::Following));
+            if !context.tasks.token().is_cancelled() {
                 tracing::error!(%fatal, "raft has stopped");
                 // If the disk was the cause, its own error is more precise.
-                let disk = timeout(TICK, core.store.failed()).await;
-                core.fail(disk.map_or_else(|_| Error::Setup(format!("raft has stopped: {fatal}")), Error::Storage));
+                let disk = timeout(TICK, context.store.failed()).await;
+                context.fail(disk.map_or_else(|_| Error::Setup(format!("raft has stopped: {fatal}")), Error::Storage));
             }
             return;
         }
-        let leadership = leadership(&core, &now);
-        core.leadership.send_if_modified(|current| step_to(current, leadership));
-        follow_members(&core, &now, &mut members);
-        follow_snapshots(&core, &now, &mut kept).await;
+        let leadership = leadership(&context, &now);
+        context.leadership.send_if_modified(|current| step_to(current, leadership));
+        follow_members(&context, &now, &mut members);
+        follow_snapshots(&context, &now, &mut kept).await;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            () = sleep(TICK) => core.receiver.expire(),
+            () = sleep(TICK) => context.receiver.expire(),
         }
     }
 }
@@ -91,28 +91,28 @@ fn step_to(current: &mut Leadership, next: Leadership) -> bool {
     true
 }
 
-fn leadership(core: &NodeContext, metrics: &Metrics) -> Leadership {
-    let elected = metrics.state == ServerState::Leader && metrics.current_leader == Some(core.node);
+fn leadership(context: &NodeContext, metrics: &Metrics) -> Leadership {
+    let elected = metrics.state == ServerState::Leader && metrics.current_leader == Some(context.node);
     let term = metrics.current_term;
     let caught_up = metrics.last_applied.is_some_and(|id| id.leader_id.term == term);
-    let heard = core.quorum_age(metrics).is_some_and(|age| age <= core.options.election_max);
+    let heard = context.quorum_age(metrics).is_some_and(|age| age <= context.options.election_max);
     if elected && caught_up && heard { Leadership::Leading { term } } else { Leadership::Following }
 }
 
 /// Keeps the mesh's list of members equal to that of the log.
-fn follow_members(core: &NodeContext, metrics: &Metrics, known: &mut Option<(Option<LogId>, u64)>) {
+fn follow_members(context: &NodeContext, metrics: &Metrics, known: &mut Option<(Option<LogId>, u64)>) {
     let membership = &metrics.membership_config;
-    let seen = (*membership.log_id(), core.trusted.version());
+    let seen = (*membership.log_id(), context.trusted.version());
     if *known == Some(seen) {
         return;
     }
     *known = Some(seen);
     let mut members: BTreeSet<NodeId> = membership.nodes().map(|(id, _)| *id).collect();
-    if core.heeds_trusted(metrics) {
-        members.extend(core.trusted.all());
+    if context.heeds_trusted(metrics) {
+        members.extend(context.trusted.all());
     }
-    members.extend(core.peers.dismissed());
-    core.transport.set_members(members);
+    members.extend(context.peers.dismissed());
+    context.transport.set_members(members);
 }
 
 /// What was last done to bound the log.
@@ -125,63 +125,63 @@ struct Kept {
     cut: Option<LogId>,
 }
 
-async fn follow_snapshots(core: &NodeContext, metrics: &Metrics, kept: &mut Kept) {
+async fn follow_snapshots(context: &NodeContext, metrics: &Metrics, kept: &mut Kept) {
     if kept.snapshot != metrics.snapshot {
         // Bytes logged before this start, or while the requested snapshot was being written, count towards the next
         // one.
         if kept.snapshot.is_some() && kept.asked.is_none() {
-            core.log.forget_appended();
+            context.log.forget_appended();
         }
         (kept.snapshot, kept.asked) = (metrics.snapshot, None);
     }
     let asked = kept.asked.is_some_and(|at| at.elapsed() < SNAPSHOT_AGAIN);
     // A new snapshot replaces one that is damaged or could not be written. On an idle cluster none would be due.
-    if !asked && (core.snapshots.problem().is_some() || is_snapshot_due(core, metrics)) {
+    if !asked && (context.snapshots.problem().is_some() || is_snapshot_due(context, metrics)) {
         kept.asked = Some(clock::instant());
-        core.log.forget_appended();
-        if let Err(fatal) = core.raft.trigger().snapshot().await {
+        context.log.forget_appended();
+        if let Err(fatal) = context.raft.trigger().snapshot().await {
             tracing::warn!(%fatal, "trigger a snapshot");
         }
     }
-    let is_over = |times| core.log.stored_bytes() > core.options.snapshot_every_bytes.saturating_mul(times);
+    let is_over = |times| context.log.stored_bytes() > context.options.snapshot_every_bytes.saturating_mul(times);
     // Large entries behind the snapshot are not worth their disk space.
     if let Some(snapshot) = kept.snapshot.filter(|_| is_over(LOG_SNAPSHOTS) && kept.cut != kept.snapshot) {
         kept.cut = kept.snapshot;
-        if let Err(fatal) = core.raft.trigger().purge_log(snapshot.index).await {
+        if let Err(fatal) = context.raft.trigger().purge_log(snapshot.index).await {
             tracing::warn!(%fatal, "trigger a purge");
         }
     }
     if let Some(cut) = kept.cut.filter(|_| is_over(HELD_SNAPSHOTS)) {
-        core.link.log_from.store(cut.index + 1, Ordering::Relaxed);
+        context.link.log_from.store(cut.index + 1, Ordering::Relaxed);
     }
 }
 
 /// Whether enough was logged since the newest snapshot. A snapshot purges the log before it, which a member needs
 /// that is just receiving the previous one: under load it would get one snapshot after the other. So the next
 /// snapshot is delayed for such a member, if the disk has room.
-fn is_snapshot_due(core: &NodeContext, metrics: &Metrics) -> bool {
-    let (every, every_bytes) = (core.options.snapshot_every, core.options.snapshot_every_bytes);
+fn is_snapshot_due(context: &NodeContext, metrics: &Metrics) -> bool {
+    let (every, every_bytes) = (context.options.snapshot_every, context.options.snapshot_every_bytes);
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     let entries = index(metrics.last_applied).saturating_sub(index(metrics.snapshot));
-    let bytes = core.log.appended_bytes();
+    let bytes = context.log.appended_bytes();
     let is_over = |times| entries >= every.saturating_mul(times) || bytes > every_bytes.saturating_mul(times);
-    let has_room = || core.room().is_ok_and(|room| room > every_bytes.saturating_mul(LATE_SNAPSHOTS));
-    is_over(1) && (is_over(LATE_SNAPSHOTS) || !core.link.sends.are_recent() || !has_room())
+    let has_room = || context.room().is_ok_and(|room| room > every_bytes.saturating_mul(LATE_SNAPSHOTS));
+    is_over(1) && (is_over(LATE_SNAPSHOTS) || !context.link.sends.are_recent() || !has_room())
 }
 
 /// Says hello to every member, also to those that Raft does not contact: a node that lost its data must reach a
 /// member that remembers it.
-pub(super) async fn meet(core: Arc<NodeContext>) {
+pub(super) async fn greet_members(context: Arc<NodeContext>) {
     loop {
-        sleep(MEET_EVERY).await;
+        sleep(GREET_INTERVAL).await;
         let strangers: Vec<NodeId> = {
-            let metrics = core.raft.metrics();
+            let metrics = context.raft.metrics();
             let metrics = metrics.borrow_watched();
             let members = metrics.membership_config.membership().nodes().map(|(id, _)| *id);
-            members.filter(|id| *id != core.node && !core.peers.is_greeted(*id)).collect()
+            members.filter(|id| *id != context.node && !context.peers.is_greeted(*id)).collect()
         };
-        for peer in strangers.into_iter().chain(core.peers.dismissed()) {
-            if let Err(failure) = core.peers.greet(&*core.transport, peer, MEET_EVERY).await {
+        for peer in strangers.into_iter().chain(context.peers.dismissed()) {
+            if let Err(failure) = context.peers.greet(&*context.transport, peer, GREET_INTERVAL).await {
                 tracing::debug!(%peer, ?failure, "not met");
             }
         }
@@ -192,26 +192,26 @@ pub(super) async fn meet(core: Arc<NodeContext>) {
 ///
 /// Received messages do not prove what is committed: they may be older than this start, or come from a leader that
 /// has not committed anything yet. So the leader is asked; it answers after a quorum has confirmed it.
-pub(super) async fn recover(core: Arc<NodeContext>) {
+pub(super) async fn recover(context: Arc<NodeContext>) {
     let target = loop {
-        match linearizable_read::committed(&core, clock::instant() + ASKED_FOR).await {
+        match linearizable_read::committed(&context, clock::instant() + ASKED_FOR).await {
             Ok(index) => break index,
             Err(error) => tracing::debug!(%error, "the committed index is not known yet"),
         }
         sleep(ASKED_AGAIN).await;
     };
-    if core.raft.wait(None).applied_index_at_least(Some(target), "recovered").await.is_ok() {
-        warn_of_strangers(&core);
-        core.recovered.store(true, Ordering::Release);
-        tracing::info!(applied = *core.applied.index().borrow(), "recovered");
+    if context.raft.wait(None).applied_index_at_least(Some(target), "recovered").await.is_ok() {
+        warn_of_strangers(&context);
+        context.recovered.store(true, Ordering::Release);
+        tracing::info!(applied = *context.applied.index().borrow(), "recovered");
     }
 }
 
 /// Warns if `cluster.initial_members` names nodes that were never members: a node that was first started without that
 /// list has formed a cluster of its own. Former members are remembered, so they cause no warning.
-fn warn_of_strangers(core: &NodeContext) {
-    let initial = initial_members::parse(&core.options.initial_members).unwrap_or_default();
-    let never = |node: &NodeId| core.applied.read(|state| state.members().known(*node).is_none());
+fn warn_of_strangers(context: &NodeContext) {
+    let initial = initial_members::parse(&context.options.initial_members).unwrap_or_default();
+    let never = |node: &NodeId| context.applied.read(|state| state.members().known(*node).is_none());
     let strangers: Vec<String> = initial.keys().filter(|node| never(node)).map(ToString::to_string).collect();
     if !strangers.is_empty() {
         tracing::warn!(

@@ -29,42 +29,42 @@ use super::transport::jitter;
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Waits until this node has applied everything that was committed before the call.
-pub(super) async fn linearize(core: &NodeContext, limit: Duration) -> Result<u64, Error> {
+pub(super) async fn linearize(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
     let deadline = clock::instant() + limit;
-    let index = committed(core, deadline).await?;
-    core.wait_applied(index, deadline.saturating_duration_since(clock::instant())).await.map(|()| index)
+    let index = committed(context, deadline).await?;
+    context.wait_applied(index, deadline.saturating_duration_since(clock::instant())).await.map(|()| index)
 }
 
 /// Like [`linearize`], but uses the leader's lease if it holds one.
-pub(super) async fn linearize_by_lease(core: &NodeContext, limit: Duration) -> Result<u64, Error> {
+pub(super) async fn linearize_by_lease(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
     let deadline = clock::instant() + limit;
-    let leased = match core.route() {
-        Route::Here { .. } => lease_index(core).await.ok(),
+    let leased = match context.route() {
+        Route::Here { .. } => lease_index(context).await.ok(),
         Route::There(leader) => {
-            let ask = core.link.send(leader, Lane::Forward, &LeaseIndex {}, limit.min(ASK_LIMIT));
+            let ask = context.link.send(leader, Lane::Forward, &LeaseIndex {}, limit.min(ASK_LIMIT));
             ask.await.ok().and_then(Result::ok)
         }
         Route::Nowhere => None,
     };
     let index = match leased {
         Some(index) => index,
-        None => committed(core, deadline).await?,
+        None => committed(context, deadline).await?,
     };
-    core.wait_applied(index, deadline.saturating_duration_since(clock::instant())).await.map(|()| index)
+    context.wait_applied(index, deadline.saturating_duration_since(clock::instant())).await.map(|()| index)
 }
 
 /// Returns an index that covers everything committed before the call, confirmed by a quorum.
-pub(super) async fn committed(core: &NodeContext, deadline: Instant) -> Result<u64, Error> {
+pub(super) async fn committed(context: &NodeContext, deadline: Instant) -> Result<u64, Error> {
     loop {
-        let (route, left) = core.route_by(deadline).await?;
+        let (route, left) = context.route_by(deadline).await?;
         let asked = match route {
-            Route::Here { .. } => read_index(core, left).await.ok(),
+            Route::Here { .. } => read_index(context, left).await.ok(),
             Route::Nowhere => None,
             Route::There(leader) => {
                 let limit = left.min(ASK_LIMIT);
                 let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
                 let frame = ReadIndex { limit_ms, request_id: request::current().map(|id| id.to_string()) };
-                core.link.send(leader, Lane::Forward, &frame, limit).await.ok().and_then(Result::ok)
+                context.link.send(leader, Lane::Forward, &frame, limit).await.ok().and_then(Result::ok)
             }
         };
         if let Some(index) = asked {
@@ -75,8 +75,8 @@ pub(super) async fn committed(core: &NodeContext, deadline: Instant) -> Result<u
 }
 
 /// On the leader: an index that covers everything committed, confirmed by a quorum.
-pub(super) async fn read_index(core: &NodeContext, limit: Duration) -> Result<u64, Error> {
-    match timeout(limit, core.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+pub(super) async fn read_index(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
+    match timeout(limit, context.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
         Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
         Ok(Err(_)) => Err(Error::NoLeader),
         Err(_) => Err(Error::Timeout),
@@ -85,13 +85,13 @@ pub(super) async fn read_index(core: &NodeContext, limit: Duration) -> Result<u6
 
 /// On the leader: like [`read_index`], under its lease. Fails at once if the leader holds none, is handing over, or
 /// lease reads are disabled.
-pub(super) async fn lease_index(core: &NodeContext) -> Result<u64, Error> {
-    if !core.options.lease_reads {
+pub(super) async fn lease_index(context: &NodeContext) -> Result<u64, Error> {
+    if !context.options.lease_reads {
         return Err(Error::NoLeader);
     }
-    let trusted = core.options.lease() * 2 / 3;
+    let trusted = context.options.lease() * 2 / 3;
     let option = LinearizerOption::new(Some(trusted), false).with_wait_timeout(Duration::ZERO);
     // Raft answers at once, unless it is blocked by a disk that hangs.
-    let linearizer = timeout(ASK_LIMIT, core.raft.get_read_linearizer(option)).await.map_err(|_| Error::NoLeader)?;
+    let linearizer = timeout(ASK_LIMIT, context.raft.get_read_linearizer(option)).await.map_err(|_| Error::NoLeader)?;
     linearizer.map(|linearizer| linearizer.read_log_id().index()).map_err(|_| Error::NoLeader)
 }

@@ -76,7 +76,7 @@ impl Client {
             let members = state.members();
             let expires_at = members.invitation(&id).map(|invitation| invitation.expires_at)?;
             let warnings = if voter { sizes(members.voters().len() + 1) } else { vec![] };
-            let addresses = members.seated().map(|(_, known)| known.address.to_string());
+            let addresses = members.raft_members().map(|(_, known)| known.address.to_string());
             Some(Invited { id, token: Token::new(secret, addresses), voter, expires_at, warnings })
         });
         Ok(invited.ok_or(MembershipError::UnknownInvitation))
@@ -109,7 +109,7 @@ impl Client {
         let deadline = clock::instant() + limit;
         let mut sent = false;
         loop {
-            let asked = match self.core.route_by(deadline).await {
+            let asked = match self.context.route_by(deadline).await {
                 Ok((Route::Here { .. }, left)) => decide(self, &change, force, left).await,
                 Ok((Route::There(leader), left)) => self.ask(leader, &change, force, left).await,
                 Ok((Route::Nowhere, _)) => continue,
@@ -136,7 +136,7 @@ impl Client {
         let limit_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX) / 10 * 8;
         let request_id = request::current().map(|id| id.to_string());
         let frame = ChangeMembers { change: change.clone(), force, limit_ms, request_id };
-        match self.core.link.send(leader, Lane::Forward, &frame, left).await {
+        match self.context.link.send(leader, Lane::Forward, &frame, left).await {
             Ok(decided) => decided.map_err(RemoteError::into),
             Err(Failure::NotSent(_)) => Err(Error::NoLeader),
             Err(Failure::Timeout) => Err(Error::Unknown(format!("no answer from the leader {leader} in time"))),
@@ -160,28 +160,28 @@ pub(super) async fn decide(
     force: bool,
     limit: Duration,
 ) -> Result<Result<Changed, MembershipError>, Error> {
-    let core = &client.core;
+    let context = &client.context;
     let deadline = clock::instant() + limit;
-    let super::Leadership::Leading { term } = *core.leadership.borrow() else { return Err(Error::NoLeader) };
+    let super::Leadership::Leading { term } = *context.leadership.borrow() else { return Err(Error::NoLeader) };
     let act = change.act();
     // A node that is to become a voter may just have joined: it is refused only after it was silent for [`ALIVE`].
     let patience = if change.promotes() { ALIVE } else { COMING };
-    hear_all(core, change, deadline.min(clock::instant() + patience)).await;
+    hear_all(context, change, deadline.min(clock::instant() + patience)).await;
     // Removing a voter whose process has ended costs nothing, even if it was heard a moment ago.
-    let gone = change.unseats() && core.transport.is_gone(change.node()).await;
+    let gone = change.removes_vote() && context.transport.is_gone(change.node()).await;
     let weighed = client.read(|state| {
         let news = state.members().check(&act, state.now())?;
-        if news { weigh(core, state.members(), change, gone, force) } else { Ok(vec![]) }
+        if news { weigh(context, state.members(), change, gone, force) } else { Ok(vec![]) }
     });
     let warnings = match weighed {
         Ok(warnings) => warnings,
         Err(denied) => return Ok(Err(denied)),
     };
     let node = change.node();
-    if change.unseats() && node == core.node && client.read(|state| state.members().voters().contains(&node)) {
+    if change.removes_vote() && node == context.node && client.read(|state| state.members().voters().contains(&node)) {
         // A leader that is no member can not answer, so another voter must lead first; the client asks that one
         // again.
-        transfer::hand_over(core, None, Reason::Asked, limit / 2).await.map_err(|_| Error::NoLeader)?;
+        transfer::hand_over(context, None, Reason::Asked, limit / 2).await.map_err(|_| Error::NoLeader)?;
         return Err(Error::NoLeader);
     }
     let committed = client.submit_as_leader(term, vec![Command::Member(act)], limit).await?;
@@ -195,13 +195,13 @@ pub(super) async fn decide(
 }
 
 /// Waits until every voter, and the learner to be promoted, has answered this leader or had the time to do so.
-async fn hear_all(core: &NodeContext, change: &Change, deadline: std::time::Instant) {
+async fn hear_all(context: &NodeContext, change: &Change, deadline: std::time::Instant) {
     loop {
-        let metrics = core.metrics();
+        let metrics = context.metrics();
         let membership = metrics.membership_config.membership();
         let promoted = membership.learner_ids().filter(|learner| change.promotes() && *learner == change.node());
         let mut asked = membership.voter_ids().chain(promoted);
-        if asked.all(|member| core.has_answered(&metrics, member, ALIVE)) || clock::instant() >= deadline {
+        if asked.all(|member| context.has_answered(&metrics, member, ALIVE)) || clock::instant() >= deadline {
             return;
         }
         sleep(jitter()).await;
@@ -224,7 +224,7 @@ async fn wait_until_done(
         if left.is_zero() {
             return Ok(false);
         }
-        if client.core.route() != (Route::Here { term }) {
+        if client.context.route() != (Route::Here { term }) {
             return Err(Error::NoLeader);
         }
         let _ = timeout(left.min(COMING), applied.changed()).await;
@@ -233,7 +233,7 @@ async fn wait_until_done(
 
 /// Returns the reasons against a change: as an error if they forbid it, else as warnings.
 fn weigh(
-    core: &NodeContext,
+    context: &NodeContext,
     members: &Members,
     change: &Change,
     gone: bool,
@@ -242,11 +242,11 @@ fn weigh(
     let node = change.node();
     let mut voters = members.voters();
     // Uses the same criterion as the controller, which would not carry out the change otherwise.
-    let metrics = core.metrics();
-    let alive = |voter: &NodeId| core.has_answered(&metrics, *voter, ALIVE);
+    let metrics = context.metrics();
+    let alive = |voter: &NodeId| context.has_answered(&metrics, *voter, ALIVE);
     // A node that is a voter already may stay one, whether it answers or not.
     if change.promotes()
-        && members.known(node).is_some_and(|known| known.seat == Some(CurrentRole::Learner))
+        && members.known(node).is_some_and(|known| known.current_role == Some(CurrentRole::Learner))
         && !alive(&node)
     {
         return Err(MembershipError::Unreachable(node));
@@ -255,7 +255,7 @@ fn weigh(
         voters.insert(node);
         return Ok(sizes(voters.len()));
     }
-    if !change.unseats() || !voters.remove(&node) {
+    if !change.removes_vote() || !voters.remove(&node) {
         return Ok(vec![]);
     }
     let live = voters.iter().filter(|voter| alive(voter)).count();

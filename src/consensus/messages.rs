@@ -208,7 +208,7 @@ pub(super) struct JoinRequest {
 #[derive(Serialize, Deserialize)]
 pub(super) struct ForwardedJoinRequest {
     pub peer: NodeId,
-    pub knock: JoinRequest,
+    pub join_request: JoinRequest,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -265,7 +265,7 @@ pub(super) enum RemoteError {
 impl From<Error> for RemoteError {
     fn from(error: Error) -> Self {
         match error {
-            Error::NoLeader | Error::Stopping | Error::Amnesiac(_) => Self::NoLeader,
+            Error::NoLeader | Error::Stopping | Error::LostData(_) => Self::NoLeader,
             Error::Overloaded => Self::Overloaded,
             Error::Unknown(why) => Self::Unknown(why),
             Error::Timeout => Self::Timeout,

@@ -107,7 +107,7 @@ pub enum Error {
     Stopping,
     /// The cluster knows this node's identity with another store. The message says what to do.
     #[error("{0}")]
-    Amnesiac(String),
+    LostData(String),
     #[error("{0}")]
     Setup(String),
     /// [`storage::Error::Full`]: no room for new jobs, and no effect. Any other storage error is fatal for this node.
@@ -354,9 +354,9 @@ async fn start_over(
     tasks: &Tasks,
 ) -> Result<Raft, Error> {
     let tasks = tasks.child();
-    let core = startup::open(store, transport, options, &tasks).await?;
-    let proposals = proposal_queue::ProposalQueue::open(core.clone(), &tasks);
-    let client = Client { core, proposals };
+    let context = startup::open(store, transport, options, &tasks).await?;
+    let proposals = proposal_queue::ProposalQueue::open(context.clone(), &tasks);
+    let client = Client { context, proposals };
     tasks.spawn_until_stopped("formation", membership::formation::run(client.clone()));
     tasks.spawn_until_stopped("join", membership::join::follow(client.clone()));
     tasks.spawn_until_stopped("membership", membership::controller::watch(client.clone()));
@@ -379,7 +379,7 @@ impl Raft {
 
     /// Completes when Raft can not continue, for instance after a disk failure: the process must stop.
     pub async fn failed(&self) -> Error {
-        let mut failure = self.client.core.failure.subscribe();
+        let mut failure = self.client.context.failure.subscribe();
         match failure.wait_for(Option::is_some).await {
             Ok(error) => error.clone().unwrap_or(Error::Stopping),
             Err(_) => Error::Stopping,
@@ -388,12 +388,12 @@ impl Raft {
 
     /// Hands leadership over if this node leads, and continues as a follower. Takes at most `limit`.
     pub async fn hand_over(&self, limit: Duration) {
-        leadership::transfer::before_stop(&self.client.core, limit).await;
+        leadership::transfer::before_stop(&self.client.context, limit).await;
     }
 
     /// Hands leadership over if this node leads, then stops. Takes at most `limit`.
     pub async fn stop(&self, limit: Duration) {
-        startup::stop(&self.client.core, &self.tasks, limit).await;
+        startup::stop(&self.client.context, &self.tasks, limit).await;
     }
 }
 

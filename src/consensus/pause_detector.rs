@@ -19,27 +19,27 @@ const BEAT: Duration = Duration::from_millis(50);
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// The periodic task. Runs as long as the node.
-pub(super) async fn watch(core: Arc<NodeContext>) {
+pub(super) async fn watch(context: Arc<NodeContext>) {
     loop {
-        if core.pause_detector.record_running(clock::instant()) {
+        if context.pause_detector.record_running(clock::instant()) {
             tracing::debug!("this process was suspended");
-            core.pause_detector.woke.notify_one();
+            context.pause_detector.woke.notify_one();
         }
-        if let Some(at) = core.last_quorum() {
-            core.pause_detector.on_quorum(at);
+        if let Some(at) = context.last_quorum() {
+            context.pause_detector.on_quorum(at);
         }
         sleep(BEAT).await;
     }
 }
 
 /// After each pause and each silence, asks the leader until it answers.
-pub(super) async fn recover(core: Arc<NodeContext>) {
+pub(super) async fn recover(context: Arc<NodeContext>) {
     loop {
-        core.pause_detector.woke.notified().await;
-        while core.pause_detector.is_unconfirmed() {
+        context.pause_detector.woke.notified().await;
+        while context.pause_detector.is_unconfirmed() {
             let asked = clock::instant();
-            match linearizable_read::linearize(&core, ASK_LIMIT).await {
-                Ok(_) if core.pause_detector.confirm(asked) => core.hear_leader_at(asked),
+            match linearizable_read::linearize(&context, ASK_LIMIT).await {
+                Ok(_) if context.pause_detector.confirm(asked) => context.hear_leader_at(asked),
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "state not confirmed after a suspension");

@@ -45,7 +45,7 @@ pub(super) struct PendingProposal {
     pub submits: bool,
     pub urgent: bool,
     /// Continues a submission that has begun, so it waits for capacity, here and at the leader.
-    pub patient: bool,
+    pub waits_for_capacity: bool,
     /// The id of the client's request.
     pub request: Option<Arc<str>>,
     pub scope: Scope,

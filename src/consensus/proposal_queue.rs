@@ -61,7 +61,7 @@ pub(super) struct CommandBatch {
 /// Cheap to clone.
 #[derive(Clone)]
 pub(super) struct ProposalQueue {
-    core: Arc<NodeContext>,
+    context: Arc<NodeContext>,
     queue: mpsc::Sender<PendingProposal>,
     /// Permits for the number of commands.
     command_permits: Arc<Semaphore>,
@@ -71,12 +71,12 @@ pub(super) struct ProposalQueue {
 }
 
 impl ProposalQueue {
-    pub fn open(core: Arc<NodeContext>, tasks: &Tasks) -> Self {
-        let capacity = core.options.inflight.clamp(1, 1 << 20);
+    pub fn open(context: Arc<NodeContext>, tasks: &Tasks) -> Self {
+        let capacity = context.options.inflight.clamp(1, 1 << 20);
         let (queue, proposals) = mpsc::channel(capacity);
-        tasks.spawn_until_stopped("proposal-queue", run(core.clone(), proposals, tasks.clone()));
+        tasks.spawn_until_stopped("proposal-queue", run(context.clone(), proposals, tasks.clone()));
         let kib_permits = Arc::new(Semaphore::new(BYTES_MAX >> 10));
-        Self { core, queue, command_permits: Arc::new(Semaphore::new(capacity)), kib_permits, capacity }
+        Self { context, queue, command_permits: Arc::new(Semaphore::new(capacity)), kib_permits, capacity }
     }
 
     /// The most commands in one proposal. One that needs the whole capacity would have to wait until nothing else is
@@ -85,17 +85,17 @@ impl ProposalQueue {
         (self.capacity / 2).clamp(1, RECORD_COMMANDS)
     }
 
-    /// Queues a proposal and waits for its outcome. With `patient`, also waits for capacity.
+    /// Queues a proposal and waits for its outcome. With `waits_for_capacity`, also waits for capacity.
     pub async fn submit(
         &self,
         batch: CommandBatch,
         scope: Scope,
         limit: Duration,
-        patient: bool,
+        waits_for_capacity: bool,
     ) -> Result<Committed, Error> {
         let begun = clock::instant();
         let CommandBatch { commands, has_callers, submits, urgent } = batch;
-        let permits = self.reserve(&commands, limit, patient).await?;
+        let permits = self.reserve(&commands, limit, waits_for_capacity).await?;
         let (reply, answer) = oneshot::channel();
         let state = Arc::new(AtomicU8::new(QUEUED));
         let deadline = begun + limit;
@@ -105,7 +105,7 @@ impl ProposalQueue {
             has_callers,
             submits,
             urgent,
-            patient,
+            waits_for_capacity,
             request,
             scope,
             deadline,
@@ -126,11 +126,11 @@ impl ProposalQueue {
         }
     }
 
-    /// Reserves capacity for commands. With `patient`, waits for it.
-    async fn reserve(&self, commands: &Encoded, limit: Duration, patient: bool) -> Result<Permits, Error> {
+    /// Reserves capacity for commands. With `waits_for_capacity`, waits for it.
+    async fn reserve(&self, commands: &Encoded, limit: Duration, waits_for_capacity: bool) -> Result<Permits, Error> {
         let (command_permits, kib_permits) = (self.command_permits.clone(), self.kib_permits.clone());
         let kib = u32::try_from(commands.bytes.0.len() >> 10).unwrap_or(u32::MAX) + 1;
-        if patient {
+        if waits_for_capacity {
             let both = async {
                 let by_count = command_permits.acquire_many_owned(commands.count).await?;
                 Ok((by_count, kib_permits.acquire_many_owned(kib).await?))
@@ -144,25 +144,25 @@ impl ProposalQueue {
 
     /// The error for a proposal that never left the queue.
     fn not_reached(&self) -> Error {
-        if self.core.has_leader() { Error::Overloaded } else { Error::NoLeader }
+        if self.context.has_leader() { Error::Overloaded } else { Error::NoLeader }
     }
 
     /// Whether this node could propose for `scope` now.
     pub fn admits(&self, scope: Scope) -> bool {
-        scope.allows(self.core.route())
+        scope.allows(self.context.route())
     }
 }
 
 /// Packs queued proposals into batches, and delivers them.
-async fn run(core: Arc<NodeContext>, mut proposals: mpsc::Receiver<PendingProposal>, tasks: Tasks) {
+async fn run(context: Arc<NodeContext>, mut proposals: mpsc::Receiver<PendingProposal>, tasks: Tasks) {
     let slots = Arc::new(Semaphore::new(PIPELINE));
     let mut next = proposals.recv().await;
     while let Some(first) = next.take() {
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
         let (batch, beyond) = gather(first, &mut proposals).await;
-        let core = core.clone();
+        let context = context.clone();
         tasks.spawn_until_stopped("deliver", async move {
-            propose::deliver(&core, batch).await;
+            propose::deliver(&context, batch).await;
             drop(slot);
         });
         next = match beyond {
@@ -234,7 +234,7 @@ mod tests {
             has_callers: true,
             submits: false,
             urgent,
-            patient: false,
+            waits_for_capacity: false,
             request: None,
             scope: Scope::Anywhere,
             deadline: clock::instant(),

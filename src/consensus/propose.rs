@@ -40,15 +40,15 @@ enum Outcome {
     /// No effect: there is no room for the new jobs in the batch.
     Full(Error),
     /// No effect: too many commands are in flight at the leader.
-    Crowded,
+    Overloaded,
     Unknown(String),
 }
 
 /// Delivers every proposal of `batch`, and retries until its outcome is known or its time is up.
-pub(super) async fn deliver(core: &NodeContext, batch: Vec<PendingProposal>) {
+pub(super) async fn deliver(context: &NodeContext, batch: Vec<PendingProposal>) {
     let mut waiting = batch;
     loop {
-        let (route, level) = (core.route(), core.applied.read(State::level));
+        let (route, level) = (context.route(), context.applied.read(State::level));
         let mut sent = Vec::new();
         for proposal in std::mem::take(&mut waiting) {
             if !proposal.scope.allows(route) || proposal.is_outdated(level) {
@@ -63,10 +63,10 @@ pub(super) async fn deliver(core: &NodeContext, batch: Vec<PendingProposal>) {
             return answer_all(sent, &Error::NoLeader);
         }
         let outcome = match route {
-            Route::Here { term } => propose(core, term, &sent, left).await,
-            Route::There(_) => forward(core, route, &sent, left).await,
+            Route::Here { term } => propose(context, term, &sent, left).await,
+            Route::There(_) => forward(context, route, &sent, left).await,
             Route::Nowhere => {
-                let _ = timeout(left, core.route_changed(route)).await;
+                let _ = timeout(left, context.route_changed(route)).await;
                 waiting = sent;
                 continue;
             }
@@ -84,21 +84,21 @@ pub(super) async fn deliver(core: &NodeContext, batch: Vec<PendingProposal>) {
                 rest.iter().for_each(PendingProposal::release);
                 waiting = rest;
             }
-            Outcome::Crowded => {
+            Outcome::Overloaded => {
                 let pause = jitter();
                 let again = clock::instant() + pause;
-                let (patient, rest): (Vec<_>, _) =
-                    sent.into_iter().partition(|proposal| proposal.patient && again < proposal.deadline);
+                let (waits_for_capacity, rest): (Vec<_>, _) =
+                    sent.into_iter().partition(|proposal| proposal.waits_for_capacity && again < proposal.deadline);
                 answer_all(rest, &Error::Overloaded);
-                patient.iter().for_each(PendingProposal::release);
+                waits_for_capacity.iter().for_each(PendingProposal::release);
                 sleep(pause).await;
-                waiting = patient;
+                waiting = waits_for_capacity;
             }
             Outcome::Unknown(why) => return answer_all(sent, &Error::Unknown(why)),
             Outcome::Retry => {
                 sent.iter().for_each(PendingProposal::release);
                 // Wakes as soon as there is another leader.
-                let _ = timeout(jitter().min(left), core.route_changed(route)).await;
+                let _ = timeout(jitter().min(left), context.route_changed(route)).await;
                 waiting = sent;
             }
         }
@@ -106,22 +106,22 @@ pub(super) async fn deliver(core: &NodeContext, batch: Vec<PendingProposal>) {
 }
 
 /// Proposes the batch as one log entry, only in `term`.
-async fn propose(core: &NodeContext, term: u64, proposals: &[PendingProposal], left: Duration) -> Outcome {
-    if !timeout(left, wall_clocks::confirm(core)).await.unwrap_or(false) {
+async fn propose(context: &NodeContext, term: u64, proposals: &[PendingProposal], left: Duration) -> Outcome {
+    if !timeout(left, wall_clocks::confirm(context)).await.unwrap_or(false) {
         return Outcome::Retry;
     }
-    let encoded = first_entry::commands(core).and_then(|(added, level)| {
+    let encoded = first_entry::commands(context).and_then(|(added, level)| {
         let commands = added.iter().chain(proposals.iter().map(|proposal| &proposal.commands));
-        Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, core.log_now(), commands)?))
+        Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, context.log_now(), commands)?))
     });
     let (added, data) = match encoded {
         Ok((added, bytes)) => (added, Proposal(Blob(bytes))),
         Err(error) => return Outcome::Refused(Error::Setup(format!("encode a record: {error}"))),
     };
     let begun = clock::instant();
-    let leader = LeaderId::new(term, core.node).to_committed();
+    let leader = LeaderId::new(term, context.node).to_committed();
     let (responder, answer) = ProgressResponder::complete_only();
-    if core.raft.write(data).with_leader(leader).responder(responder).await.is_err() {
+    if context.raft.write(data).with_leader(leader).responder(responder).await.is_err() {
         return Outcome::Refused(Error::Stopping);
     }
     match timeout(left, answer).await {
@@ -146,18 +146,18 @@ fn outcome_of(written: Written, added: usize, begun: Instant) -> Outcome {
 }
 
 /// Sends the batch to the leader, and waits until its entry is applied here.
-async fn forward(core: &NodeContext, route: Route, proposals: &[PendingProposal], left: Duration) -> Outcome {
+async fn forward(context: &NodeContext, route: Route, proposals: &[PendingProposal], left: Duration) -> Outcome {
     let Route::There(leader) = route else { return Outcome::Retry };
     let begun = clock::instant();
     // Shorter than our own limit, so that the leader answers in time.
     let limit_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX) / 10 * 9;
     let frame = Submit { commands: join(proposals), limit_ms, request_ids: request_ids(proposals) };
     let replaced = async {
-        core.route_changed(route).await;
-        sleep(if core.is_handed_over() { HANDED_OVER_LEADER_WAIT } else { REPLACED_LEADER_WAIT }).await;
+        context.route_changed(route).await;
+        sleep(if context.is_handed_over() { HANDED_OVER_LEADER_WAIT } else { REPLACED_LEADER_WAIT }).await;
     };
     let sent = tokio::select! {
-        sent = send(core, leader, frame, left) => sent,
+        sent = send(context, leader, frame, left) => sent,
         () = replaced => return Outcome::Unknown(format!("the leader {leader} was replaced before it answered")),
     };
     let submitted = match sent {
@@ -170,7 +170,7 @@ async fn forward(core: &NodeContext, route: Route, proposals: &[PendingProposal]
         Err(Failure::Timeout) => return Outcome::Unknown(format!("no answer from the leader {leader} in time")),
         Err(Failure::Lost(why)) => return Outcome::Unknown(why),
     };
-    match core.wait_applied(submitted.index, left.saturating_sub(begun.elapsed())).await {
+    match context.wait_applied(submitted.index, left.saturating_sub(begun.elapsed())).await {
         Ok(()) => Outcome::Done(submitted),
         Err(_) => Outcome::Unknown(format!("committed at {}, but not applied on this node in time", submitted.index)),
     }
@@ -178,15 +178,15 @@ async fn forward(core: &NodeContext, route: Route, proposals: &[PendingProposal]
 
 /// Uses the message format of the cluster's feature level: a leader with an older build knows no newer one.
 async fn send(
-    core: &NodeContext,
+    context: &NodeContext,
     leader: NodeId,
     frame: Submit,
     left: Duration,
 ) -> Result<Result<Submitted, RemoteError>, Failure> {
-    if core.applied.read(State::level) >= ACCESS {
-        return core.link.send(leader, Lane::Forward, &SubmitWithCallers(frame), left).await;
+    if context.applied.read(State::level) >= ACCESS {
+        return context.link.send(leader, Lane::Forward, &SubmitWithCallers(frame), left).await;
     }
-    core.link.send(leader, Lane::Forward, &frame, left).await
+    context.link.send(leader, Lane::Forward, &frame, left).await
 }
 
 fn refused(error: Error) -> Outcome {
@@ -194,7 +194,7 @@ fn refused(error: Error) -> Outcome {
         Error::NoLeader => Outcome::Retry,
         Error::Unknown(why) => Outcome::Unknown(why),
         Error::Storage(storage::Error::Full(_)) => Outcome::Full(error),
-        Error::Overloaded => Outcome::Crowded,
+        Error::Overloaded => Outcome::Overloaded,
         other => Outcome::Refused(other),
     }
 }

@@ -111,7 +111,7 @@ async fn write_state(
     store.barrier().await?;
     let position = LogId::new(LogTerm::new(state.applied_term()), state.applied());
     let voters: BTreeSet<NodeId> = members.keys().copied().collect();
-    state.reseat(&voters, &members);
+    state.reset_raft_members(&voters, &members);
     let membership = openraft::Membership::new(vec![voters], members)
         .map_err(|error| Error::Setup(format!("the list of members is not valid: {error}")))?;
     let meta =

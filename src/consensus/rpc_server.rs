@@ -38,29 +38,29 @@ use super::{
 const LIMIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn serve(client: &Client, peer: NodeId, lane: Lane, body: Bytes) -> Result<Bytes, Error> {
-    let core = &client.core;
+    let context = &client.context;
     if lane == Lane::Join {
         return join_request::serve(client, peer, &body).await;
     }
-    if !core.is_member(peer) {
+    if !context.is_member(peer) {
         // A dismissed member learns its state from the answer to its hello, and gets no other answer.
-        if let Some((&Hello::KIND, body)) = body.split_first().filter(|_| core.peers.is_dismissed(peer)) {
-            return answer::<Hello>(&core.peers.answer(peer, &read_request(body)?).await?);
+        if let Some((&Hello::KIND, body)) = body.split_first().filter(|_| context.peers.is_dismissed(peer)) {
+            return answer::<Hello>(&context.peers.answer(peer, &read_request(body)?).await?);
         }
         return Err(Error::Setup(format!("peer {peer} is not a member of this cluster")));
     }
     let (kind, body) = body.split_first().ok_or_else(|| Error::Setup("empty request".into()))?;
     if *kind == Hello::KIND && lane == Lane::Control {
         let hello = read_request(body)?;
-        return answer::<Hello>(&core.peers.answer(peer, &hello).await?);
+        return answer::<Hello>(&context.peers.answer(peer, &hello).await?);
     }
-    if !core.peers.is_greeted(peer) {
+    if !context.peers.is_greeted(peer) {
         return Err(Error::Setup("the handshake is missing".into()));
     }
     match lane {
-        Lane::Control if *kind == Append::KIND => heartbeat(core, read_request::<Append>(body)?.0).await,
-        Lane::Append | Lane::Control => protocol(core, *kind, body).await,
-        Lane::Snapshot => snapshot(core, peer, *kind, body).await,
+        Lane::Control if *kind == Append::KIND => heartbeat(context, read_request::<Append>(body)?.0).await,
+        Lane::Append | Lane::Control => protocol(context, *kind, body).await,
+        Lane::Snapshot => snapshot(context, peer, *kind, body).await,
         Lane::Forward => forwarded(client, peer, *kind, body).await,
         Lane::Ask | Lane::Relay | Lane::Worker | Lane::Fetch | Lane::Join => {
             Err(Error::Setup("not a Raft request".into()))
@@ -68,66 +68,66 @@ pub(super) async fn serve(client: &Client, peer: NodeId, lane: Lane, body: Bytes
     }
 }
 
-async fn heartbeat(core: &NodeContext, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Error> {
-    let (came, sign) = (clock::instant(), core.sign(&request));
-    let response = heartbeat::answer(&core.raft, request).await.map_err(stopped)?;
-    heard(core, &response, came, sign);
+async fn heartbeat(context: &NodeContext, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Error> {
+    let (came, sign) = (clock::instant(), context.sign(&request));
+    let response = heartbeat::answer(&context.raft, request).await.map_err(stopped)?;
+    heard(context, &response, came, sign);
     answer::<Append>(&response)
 }
 
-fn heard(core: &NodeContext, response: &AppendEntriesResponse<TypeConfig>, came: Instant, sign: Option<u64>) {
+fn heard(context: &NodeContext, response: &AppendEntriesResponse<TypeConfig>, came: Instant, sign: Option<u64>) {
     if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-        core.hear_leader(came, sign);
+        context.hear_leader(came, sign);
     }
 }
 
-async fn protocol(core: &NodeContext, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
+async fn protocol(context: &NodeContext, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
     match kind {
         Append::KIND => {
             let request = read_request::<Append>(body)?.0;
-            let (came, sign) = (clock::instant(), core.sign(&request));
-            let response = core.raft.append_entries(request).await.map_err(stopped)?;
-            heard(core, &response, came, sign);
+            let (came, sign) = (clock::instant(), context.sign(&request));
+            let response = context.raft.append_entries(request).await.map_err(stopped)?;
+            heard(context, &response, came, sign);
             answer::<Append>(&response)
         }
         Ballot::KIND => {
             let request = read_request::<Ballot>(body)?.0;
-            answer::<Ballot>(&core.raft.vote(request).await.map_err(stopped)?)
+            answer::<Ballot>(&context.raft.vote(request).await.map_err(stopped)?)
         }
         PreBallot::KIND => {
             let request = read_request::<PreBallot>(body)?.0;
-            let response = core.raft.pre_vote(request).await.map_err(stopped)?;
+            let response = context.raft.pre_vote(request).await.map_err(stopped)?;
             if response.vote_granted {
-                core.elections().promise();
+                context.elections().promise();
             }
             answer::<PreBallot>(&response)
         }
         Transfer::KIND => {
             let request = read_request::<Transfer>(body)?.into_raft();
-            core.hear_transfer();
-            answer::<Transfer>(&core.raft.handle_transfer_leader(request).await.map_err(stopped)?)
+            context.hear_transfer();
+            answer::<Transfer>(&context.raft.handle_transfer_leader(request).await.map_err(stopped)?)
         }
         _ => Err(unknown(kind)),
     }
 }
 
-async fn snapshot(core: &NodeContext, peer: NodeId, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
+async fn snapshot(context: &NodeContext, peer: NodeId, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
     match kind {
         SnapshotBegin::KIND => {
-            answer::<SnapshotBegin>(&core.receiver.begin(peer, read_request(body)?, core.room()?).await?)
+            answer::<SnapshotBegin>(&context.receiver.begin(peer, read_request(body)?, context.room()?).await?)
         }
         SnapshotChunk::KIND => {
-            core.receiver.chunk(peer, read_request(body)?).await?;
+            context.receiver.chunk(peer, read_request(body)?).await?;
             answer::<SnapshotChunk>(&())
         }
-        SnapshotEnd::KIND => answer::<SnapshotEnd>(&install::end(core, peer, read_request(body)?).await?),
+        SnapshotEnd::KIND => answer::<SnapshotEnd>(&install::end(context, peer, read_request(body)?).await?),
         SegmentRead::KIND => {
             let ask: SegmentRead = read_request(body)?;
-            let archive = core.archive.clone();
+            let archive = context.archive.clone();
             let read = move || archive.part(ask.number, &ask.sha256, ask.offset, fetch::PART);
-            let part = core.tasks.spawn_blocking(read).await.map_err(stopped)?;
+            let part = context.tasks.spawn_blocking(read).await.map_err(stopped)?;
             if let Some(bytes) = &part {
-                core.link.pace.passed(bytes.len()).await;
+                context.link.pace.passed(bytes.len()).await;
             }
             answer::<SegmentRead>(&part.map(|bytes| Blob(bytes.into())))
         }
@@ -143,7 +143,7 @@ async fn forwarded(client: &Client, peer: NodeId, kind: u8, body: &[u8]) -> Resu
             let outdated = client.read(State::level) >= ACCESS;
             answer::<Submit>(&if outdated { Err(RemoteError::NoLeader) } else { submit(client, request, false).await })
         }
-        SubmitWithCallers::KIND if client.core.options.newest_level >= ACCESS => {
+        SubmitWithCallers::KIND if client.context.options.newest_level >= ACCESS => {
             let SubmitWithCallers(request) = read_request(body)?;
             note(peer, &request.request_ids, "commands forwarded to us");
             answer::<SubmitWithCallers>(&submit(client, request, true).await)
@@ -152,26 +152,26 @@ async fn forwarded(client: &Client, peer: NodeId, kind: u8, body: &[u8]) -> Resu
             let ReadIndex { limit_ms, request_id } = read_request(body)?;
             note(peer, request_id.as_slice(), "request for the committed index");
             answer::<ReadIndex>(
-                &linearizable_read::read_index(&client.core, limit(limit_ms)).await.map_err(RemoteError::from),
+                &linearizable_read::read_index(&client.context, limit(limit_ms)).await.map_err(RemoteError::from),
             )
         }
         HandOver::KIND => {
             let HandOver { to, limit_ms, request_id } = read_request(body)?;
             note(peer, request_id.as_slice(), "request to hand over leadership");
-            let moved = transfer::hand_over(&client.core, to, Reason::Asked, limit(limit_ms)).await;
+            let moved = transfer::hand_over(&client.context, to, Reason::Asked, limit(limit_ms)).await;
             answer::<HandOver>(&moved.map_err(RemoteError::from))
         }
         LeaseIndex::KIND => {
             read_request::<LeaseIndex>(body)?;
-            answer::<LeaseIndex>(&linearizable_read::lease_index(&client.core).await.map_err(RemoteError::from))
+            answer::<LeaseIndex>(&linearizable_read::lease_index(&client.context).await.map_err(RemoteError::from))
         }
         MemberHealthRequest::KIND => {
             read_request::<MemberHealthRequest>(body)?;
-            answer::<MemberHealthRequest>(&step_down::condition(&client.core))
+            answer::<MemberHealthRequest>(&step_down::condition(&client.context))
         }
         StateHashRequest::KIND => {
             read_request::<StateHashRequest>(body)?;
-            answer::<StateHashRequest>(&client.core.applied.hashes())
+            answer::<StateHashRequest>(&client.context.applied.hashes())
         }
         ClockRequest::KIND => {
             read_request::<ClockRequest>(body)?;
@@ -184,8 +184,8 @@ async fn forwarded(client: &Client, peer: NodeId, kind: u8, body: &[u8]) -> Resu
             answer::<ChangeMembers>(&decided.map_err(RemoteError::from))
         }
         ForwardedJoinRequest::KIND => {
-            let ForwardedJoinRequest { peer, knock } = read_request(body)?;
-            answer::<ForwardedJoinRequest>(&join_request::judge(client, peer, &knock).await)
+            let ForwardedJoinRequest { peer, join_request } = read_request(body)?;
+            answer::<ForwardedJoinRequest>(&join_request::judge(client, peer, &join_request).await)
         }
         _ => Err(unknown(kind)),
     }

@@ -134,11 +134,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_votes_may_exceed_the_time_limit_of_the_library() {
-        let patient = || own_limit(tokio::time::sleep(SHORT * 5));
-        assert!(Runtime::timeout(SHORT, patient()).await.is_ok());
+        let waits_for_capacity = || own_limit(tokio::time::sleep(SHORT * 5));
+        assert!(Runtime::timeout(SHORT, waits_for_capacity()).await.is_ok());
         assert!(Runtime::timeout(SHORT, pending::<()>()).await.is_err());
         let then_not = async {
-            patient().await;
+            waits_for_capacity().await;
             pending::<()>().await;
         };
         assert!(Runtime::timeout(SHORT, then_not).await.is_err(), "only while that future runs");

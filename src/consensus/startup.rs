@@ -21,7 +21,7 @@ use super::leadership::{election, step_down, transfer};
 use super::link::Link;
 use super::log_store::LogStore;
 use super::membership::initial_members;
-use super::membership::join_request::KNOCKS_MAX;
+use super::membership::join_request::JOIN_REQUESTS_MAX;
 use super::network::Factory;
 use super::rate_limit::RateLimiter;
 use super::snapshot::Directory;
@@ -37,10 +37,10 @@ use super::{
 };
 
 /// How long a new node looks for peers that know its identity before it helps to form a cluster.
-const MEET_LIMIT: Duration = Duration::from_millis(1500);
+const GREET_LIMIT: Duration = Duration::from_millis(1500);
 
 /// Interval of attempts to reach a member that does not answer yet.
-const MEET_EVERY: Duration = Duration::from_millis(50);
+const GREET_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delay between new members that form the cluster, so that they do not compete for the first term.
 const STAGGER: Duration = Duration::from_millis(200);
@@ -86,7 +86,7 @@ pub(super) async fn open(
     let config = Arc::new(config(&options)?);
     let raft = Node::new(node, config, factory, log.clone(), machine).await;
     let pause_detector = PauseDetector::new(clock::instant(), options.election_min, append_limit);
-    let core = Arc::new(NodeContext {
+    let context = Arc::new(NodeContext {
         node,
         raft: raft.map_err(|fatal| Error::Setup(format!("recover the state: {fatal}")))?,
         applied,
@@ -104,7 +104,7 @@ pub(super) async fn open(
         moved: Default::default(),
         removed: false.into(),
         states_differ: false.into(),
-        knocks: Semaphore::new(KNOCKS_MAX),
+        join_permits: Semaphore::new(JOIN_REQUESTS_MAX),
         leadership: watch::Sender::new(Leadership::Following),
         failure,
         recovered: false.into(),
@@ -121,8 +121,8 @@ pub(super) async fn open(
         disk: Default::default(),
         used: Default::default(),
     });
-    run(&core, pristine.then_some(initial), tasks);
-    Ok(core)
+    run(&context, pristine.then_some(initial), tasks);
+    Ok(context)
 }
 
 /// [`open_files`], and whether the log requires tokens behind the applied state. Blocking.
@@ -143,35 +143,35 @@ fn half_recovered() -> Error {
     Error::Setup(what.to_owned())
 }
 
-fn run(core: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks: &Tasks) {
-    tasks.spawn_until_stopped("leadership", leadership::watch(core.clone()));
-    tasks.spawn_until_stopped("handshake", leadership::meet(core.clone()));
-    tasks.spawn_until_stopped("recovery", leadership::recover(core.clone()));
-    tasks.spawn_until_stopped("pause-detector", pause_detector::watch(core.clone()));
-    tasks.spawn_until_stopped("pause-recovery", pause_detector::recover(core.clone()));
-    tasks.spawn_until_stopped("election", election::watch(core.clone()));
-    tasks.spawn_until_stopped("step-down", step_down::watch(core.clone()));
-    tasks.spawn_until_stopped("wall-clocks", wall_clocks::watch(core.clone()));
-    tasks.spawn_until_stopped("state-comparison", divergence::watch(core.clone()));
-    tasks.spawn_until_stopped("disk-usage", core.clone().measure());
-    let disk = core.clone();
+fn run(context: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks: &Tasks) {
+    tasks.spawn_until_stopped("leadership", leadership::watch(context.clone()));
+    tasks.spawn_until_stopped("handshake", leadership::greet_members(context.clone()));
+    tasks.spawn_until_stopped("recovery", leadership::recover(context.clone()));
+    tasks.spawn_until_stopped("pause-detector", pause_detector::watch(context.clone()));
+    tasks.spawn_until_stopped("pause-recovery", pause_detector::recover(context.clone()));
+    tasks.spawn_until_stopped("election", election::watch(context.clone()));
+    tasks.spawn_until_stopped("step-down", step_down::watch(context.clone()));
+    tasks.spawn_until_stopped("wall-clocks", wall_clocks::watch(context.clone()));
+    tasks.spawn_until_stopped("state-comparison", divergence::watch(context.clone()));
+    tasks.spawn_until_stopped("disk-usage", context.clone().measure());
+    let disk = context.clone();
     tasks.spawn_until_stopped("disk-failure", async move {
         let error = disk.store.failed().await;
         tracing::error!(%error, "the disk has failed");
         disk.fail(Error::Storage(error));
     });
-    let archive = core.clone();
+    let archive = context.clone();
     tasks.spawn_until_stopped("archive", async move {
         let error = archive.archive.clone().run(archive.tasks.clone()).await;
         tracing::error!(%error, "the archive can not be written");
         archive.fail(error);
     });
-    tasks.spawn_until_stopped("archive-repair", fetch::repair(core.clone()));
+    tasks.spawn_until_stopped("archive-repair", fetch::repair(context.clone()));
     if let Some(members) = form.filter(|members| !members.is_empty()) {
         if let Some(warning) = membership::even_voters(members.len()) {
             tracing::warn!("forming a cluster of the initial members: {warning}");
         }
-        tasks.spawn_until_stopped("form-cluster", form_cluster(core.clone(), members));
+        tasks.spawn_until_stopped("form-cluster", form_cluster(context.clone(), members));
     }
 }
 
@@ -206,40 +206,40 @@ pub(super) fn config(options: &Options) -> Result<Config, Error> {
 
 /// Says hello to the other members first, so that a node that lost its data notices; then proposes the first
 /// membership.
-async fn form_cluster(core: Arc<NodeContext>, members: BTreeMap<NodeId, String>) {
-    let others: BTreeSet<NodeId> = members.keys().copied().filter(|id| *id != core.node).collect();
-    let _ = timeout(MEET_LIMIT, meet(&core, &others)).await;
-    if core.failure.borrow().is_some() {
+async fn form_cluster(context: Arc<NodeContext>, members: BTreeMap<NodeId, String>) {
+    let others: BTreeSet<NodeId> = members.keys().copied().filter(|id| *id != context.node).collect();
+    let _ = timeout(GREET_LIMIT, greet_members(&context, &others)).await;
+    if context.failure.borrow().is_some() {
         return;
     }
-    let turn = members.keys().position(|id| *id == core.node).unwrap_or(0);
-    let joined = core.raft.wait(Some(STAGGER * u32::try_from(turn).unwrap_or(0)));
+    let turn = members.keys().position(|id| *id == context.node).unwrap_or(0);
+    let joined = context.raft.wait(Some(STAGGER * u32::try_from(turn).unwrap_or(0)));
     if turn > 0 && joined.metrics(|metrics| metrics.last_log_index.is_some(), "cluster formed").await.is_ok() {
         return;
     }
-    match core.raft.initialize(members).await {
+    match context.raft.initialize(members).await {
         Ok(()) => tracing::info!("cluster formed"),
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-        Err(error) => core.fail(Error::Setup(format!("form the cluster: {error}"))),
+        Err(error) => context.fail(Error::Setup(format!("form the cluster: {error}"))),
     }
 }
 
-async fn meet(core: &NodeContext, others: &BTreeSet<NodeId>) {
+async fn greet_members(context: &NodeContext, others: &BTreeSet<NodeId>) {
     let meetings = others.iter().map(|peer| async {
-        while core.peers.greet(&*core.transport, *peer, MEET_LIMIT).await.is_err() {
-            tokio::time::sleep(MEET_EVERY).await;
+        while context.peers.greet(&*context.transport, *peer, GREET_LIMIT).await.is_err() {
+            tokio::time::sleep(GREET_INTERVAL).await;
         }
     });
     futures::future::join_all(meetings).await;
 }
 
 /// Hands leadership over if this node leads, then stops all tasks, within `limit`.
-pub(super) async fn stop(core: &NodeContext, tasks: &Tasks, limit: Duration) {
+pub(super) async fn stop(context: &NodeContext, tasks: &Tasks, limit: Duration) {
     let deadline = clock::instant() + limit;
-    transfer::before_stop(core, limit / 2).await;
+    transfer::before_stop(context, limit / 2).await;
     tasks.cancel();
     let left = deadline.saturating_duration_since(clock::instant());
-    if timeout(left, core.raft.shutdown()).await.is_err() {
+    if timeout(left, context.raft.shutdown()).await.is_err() {
         tracing::warn!("raft did not stop in time");
     }
     let left = deadline.saturating_duration_since(clock::instant());

@@ -223,7 +223,7 @@ impl Machine {
                 let nodes = membership.nodes().map(|(node, address)| (*node, address.clone())).collect();
                 let configs = membership.get_joint_config().clone();
                 self.membership = Membership::new(Some(entry.log_id), membership);
-                self.applied.change(position.index, |state| state.seat(position, &configs, &nodes));
+                self.applied.change(position.index, |state| state.set_raft_members(position, &configs, &nodes));
                 Vec::new()
             }
         };

@@ -15,47 +15,47 @@ use super::types::Metrics;
 use super::{Leadership, Member, NodeSummary, Role, Status};
 
 /// The summary in every API response. Copies nothing that grows with the cluster.
-pub(super) fn summary(core: &NodeContext) -> NodeSummary {
-    let metrics = core.raft.metrics();
-    summary_from(core, &metrics.borrow_watched())
+pub(super) fn summary(context: &NodeContext) -> NodeSummary {
+    let metrics = context.raft.metrics();
+    summary_from(context, &metrics.borrow_watched())
 }
 
-fn summary_from(core: &NodeContext, metrics: &Metrics) -> NodeSummary {
-    let deposed = core.may_be_deposed(metrics);
+fn summary_from(context: &NodeContext, metrics: &Metrics) -> NodeSummary {
+    let deposed = context.may_be_deposed(metrics);
     NodeSummary {
-        node: core.node,
+        node: context.node,
         role: if deposed { Role::Candidate } else { role(metrics.state) },
         term: metrics.current_term,
         leader: metrics.current_leader.filter(|_| !deposed),
-        staleness_ms: core.staleness_by(metrics).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        staleness_ms: context.staleness_by(metrics).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
     }
 }
 
-pub(super) fn status(core: &NodeContext) -> Status {
-    let metrics = core.metrics();
-    let NodeSummary { node, role, term, leader, staleness_ms } = summary_from(core, &metrics);
+pub(super) fn status(context: &NodeContext) -> Status {
+    let metrics = context.metrics();
+    let NodeSummary { node, role, term, leader, staleness_ms } = summary_from(context, &metrics);
     let leading = metrics.state == ServerState::Leader;
-    let caught_up = !leading || *core.leadership.borrow() != Leadership::Following;
+    let caught_up = !leading || *context.leadership.borrow() != Leadership::Following;
     Status {
         node,
         role,
         term,
         leader,
-        applied: *core.applied.index().borrow(),
+        applied: *context.applied.index().borrow(),
         committed: metrics.local_committed.map_or(0, |id| id.index),
         last_log: metrics.last_log_index.unwrap_or(0),
         snapshot: metrics.snapshot.map_or(0, |id| id.index),
         purged: metrics.purged.map_or(0, |id| id.index),
         staleness_ms,
-        level: core.applied.read(State::level),
-        members: members(core, &metrics),
-        removed: core.removed.load(Ordering::Acquire),
-        states_differ: core.states_differ.load(Ordering::Relaxed),
-        ready: core.recovered.load(Ordering::Acquire) && caught_up && core.has_leader(),
-        silence: core.silence_by(&metrics),
-        candidacy: election::candidacy(core),
-        forming: core.formation.waiting.lock().clone(),
-        clock: core.wall_clocks.problem(),
+        level: context.applied.read(State::level),
+        members: members(context, &metrics),
+        removed: context.removed.load(Ordering::Acquire),
+        states_differ: context.states_differ.load(Ordering::Relaxed),
+        ready: context.recovered.load(Ordering::Acquire) && caught_up && context.has_leader(),
+        silence: context.silence_by(&metrics),
+        candidacy: election::candidacy(context),
+        forming: context.formation.waiting.lock().clone(),
+        clock: context.wall_clocks.problem(),
     }
 }
 
@@ -68,27 +68,27 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-fn members(core: &NodeContext, metrics: &Metrics) -> Vec<Member> {
-    let node = core.node;
+fn members(context: &NodeContext, metrics: &Metrics) -> Vec<Member> {
+    let node = context.node;
     let leads = metrics.state == ServerState::Leader;
     // Not read from the state: the caller may hold its lock.
-    let moved = core.moved.lock();
+    let moved = context.moved.lock();
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let matched = |id: &NodeId| {
         let replication = metrics.replication.as_ref()?;
         if *id == node { metrics.last_log_index } else { (*replication.get(id)?).map(|log_id| log_id.index) }
     };
-    let silence = |id: &NodeId| core.followers.silence(*id).filter(|_| leads);
-    let behind = |id: &NodeId| core.followers.behind(*id).filter(|_| leads);
+    let silence = |id: &NodeId| context.followers.silence(*id).filter(|_| leads);
+    let behind = |id: &NodeId| context.followers.behind(*id).filter(|_| leads);
     let member = |(id, address): (&NodeId, &String)| Member {
         id: *id,
         address: moved.get(id).unwrap_or(address).clone(),
         voter: voters.contains(id),
         matched: matched(id),
-        newest_level: core.newest_level_of(*id),
+        newest_level: context.newest_level_of(*id),
         silence: silence(id),
-        dead: silence(id).is_some_and(|silence| silence >= core.dead_after()),
+        dead: silence(id).is_some_and(|silence| silence >= context.dead_after()),
         behind: behind(id),
         late: followers::is_late(behind(id)),
     };

@@ -25,11 +25,11 @@ const ASK_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(200) } else
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Asks the other voters for the time, as long as this node runs.
-pub(super) async fn watch(core: Arc<NodeContext>) {
+pub(super) async fn watch(context: Arc<NodeContext>) {
     let mut reported = false;
     loop {
-        let all = ask_all(&core).await;
-        let trouble = core.wall_clocks.problem();
+        let all = ask_all(&context).await;
+        let trouble = context.wall_clocks.problem();
         match &trouble {
             Some(trouble) if !reported => tracing::warn!("{trouble}"),
             None if reported => tracing::info!("this node's clock is right again"),
@@ -40,41 +40,41 @@ pub(super) async fn watch(core: Arc<NodeContext>) {
     }
 }
 
-/// Whether this node may stamp log entries. If nothing has confirmed its clock, it asks the other voters first. False if
-/// none answers: then no entry could be committed either.
-pub(super) async fn confirm(core: &NodeContext) -> bool {
-    if core.wall_clocks.reading().1 {
+/// Whether this node may stamp log entries. If nothing has confirmed its clock, it asks the other voters first. False
+/// if none answers: then no entry could be committed either.
+pub(super) async fn confirm(context: &NodeContext) -> bool {
+    if context.wall_clocks.reading().1 {
         return true;
     }
-    let ask = async |voter| (voter, ask(core, voter).await);
-    let mut answers: FuturesUnordered<_> = other_voters(core).into_iter().map(ask).collect();
+    let ask = async |voter| (voter, ask(context, voter).await);
+    let mut answers: FuturesUnordered<_> = other_voters(context).into_iter().map(ask).collect();
     let mut has_no_other_clock = answers.is_empty();
     while let Some((voter, answer)) = answers.next().await {
         match answer {
             Answer::Time(time, at) => {
-                core.wall_clocks.known().record(voter, Some((time, at)));
-                return core.wall_clocks.reading().1;
+                context.wall_clocks.known().record(voter, Some((time, at)));
+                return context.wall_clocks.reading().1;
             }
             Answer::Refused => has_no_other_clock = true,
             Answer::Silent => {}
         }
     }
     if has_no_other_clock {
-        core.wall_clocks.known().accept_alone();
+        context.wall_clocks.known().accept_alone();
     }
     has_no_other_clock
 }
 
-fn other_voters(core: &NodeContext) -> BTreeSet<NodeId> {
-    core.metrics().membership_config.membership().voter_ids().filter(|voter| *voter != core.node).collect()
+fn other_voters(context: &NodeContext) -> BTreeSet<NodeId> {
+    context.metrics().membership_config.membership().voter_ids().filter(|voter| *voter != context.node).collect()
 }
 
 /// False if a voter did not answer.
-async fn ask_all(core: &NodeContext) -> bool {
-    let voters = other_voters(core);
-    let said = join_all(voters.iter().map(async |voter| (*voter, ask(core, *voter).await.time()))).await;
+async fn ask_all(context: &NodeContext) -> bool {
+    let voters = other_voters(context);
+    let said = join_all(voters.iter().map(async |voter| (*voter, ask(context, *voter).await.time()))).await;
     let all = said.iter().all(|(_, said)| said.is_some());
-    let mut known = core.wall_clocks.known();
+    let mut known = context.wall_clocks.known();
     known.retain(&voters);
     for (voter, said) in said {
         known.record(voter, said);
@@ -99,9 +99,9 @@ impl Answer {
 }
 
 /// Does not use [`super::link::Link`]: see [`super::divergence`].
-async fn ask(core: &NodeContext, voter: NodeId) -> Answer {
+async fn ask(context: &NodeContext, voter: NodeId) -> Answer {
     let Ok(question) = messages::request(&ClockRequest {}) else { return Answer::Silent };
-    match core.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await {
+    match context.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await {
         Ok(answer) => messages::read_answer::<ClockRequest>(&answer)
             .map_or(Answer::Refused, |time| Answer::Time(time, clock::instant())),
         Err(mesh::Error::Refused { .. }) => Answer::Refused,

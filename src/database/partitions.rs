@@ -1,7 +1,8 @@
 //! The partitions of `job_ends`: one for each day in UTC.
 //!
 //! A partition is made as a table of its own and attached, and is detached concurrently before it is dropped. Neither
-//! blocks readers or writers of the other days. That rules out a default partition, so a day must exist before its rows.
+//! blocks readers or writers of the other days. That rules out a default partition, so a day must exist before its
+//! rows.
 
 use std::fmt;
 

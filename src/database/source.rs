@@ -1,7 +1,7 @@
 //! The row `source`: which cluster writes to the schema, and how far it has come.
 //!
-//! A cluster that is restored or recovered has the origin of the old one, and another life. It takes the schema over and
-//! offers all its jobs again. The old one writes nothing from then on.
+//! A cluster that is restored or recovered has the origin of the old one, and another life. It takes the schema over
+//! and offers all its jobs again. The old one writes nothing from then on.
 
 use std::time::SystemTime;
 

@@ -70,7 +70,8 @@ impl Connection {
         Ok(written.then(|| Source { batch: number, through, passed, lost: expected.lost + lost, ..expected.clone() }))
     }
 
-    /// Whether the table has no row among these. If another writer adds one meanwhile, the batch has no effect or fails.
+    /// Whether the table has no row among these. If another writer adds one meanwhile, the batch has no effect or
+    /// fails.
     async fn are_new(&self, rows: &[Row]) -> Result<bool, Error> {
         let (Some(first), Some(last)) = (rows.first().map(Row::key), rows.last().map(Row::key)) else {
             return Ok(true);

@@ -36,7 +36,7 @@ use super::byte_serde::encode;
 use super::command::{Applied, Command, Record, Rejection, Reply};
 use super::feature_level::ACCESS;
 use super::ids::{Digest, JobId, WorkerId};
-use super::index::{Facets, state_index};
+use super::index::{IndexEntries, state_index};
 use super::job::{Cause, HISTORY_MAX, Job, JobError, JobState, Transition};
 use super::journal::Event;
 use super::kafka::Partition;
@@ -235,12 +235,12 @@ impl Step<'_> {
     fn change(&mut self, id: JobId, change: impl FnOnce(&mut Job)) -> Reply {
         let now = self.state.now;
         let job = self.state.jobs.get_mut(&id).ok_or(Rejection::UnknownJob(id))?;
-        let was = Facets::of(job, now);
+        let was = IndexEntries::of(job, now);
         let job = Arc::make_mut(job);
         change(job);
         self.state.fence.lift(job);
         let state = job.state;
-        self.state.index.change(Some(&was), Some(&Facets::of(job, now)), &mut self.state.shares);
+        self.state.index.change(Some(&was), Some(&IndexEntries::of(job, now)), &mut self.state.shares);
         self.touched.jobs.insert(id);
         Ok(Applied::Job { job: id, state })
     }

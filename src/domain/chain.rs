@@ -348,8 +348,8 @@ pub struct SubmittedJob {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChainCommand {
     /// A new leader begins: raises the epoch above all earlier ones, and to at least `least`. The first one also
-    /// sets `site` and registers the journal's sink. Another `site` is refused, unless nothing was settled yet.
-    RaiseEpoch { site: SettlementTarget, least: u64 },
+    /// sets `target` and registers the journal's sink. Another `target` is refused, unless nothing was settled yet.
+    RaiseEpoch { target: SettlementTarget, least: u64 },
     /// Plans a transaction: for the next nonce, or again for one that did not land. The items are from the retries, or
     /// about journal entries up to `through`, which is the new position of planning.
     Prepare { transaction: Box<Transaction>, through: u64 },
@@ -371,7 +371,7 @@ pub enum ChainCommand {
     /// Gives up a parked item.
     Drop { seq: u64 },
     /// An operator accepts another target. Items of pending transactions are planned again.
-    Reset { site: SettlementTarget },
+    Reset { target: SettlementTarget },
     /// The contract's events in the blocks from `from` to `to`.
     Followed { from: u64, to: Block, arrivals: Vec<SubmittedJob>, payments: Vec<Payment> },
     /// The chain was reorganized: events are read again from block `to`.

@@ -82,8 +82,8 @@ enum Node {
 impl Round<'_> {
     /// Assigns `job` to a worker, and moves other jobs if necessary.
     fn assign(&mut self, job: usize) {
-        let dearest = self.offers_of(job).map(|(worker, cost)| self.worker_potential[worker] - cost).max();
-        let Some(potential) = dearest else { return };
+        let highest_price = self.offers_of(job).map(|(worker, cost)| self.worker_potential[worker] - cost).max();
+        let Some(potential) = highest_price else { return };
         self.job_potential[job] = potential;
         self.walk.reset();
         self.leave(job, 0);

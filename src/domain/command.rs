@@ -235,7 +235,7 @@ pub enum Applied {
     /// The new epoch for a leader's transactions.
     Epoch(u64),
     /// The settlement state was changed.
-    Booked,
+    ChainUpdated,
     /// The callback is finished.
     CalledBack {
         event: u64,

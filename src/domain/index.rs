@@ -1,6 +1,6 @@
 //! Indexes over the jobs: queues, jobs held by each worker, sums.
 //!
-//! Nothing here is stored. Every entry is computed from one job record (its [`Facets`]), so an index built from
+//! Nothing here is stored. Every entry is computed from one job record (its [`IndexEntries`]), so an index built from
 //! the jobs equals one that followed every change. Tests compare the two after every record.
 //!
 //! Invariants
@@ -68,7 +68,7 @@ pub(super) struct Index {
 
 /// The index entries of one job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Facets {
+pub(super) struct IndexEntries {
     id: JobId,
     state: JobState,
     client: Client,
@@ -91,7 +91,7 @@ pub(super) struct Facets {
     ballots: usize,
 }
 
-impl Facets {
+impl IndexEntries {
     pub(super) fn of(job: &Job, now: Timestamp) -> Self {
         let wanting = job.needs_run();
         let due = job.next_attempt_at <= now;
@@ -171,13 +171,13 @@ impl Index {
     ) -> Self {
         let mut index = Self::default();
         for job in jobs {
-            index.change(None, Some(&Facets::of(job, now)), shares);
+            index.change(None, Some(&IndexEntries::of(job, now)), shares);
         }
         index
     }
 
     /// Replaces the entries of one job; `None` means absent. An award is charged to the job's client.
-    pub(super) fn change(&mut self, was: Option<&Facets>, is: Option<&Facets>, shares: &mut ClientShares) {
+    pub(super) fn change(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut ClientShares) {
         if was == is {
             return;
         }
@@ -250,7 +250,7 @@ impl Index {
         }
     }
 
-    fn charge(&mut self, was: Option<&Facets>, is: Option<&Facets>, shares: &mut ClientShares) {
+    fn charge(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut ClientShares) {
         let held = was.map(|f| f.holders().count());
         let Some(job) = is.filter(|f| held.is_some_and(|held| f.holders().count() > held)) else { return };
         let (before, after) = shares.charge(job.client);
@@ -259,9 +259,11 @@ impl Index {
         }
     }
 
-    fn hand_over(&mut self, was: Option<&Facets>, is: Option<&Facets>) {
+    fn hand_over(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>) {
         let Some(job) = was.or(is).map(|f| f.id) else { return };
-        let holds = |facets: Option<&Facets>, worker| facets.is_some_and(|f| f.holders().any(|held| held == worker));
+        let holds = |index_entries: Option<&IndexEntries>, worker| {
+            index_entries.is_some_and(|f| f.holders().any(|held| held == worker))
+        };
         for worker in was.iter().flat_map(|f| f.holders()).filter(|worker| !holds(is, *worker)) {
             self.let_go(worker, job);
         }
@@ -275,8 +277,8 @@ impl Index {
         }
     }
 
-    fn deliver(&mut self, was: Option<&Facets>, is: Option<&Facets>) {
-        let of = |facets: Option<&Facets>| facets.map_or(vec![], |f| f.undelivered.clone());
+    fn deliver(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>) {
+        let of = |index_entries: Option<&IndexEntries>| index_entries.map_or(vec![], |f| f.undelivered.clone());
         let Some(job) = was.or(is).map(|f| f.id) else { return };
         let (was, is) = (of(was), of(is));
         for worker in was.iter().filter(|worker| !is.contains(worker)) {
@@ -317,13 +319,15 @@ pub(super) fn state_index(state: JobState) -> usize {
     }
 }
 
-fn active(facets: Option<&Facets>) -> Option<JobId> {
-    facets.filter(|f| !f.state.is_final()).map(|f| f.id)
+fn active(index_entries: Option<&IndexEntries>) -> Option<JobId> {
+    index_entries.filter(|f| !f.state.is_final()).map(|f| f.id)
 }
 
 /// Counts the bytes of an unfinished job for its client.
-fn weigh(was: Option<&Facets>, is: Option<&Facets>, shares: &mut ClientShares) {
-    let waiting = |facets: Option<&Facets>| facets.filter(|f| !f.state.is_final()).map(|f| (f.client, f.bytes));
+fn weigh(was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut ClientShares) {
+    let waiting = |index_entries: Option<&IndexEntries>| {
+        index_entries.filter(|f| !f.state.is_final()).map(|f| (f.client, f.bytes))
+    };
     let (was, is) = (waiting(was), waiting(is));
     if let Some((client, _)) = was.or(is) {
         shares.weigh(client, was.map_or(0, |(_, bytes)| bytes), is.map_or(0, |(_, bytes)| bytes));

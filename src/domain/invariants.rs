@@ -46,7 +46,7 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     let holders: BTreeSet<WorkerId> = job.runs_held().map(|run| run.award.worker).collect();
     for run in job.runs_held() {
         let holder = state.worker(run.award.worker).unwrap_or_else(|| panic!("{id} is held by a stranger"));
-        assert_eq!(run.is_adrift(), holder.verdict == Liveness::Offline, "{id} {run:?}");
+        assert_eq!(run.is_disconnected(), holder.verdict == Liveness::Offline, "{id} {run:?}");
     }
     let named = state.index.held.iter().filter(|(_, held)| held.contains(&id)).map(|(worker, _)| *worker);
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
@@ -70,7 +70,7 @@ fn check_runs(state: &State, job: &Job) {
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
     assert_eq!(workers.len(), job.runs.len(), "{} runs twice on one worker", job.id);
     assert!(job.runs.len() <= job.redundancy());
-    assert!(job.runs.iter().all(|run| run.ballot.is_some() == (job.spec.redundancy > 1 || run.is_adrift())));
+    assert!(job.runs.iter().all(|run| run.ballot.is_some() == (job.spec.redundancy > 1 || run.is_disconnected())));
     assert!(job.runs.is_sorted_by(|a, b| a.attempt < b.attempt));
     assert!(job.runs.iter().all(|run| run.attempt <= job.attempt));
     let kept = state.ballots.iter().filter(|((id, _), _)| *id == job.id).count();
@@ -209,7 +209,7 @@ fn check_sealed(was: &State, is: &State) {
 /// Checks the invariants between a state and its successor.
 pub fn check_step(was: &State, is: &State, record: &Record, replies: &[Reply]) {
     assert_eq!(record.commands.len(), replies.len());
-    check_books(is);
+    check_ledger(is);
     assert!(is.now() >= was.now() && is.now() >= record.at, "the clock went back");
     assert_ne!(is.hash(), was.hash());
     assert!(is.journal().last_seq() >= was.journal().last_seq());
@@ -282,7 +282,7 @@ fn kept(job: &Job) -> Job {
 }
 
 /// Every item is in one place, and is about an entry that planning has passed.
-pub fn check_books(state: &State) {
+pub fn check_ledger(state: &State) {
     let chain = state.chain();
     let going = chain.tracked().filter(|(_, slot)| !slot.given_back);
     let mut places: Vec<u64> = going.flat_map(|(_, slot)| slot.items().iter().map(|item| item.seq)).collect();

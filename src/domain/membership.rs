@@ -1,14 +1,14 @@
 //! Members of the cluster, the planned changes, and invitations.
 //!
 //! Raft's own membership lists the voters and learners at a log entry. This module adds what Raft does not
-//! store: the role that each node shall have (`wish`), its data directory, its last address, and the
-//! invitations. The leader compares `wish` with the role in Raft (`seat`) and makes the next [`Move`]. So a
-//! new leader continues an unfinished change from the state alone.
+//! store: the role that each node shall have (`desired_role`), its data directory, its last address, and the
+//! invitations. The leader compares `desired_role` with the role in Raft (`current_role`) and makes the next
+//! [`Move`]. So a new leader continues an unfinished change from the state alone.
 //!
 //! Invariants
 //!
-//! * One change at a time: while `wish` and `seat` of a node differ, other changes are refused, and the error
-//!   names the change under way.
+//! * One change at a time: while `desired_role` and `current_role` of a node differ, other changes are refused, and
+//!   the error names the change under way.
 //! * A node that left is remembered with its data directory. The same key with another directory is refused
 //!   for good, because such a node has lost its Raft votes.
 //! * An invitation is stored as the digest of its secret. It admits one node, which may repeat its request.
@@ -167,8 +167,8 @@ pub struct MemberRecord {
     pub address: Box<str>,
     /// The data directory that the node joined with; `None` until it has connected.
     pub incarnation: Option<u128>,
-    pub wish: DesiredRole,
-    pub seat: Option<CurrentRole>,
+    pub desired_role: DesiredRole,
+    pub current_role: Option<CurrentRole>,
     /// When the node was last admitted, or left.
     pub at: Timestamp,
 }
@@ -177,7 +177,7 @@ impl MemberRecord {
     /// Whether the node has the role that it shall have.
     pub fn is_stable(&self) -> bool {
         matches!(
-            (self.wish, self.seat),
+            (self.desired_role, self.current_role),
             (DesiredRole::Voter, Some(CurrentRole::Voter))
                 | (DesiredRole::Learner, Some(CurrentRole::Learner))
                 | (DesiredRole::Gone, None)
@@ -186,12 +186,12 @@ impl MemberRecord {
 
     /// Whether the node is a member or is being admitted.
     pub fn is_wanted(&self) -> bool {
-        self.wish != DesiredRole::Gone
+        self.desired_role != DesiredRole::Gone
     }
 
     /// The change under way, as a verb for messages.
     pub fn under_way(&self) -> &'static str {
-        match (self.wish, self.seat) {
+        match (self.desired_role, self.current_role) {
             (DesiredRole::Gone, _) => "removing",
             (DesiredRole::Voter, None) => "admitting, as a voter,",
             (DesiredRole::Learner, None) => "admitting, as a learner,",
@@ -235,12 +235,15 @@ impl Members {
     }
 
     /// Members according to Raft.
-    pub fn seated(&self) -> impl Iterator<Item = (NodeId, &MemberRecord)> {
-        self.all().filter(|(_, known)| known.seat.is_some())
+    pub fn raft_members(&self) -> impl Iterator<Item = (NodeId, &MemberRecord)> {
+        self.all().filter(|(_, known)| known.current_role.is_some())
     }
 
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.seated().filter(|(_, known)| known.seat == Some(CurrentRole::Voter)).map(|(node, _)| node).collect()
+        self.raft_members()
+            .filter(|(_, known)| known.current_role == Some(CurrentRole::Voter))
+            .map(|(node, _)| node)
+            .collect()
     }
 
     pub fn invitations(&self) -> impl Iterator<Item = (&Digest, &Invitation)> {
@@ -255,7 +258,7 @@ impl Members {
     pub fn in_flight(&self) -> Option<(NodeId, &'static str)> {
         let odd = self.all().find(|(_, known)| !known.is_stable()).map(|(node, known)| (node, known.under_way()));
         odd.or_else(|| {
-            let voter = self.seated().next().filter(|_| self.joint)?;
+            let voter = self.raft_members().next().filter(|_| self.joint)?;
             Some((voter.0, "settling the voters with"))
         })
     }
@@ -276,27 +279,34 @@ impl Members {
         }
     }
 
-    /// Takes over a new membership from Raft. A node that is no longer in it has left, whatever its `wish` was.
-    pub(super) fn seat(&mut self, configs: &[BTreeSet<NodeId>], nodes: &BTreeMap<NodeId, String>, now: Timestamp) {
+    /// Takes over a new membership from Raft. A node that is no longer in it has left, whatever its `desired_role`
+    /// was.
+    pub(super) fn set_raft_members(
+        &mut self,
+        configs: &[BTreeSet<NodeId>],
+        nodes: &BTreeMap<NodeId, String>,
+        now: Timestamp,
+    ) {
         self.joint = configs.len() > 1;
         let votes = |node: &NodeId| configs.iter().any(|voters| voters.contains(node));
         for (node, known) in &mut self.nodes {
-            let seat =
+            let current_role =
                 nodes.contains_key(node).then(|| if votes(node) { CurrentRole::Voter } else { CurrentRole::Learner });
-            if known.seat.is_some() && seat.is_none() {
-                known.wish = DesiredRole::Gone;
+            if known.current_role.is_some() && current_role.is_none() {
+                known.desired_role = DesiredRole::Gone;
                 known.at = now;
             }
-            known.seat = seat;
+            known.current_role = current_role;
         }
         for (node, address) in nodes {
-            let (wish, seat) = if votes(node) {
+            let (desired_role, current_role) = if votes(node) {
                 (DesiredRole::Voter, CurrentRole::Voter)
             } else {
                 (DesiredRole::Learner, CurrentRole::Learner)
             };
             let address = address.clone().into_boxed_str();
-            let fresh = MemberRecord { address, incarnation: None, wish, seat: Some(seat), at: now };
+            let fresh =
+                MemberRecord { address, incarnation: None, desired_role, current_role: Some(current_role), at: now };
             self.nodes.entry(*node).or_insert(fresh);
         }
         self.bound();
@@ -395,9 +405,11 @@ impl Members {
             return Err(MembershipError::Full { limit: MEMBERS_MAX as u64 });
         }
         let before = self.nodes.get(&node);
-        let (incarnation, seat) = (before.and_then(|known| known.incarnation), before.and_then(|known| known.seat));
-        let wish = if voter { DesiredRole::Voter } else { DesiredRole::Learner };
-        self.nodes.insert(node, MemberRecord { address: address.into(), incarnation, wish, seat, at: now });
+        let (incarnation, current_role) =
+            (before.and_then(|known| known.incarnation), before.and_then(|known| known.current_role));
+        let desired_role = if voter { DesiredRole::Voter } else { DesiredRole::Learner };
+        self.nodes
+            .insert(node, MemberRecord { address: address.into(), incarnation, desired_role, current_role, at: now });
         self.bound();
         Ok(())
     }
@@ -414,11 +426,11 @@ impl Members {
     }
 
     fn set_voter(&mut self, node: NodeId, voter: bool) -> Result<bool, MembershipError> {
-        let wish = if voter { DesiredRole::Voter } else { DesiredRole::Learner };
+        let desired_role = if voter { DesiredRole::Voter } else { DesiredRole::Learner };
         // A node that is being removed may still be kept as a voter.
-        let there = |known: &&MemberRecord| known.is_wanted() || (voter && known.seat.is_some());
+        let there = |known: &&MemberRecord| known.is_wanted() || (voter && known.current_role.is_some());
         let known = self.nodes.get(&node).filter(there).ok_or(MembershipError::NotAMember(node))?;
-        if known.wish == wish {
+        if known.desired_role == desired_role {
             return Ok(false);
         }
         self.free_but_for(Some(node))?;
@@ -426,20 +438,22 @@ impl Members {
             self.not_the_last(node)?;
         }
         self.part(node);
-        self.wish(node, wish);
+        self.set_desired_role(node, desired_role);
         Ok(true)
     }
 
     fn replace(&mut self, dead: NodeId, by: NodeId) -> Result<bool, MembershipError> {
         self.free_but_for(None)?;
-        let is = |node, seat| self.known(node).is_some_and(|known| known.is_wanted() && known.seat == Some(seat));
-        for (node, seat) in [(dead, CurrentRole::Voter), (by, CurrentRole::Learner)] {
-            if !is(node, seat) {
+        let is = |node, current_role| {
+            self.known(node).is_some_and(|known| known.is_wanted() && known.current_role == Some(current_role))
+        };
+        for (node, current_role) in [(dead, CurrentRole::Voter), (by, CurrentRole::Learner)] {
+            if !is(node, current_role) {
                 return Err(MembershipError::NotAMember(node));
             }
         }
-        self.wish(dead, DesiredRole::Learner);
-        self.wish(by, DesiredRole::Voter);
+        self.set_desired_role(dead, DesiredRole::Learner);
+        self.set_desired_role(by, DesiredRole::Voter);
         Ok(true)
     }
 
@@ -451,7 +465,7 @@ impl Members {
         self.free_but_for(Some(node))?;
         self.not_the_last(node)?;
         self.part(node);
-        self.wish(node, DesiredRole::Gone);
+        self.set_desired_role(node, DesiredRole::Gone);
         if let Some(known) = self.nodes.get_mut(&node) {
             known.at = now;
         }
@@ -461,26 +475,26 @@ impl Members {
     /// Cancels a replacement that has not happened yet: the other node keeps its role.
     fn part(&mut self, node: NodeId) {
         let Some(other) = self.partner(node) else { return };
-        let votes = self.known(other).is_some_and(|known| known.seat == Some(CurrentRole::Voter));
-        self.wish(other, if votes { DesiredRole::Voter } else { DesiredRole::Learner });
+        let votes = self.known(other).is_some_and(|known| known.current_role == Some(CurrentRole::Voter));
+        self.set_desired_role(other, if votes { DesiredRole::Voter } else { DesiredRole::Learner });
     }
 
     fn not_the_last(&self, node: NodeId) -> Result<(), MembershipError> {
         let others = self.voters().into_iter().any(|voter| voter != node);
-        let votes = self.known(node).is_some_and(|known| known.seat == Some(CurrentRole::Voter));
+        let votes = self.known(node).is_some_and(|known| known.current_role == Some(CurrentRole::Voter));
         if votes && !others { Err(MembershipError::LastVoter(node)) } else { Ok(()) }
     }
 
-    fn wish(&mut self, node: NodeId, wish: DesiredRole) {
+    fn set_desired_role(&mut self, node: NodeId, desired_role: DesiredRole) {
         if let Some(known) = self.nodes.get_mut(&node) {
-            known.wish = wish;
+            known.desired_role = desired_role;
         }
     }
 
     /// Forgets the nodes that left first, beyond the limit.
     fn bound(&mut self) {
         while self.nodes.len() > KNOWN_MAX {
-            let gone = self.all().filter(|(_, known)| !known.is_wanted() && known.seat.is_none());
+            let gone = self.all().filter(|(_, known)| !known.is_wanted() && known.current_role.is_none());
             let Some(first) = gone.min_by_key(|(node, known)| (known.at, *node)).map(|(node, _)| node) else { return };
             self.nodes.remove(&first);
         }

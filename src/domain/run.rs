@@ -8,7 +8,7 @@
 //!
 //! A job without redundancy has one run and no votes.
 //!
-//! A run is disconnected (*adrift* in the code) while its worker is offline. Other workers may be awarded its place;
+//! A run is disconnected while its worker is offline. Other workers may be awarded its place;
 //! until one is, the worker may return and continue the run.
 //!
 //! Invariants
@@ -94,7 +94,7 @@ impl Run {
     }
 
     /// Whether the run is disconnected: its worker is offline, and its place is open to others.
-    pub fn is_adrift(&self) -> bool {
+    pub fn is_disconnected(&self) -> bool {
         self.ballot.as_ref().is_some_and(|ballot| ballot.vote.is_none() && ballot.waits_since.is_some())
     }
 }
@@ -123,7 +123,7 @@ impl Job {
 
     /// Runs whose workers are online.
     pub fn runs_in_force(&self) -> impl Iterator<Item = &Run> {
-        self.runs_held().filter(|run| !run.is_adrift())
+        self.runs_held().filter(|run| !run.is_disconnected())
     }
 
     /// The held run with this attempt number.
@@ -139,11 +139,11 @@ impl Job {
     /// Whether another run is to be awarded, now or at `next_attempt_at`. Replacing a disconnected run counts as a
     /// failure, so one must be left.
     pub fn needs_run(&self) -> bool {
-        let adrift = self.runs.iter().filter(|run| run.is_adrift()).count();
-        let lost = u32::try_from(adrift).unwrap_or(u32::MAX);
+        let disconnected = self.runs.iter().filter(|run| run.is_disconnected()).count();
+        let lost = u32::try_from(disconnected).unwrap_or(u32::MAX);
         !self.awaits_chain
             && !self.state.is_final()
-            && self.runs.len() - adrift < self.redundancy()
+            && self.runs.len() - disconnected < self.redundancy()
             && self.failures.saturating_add(lost) < self.failures_max()
     }
 
@@ -210,7 +210,7 @@ impl Job {
         let same = |ours: &str, theirs: &str| !ours.is_empty() && ours == theirs;
         let (there, payee) = (&worker.location, worker.capabilities.payout_address);
         let near = |run: &Run| {
-            let ballot = run.ballot.as_ref().filter(|_| !run.is_adrift())?;
+            let ballot = run.ballot.as_ref().filter(|_| !run.is_disconnected())?;
             Some(if payee.is_some() && payee == paid_to(run.award.worker) {
                 Nearness::Operator
             } else if same(&ballot.region, &there.region) {

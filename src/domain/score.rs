@@ -149,9 +149,9 @@ pub struct Scale {
 impl Scale {
     /// The job's `max_price`, or the worst values among the bids.
     pub fn of<'a>(spec: &JobSpec, offers: impl Iterator<Item = &'a BidTerms> + Clone) -> Self {
-        let dearest = offers.clone().map(|terms| terms.price).max().unwrap_or_default();
+        let highest_price = offers.clone().map(|terms| terms.price).max().unwrap_or_default();
         let slowest = offers.map(|terms| terms.expected_ms).max().unwrap_or_default();
-        Self { price: spec.max_price.unwrap_or(dearest), expected_ms: slowest }
+        Self { price: spec.max_price.unwrap_or(highest_price), expected_ms: slowest }
     }
 }
 

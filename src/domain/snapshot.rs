@@ -435,7 +435,7 @@ fn runs_fit(job: &Job) -> bool {
     attempts
         && workers.len() == job.runs.len()
         && job.runs.len() <= job.redundancy()
-        && job.runs.iter().all(|run| run.ballot.is_some() == (compared || run.is_adrift()))
+        && job.runs.iter().all(|run| run.ballot.is_some() == (compared || run.is_disconnected()))
 }
 
 /// Checks that all stored clients have unfinished jobs.

@@ -287,7 +287,7 @@ impl State {
     }
 
     /// Commands that remove a worker. Its jobs are declined first, so that its leaving does not count as their failure.
-    pub fn dismissal(&self, worker: WorkerId) -> Vec<Command> {
+    pub fn removal_commands(&self, worker: WorkerId) -> Vec<Command> {
         let held = self.jobs_of(worker).into_iter().flatten();
         let runs = held.filter_map(|id| Some((*id, self.job(*id)?.run_of(worker)?.attempt)));
         let declined = runs.map(|(job, attempt)| Command::Decline { job, attempt, worker });

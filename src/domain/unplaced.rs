@@ -43,7 +43,7 @@ pub struct LostBid {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Why {
     /// The price was above the job's ceiling.
-    TooDear,
+    TooExpensive,
     /// The worker does not meet a requirement.
     Unfit(UnmetRequirement),
     /// The worker's free slots were used for other jobs of the round.
@@ -53,7 +53,7 @@ pub enum Why {
 impl UnplacedRound {
     /// The lowest price at which a suitable worker would have taken the job.
     pub fn enough(&self) -> Option<Price> {
-        self.cheapest.iter().filter(|bid| bid.why == Why::TooDear).map(|bid| bid.price).min()
+        self.cheapest.iter().filter(|bid| bid.why == Why::TooExpensive).map(|bid| bid.price).min()
     }
 }
 
@@ -80,7 +80,7 @@ fn why(job: &Job, ceiling: Option<Price>, bid: &Bid, bidder: Option<&Bidder<'_>>
     let lack = bidder.and_then(|bidder| obstacles(&job.spec, bidder.worker, Some(live)).into_iter().next());
     match lack {
         Some(lack) => Why::Unfit(lack),
-        None if ceiling.is_some_and(|most| bid.price > most) => Why::TooDear,
+        None if ceiling.is_some_and(|most| bid.price > most) => Why::TooExpensive,
         None => Why::NoRoom,
     }
 }

@@ -88,8 +88,8 @@ pub fn trusting(builder: ClientBuilder, authorities: &[Authority]) -> ClientBuil
     authorities.iter().cloned().fold(builder, ClientBuilder::add_root_certificate)
 }
 
-/// The authorities that clients' servers may have besides the well-known ones: those in `file`, unless its name is empty,
-/// and those that this machine trusts. See [`system_authorities`].
+/// The authorities that clients' servers may have besides the well-known ones: those in `file`, unless its name is
+/// empty, and those that this machine trusts. See [`system_authorities`].
 ///
 /// # Errors
 ///

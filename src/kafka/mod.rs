@@ -34,7 +34,7 @@ pub use catch_panic::is_guarded;
 pub use connection::{OffsetRange, State, View};
 pub use error::Error;
 pub use options::{Delivery, Intake, Mode, Options, Protocol, Security, Start, Timing, Topics};
-pub use record::{HEADERS_MAX, Message, Record, RecordPosition, Survey, Watermark, WatermarkStatus};
+pub use record::{HEADERS_MAX, Message, Record, RecordPosition, TopicState, Watermark, WatermarkStatus};
 
 #[cfg(feature = "kafka")]
 pub use client::{Reader, TransactionalWriter, Writer, broker};

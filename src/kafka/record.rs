@@ -62,7 +62,7 @@ pub struct RecordPosition {
 
 /// The current state of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Survey {
+pub struct TopicState {
     /// The id of the Kafka cluster that answered.
     pub cluster_id: String,
     /// Sorted by number.

@@ -119,8 +119,8 @@ impl ChainEvents {
 
     /// Reads the next blocks, if there are any. Returns whether there are more.
     async fn step(&mut self) -> Result<bool, Error> {
-        let site = self.chain.site();
-        if site.is_none() || self.chain_state(|chain| chain.site().cloned()) != site {
+        let target = self.chain.target();
+        if target.is_none() || self.chain_state(|chain| chain.target().cloned()) != target {
             return Ok(false);
         }
         // The version decides whether a block's events become jobs, and no block is read twice.

@@ -69,7 +69,7 @@ pub(super) struct FailureDetector {
     /// Pings under way: the worker, and when it was sent.
     asked: PendingRequests<(WorkerId, Instant)>,
     /// Workers that did not answer a ping and have been silent since; they are not pinged again.
-    pub(super) in_vain: BTreeSet<WorkerId>,
+    pub(super) unanswered: BTreeSet<WorkerId>,
     /// Workers that report another health status than the log has, and since when.
     differing: BTreeMap<WorkerId, Instant>,
 }
@@ -89,7 +89,7 @@ impl Duty for FailureDetector {
             term.context.client.read(|state| state.workers().map(|worker| (worker.id, worker.verdict)).collect());
         let ids: BTreeSet<WorkerId> = verdicts.iter().map(|(worker, _)| *worker).collect();
         self.unheard.retain(|worker, _| ids.contains(worker));
-        self.in_vain.retain(|worker| ids.contains(worker));
+        self.unanswered.retain(|worker| ids.contains(worker));
         self.differing.retain(|worker, _| ids.contains(worker));
         let (heartbeats, limit) = (&term.context.heartbeats, term.context.options.offline_after);
         let mut commands = Vec::new();
@@ -115,31 +115,31 @@ impl FailureDetector {
         old: Liveness,
     ) -> Need {
         let led_for = now.saturating_duration_since(*self.since.get_or_insert(now));
-        let Some((silence, vitals)) = heartbeats.last_heartbeat(worker, now) else {
+        let Some((silence, health_report)) = heartbeats.last_heartbeat(worker, now) else {
             let since = *self.unheard.entry(worker).or_insert(now);
             let gone = now.saturating_duration_since(since) > limit * NEVER_HEARD;
             return if gone && old != Liveness::Offline { offline(worker, None) } else { Need::Nothing };
         };
         let doubtful = is_doubtful(silence, limit);
         if !doubtful {
-            self.in_vain.remove(&worker);
+            self.unanswered.remove(&worker);
         }
         if old == Liveness::Offline {
-            return if silence < limit / 2 { back(worker, vitals) } else { Need::Nothing };
+            return if silence < limit / 2 { back(worker, health_report) } else { Need::Nothing };
         }
         let listened =
-            if self.in_vain.contains(&worker) { heartbeats.connected_for(now).max(led_for) } else { led_for };
+            if self.unanswered.contains(&worker) { heartbeats.connected_for(now).max(led_for) } else { led_for };
         // If it may be pinged, the caller does so now.
         let asked = self.asked.is_busy(worker) || (doubtful && self.may_ask(worker));
         if is_gone(silence.min(listened), asked, limit) {
             return offline(worker, Some(silence));
         }
-        if doubtful { Need::Ask } else { self.examine(now, worker, old, vitals) }
+        if doubtful { Need::Ask } else { self.examine(now, worker, old, health_report) }
     }
 
     /// Compares the health that an online worker reports with its status in the log.
-    fn examine(&mut self, now: Instant, worker: WorkerId, old: Liveness, vitals: HealthReport) -> Need {
-        let ailments = vitals.ailments(old == Liveness::Unhealthy);
+    fn examine(&mut self, now: Instant, worker: WorkerId, old: Liveness, health_report: HealthReport) -> Need {
+        let ailments = health_report.ailments(old == Liveness::Unhealthy);
         let is = if ailments.is_empty() { Liveness::Online } else { Liveness::Unhealthy };
         if is == old {
             self.differing.remove(&worker);
@@ -158,7 +158,7 @@ impl FailureDetector {
     }
 
     fn may_ask(&self, worker: WorkerId) -> bool {
-        self.asked.len() < ASKED_MAX && !self.asked.is_busy(worker) && !self.in_vain.contains(&worker)
+        self.asked.len() < ASKED_MAX && !self.asked.is_busy(worker) && !self.unanswered.contains(&worker)
     }
 
     /// Pings a worker.
@@ -177,7 +177,7 @@ impl FailureDetector {
             if ended.answered {
                 term.context.heartbeats.answered(worker, asked);
             } else {
-                self.in_vain.insert(worker);
+                self.unanswered.insert(worker);
             }
         }
     }
@@ -195,8 +195,8 @@ fn offline(worker: WorkerId, silence: Option<Duration>) -> Need {
 }
 
 /// A returning worker gets its current health status at once, so an unhealthy one gets no jobs.
-fn back(worker: WorkerId, vitals: HealthReport) -> Need {
-    let ailments = vitals.ailments(false);
+fn back(worker: WorkerId, health_report: HealthReport) -> Need {
+    let ailments = health_report.ailments(false);
     info!(worker = %worker, ?ailments, "worker is online again");
     Need::Tell(if ailments.is_empty() { Liveness::Online } else { Liveness::Unhealthy })
 }
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(detector.judge(1_000, Liveness::Online), Need::Nothing, "the first look of this leader");
         assert_eq!(detector.judge(2_500, Liveness::Online), Need::Ask);
         assert_eq!(detector.judge(4_200, Liveness::Online), Need::Ask, "it may have spoken to the old leader only");
-        detector.verdicts.in_vain.insert(WORKER);
+        detector.verdicts.unanswered.insert(WORKER);
         assert_eq!(detector.judge(4_000, Liveness::Online), Need::Ask, "it still has time");
         assert_eq!(detector.judge(4_200, Liveness::Online), Need::Tell(Liveness::Offline));
     }
@@ -276,7 +276,7 @@ mod tests {
         detector.hear(WORKER, 0, proto::Heartbeat::default());
         detector.hear_other(0, 0);
         // The partition ends at 10 s, and this node is elected. This worker reconnects later than others.
-        detector.verdicts.in_vain.insert(WORKER);
+        detector.verdicts.unanswered.insert(WORKER);
         assert_eq!(detector.judge(10_000, Liveness::Online), Need::Ask);
         detector.hear_other(10_500, 14_500);
         assert_eq!(detector.judge(14_000, Liveness::Online), Need::Ask);

@@ -34,7 +34,7 @@ use crate::wire;
 use crate::wire::proto::mesh::v1 as proto;
 
 /// Most renewals in one message to a worker.
-const TOLD_MAX: usize = wire::ITEMS_MAX;
+const RENEWALS_MAX: usize = wire::ITEMS_MAX;
 
 /// Consecutive heartbeats that must omit a running attempt before the worker counts as having lost it.
 const OMISSIONS_MAX: u32 = 3;
@@ -53,9 +53,9 @@ pub(super) struct Leases {
     /// Running attempts that heartbeats omit: how often in a row, and the last heartbeat counted.
     omitted: BTreeMap<Key, (u32, u64)>,
     /// Attempts whose workers have not been told their current lease.
-    pub(super) untold: BTreeSet<Key>,
+    pub(super) unsent: BTreeSet<Key>,
     /// Renewals that are being sent.
-    telling: PendingRequests<Vec<Key>>,
+    sending: PendingRequests<Vec<Key>>,
     /// Time of this term's first step.
     since: Option<Instant>,
     /// When this term first saw each run.
@@ -147,14 +147,14 @@ impl Leases {
         let lease_ms = millis(input.lease);
         let keys: BTreeSet<Key> = held.iter().map(key).collect();
         self.omitted.retain(|key, _| keys.contains(key));
-        self.untold.retain(|key| keys.contains(key));
+        self.unsent.retain(|key| keys.contains(key));
         self.seen.retain(|key, _| keys.contains(key));
         for key in &keys {
             self.seen.entry(*key).or_insert(input.instant);
         }
         if self.since.is_none() {
             self.since = Some(input.instant);
-            self.untold.extend(held.iter().filter(|(job, attempt)| has_started(job, *attempt)).map(key));
+            self.unsent.extend(held.iter().filter(|(job, attempt)| has_started(job, *attempt)).map(key));
         }
         let mut commands = Vec::new();
         for (job, attempt) in held {
@@ -164,7 +164,7 @@ impl Leases {
                 Need::Nothing => {}
                 Need::Renew => {
                     commands.push(Command::Renew { job: id, attempt, lease_ms });
-                    self.untold.insert((id, attempt));
+                    self.unsent.insert((id, attempt));
                 }
                 Need::Expire => {
                     info!(job = %id, attempt, worker = %worker, "lease expired");
@@ -229,18 +229,18 @@ impl Leases {
         self.take_answers(Duration::ZERO).await;
         let now = term.context.client.log_now();
         let mut renewals = term.context.client.read(|state| self.renewals(state, now));
-        renewals.retain(|worker, _| !self.telling.is_busy(*worker));
+        renewals.retain(|worker, _| !self.sending.is_busy(*worker));
         for (worker, renewals) in renewals {
             let (keys, renewals): (Vec<Key>, Vec<_>) = renewals.into_iter().unzip();
             // If a lease is renewed while this is under way, its worker is told again.
             for key in &keys {
-                self.untold.remove(key);
+                self.unsent.remove(key);
             }
             let body = proto::coordinator_request::Body::Renew(proto::Renew { renewals });
             let bytes = wire::encode(&proto::CoordinatorRequest { body: Some(body) });
             let term = term.clone();
             let request = async move { term.ask(worker, bytes, Duration::from_secs(1)).await.is_ok() };
-            self.telling.send(worker, keys, request);
+            self.sending.send(worker, keys, request);
         }
         self.take_answers(ANSWERS_WAIT).await;
     }
@@ -248,13 +248,13 @@ impl Leases {
     /// The renewals that each worker must be told.
     pub(super) fn renewals(&self, state: &State, now: Timestamp) -> BTreeMap<WorkerId, Vec<(Key, proto::Renewal)>> {
         let mut renewals: BTreeMap<WorkerId, Vec<(Key, proto::Renewal)>> = BTreeMap::new();
-        for key in &self.untold {
+        for key in &self.unsent {
             let run = state.job(key.0).and_then(|job| job.run(key.1));
             // An offline worker is told when it is back.
-            let Some(run) = run.filter(|run| !run.is_adrift()) else { continue };
+            let Some(run) = run.filter(|run| !run.is_disconnected()) else { continue };
             let award = &run.award;
             let told = renewals.entry(award.worker).or_default();
-            if told.len() < TOLD_MAX {
+            if told.len() < RENEWALS_MAX {
                 told.push((*key, renewal(*key, award.lease_until.since(now))));
             }
         }
@@ -262,8 +262,8 @@ impl Leases {
     }
 
     async fn take_answers(&mut self, limit: Duration) {
-        let ended = self.telling.collect(limit).await;
-        self.untold.extend(ended.into_iter().filter(|end| !end.answered).flat_map(|end| end.note));
+        let ended = self.sending.collect(limit).await;
+        self.unsent.extend(ended.into_iter().filter(|end| !end.answered).flat_map(|end| end.note));
     }
 }
 

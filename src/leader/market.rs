@@ -174,12 +174,12 @@ impl Market {
     /// Addresses of the members, for workers: as in the replicated state, and as configured.
     fn coordinators(&self) -> Vec<String> {
         let super::Context { client, coordinators, .. } = &self.term.context;
-        let seated: Vec<(String, String)> = client.read(|state| {
-            state.members().seated().map(|(node, known)| (node.to_string(), known.address.to_string())).collect()
+        let raft_members: Vec<(String, String)> = client.read(|state| {
+            state.members().raft_members().map(|(node, known)| (node.to_string(), known.address.to_string())).collect()
         });
-        let member = |told: &&String| seated.iter().any(|(node, at)| told.ends_with(node) && at != *told);
+        let member = |told: &&String| raft_members.iter().any(|(node, at)| told.ends_with(node) && at != *told);
         let told = coordinators.iter().filter(member).cloned();
-        seated.iter().map(|(_, at)| at.clone()).chain(told).take(KEEP_MAX).collect()
+        raft_members.iter().map(|(_, at)| at.clone()).chain(told).take(KEEP_MAX).collect()
     }
 
     /// Collects bids until all asked workers have answered or the window is over.

@@ -21,8 +21,8 @@
 //! [`Settler::step`] is one turn:
 //!
 //! 1. Ask the chain for the transactions that are tracked, and decide for each nonce what to do ([`confirmations`],
-//!    [`nonce_decision`]). A landed transaction that a reorganisation removed is pending again. If the log no longer has
-//!    its calls, its stages are planned again ([`vanished`]).
+//!    [`nonce_decision`]). A landed transaction that a reorganisation removed is pending again. If the log no longer
+//!    has its calls, its stages are planned again ([`vanished`]).
 //! 2. Send what is due, in the order of nonces ([`sender`]).
 //! 3. Choose the items of the next transaction ([`plan`], [`stage_calls`]).
 //! 4. Estimate its cost. If a call reverts, its item is parked and the others continue ([`bisect`], [`dead_letters`]).
@@ -244,7 +244,7 @@ impl<E: Environment> Settler<E> {
     /// One turn. Returns how long to wait before the next one.
     async fn step(&mut self) -> Result<Pause, Error> {
         self.adopt_target().await?;
-        if self.is_other_site() {
+        if self.is_other_target() {
             return self.idle_step().await;
         }
         let checked = self.check_transactions().await;
@@ -275,9 +275,9 @@ impl<E: Environment> Settler<E> {
     }
 
     /// Whether the log belongs to another chain, contract or account than this node's configuration.
-    fn is_other_site(&self) -> bool {
-        let site = self.env.site();
-        site.is_some() && self.read_chain(|chain| chain.site() != site.as_ref())
+    fn is_other_target(&self) -> bool {
+        let target = self.env.target();
+        target.is_some() && self.read_chain(|chain| chain.target() != target.as_ref())
     }
 
     /// A turn that only skips entries. The configured chain does not know the tracked transactions, so they would seem

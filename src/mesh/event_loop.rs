@@ -69,7 +69,7 @@ pub(super) enum Command {
     Admitted,
     Block(PeerId),
     /// The peer's present process has run for this long only.
-    Reborn(PeerId, Duration),
+    Restarted(PeerId, Duration),
 }
 
 /// A message to be published.
@@ -247,7 +247,7 @@ impl EventLoop {
             Command::Members => self.on_members(),
             Command::Admitted => self.on_admitted(),
             Command::Block(peer) => self.block(peer),
-            Command::Reborn(peer, uptime) => self.close_older(peer, uptime),
+            Command::Restarted(peer, uptime) => self.close_older(peer, uptime),
         }
     }
 

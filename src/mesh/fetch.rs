@@ -42,7 +42,7 @@ pub enum Missed {
     Damaged(WorkerId),
     /// The answer is malformed.
     #[error("worker {0} sent an unexpected answer")]
-    Nonsense(WorkerId),
+    Malformed(WorkerId),
 }
 
 /// Asks `worker` for `length` bytes at `offset` of the output with `digest`.
@@ -53,13 +53,13 @@ pub enum Missed {
 pub async fn part(mesh: &Handle, worker: WorkerId, digest: &Digest, offset: u64, length: u32) -> Result<Bytes, Missed> {
     let question = FetchRange { sha256: Bytes::copy_from_slice(&digest.0), offset, length };
     let answer = ask_patiently(mesh, worker, wire::encode(&question)).await?;
-    let reply: FetchReply = wire::decode(answer).ok_or(Missed::Nonsense(worker))?;
+    let reply: FetchReply = wire::decode(answer).ok_or(Missed::Malformed(worker))?;
     match reply.code.as_str() {
         "" if reply.data.len() == length as usize => Ok(reply.data),
         "gone" => Err(Missed::Gone(worker)),
         "damaged" => Err(Missed::Damaged(worker)),
         "failed" => Err(Missed::Busy(worker)),
-        _ => Err(Missed::Nonsense(worker)),
+        _ => Err(Missed::Malformed(worker)),
     }
 }
 

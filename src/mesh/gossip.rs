@@ -223,7 +223,7 @@ pub(super) fn behaviour(
         filter,
     )
     .map_err(|error| setup(&error))?;
-    let thresholds = PeerScoreThresholds { graylist_threshold: SHUNNED, ..PeerScoreThresholds::default() };
+    let thresholds = PeerScoreThresholds { graylist_threshold: GRAYLIST_SCORE, ..PeerScoreThresholds::default() };
     gossip.with_peer_score(scores(&listened), thresholds).map_err(|error| setup(&error))?;
     for topic in &listened {
         gossip.subscribe(topic).map_err(|error| setup(&error))?;
@@ -281,7 +281,7 @@ fn message_id(message: &Message) -> MessageId {
 }
 
 /// Peers with a lower score are ignored. Three invalid messages in a short time are enough.
-pub(super) const SHUNNED: f64 = -80.0;
+pub(super) const GRAYLIST_SCORE: f64 = -80.0;
 
 /// Peer scoring. The library's defaults expect busy topics and one peer per address; here topics can be quiet, and a
 /// test host or a NAT holds many workers. Invalid messages cost much, valid ones earn little that could offset them.

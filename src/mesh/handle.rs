@@ -406,7 +406,7 @@ impl Handle {
     /// Closes connections to an earlier process of a peer: its present process has run for `uptime` only.
     pub fn close_stale_connections(&self, peer: PeerId, uptime: Duration) {
         // If the command queue is full, the connection ends by its idle timeout.
-        let _ = self.commands.try_send(Command::Reborn(peer, uptime));
+        let _ = self.commands.try_send(Command::Restarted(peer, uptime));
     }
 
     pub fn is_connected(&self, peer: PeerId) -> bool {

@@ -215,7 +215,7 @@ impl Task {
                 }
             };
             let opened = clock::instant();
-            let end = self.converse(stream, first).await;
+            let end = self.use_stream(stream, first).await;
             debug!(peer = %self.peer, lane = self.lane.name(), ?end, "stream ended");
             if clock::instant().saturating_duration_since(opened) > Duration::from_secs(1) {
                 pause = PAUSE_MIN;
@@ -264,7 +264,7 @@ impl Task {
     }
 
     /// Exchanges requests and answers until the stream ends.
-    async fn converse(&mut self, stream: Stream, first: Outgoing) -> io::Result<()> {
+    async fn use_stream(&mut self, stream: Stream, first: Outgoing) -> io::Result<()> {
         let (reader, writer) = tokio::io::split(stream.compat());
         let pending = Pending::default();
         let queue = self.queue.clone();

@@ -19,7 +19,8 @@ const FILE: &str = "node.json";
 /// Interval of checks whether the node is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a service manager waits for a node that knows no leader. The other nodes may be started only after this one.
+/// How long a service manager waits for a node that knows no leader. The other nodes may be started only after this
+/// one.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]

@@ -75,12 +75,12 @@ impl Config {
         consensus::Options {
             initial_members: match cluster.initial_members.as_slice() {
                 [] if join.is_some() => vec![],
-                [] => self.told_addresses(own).into_iter().take(1).collect(),
+                [] => self.advertised_addresses(own).into_iter().take(1).collect(),
                 members => members.to_vec(),
             },
             join,
             formation,
-            external: if external { self.told_addresses(own) } else { vec![] },
+            external: if external { self.advertised_addresses(own) } else { vec![] },
             autopilot: cluster.autopilot.then(|| Duration::from_secs(cluster.autopilot_after_secs)),
             heartbeat: Duration::from_millis(cluster.heartbeat_ms),
             election_min: Duration::from_millis(cluster.election_min_ms),
@@ -322,11 +322,11 @@ impl Config {
     /// Multiaddrs of coordinators that workers are given.
     pub(super) fn coordinator_addresses(&self, own: &[String]) -> Vec<String> {
         let members = &self.cluster.initial_members;
-        if members.is_empty() { self.told_addresses(own) } else { members.clone() }
+        if members.is_empty() { self.advertised_addresses(own) } else { members.clone() }
     }
 
     /// Addresses at which other nodes reach this one: the configured external addresses, else the listen addresses.
-    fn told_addresses(&self, own: &[String]) -> Vec<String> {
+    fn advertised_addresses(&self, own: &[String]) -> Vec<String> {
         let external = &self.network.external_addresses;
         let id = own.first().and_then(|address| address.rsplit_once("/p2p/")).map(|(_, id)| id);
         match id {

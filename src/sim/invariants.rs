@@ -42,8 +42,8 @@ impl Life {
     /// Adds a run; false if it must not follow. If only a run of an offline worker is in the way, that run ends.
     fn award(&mut self, attempt: u32, worker: WorkerId) -> bool {
         let full = self.runs.len() + self.votes.len() >= self.redundancy;
-        let adrift = self.runs.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
-        if let Some(replaced) = adrift.map(|(replaced, _)| *replaced) {
+        let disconnected = self.runs.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
+        if let Some(replaced) = disconnected.map(|(replaced, _)| *replaced) {
             self.runs.remove(&replaced);
         }
         let anew = self.runs.values().all(|(by, _)| *by != worker) && self.votes.values().all(|by| *by != worker);

@@ -1,7 +1,7 @@
 //! How often a waiting callback was tried, and why it was not delivered.
 //!
-//! Only the leader knows: its schedule of callbacks counts the tries, and the API of any node asks for them. They are not
-//! replicated, because no decision depends on them, and a new leader begins to count again.
+//! Only the leader knows: its schedule of callbacks counts the tries, and the API of any node asks for them. They are
+//! not replicated, because no decision depends on them, and a new leader begins to count again.
 
 use serde::{Deserialize, Serialize};
 

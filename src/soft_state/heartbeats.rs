@@ -98,7 +98,7 @@ impl LastHeartbeat {
         })
     }
 
-    pub fn vitals(&self) -> HealthReport {
+    pub fn health_report(&self) -> HealthReport {
         let Self { memory_permille, disk_permille, cannot_run, .. } = *self;
         HealthReport { memory_permille, disk_permille, cannot_run }
     }
@@ -193,7 +193,7 @@ impl Heartbeats {
     pub fn last_heartbeat(&self, worker: WorkerId, now: Instant) -> Option<(Duration, HealthReport)> {
         let inner = self.lock();
         let heard = inner.heard.get(&worker)?;
-        Some((now.saturating_duration_since(heard.instant), heard.vitals()))
+        Some((now.saturating_duration_since(heard.instant), heard.health_report()))
     }
 
     /// How long this node has heard registered workers without interruption; zero if it does not now. Within this

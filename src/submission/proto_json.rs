@@ -1,7 +1,8 @@
 //! Reads jobs in JSON, in the form of the REST body or in protobuf's JSON mapping.
 //!
-//! The mapping uses names in lowerCamelCase, and may write numbers as strings, as people and programs do elsewhere. Both
-//! are converted here. Everything else is the same in both forms: the fields, bytes in base64, and times in RFC 3339.
+//! The mapping uses names in lowerCamelCase, and may write numbers as strings, as people and programs do elsewhere.
+//! Both are converted here. Everything else is the same in both forms: the fields, bytes in base64, and times in RFC
+//! 3339.
 
 use serde_json::{Map, Number, Value};
 

@@ -3,9 +3,9 @@
 use super::gauges::Backup;
 use super::metric::{Metric, Unit, Value};
 
-pub(super) fn figures(backup: &Backup) -> Vec<Metric> {
+pub(super) fn metrics(backup: &Backup) -> Vec<Metric> {
     let one = |name, unit, help, value| Metric::one(name, unit, help, value);
-    let mut figures = vec![
+    let mut metrics = vec![
         one(
             "ciro_backups_taken",
             Unit::None,
@@ -22,11 +22,11 @@ pub(super) fn figures(backup: &Backup) -> Vec<Metric> {
     ];
     if let Some(at) = backup.last_at_ms {
         let at = Value::Gauge(at as f64 / 1_000.0);
-        figures.push(one("ciro_backup_last_timestamp", Unit::Seconds, "Time of the last backup", at));
+        metrics.push(one("ciro_backup_last_timestamp", Unit::Seconds, "Time of the last backup", at));
     }
     if let Some(bytes) = backup.last_bytes {
         let bytes = Value::Gauge(bytes as f64);
-        figures.push(one("ciro_backup_last_size", Unit::Bytes, "Size of the last backup", bytes));
+        metrics.push(one("ciro_backup_last_size", Unit::Bytes, "Size of the last backup", bytes));
     }
-    figures
+    metrics
 }

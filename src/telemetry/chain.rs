@@ -5,10 +5,10 @@ use super::gauges::Chain;
 use super::histogram::as_f64;
 use super::metric::{Labels, Metric, Unit, Value};
 
-pub(super) fn figures(chain: &Chain) -> Vec<Metric> {
+pub(super) fn metrics(chain: &Chain) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::one(name, Unit::None, help, Value::Gauge(value));
     let counter = |name, help, value| Metric::one(name, Unit::None, help, Value::Counter(value));
-    let mut figures = vec![
+    let mut metrics = vec![
         by_label("ciro_chain_transactions", "Transactions of the cluster by outcome", "outcome", &chain.outcomes),
         by_label("ciro_chain_reverts", "Reverted transactions by the contract's error", "reason", &chain.reverts),
         counter("ciro_chain_calls", "Calls of transactions that succeeded", as_f64(chain.calls)),
@@ -37,9 +37,9 @@ pub(super) fn figures(chain: &Chain) -> Vec<Metric> {
             chain.cursor.map(as_f64),
         ),
     ];
-    figures.extend(known.into_iter().filter_map(|(name, help, value)| Some(gauge(name, help, value?))));
-    figures.retain(|figure| !figure.samples.is_empty());
-    figures
+    metrics.extend(known.into_iter().filter_map(|(name, help, value)| Some(gauge(name, help, value?))));
+    metrics.retain(|metric| !metric.samples.is_empty());
+    metrics
 }
 
 /// 53 bits are enough for amounts that are displayed or compared with a threshold.

@@ -14,7 +14,7 @@ use super::histogram::{self, Histogram};
 use super::job_times::JobTimes;
 use super::metric::{Labels, Metric, Unit, Value};
 
-pub(super) static BOOK: LazyLock<Counters> = LazyLock::new(Counters::default);
+pub(super) static COUNTERS: LazyLock<Counters> = LazyLock::new(Counters::default);
 
 static REGISTRY: LazyLock<Mutex<Registry>> = LazyLock::new(Mutex::default);
 
@@ -64,11 +64,11 @@ impl Counters {
         lock(&self.pauses).entry(reason).or_default().observe(took);
     }
 
-    pub fn figures(&self) -> Vec<Metric> {
+    pub fn metrics(&self) -> Vec<Metric> {
         let timed = |name, help, histogram: &Histogram| {
             Metric::one(name, Unit::Seconds, help, Value::Histogram(Box::new(histogram.read())))
         };
-        let mut figures = vec![
+        let mut metrics = vec![
             timed("ciro_raft_commit", "Time from proposing a log record to applying it", &self.commit),
             timed("ciro_raft_apply", "Time to apply one log record", &self.apply),
             timed("ciro_auction", "Time from announcing jobs to assigning them", &self.auction),
@@ -87,31 +87,31 @@ impl Counters {
             timed("ciro_callback", "Time from the end of a job to the delivery of its callback", &self.callback),
             timed("ciro_history_batch", "Time to write a batch of finished jobs to the database", &self.history),
         ];
-        figures.extend(self.jobs.figures().into_iter().filter(|figure| !figure.samples.is_empty()));
-        figures.extend(self.counter_figures());
-        figures.extend(self.http_figures());
-        figures.extend(labelled(
+        metrics.extend(self.jobs.metrics().into_iter().filter(|metric| !metric.samples.is_empty()));
+        metrics.extend(self.counter_metrics());
+        metrics.extend(self.http_metrics());
+        metrics.extend(labelled(
             "ciro_market_pause",
             "Time between two runs of the leader's loops that announce jobs and send assignments",
             "reason",
             &self.pauses,
         ));
-        figures
+        metrics
     }
 
-    fn counter_figures(&self) -> Vec<Metric> {
+    fn counter_metrics(&self) -> Vec<Metric> {
         let counters = lock(&self.counters);
-        let figure = |(name, (label, values)): (&&'static str, &(&'static str, BTreeMap<&'static str, u64>))| {
+        let metric = |(name, (label, values)): (&&'static str, &(&'static str, BTreeMap<&'static str, u64>))| {
             let labels = |value: &&str| -> Labels {
                 if label.is_empty() { vec![] } else { vec![(*label, (*value).to_owned())] }
             };
             let samples = values.iter().map(|(value, count)| (labels(value), counter(*count))).collect();
             Metric::new(name, Unit::None, help_of(name), samples)
         };
-        counters.iter().map(figure).collect()
+        counters.iter().map(metric).collect()
     }
 
-    fn http_figures(&self) -> Vec<Metric> {
+    fn http_metrics(&self) -> Vec<Metric> {
         let requests: Vec<_> = lock(&self.requests)
             .iter()
             .map(|((method, route, status), count)| {
@@ -125,7 +125,7 @@ impl Counters {
             .collect();
         let requests = Metric::new("ciro_http_requests", Unit::None, "HTTP requests answered", requests);
         let secs = labelled("ciro_http_request", "Time to answer an HTTP request", "route", &self.request_secs);
-        Some(requests).filter(|figure| !figure.samples.is_empty()).into_iter().chain(secs).collect()
+        Some(requests).filter(|metric| !metric.samples.is_empty()).into_iter().chain(secs).collect()
     }
 }
 

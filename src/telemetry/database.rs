@@ -17,7 +17,7 @@ pub struct Gauges {
     pub alarms: BTreeMap<&'static str, bool>,
 }
 
-pub(super) fn figures(history: &Gauges) -> Vec<Metric> {
+pub(super) fn metrics(history: &Gauges) -> Vec<Metric> {
     let bytes = |name, help, bytes| Metric::one(name, Unit::Bytes, help, Value::Gauge(as_f64(bytes)));
     let lag = history.lag_ms.map(|ms| {
         let help = "Age of the oldest end of a job that the database lacks";

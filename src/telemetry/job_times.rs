@@ -26,17 +26,17 @@ impl JobTimes {
         runs.observe(run);
     }
 
-    pub fn figures(&self) -> [Metric; 2] {
+    pub fn metrics(&self) -> [Metric; 2] {
         let types = self.0.lock();
-        let figure = |place: usize, name, help| {
+        let metric = |place: usize, name, help| {
             let sample = |(kind, both): (&String, &[Histogram; 2])| {
                 (vec![("type", kind.clone())], Value::Histogram(Box::new(both[place].read())))
             };
             Metric::new(name, Unit::Seconds, help, types.iter().map(sample).collect())
         };
         [
-            figure(0, "ciro_job_wait", "On the leader: time from a job's submission to its first award"),
-            figure(1, "ciro_job_run", "On the leader: time from a job's last award to its end"),
+            metric(0, "ciro_job_wait", "On the leader: time from a job's submission to its first award"),
+            metric(1, "ciro_job_run", "On the leader: time from a job's last award to its end"),
         ]
     }
 }
@@ -49,7 +49,7 @@ mod tests {
     fn many_types_make_few_series_and_long_runs_have_quantiles() {
         let times = JobTimes::default();
         (0..1_000).for_each(|n| times.observe(&format!("type_{n}"), Duration::ZERO, Duration::from_secs(3_000)));
-        let [_, runs] = times.figures();
+        let [_, runs] = times.metrics();
         assert_eq!(runs.samples.len(), TYPES_MAX + 1);
         let Value::Histogram(other) = &runs.samples[0].1 else { panic!("not a histogram") };
         assert_eq!(other.count(), 950);

@@ -5,9 +5,9 @@ use super::gauges::{Kafka, KafkaPartition};
 use super::histogram::as_f64;
 use super::metric::{Labels, Metric, Unit, Value};
 
-pub(super) fn figures(kafka: &Kafka) -> Vec<Metric> {
+pub(super) fn metrics(kafka: &Kafka) -> Vec<Metric> {
     let one = |name, help, value| Metric::one(name, Unit::None, help, gauge(value));
-    let mut figures = vec![
+    let mut metrics = vec![
         one("ciro_kafka_dead_letters", "Dead letters in the queue", kafka.letters),
         Metric::one(
             "ciro_kafka_dead_letters_held",
@@ -31,9 +31,9 @@ pub(super) fn figures(kafka: &Kafka) -> Vec<Metric> {
         ("ciro_kafka_connected", "1 while this node is connected to a broker", kafka.connected.map(u64::from)),
         ("ciro_kafka_journal_cursor", "Newest event of the journal that Kafka has acknowledged", kafka.cursor),
     ];
-    figures.extend(known.into_iter().filter_map(|(name, help, value)| Some(one(name, help, value?))));
-    figures.retain(|figure| !figure.samples.is_empty());
-    figures
+    metrics.extend(known.into_iter().filter_map(|(name, help, value)| Some(one(name, help, value?))));
+    metrics.retain(|metric| !metric.samples.is_empty());
+    metrics
 }
 
 fn gauge(value: u64) -> Value {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use prometheus_client::registry::Registry;
 use serde_json::{Map, Value as Json, json};
 
-use super::counters::{self, BOOK, Counters};
+use super::counters::{self, COUNTERS, Counters};
 use super::gauges::Gauges;
 use super::metric::Metric;
 use super::node::{self, APPLY_MAX, FROZEN_MAX};
@@ -31,16 +31,16 @@ pub fn enabled() -> bool {
 
 /// A log entry was committed and applied, `took` after it was proposed.
 pub fn commit_took(took: Duration) {
-    count(|book| book.commit.observe(took));
+    count(|counters| counters.commit.observe(took));
 }
 
 /// A log entry with `commands` commands was applied, perhaps while a checkpoint was written. `took` includes waiting
 /// for the disk.
 pub fn apply_took(took: Duration, commands: usize, beside_checkpoint: bool) {
     APPLY_MAX[usize::from(beside_checkpoint)].fetch_max(micros(took), Ordering::Relaxed);
-    count(|book| {
-        book.apply.observe(took);
-        book.add("ciro_raft_commands_applied", "", "", commands);
+    count(|counters| {
+        counters.apply.observe(took);
+        counters.add("ciro_raft_commands_applied", "", "", commands);
     });
 }
 
@@ -55,151 +55,151 @@ fn micros(took: Duration) -> u64 {
 
 /// This node was the leader and handed leadership to another member.
 pub fn leadership_given_away(reason: &'static str) {
-    count(|book| book.add("ciro_raft_leadership_given_away", "reason", reason, 1));
+    count(|counters| counters.add("ciro_raft_leadership_given_away", "reason", reason, 1));
 }
 
 /// `route` is the pattern (`/jobs/{id}`), not the path.
 pub fn http_served(method: &str, route: &'static str, status: u16, took: Duration) {
-    count(|book| book.http(known_method(method), route, status, took));
+    count(|counters| counters.http(known_method(method), route, status, took));
 }
 
 pub fn auction_closed(took: Duration, jobs: usize, bids: usize, awards: usize) {
-    count(|book| {
-        book.auction.observe(took);
-        book.add("ciro_auction_jobs", "", "", jobs);
-        book.add("ciro_auction_bids", "", "", bids);
-        book.add("ciro_auction_awards", "", "", awards);
+    count(|counters| {
+        counters.auction.observe(took);
+        counters.add("ciro_auction_jobs", "", "", jobs);
+        counters.add("ciro_auction_bids", "", "", bids);
+        counters.add("ciro_auction_awards", "", "", awards);
     });
 }
 
 /// An award was committed, `took` after its job was first announced.
 pub fn awarded(took: Duration) {
-    count(|book| book.award.observe(took));
+    count(|counters| counters.award.observe(took));
 }
 
 /// The leader paused between two scans for open jobs or assignments; `reason`: see `leader::market::pauses`.
 pub fn market_paused(reason: &'static str, took: Duration) {
-    count(|book| book.paused(reason, took));
+    count(|counters| counters.paused(reason, took));
 }
 
 /// An answer to an announcement was ignored; `reason`: late, other_term, unasked, never_announced.
 pub fn bids_ignored(reason: &'static str) {
-    count(|book| book.add("ciro_auction_ignored", "reason", reason, 1));
+    count(|counters| counters.add("ciro_auction_ignored", "reason", reason, 1));
 }
 
 /// A registration or report of a worker was refused; `reason`: the code of the refusal.
 pub fn worker_refused(reason: &'static str) {
-    count(|book| book.add("ciro_workers_refused", "reason", reason, 1));
+    count(|counters| counters.add("ciro_workers_refused", "reason", reason, 1));
 }
 
 /// `result`: accepted, declined, unreachable.
 pub fn assignments(result: &'static str, count_of: usize) {
-    count(|book| book.add("ciro_assignments", "result", result, count_of));
+    count(|counters| counters.add("ciro_assignments", "result", result, count_of));
 }
 
 /// `what`: renewed, expired.
 pub fn leases(what: &'static str, count_of: usize) {
-    count(|book| book.add("ciro_leases", "outcome", what, count_of));
+    count(|counters| counters.add("ciro_leases", "outcome", what, count_of));
 }
 
 /// Records were read from Kafka.
 pub fn intake_read(records: usize) {
-    count(|book| book.add("ciro_kafka_intake_read", "", "", records));
+    count(|counters| counters.add("ciro_kafka_intake_read", "", "", records));
 }
 
 /// Kafka records were written to the log; `outcome`: job, or the code of the dead letter that a record became.
 pub fn intake(outcome: &'static str, records: usize) {
-    count(|book| book.add("ciro_kafka_intake", "outcome", outcome, records));
+    count(|counters| counters.add("ciro_kafka_intake", "outcome", outcome, records));
 }
 
 /// A batch of Kafka records was committed, `took` after it was proposed.
 pub fn intake_batch(took: Duration) {
-    count(|book| book.intake.observe(took));
+    count(|counters| counters.intake.observe(took));
 }
 
 /// Intake had to wait; `why`: in_flight, unreadable, or the code of the refusal.
 pub fn intake_paused(why: &'static str) {
-    count(|book| book.add("ciro_kafka_intake_paused", "reason", why, 1));
+    count(|counters| counters.add("ciro_kafka_intake_paused", "reason", why, 1));
 }
 
 pub fn mesh_offence(reason: &'static str) {
-    count(|book| book.add("ciro_mesh_offences", "reason", reason, 1));
+    count(|counters| counters.add("ciro_mesh_offences", "reason", reason, 1));
 }
 
 /// Kafka acknowledged `records`; `lane`: results, workers, dead_letters, replays.
 pub fn kafka_published(lane: &'static str, records: usize) {
-    count(|book| book.add("ciro_kafka_published", "lane", lane, records));
+    count(|counters| counters.add("ciro_kafka_published", "lane", lane, records));
 }
 
 /// Kafka acknowledged a batch, `took` after its first event.
 pub fn kafka_publish_took(took: Duration) {
-    count(|book| book.publish.observe(took));
+    count(|counters| counters.publish.observe(took));
 }
 
 /// `result` of sending a batch: ok, failed, fenced.
 pub fn kafka_batch(result: &'static str) {
-    count(|book| book.add("ciro_kafka_batches", "result", result, 1));
+    count(|counters| counters.add("ciro_kafka_batches", "result", result, 1));
 }
 
 /// `result` of a Kafka transaction: ok, failed, fenced.
 pub fn kafka_transaction(result: &'static str) {
-    count(|book| book.add("ciro_kafka_transactions", "result", result, 1));
+    count(|counters| counters.add("ciro_kafka_transactions", "result", result, 1));
 }
 
 /// A settlement stage of a job was confirmed on chain, `took` after the event that required it.
 pub fn chain_settled(took: Duration) {
-    count(|book| book.settle.observe(took));
+    count(|counters| counters.settle.observe(took));
 }
 
 /// Callbacks by `outcome`: delivered, retried, given_up, displaced.
 pub fn callbacks(outcome: &'static str, count_of: usize) {
     if count_of > 0 {
-        count(|book| book.add("ciro_callbacks", "outcome", outcome, count_of));
+        count(|counters| counters.add("ciro_callbacks", "outcome", outcome, count_of));
     }
 }
 
 /// A callback was delivered, `took` after the job ended.
 pub fn callback_took(took: Duration) {
-    count(|book| book.callback.observe(took));
+    count(|counters| counters.callback.observe(took));
 }
 
 /// Graphite did not take these values within their interval.
 pub fn graphite_dropped(values: usize) {
-    count(|book| book.add("ciro_graphite_dropped", "", "", values));
+    count(|counters| counters.add("ciro_graphite_dropped", "", "", values));
 }
 
 /// A job that a worker got has ended.
 pub fn job_ran(kind: &str, wait: Duration, run: Duration) {
-    count(|book| book.jobs.observe(kind, wait, run));
+    count(|counters| counters.jobs.observe(kind, wait, run));
 }
 
 /// The database took a batch of finished jobs.
 pub fn history_written(rows: usize, took: Duration) {
-    count(|book| {
-        book.history.observe(took);
-        book.add("ciro_history_rows", "", "", rows);
+    count(|counters| {
+        counters.history.observe(took);
+        counters.add("ciro_history_rows", "", "", rows);
     });
 }
 
 /// `outcome`: sent, dropped.
 pub fn spans(outcome: &'static str, count_of: usize) {
-    count(|book| book.add("ciro_spans", "outcome", outcome, count_of));
+    count(|counters| counters.add("ciro_spans", "outcome", outcome, count_of));
 }
 
 /// All metrics as JSON.
 pub fn render_json(gauges: &Gauges) -> Json {
-    let metrics: Map<String, Json> = all(gauges).iter().map(|figure| (figure.full_name(), figure.to_json())).collect();
+    let metrics: Map<String, Json> = all(gauges).iter().map(|metric| (metric.full_name(), metric.to_json())).collect();
     json!({ "at_ms": clock::now().0, "counting": enabled(), "metrics": metrics })
 }
 
 fn all(gauges: &Gauges) -> Vec<Metric> {
-    let mut figures = node::measured(gauges);
-    figures.extend(kafka::figures(&gauges.kafka));
-    figures.extend(chain::figures(&gauges.chain));
-    figures.extend(gauges.backup.iter().flat_map(super::backup::figures));
-    figures.extend(gauges.history.iter().flat_map(database::figures));
-    figures.extend(counted());
-    figures
+    let mut metrics = node::measured(gauges);
+    metrics.extend(kafka::metrics(&gauges.kafka));
+    metrics.extend(chain::metrics(&gauges.chain));
+    metrics.extend(gauges.backup.iter().flat_map(super::backup::metrics));
+    metrics.extend(gauges.history.iter().flat_map(database::metrics));
+    metrics.extend(counted());
+    metrics
 }
 
 fn known_method(method: &str) -> &'static str {
@@ -208,12 +208,12 @@ fn known_method(method: &str) -> &'static str {
 }
 
 fn counted() -> Vec<Metric> {
-    if enabled() { BOOK.figures() } else { vec![] }
+    if enabled() { COUNTERS.metrics() } else { vec![] }
 }
 
 fn count(with: impl FnOnce(&Counters)) {
     if enabled() {
-        with(&BOOK);
+        with(&COUNTERS);
     }
 }
 

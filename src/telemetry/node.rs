@@ -15,13 +15,13 @@ pub(super) static APPLY_MAX: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
 /// All metrics that are not counted: the node's gauges and those of the process.
 pub(super) fn measured(gauges: &Gauges) -> Vec<Metric> {
-    let mut figures = replicated(gauges);
-    figures.extend(followers(gauges));
-    figures.extend(local(gauges));
-    figures.extend(retained(&gauges.retained));
-    figures.extend(stops());
-    figures.extend(process(&Process::read()));
-    figures
+    let mut metrics = replicated(gauges);
+    metrics.extend(followers(gauges));
+    metrics.extend(local(gauges));
+    metrics.extend(retained(&gauges.retained));
+    metrics.extend(stops());
+    metrics.extend(process(&Process::read()));
+    metrics
 }
 
 fn gauge(name: &'static str, unit: Unit, help: &'static str, value: u64) -> Metric {
@@ -91,7 +91,7 @@ fn local(g: &Gauges) -> Vec<Metric> {
         (vec![("quantile", quantile.to_owned())], Value::Gauge(histogram::micros_to_secs(micros)))
     };
     let syncs = vec![sync("0.5", g.sync_p50_us), sync("0.99", g.sync_p99_us)];
-    let mut figures = vec![
+    let mut metrics = vec![
         gauge("ciro_peers_connected", Unit::None, "Peers connected to this node", g.peers_connected),
         gauge("ciro_storage_used", Unit::Bytes, "Disk space used by the store", g.storage_used_bytes),
         gauge("ciro_storage_free", Unit::Bytes, "Free disk space for the store", g.storage_free_bytes),
@@ -106,14 +106,14 @@ fn local(g: &Gauges) -> Vec<Metric> {
     ];
     if let Some(ms) = g.staleness_ms {
         let secs = Value::Gauge(histogram::as_f64(ms) / 1e3);
-        figures.push(Metric::one(
+        metrics.push(Metric::one(
             "ciro_raft_staleness",
             Unit::Seconds,
             "Time since this node last heard a leader",
             secs,
         ));
     }
-    figures
+    metrics
 }
 
 /// Finished jobs and the archive.

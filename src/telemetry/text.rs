@@ -13,9 +13,9 @@ use super::metric::{Labels, Metric, Unit, Value};
 struct Scrape(Vec<Metric>);
 
 /// Encodes these metrics and those of libraries as one exposition, which ends with `# EOF`.
-pub(super) fn render(figures: Vec<Metric>, libraries: &Registry) -> String {
+pub(super) fn render(metrics: Vec<Metric>, libraries: &Registry) -> String {
     let mut scrape = Registry::default();
-    scrape.register_collector(Box::new(Scrape(figures)));
+    scrape.register_collector(Box::new(Scrape(metrics)));
     let mut text = String::new();
     let written = text::encode_registry(&mut text, &scrape)
         .and_then(|()| text::encode_registry(&mut text, libraries))
@@ -28,20 +28,20 @@ pub(super) fn render(figures: Vec<Metric>, libraries: &Registry) -> String {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        for figure in self.0.iter().filter(|figure| !figure.samples.is_empty()) {
-            let unit = match figure.unit {
+        for metric in self.0.iter().filter(|metric| !metric.samples.is_empty()) {
+            let unit = match metric.unit {
                 Unit::None => None,
                 Unit::Seconds => Some(&TextUnit::Seconds),
                 Unit::Bytes => Some(&TextUnit::Bytes),
             };
-            let kind = match figure.kind() {
+            let kind = match metric.kind() {
                 "counter" => MetricType::Counter,
                 "histogram" => MetricType::Histogram,
                 _ => MetricType::Gauge,
             };
-            let mut metric = encoder.encode_descriptor(figure.name, figure.help, unit, kind)?;
-            for (labels, value) in &figure.samples {
-                sample(&mut metric, labels, value)?;
+            let mut family = encoder.encode_descriptor(metric.name, metric.help, unit, kind)?;
+            for (labels, value) in &metric.samples {
+                sample(&mut family, labels, value)?;
             }
         }
         Ok(())

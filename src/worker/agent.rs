@@ -18,7 +18,7 @@ use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
 use super::bidder::{self, WorkerCapacity};
 use super::coordinators::Coordinators;
-use super::executor::Unable;
+use super::executor::FailureScope;
 use super::failure_pause::{FAILURE_PAUSE, FailurePauses};
 use super::heartbeat::{HeartbeatTimer, Status};
 use super::machine::Gauge;
@@ -248,17 +248,17 @@ impl Agent {
     fn finish(&mut self, done: Done) {
         self.parts.running_attempts.finish(done.key);
         self.heartbeat_timer.changed(clock::instant());
-        self.failure_pauses.begin(done.unable, &done.kind, clock::instant());
-        match done.unable {
-            Unable::Nothing => {}
-            Unable::JobType => {
+        self.failure_pauses.begin(done.scope, &done.kind, clock::instant());
+        match done.scope {
+            FailureScope::Job => {}
+            FailureScope::JobType => {
                 warn!(
                     kind = done.kind,
                     seconds = FAILURE_PAUSE.as_secs(),
                     "this worker cannot run jobs of this type now: it takes none of them for a while"
                 );
             }
-            Unable::Worker => {
+            FailureScope::Worker => {
                 warn!(seconds = FAILURE_PAUSE.as_secs(), "this worker cannot run jobs now: it takes none for a while")
             }
         }

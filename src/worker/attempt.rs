@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::executor::{Attempt, AttemptResult, Executor, Failure, OutputPolicy, Unable};
+use super::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, OutputPolicy};
 use super::inputs::{self, Inputs};
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
@@ -46,7 +46,7 @@ pub(super) struct Done {
     /// The run time of a completed attempt.
     pub took: Option<Duration>,
     /// Which other jobs could not be started on this machine either.
-    pub unable: Unable,
+    pub scope: FailureScope,
 }
 
 impl AttemptRunner {
@@ -54,15 +54,15 @@ impl AttemptRunner {
         let started = clock::instant();
         let (key, kind) = (work.key, work.kind.clone());
         let ended = self.output_policy.store_output(self.execute(work, stop).await).await;
-        let ended = self.forgive(ended).await;
+        let ended = self.unless_stopped(ended).await;
         let took = started.elapsed();
         let done = Done {
             key,
             kind,
             took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::Kept { .. }).then_some(took),
-            unable: match &ended {
-                AttemptResult::Failed(failure) => failure.unable,
-                _ => Unable::Nothing,
+            scope: match &ended {
+                AttemptResult::Failed(failure) => failure.scope,
+                _ => FailureScope::Job,
             },
         };
         if let Some(report) = self.report(key, ended, took) {
@@ -76,7 +76,7 @@ impl AttemptRunner {
     /// fail. Some programs handle the signal, and exit with a code of their own. So once the worker was told to stop,
     /// any exit code counts as the signal's, unless the operator configured it as permanent. The same holds for errors
     /// of an HTTP server that may have been stopped with the worker.
-    async fn forgive(&self, ended: AttemptResult) -> AttemptResult {
+    async fn unless_stopped(&self, ended: AttemptResult) -> AttemptResult {
         let AttemptResult::Failed(Failure { code, exit_code, retryable, .. }) = ended else { return ended };
         let told = match TOLD_TO_STOP.contains(&exit_code) {
             true => timeout(STOP_NOTICED, self.stop.cancelled()).await.is_ok(),
@@ -121,7 +121,7 @@ impl AttemptRunner {
                 return None;
             }
             AttemptResult::Failed(failure) => {
-                if failure.unable != Unable::Nothing {
+                if failure.scope != FailureScope::Job {
                     warn!(%job, attempt, code = failure.code, reason = failure.detail, "the job could not be run");
                 } else {
                     info!(%job, attempt, code = failure.code, exit_code = failure.exit_code, "failed");

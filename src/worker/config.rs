@@ -13,7 +13,7 @@ use toml::{Table, Value};
 use crate::domain::Price;
 use crate::domain::worker::Tee;
 use crate::{operator_files, text_input};
-use values::{in_words, model, optional_word, spoken, typed, word};
+use values::{from_variable, in_words, model, optional_word, typed, word};
 
 mod values;
 
@@ -372,7 +372,7 @@ impl Layered {
         for (name, value) in environment {
             if let Some(path) = name.strip_prefix(ENV_PREFIX) {
                 let path: Vec<String> = path.split("__").map(str::to_lowercase).collect();
-                let value = spoken(&model, &path, text_input::without_line_end(&value));
+                let value = from_variable(&model, &path, text_input::without_line_end(&value));
                 set(&mut table, &mut origins, &name, path, value)?;
             }
         }

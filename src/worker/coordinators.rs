@@ -1,9 +1,9 @@
 //! The known coordinators, and which one to ask next.
 //!
-//! Configured coordinators are permanent, also those that were found at a configured host name. The others are those of the last announcement, so the list follows the
-//! cluster and stays bounded. It is saved on disk. A worker takes orders only from listed peers. It opens no port, so
-//! every announcement arrives through a coordinator that it dialled, and coordinators forward only announcements of
-//! members.
+//! Configured coordinators are permanent, also those that were found at a configured host name. The others are those of
+//! the last announcement, so the list follows the cluster and stays bounded. It is saved on disk. A worker takes orders
+//! only from listed peers. It opens no port, so every announcement arrives through a coordinator that it dialled, and
+//! coordinators forward only announcements of members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

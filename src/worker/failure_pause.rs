@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::bidder::JobTypeTerms;
-use super::executor::Unable;
+use super::executor::FailureScope;
 
 /// How long a pause lasts.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(10);
@@ -19,11 +19,11 @@ pub(super) struct FailurePauses {
 }
 
 impl FailurePauses {
-    pub fn begin(&mut self, unable: Unable, kind: &str, now: Instant) {
-        match unable {
-            Unable::Nothing => {}
-            Unable::JobType => drop(self.job_types.insert(kind.to_owned(), now + FAILURE_PAUSE)),
-            Unable::Worker => self.worker = Some(now + FAILURE_PAUSE),
+    pub fn begin(&mut self, scope: FailureScope, kind: &str, now: Instant) {
+        match scope {
+            FailureScope::Job => {}
+            FailureScope::JobType => drop(self.job_types.insert(kind.to_owned(), now + FAILURE_PAUSE)),
+            FailureScope::Worker => self.worker = Some(now + FAILURE_PAUSE),
         }
     }
 
@@ -56,15 +56,15 @@ mod tests {
         let terms = BTreeMap::from(["broken", "fine"].map(|kind| (kind.to_owned(), JobTypeTerms::default())));
         let (mut pauses, now) = (FailurePauses::default(), clock::instant());
         assert_eq!(pauses.active_terms(&terms, now).len(), 2);
-        pauses.begin(Unable::Nothing, "fine", now);
-        pauses.begin(Unable::JobType, "broken", now);
+        pauses.begin(FailureScope::Job, "fine", now);
+        pauses.begin(FailureScope::JobType, "broken", now);
         assert_eq!(pauses.active_terms(&terms, now).keys().collect::<Vec<_>>(), ["fine"]);
         assert!(
             pauses.covers("broken", now)
                 && !pauses.covers("fine", now)
                 && !pauses.covers("broken", now + FAILURE_PAUSE)
         );
-        pauses.begin(Unable::Worker, "fine", now);
+        pauses.begin(FailureScope::Worker, "fine", now);
         assert!(pauses.active_terms(&terms, now).is_empty() && !pauses.covers("fine", now + FAILURE_PAUSE));
     }
 }

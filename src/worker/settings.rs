@@ -46,7 +46,7 @@ pub struct Settings {
     pub capabilities: Capabilities,
     pub location: Location,
     pub terms: BTreeMap<String, JobTypeTerms>,
-    pub recipes: BTreeMap<String, JobTypeConfig>,
+    pub job_type_configs: BTreeMap<String, JobTypeConfig>,
     /// The operator's command that filters bids.
     pub bid_rule: Option<Rule>,
     pub transfers: TransferSettings,
@@ -77,7 +77,7 @@ impl Settings {
         range(layered, "worker.max_parallel_jobs", file.worker.max_parallel_jobs.into(), 0..=slots_max)?;
         operator_files::check_path(&file.worker.data_dir.to_string_lossy())
             .map_err(|problem| layered.refuse("worker.data_dir", format!("{:?} {problem}", file.worker.data_dir)))?;
-        let (terms, recipes) = jobs(layered)?;
+        let (terms, job_type_configs) = jobs(layered)?;
         let transfers = TransferSettings::check(layered)?;
         Ok(Self {
             data_dir: file.worker.data_dir.clone(),
@@ -90,7 +90,7 @@ impl Settings {
             },
             location: location(layered)?,
             terms,
-            recipes,
+            job_type_configs,
             bid_rule: terms::bid_rule(layered)?,
             transfers,
             heartbeat: Duration::from_millis(file.worker.heartbeat_ms),
@@ -279,23 +279,28 @@ fn jobs(layered: &Layered) -> Result<Jobs, config::Error> {
     let sandbox = sandbox(layered)?;
     let refused_clients = terms::refused_clients(layered)?;
     let mut terms = BTreeMap::new();
-    let mut recipes = BTreeMap::new();
+    let mut job_type_configs = BTreeMap::new();
     for (kind, job) in &file.jobs {
         check_type(layered, kind)?;
-        let recipe = recipe(layered, kind, job, &sandbox)?;
+        let job_type_config = job_type_config(layered, kind, job, &sandbox)?;
         let price = file.price.by_type.get(kind).unwrap_or(&file.price.default).0;
         let max_run_secs = job.max_run_secs.unwrap_or(file.limits.max_run_secs);
         range(layered, &format!("jobs.{kind}.max_run_secs"), max_run_secs.into(), 1..=86_400)?;
         let rates = terms::rates(layered, job, &refused_clients)?;
-        let (max_input_bytes, loads_input) = (recipe.max_input_bytes, recipe.action.loads_input());
-        let modules = matches!(recipe.action, Action::Wasm(_)).then(|| sandbox.modules.clone());
+        let (max_input_bytes, loads_input) = (job_type_config.max_input_bytes, job_type_config.action.loads_input());
+        let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| sandbox.modules.clone());
         terms.insert(kind.clone(), JobTypeTerms { price, rates, max_input_bytes, loads_input, max_run_secs, modules });
-        recipes.insert(kind.clone(), recipe);
+        job_type_configs.insert(kind.clone(), job_type_config);
     }
-    Ok((terms, recipes))
+    Ok((terms, job_type_configs))
 }
 
-fn recipe(layered: &Layered, kind: &str, job: &config::Job, sandbox: &Sandbox) -> Result<JobTypeConfig, config::Error> {
+fn job_type_config(
+    layered: &Layered,
+    kind: &str,
+    job: &config::Job,
+    sandbox: &Sandbox,
+) -> Result<JobTypeConfig, config::Error> {
     let limits = &layered.file.limits;
     let max_input_bytes = job.max_input_bytes.unwrap_or(limits.max_input_bytes);
     let max_output_bytes = job.max_output_bytes.unwrap_or(limits.max_output_bytes);
@@ -365,7 +370,7 @@ mod tests {
         assert_eq!(settings.capabilities.cpu_cores, machine::cores());
         assert_eq!(settings.capabilities.max_parallel_jobs, machine::cores());
         assert!(settings.capabilities.ram_mb > 0);
-        assert!(matches!(settings.recipes["sha256"].action, Action::Command(_)));
+        assert!(matches!(settings.job_type_configs["sha256"].action, Action::Command(_)));
     }
 
     #[test]

@@ -116,7 +116,7 @@ async fn ask_coordinators(mut settings: Settings) -> Result<Settings, Error> {
 }
 
 fn runs_commands(settings: &Settings) -> bool {
-    settings.recipes.values().any(|recipe| matches!(recipe.action, Action::Command(_)))
+    settings.job_type_configs.values().any(|job_type_config| matches!(job_type_config.action, Action::Command(_)))
 }
 
 /// A started worker.
@@ -267,7 +267,8 @@ impl Resources {
         let (done_sender, ended) = mpsc::channel(DONE_MAX);
         let (inputs, output_policy) = stores;
         let output_server = OutputServer::new(output_policy.blobs.clone());
-        let executor = Executor::new(settings.recipes.clone(), workspace).with_output_policy(output_policy.clone());
+        let executor =
+            Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
         let (done, stop) = (done_sender, CancellationToken::new());
         let attempt_runner = Arc::new(AttemptRunner { executor, inputs, output_policy, outbox, identity, done, stop });
         let registered = registration.subscribe();

@@ -60,7 +60,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![],
     };
-    let recipe =
+    let job_type_config =
         JobTypeConfig { action: Action::Command(program), max_input_bytes: 100_000, max_output_bytes: 100_000 };
     let terms =
         JobTypeTerms { price: Price(7), max_input_bytes: 100_000, max_run_secs: 100, ..JobTypeTerms::default() };
@@ -78,7 +78,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         },
         location: Location::default(),
         terms: BTreeMap::from([(SCRIPT.to_owned(), terms)]),
-        recipes: BTreeMap::from([(SCRIPT.to_owned(), recipe)]),
+        job_type_configs: BTreeMap::from([(SCRIPT.to_owned(), job_type_config)]),
         transfers: transfers(),
         heartbeat: Duration::from_millis(200),
         bid_rule: None,
@@ -311,7 +311,7 @@ async fn a_worker_that_cannot_run_any_job_pauses() {
     let story = Story::new();
     let mut leader = Coordinator::start(1).await;
     let mut settings = settings(&story.directory, &[&leader]);
-    if let Some(JobTypeConfig { action: Action::Command(program), .. }) = settings.recipes.get_mut(SCRIPT) {
+    if let Some(JobTypeConfig { action: Action::Command(program), .. }) = settings.job_type_configs.get_mut(SCRIPT) {
         program.path = PathBuf::from("/nonexistent/program");
     }
     let worker = Worker::start_with(settings, &story.tasks);
@@ -333,11 +333,11 @@ async fn a_broken_command_does_not_stop_jobs_of_other_types() {
     let script = story.directory.path().join("job.sh");
     std::fs::write(&script, "#!/bin/sh\r\necho hi\r\n").unwrap();
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let mut broken = settings.recipes[SCRIPT].clone();
+    let mut broken = settings.job_type_configs[SCRIPT].clone();
     if let Action::Command(program) = &mut broken.action {
         program.path = script;
     }
-    settings.recipes.insert("broken".to_owned(), broken);
+    settings.job_type_configs.insert("broken".to_owned(), broken);
     settings.terms.insert("broken".to_owned(), settings.terms[SCRIPT].clone());
     let worker = Worker::start_with(settings, &story.tasks);
     leader.await_connection(worker.id).await;
@@ -420,10 +420,10 @@ async fn the_files_of_a_worker_are_private_to_its_user() {
 
 /// Runs simulated workers against `leader`, until the token is cancelled.
 fn crowd(story: &Story, leader: &Coordinator, plan: SimulationConfig) -> Worker {
-    let recipe = JobTypeConfig { action: Action::Noop, max_input_bytes: 100, max_output_bytes: 100 };
+    let job_type_config = JobTypeConfig { action: Action::Noop, max_input_bytes: 100, max_output_bytes: 100 };
     let mut settings = settings(&story.directory, &[leader]);
     settings.terms.insert("noop".to_owned(), settings.terms[SCRIPT].clone());
-    settings.recipes.insert("noop".to_owned(), recipe);
+    settings.job_type_configs.insert("noop".to_owned(), job_type_config);
     settings.capabilities.job_types.push("noop".to_owned());
     let stop = CancellationToken::new();
     let life = story.tasks.spawn("crowd", simulate::run(settings, plan, stop.clone()));

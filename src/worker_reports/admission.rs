@@ -124,7 +124,7 @@ fn removals(state: &State) -> Vec<Command> {
     let outsiders = state.workers().filter(|worker| !state.access().admits(worker.id));
     let holds_place = |worker: &WorkerId| state.jobs_of(*worker).is_some();
     let removed = outsiders.filter(|worker| !is_banned(worker, state.now()) || holds_place(&worker.id));
-    removed.flat_map(|worker| state.dismissal(worker.id)).collect()
+    removed.flat_map(|worker| state.removal_commands(worker.id)).collect()
 }
 
 #[cfg(test)]

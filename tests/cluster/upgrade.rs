@@ -100,8 +100,8 @@ async fn the_oldest_build_is_replaced_under_load_and_nothing_is_lost() {
     cluster.finish().await;
 }
 
-/// Raises the level while all workers are old, and then requires tokens. Until then the old command line needs none, and
-/// workers never do.
+/// Raises the level while all workers are old, and then requires tokens. Until then the old command line needs none,
+/// and workers never do.
 async fn older_programs_go_on(cluster: &mut Cluster, older: &Path) {
     assert_eq!(raise(cluster, 0), json!({"feature_level": 2, "raised": true}));
     run(clean(older.join("ciro-coordinator")).args(["--node", &cluster.api(1), "job", "list"]));

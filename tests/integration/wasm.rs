@@ -81,8 +81,8 @@ async fn a_stored_module_can_be_named_by_its_digest() {
         panic!("the module is not stored yet")
     };
     assert_eq!(
-        (unknown.code, unknown.retryable, format!("{:?}", unknown.unable).as_str()),
-        ("module_unknown", true, "Nothing")
+        (unknown.code, unknown.retryable, format!("{:?}", unknown.scope).as_str()),
+        ("module_unknown", true, "Job")
     );
     assert!(!executor.has_module(&work(named.clone())) && executor.has_module(&work(call(ECHO, &input))));
     for payload in [call(ECHO, &input), named.clone()] {
@@ -214,10 +214,10 @@ async fn a_missing_program_is_distinguished_from_a_failing_one() {
     let AttemptResult::Failed(missing) = limited_by(limits.clone(), "/nonexistent/program", "").await else {
         panic!("a missing program ran")
     };
-    assert_eq!((missing.code, missing.retryable, format!("{:?}", missing.unable).as_str()), ("spawn", true, "JobType"));
+    assert_eq!((missing.code, missing.retryable, format!("{:?}", missing.scope).as_str()), ("spawn", true, "JobType"));
     assert!(missing.detail.starts_with("run /nonexistent/program: "), "{}", missing.detail);
 
     let pretends = "echo 'run /bin/sh: No such file or directory' >&2; exit 126";
     let AttemptResult::Failed(own) = limited(limits, pretends).await else { panic!("the script must fail") };
-    assert_eq!((own.code, own.exit_code, format!("{:?}", own.unable).as_str()), ("exit_code", 126, "Nothing"));
+    assert_eq!((own.code, own.exit_code, format!("{:?}", own.scope).as_str()), ("exit_code", 126, "Job"));
 }

@@ -1,7 +1,7 @@
 //! Limits for the rate of calls: for each token that has one, and for each address without a valid token.
 //!
-//! A limit is a token bucket that holds one second of calls. It counts on this node only. Nobody has to wait longer than
-//! a second, which is what `Retry-After` says.
+//! A limit is a token bucket that holds one second of calls. It counts on this node only. Nobody has to wait longer
+//! than a second, which is what `Retry-After` says.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -9,7 +9,7 @@ use warp::reply::Response;
 
 use super::alarms::shown;
 use super::disabled;
-use super::status::SiteBody;
+use super::status::TargetBody;
 use super::summary::Summary;
 use crate::api::decode;
 use crate::api::problem::{Code, Problem};
@@ -81,10 +81,10 @@ struct Forgotten {
 
 async fn reset(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Reset = decode::json(&request.body)?;
-    let site = wish.check()?;
-    may_reset(&Summary::of(&api.context), &site)?;
-    let SiteBody { chain_id, job_manager_address, account_address } = SiteBody::of(&site);
-    let (applied_index, changed) = api.write(Command::Chain(ChainCommand::Reset { site })).await?;
+    let target = wish.check()?;
+    may_reset(&Summary::of(&api.context), &target)?;
+    let TargetBody { chain_id, job_manager_address, account_address } = TargetBody::of(&target);
+    let (applied_index, changed) = api.write(Command::Chain(ChainCommand::Reset { target })).await?;
     respond::json(&WasReset { chain_id, job_manager_address, account_address, changed, applied_index })
 }
 
@@ -117,10 +117,10 @@ impl Reset {
 pub fn may_reset(summary: &Summary, wanted: &SettlementTarget) -> Result<(), Problem> {
     let Some(own) = &summary.own else { return Err(disabled("it can not check that contract")) };
     let hint = "GET /blockchain/status shows chain_id, job_manager_address and account_address.";
-    match own.site() {
-        Some(site) if site == *wanted => Ok(()),
-        Some(site) => {
-            let detail = format!("this node is configured for {}", shown(&site));
+    match own.target() {
+        Some(target) if target == *wanted => Ok(()),
+        Some(target) => {
+            let detail = format!("this node is configured for {}", shown(&target));
             Err(Problem::new(Code::Conflict, detail).hint(hint))
         }
         None => {

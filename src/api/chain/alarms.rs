@@ -63,7 +63,7 @@ fn paused(summary: &Summary) -> Option<String> {
 }
 
 fn other_chain(summary: &Summary) -> Option<String> {
-    let (found, known) = (summary.own.as_ref()?.site()?, summary.site.as_ref()?);
+    let (found, known) = (summary.own.as_ref()?.target()?, summary.target.as_ref()?);
     (found != *known).then(|| {
         format!(
             "this node is configured for {}, but the cluster has settled with {}, so nothing is settled. If the change \
@@ -75,8 +75,8 @@ fn other_chain(summary: &Summary) -> Option<String> {
     })
 }
 
-pub fn shown(site: &SettlementTarget) -> String {
-    format!("contract {} by account {} on {}", site.contract, site.account, chain_name(site.chain_id))
+pub fn shown(target: &SettlementTarget) -> String {
+    format!("contract {} by account {} on {}", target.contract, target.account, chain_name(target.chain_id))
 }
 
 fn balance_low(summary: &Summary) -> Option<String> {

@@ -122,15 +122,15 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
 }
 
 pub fn list_of(state: &State, request: &Request) -> ParkedList {
-    let books = state.chain();
+    let ledger = state.chain();
     let mut page = Page::of(request);
-    for parked in books.parked_after(after::<8>(request).map(u64::from_be_bytes)) {
+    for parked in ledger.parked_after(after::<8>(request).map(u64::from_be_bytes)) {
         if !page.push(parked.item.seq.to_be_bytes(), || ParkedBody::of(parked)) {
             break;
         }
     }
     let (entries, next_cursor) = page.finish();
-    ParkedList { size: books.parked_len() as u64, entries, next_cursor, applied_index: state.applied() }
+    ParkedList { size: ledger.parked_len() as u64, entries, next_cursor, applied_index: state.applied() }
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {

@@ -98,8 +98,8 @@ async fn job(api: Api, request: Request) -> Result<Response, Problem> {
 }
 
 pub fn job_of(state: &State, job: &Job) -> JobOnChain {
-    let books = state.chain();
-    let settlement = books.settlement(job.id).map(Arc::as_ref);
+    let ledger = state.chain();
+    let settlement = ledger.settlement(job.id).map(Arc::as_ref);
     let parked = settlement.map(|settlement| settlement.parked.as_slice()).unwrap_or_default();
     let deposit = |price: crate::domain::Price| price.0.saturating_mul(u128::from(job.spec.redundancy));
     JobOnChain {
@@ -112,8 +112,8 @@ pub fn job_of(state: &State, job: &Job) -> JobOnChain {
         price: job.price().map(|price| price.to_string()),
         transactions: settlement.iter().flat_map(|settlement| &settlement.links).map(StageBody::of).collect(),
         payments: settlement.iter().flat_map(|settlement| &settlement.payments).map(PaymentBody::of).collect(),
-        again: books.retries().filter(|again| again.item.job == job.id).map(|again| AgainBody::of(again)).collect(),
-        parked: parked.iter().filter_map(|seq| books.parked(*seq)).map(|parked| ParkedBody::of(parked)).collect(),
+        again: ledger.retries().filter(|again| again.item.job == job.id).map(|again| AgainBody::of(again)).collect(),
+        parked: parked.iter().filter_map(|seq| ledger.parked(*seq)).map(|parked| ParkedBody::of(parked)).collect(),
         applied_index: state.applied(),
     }
 }

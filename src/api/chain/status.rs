@@ -59,7 +59,7 @@ pub struct BlockchainStatus {
     /// Settlement of jobs that do not choose one; null while settlement is disabled.
     settlement: Option<SettlementDefaults>,
     /// The contract, account and chain with which the cluster settles; null before the first settlement.
-    recorded: Option<SiteBody>,
+    recorded: Option<TargetBody>,
     /// The leader's epoch. Transactions of leaders with an older epoch fail.
     epoch: u64,
     /// The nonce of the next transaction.
@@ -152,18 +152,18 @@ struct SettlementDefaults {
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = ChainSite)]
-pub struct SiteBody {
+pub struct TargetBody {
     pub chain_id: String,
     pub job_manager_address: String,
     pub account_address: String,
 }
 
-impl SiteBody {
-    pub fn of(site: &SettlementTarget) -> Self {
+impl TargetBody {
+    pub fn of(target: &SettlementTarget) -> Self {
         Self {
-            chain_id: chain_name(site.chain_id),
-            job_manager_address: site.contract.to_string(),
-            account_address: site.account.to_string(),
+            chain_id: chain_name(target.chain_id),
+            job_manager_address: target.contract.to_string(),
+            account_address: target.account.to_string(),
         }
     }
 }
@@ -244,7 +244,7 @@ pub fn status_of(summary: &Summary) -> BlockchainStatus {
         }),
         fees: FeesBody::of(summary),
         settlement: own.map(SettlementDefaults::of),
-        recorded: summary.site.as_ref().map(SiteBody::of),
+        recorded: summary.target.as_ref().map(TargetBody::of),
         epoch: summary.epoch,
         next_nonce: summary.next_nonce,
         pending_transactions: summary.waiting,

@@ -24,7 +24,7 @@ pub struct LocalView {
 
 impl LocalView {
     /// The chain, contract and account that this node would use for settlement.
-    pub fn site(&self) -> Option<SettlementTarget> {
+    pub fn target(&self) -> Option<SettlementTarget> {
         let chain_id = self.view.chain_id?;
         Some(SettlementTarget { chain_id, contract: self.options.contract, account: self.options.account })
     }
@@ -41,7 +41,7 @@ pub struct Summary {
     /// `None`: the chain is disabled on this node.
     pub own: Option<LocalView>,
     /// The chain, contract and account that the replicated state belongs to.
-    pub site: Option<SettlementTarget>,
+    pub target: Option<SettlementTarget>,
     pub epoch: u64,
     pub next_nonce: Option<u64>,
     /// Transactions that are not known to be in a block.
@@ -77,28 +77,28 @@ impl Summary {
     }
 
     pub fn from_parts(own: Option<LocalView>, state: &State, now: Timestamp) -> Self {
-        let (books, journal) = (state.chain(), state.journal());
+        let (ledger, journal) = (state.chain(), state.journal());
         let cursor = journal.cursor(Sink::Chain);
         let dropped = journal.first_seq().saturating_sub(1);
-        let waiting = books.pending().count() as u64;
+        let waiting = ledger.pending().count() as u64;
         Self {
             own,
-            site: books.site().cloned(),
-            epoch: books.epoch(),
-            next_nonce: books.next_nonce(),
+            target: ledger.target().cloned(),
+            epoch: ledger.epoch(),
+            next_nonce: ledger.next_nonce(),
             waiting,
-            watched: (books.tracked().count() as u64).saturating_sub(waiting),
-            waiting_since: books.pending().map(|(_, slot)| slot.prepared_at).min(),
-            again: books.retries_len() as u64,
-            parked: books.parked_len() as u64,
-            escrow_low: books.parked_after(None).filter(|parked| awaits_funds(state, parked)).count() as u64,
-            totals: books.totals().clone(),
-            spent_this_hour: books.spent_in_hour(now.max(state.now()).0),
+            watched: (ledger.tracked().count() as u64).saturating_sub(waiting),
+            waiting_since: ledger.pending().map(|(_, slot)| slot.prepared_at).min(),
+            again: ledger.retries_len() as u64,
+            parked: ledger.parked_len() as u64,
+            escrow_low: ledger.parked_after(None).filter(|parked| awaits_funds(state, parked)).count() as u64,
+            totals: ledger.totals().clone(),
+            spent_this_hour: ledger.spent_in_hour(now.max(state.now()).0),
             cursor,
             unsettled: cursor.map_or(0, |cursor| journal.count_after(cursor)),
             kept: state.kept_for(Sink::Chain),
             lost: cursor.map_or(0, |cursor| journal.count_between(cursor, dropped)),
-            next_block: books.next_block(),
+            next_block: ledger.next_block(),
             applied_index: state.applied(),
         }
     }

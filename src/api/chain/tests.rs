@@ -38,7 +38,7 @@ pub(in crate::api) fn job(n: u8) -> JobId {
     JobId([n; 16])
 }
 
-fn site() -> SettlementTarget {
+fn target() -> SettlementTarget {
     SettlementTarget { chain_id: Felt::short(b"SN_SEPOLIA").unwrap(), contract: felt(CONTRACT), account: felt(ACCOUNT) }
 }
 
@@ -84,7 +84,7 @@ pub(in crate::api) fn landed(hash: u64, confirmation: Confirmation, reverted: Op
 /// tried), 4 is parked.
 pub(in crate::api) fn state() -> State {
     let mut state = State::default();
-    act(&mut state, ChainCommand::RaiseEpoch { site: site(), least: 1 });
+    act(&mut state, ChainCommand::RaiseEpoch { target: target(), least: 1 });
     for n in 1..=4 {
         submit(&mut state, job(n), if n == 3 { Policy::RegisterBeforeDistribution } else { Policy::SettleLater });
     }
@@ -159,7 +159,7 @@ pub(in crate::api) fn own() -> LocalView {
     let view = View {
         state: chain::State::Connected,
         rpc_url: Some("http://127.0.0.1:5050".to_owned()),
-        chain_id: Some(site().chain_id),
+        chain_id: Some(target().chain_id),
         block: Some(Block { number: 12, hash: felt(0xb12) }),
         contract: Some(contract),
         account: Some(account),
@@ -171,12 +171,12 @@ pub(in crate::api) fn own() -> LocalView {
     LocalView { view, options: options() }
 }
 
-pub(in crate::api) fn picture(own: Option<LocalView>, state: &State) -> Summary {
+pub(in crate::api) fn summary(own: Option<LocalView>, state: &State) -> Summary {
     Summary::from_parts(own, state, state.now())
 }
 
-fn codes(picture: &Summary) -> Vec<&'static str> {
-    picture.alarms().iter().map(|alarm| alarm.code).collect()
+fn codes(summary: &Summary) -> Vec<&'static str> {
+    summary.alarms().iter().map(|alarm| alarm.code).collect()
 }
 
 fn list(state: &State, query: Vec<(&'static str, String)>) -> Value {
@@ -184,8 +184,8 @@ fn list(state: &State, query: Vec<(&'static str, String)>) -> Value {
 }
 
 #[test]
-fn a_status_joins_the_books_with_what_this_node_sees() {
-    let status = json!(status_of(&picture(Some(own()), &state())));
+fn a_status_joins_the_ledger_with_what_this_node_sees() {
+    let status = json!(status_of(&summary(Some(own()), &state())));
     for (field, value) in [
         ("state", json!("connected")),
         ("chain_id", json!("SN_SEPOLIA")),
@@ -222,13 +222,13 @@ fn a_status_joins_the_books_with_what_this_node_sees() {
 
 #[test]
 fn a_node_without_the_chain_still_tells_what_is_replicated_and_makes_nothing_up() {
-    let status = json!(status_of(&picture(None, &state())));
+    let status = json!(status_of(&summary(None, &state())));
     assert_eq!((&status["state"], &status["pending_transactions"]), (&json!("disabled"), &json!(1)));
     for field in ["rpc_url", "chain_id", "block_number", "balance", "nonce", "account_address", "settlement"] {
         assert!(status[field].is_null(), "{field}: {}", status[field]);
     }
     assert_eq!(status["recorded"]["chain_id"], "SN_SEPOLIA");
-    let empty = json!(status_of(&picture(None, &State::default())));
+    let empty = json!(status_of(&summary(None, &State::default())));
     assert_eq!((&empty["journal_cursor"], &empty["unsettled"]), (&Value::Null, &json!(0)));
     assert_eq!((&empty["alarms"], &empty["recorded"]), (&json!([]), &Value::Null));
 }
@@ -276,7 +276,7 @@ fn transactions_are_found_by_state_and_by_job() {
 #[test]
 fn figures_count_what_landed_and_why_it_did_not() {
     let state = state();
-    let figures = json!(metrics_of(&picture(Some(own()), &state), &state));
+    let figures = json!(metrics_of(&summary(Some(own()), &state), &state));
     for (field, value) in [
         ("transactions_sent", json!(3)),
         ("transactions_confirmed", json!(1)),
@@ -291,7 +291,7 @@ fn figures_count_what_landed_and_why_it_did_not() {
     ] {
         assert_eq!(figures[field], value, "{field}");
     }
-    let none = json!(metrics_of(&picture(None, &State::default()), &State::default()));
+    let none = json!(metrics_of(&summary(None, &State::default()), &State::default()));
     assert_eq!((&none["confirm_p50_ms"], &none["fee_per_call"]), (&Value::Null, &Value::Null));
 }
 
@@ -360,13 +360,13 @@ fn what_is_parked_is_listed_shown_retried_and_dropped() {
 fn each_alarm_is_raised_by_its_cause_alone() {
     let state = {
         let mut state = State::default();
-        act(&mut state, ChainCommand::RaiseEpoch { site: site(), least: 1 });
+        act(&mut state, ChainCommand::RaiseEpoch { target: target(), least: 1 });
         state
     };
     let of = |change: fn(&mut LocalView)| {
         let mut own = own();
         change(&mut own);
-        codes(&picture(Some(own), &state))
+        codes(&summary(Some(own), &state))
     };
     assert!(of(|_| {}).is_empty());
     assert_eq!(of(|own| own.view.state = chain::State::Down), ["down"]);
@@ -381,25 +381,25 @@ fn each_alarm_is_raised_by_its_cause_alone() {
     for (balance, allowance) in [(39, 1_000), (1_000, 39)] {
         let mut own = own();
         poor(&mut own, balance, allowance);
-        assert_eq!(codes(&picture(Some(own), &state)), ["escrow_low"], "{balance} {allowance}");
+        assert_eq!(codes(&summary(Some(own), &state)), ["escrow_low"], "{balance} {allowance}");
     }
     assert_eq!(of(|own| own.view.alarms = vec![crate::telemetry::alarms::example()]), ["duty"]);
     let with = |change: fn(&mut Summary)| {
-        let mut picture = picture(Some(own()), &state);
-        change(&mut picture);
-        codes(&picture)
+        let mut summary = summary(Some(own()), &state);
+        change(&mut summary);
+        codes(&summary)
     };
-    assert_eq!(with(|picture| picture.spent_this_hour = 10_000), ["spend_limit"]);
-    assert_eq!(with(|picture| picture.parked = 7_999), ["parked"]);
-    assert_eq!(with(|picture| picture.parked = 8_000), ["parked", "parked_near_bound"]);
+    assert_eq!(with(|summary| summary.spent_this_hour = 10_000), ["spend_limit"]);
+    assert_eq!(with(|summary| summary.parked = 7_999), ["parked"]);
+    assert_eq!(with(|summary| summary.parked = 8_000), ["parked", "parked_near_bound"]);
     const KEPT: Backlog = Backlog { what: Limit::Bytes, amount: 799, limit: 1_000 };
-    assert!(with(|picture| picture.kept = Some(KEPT)).is_empty());
-    assert_eq!(with(|picture| picture.kept = Some(Backlog { amount: 800, ..KEPT })), ["journal_near_bound"]);
-    assert_eq!(with(|picture| picture.lost = 1), ["events_lost"]);
+    assert!(with(|summary| summary.kept = Some(KEPT)).is_empty());
+    assert_eq!(with(|summary| summary.kept = Some(Backlog { amount: 800, ..KEPT })), ["journal_near_bound"]);
+    assert_eq!(with(|summary| summary.lost = 1), ["events_lost"]);
     let mut unseen = own();
     unseen.view =
         View { state: chain::State::Connecting, contract: None, account: None, chain_id: None, ..unseen.view };
-    assert!(codes(&picture(Some(unseen), &state)).is_empty(), "what was not seen is not alarming");
+    assert!(codes(&summary(Some(unseen), &state)).is_empty(), "what was not seen is not alarming");
 }
 
 #[test]
@@ -408,7 +408,7 @@ fn every_alarm_is_documented_and_a_label() {
     for (code, _) in <Summary as crate::telemetry::alarms::Monitored>::ALARMS {
         assert!(chain.contains(&format!("\n| `{code}` |")), "{code} in docs/operations/monitoring.md");
     }
-    let gauges = picture(Some(own()), &state()).gauges();
+    let gauges = summary(Some(own()), &state()).gauges();
     assert_eq!(gauges.alarms.values().filter(|raised| **raised).count(), 1);
     assert_eq!((gauges.balance, gauges.fees, gauges.waiting), (Some(70_000.0), 200, 1));
     assert_eq!(gauges.outcomes, [("succeeded", 1), ("reverted", 1), ("abandoned", 0)]);
@@ -424,15 +424,15 @@ fn only_what_this_node_is_configured_with_and_sees_may_be_accepted() {
         assert_eq!(reset(chain, contract).unwrap_err().field.as_deref(), Some(field));
     }
     let wanted = reset("SN_SEPOLIA", "0x00c0").unwrap();
-    assert_eq!((&wanted, reset(&site().chain_id.to_string(), "0xc0").unwrap()), (&site(), site()));
+    assert_eq!((&wanted, reset(&target().chain_id.to_string(), "0xc0").unwrap()), (&target(), target()));
     let state = state();
-    assert!(may_reset(&picture(Some(own()), &state), &wanted).is_ok());
-    let other = SettlementTarget { contract: felt(1), ..site() };
-    assert_eq!(may_reset(&picture(Some(own()), &state), &other).unwrap_err().code, Code::Conflict);
+    assert!(may_reset(&summary(Some(own()), &state), &wanted).is_ok());
+    let other = SettlementTarget { contract: felt(1), ..target() };
+    assert_eq!(may_reset(&summary(Some(own()), &state), &other).unwrap_err().code, Code::Conflict);
     let mut unseen = own();
     unseen.view.chain_id = None;
-    assert_eq!(may_reset(&picture(Some(unseen), &state), &wanted).unwrap_err().code, Code::Conflict);
-    assert_eq!(may_reset(&picture(None, &state), &wanted).unwrap_err().code, Code::NotAvailable);
+    assert_eq!(may_reset(&summary(Some(unseen), &state), &wanted).unwrap_err().code, Code::Conflict);
+    assert_eq!(may_reset(&summary(None, &state), &wanted).unwrap_err().code, Code::NotAvailable);
 }
 
 #[test]
@@ -484,7 +484,7 @@ fn amounts_and_names_are_told_in_full() {
     let most = U256 { high: u128::MAX, low: u128::MAX };
     assert_eq!(amount(most), "115792089237316195423570985008687907853269984665640564039457584007913129639935");
     assert_eq!(amount(U256 { high: 1 << 100, low: 0 }), (1..=228).fold("1".to_owned(), |digits, _| doubled(&digits)));
-    assert_eq!(chain_name(site().chain_id), "SN_SEPOLIA");
+    assert_eq!(chain_name(target().chain_id), "SN_SEPOLIA");
     assert_eq!((chain_name(Felt::ZERO), chain_name(felt(7))), ("0x0".to_owned(), "0x7".to_owned()));
 }
 

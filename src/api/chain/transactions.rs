@@ -143,9 +143,9 @@ impl AnyTransaction<'_> {
 }
 
 /// All transactions, newest first.
-pub fn known(books: &ChainState) -> Vec<AnyTransaction<'_>> {
-    let open = books.tracked().map(|(nonce, slot)| AnyTransaction::Open(nonce, slot));
-    let mut all: Vec<AnyTransaction> = open.chain(books.recent_after(None).map(AnyTransaction::Closed)).collect();
+pub fn known(ledger: &ChainState) -> Vec<AnyTransaction<'_>> {
+    let open = ledger.tracked().map(|(nonce, slot)| AnyTransaction::Open(nonce, slot));
+    let mut all: Vec<AnyTransaction> = open.chain(ledger.recent_after(None).map(AnyTransaction::Closed)).collect();
     all.sort_by_key(|one| std::cmp::Reverse(one.key()));
     all
 }

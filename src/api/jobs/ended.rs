@@ -1,8 +1,8 @@
 //! Lists of finished jobs with the last to end first, from the nodes and the history under one cursor.
 //!
-//! The database answers for the time that it has completely, because it has indexes and the older jobs. The node answers
-//! for the time after that, for days that the database has removed, and for everything while the database is away. A job
-//! that the node still has is shown as the node has it.
+//! The database answers for the time that it has completely, because it has indexes and the older jobs. The node
+//! answers for the time after that, for days that the database has removed, and for everything while the database is
+//! away. A job that the node still has is shown as the node has it.
 
 use std::ops::Range;
 use std::sync::Arc;

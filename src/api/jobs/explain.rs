@@ -7,7 +7,7 @@
 //!
 //! The work is bounded. At most [`WORKERS_MAX`](candidates::WORKERS_MAX) workers are described one by one. The position
 //! in the queue is exact up to [`EXACT`](crate::domain::queue_position::EXACT), and a lower bound beyond it. The answer
-//! says what it left out. Only a [`Glance`] is taken under the state's lock, so the state is not copied for an answer.
+//! says what it left out. Only a [`JobView`] is taken under the state's lock, so the state is not copied for an answer.
 
 mod ask_leader;
 mod attempts;
@@ -113,7 +113,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 fn here(context: &Context, id: JobId) -> Result<Explanation, Problem> {
     let chain = context.chain.as_ref().map(crate::chain::Handle::view);
     let now = clock::now();
-    let look = |state: &State| Glance::of(state, chain.as_ref(), id, now);
+    let look = |state: &State| JobView::of(state, chain.as_ref(), id, now);
     let glance = match context.client.read(look) {
         Some(glance) => Some(glance),
         // The job may have moved to the archive.
@@ -123,7 +123,7 @@ fn here(context: &Context, id: JobId) -> Result<Explanation, Problem> {
 }
 
 /// The parts of the state that an answer needs.
-struct Glance {
+struct JobView {
     job: Arc<Job>,
     /// The workers that the answer describes; empty if the job does not need any.
     workers: Vec<RankedWorker>,
@@ -138,7 +138,7 @@ struct Glance {
     now: Timestamp,
 }
 
-impl Glance {
+impl JobView {
     /// `now` is this node's clock, because the state's time stands still while nothing is written.
     fn of(state: &State, chain: Option<&crate::chain::View>, id: JobId, now: Timestamp) -> Option<Self> {
         let job = Arc::clone(state.job(id)?);
@@ -159,8 +159,8 @@ impl Glance {
     }
 }
 
-fn explain(glance: &Glance, context: &Context) -> Explanation {
-    let Glance { job, now, place, .. } = glance;
+fn explain(glance: &JobView, context: &Context) -> Explanation {
+    let JobView { job, now, place, .. } = glance;
     let (pending, wanting) = (job.state == JobState::Pending, job.needs_run());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
@@ -219,7 +219,7 @@ fn explain(glance: &Glance, context: &Context) -> Explanation {
 }
 
 fn why_pending(job: &Job, workers: &Candidates, waits: bool) -> (&'static str, String) {
-    if let Some(run) = job.runs_held().find(|run| run.is_adrift() && !job.needs_run()) {
+    if let Some(run) = job.runs_held().find(|run| run.is_disconnected() && !job.needs_run()) {
         let (worker, until) = (run.award.worker, json_format::time(run.award.lease_until));
         let detail = format!(
             "worker {worker}, which has the last attempt, does not answer; the attempt continues if the worker is back \

@@ -212,7 +212,7 @@ fn missed(missed: fetch::Missed) -> Problem {
         fetch::Missed::Unreachable(_) => Code::OutputUnreachable,
         fetch::Missed::Busy(_) => Code::Overloaded,
         fetch::Missed::Gone(_) => Code::OutputGone,
-        fetch::Missed::Damaged(_) | fetch::Missed::Nonsense(_) => Code::OutputDamaged,
+        fetch::Missed::Damaged(_) | fetch::Missed::Malformed(_) => Code::OutputDamaged,
     };
     Problem::new(code, missed.to_string())
 }

@@ -25,7 +25,7 @@ fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
 
 /// A `progress` event of `GET /events?job=`. It has no number and is not repeated.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Told {
+pub struct ProgressEvent {
     job_id: String,
     attempt: u32,
     /// From 0 to 1.
@@ -33,7 +33,7 @@ pub struct Told {
     message: String,
 }
 
-impl Told {
+impl ProgressEvent {
     /// `None`: nothing is reported, or the caller may not see the job.
     pub fn now(api: &Api, id: JobId, scope: Scope) -> Option<Self> {
         let look = |job: &Job| said(&api.context.heartbeats, job).filter(|_| scope.finds(job.source));

@@ -79,7 +79,7 @@ fn state(job: &Job, run: &Run) -> &'static str {
     let ended = job.state.is_final();
     match (run.vote(), &job.outcome) {
         (None, _) if ended => "cancelled",
-        (None, _) if run.is_adrift() => "silent",
+        (None, _) if run.is_disconnected() => "silent",
         (None, _) if run.award.started_at.is_some() => "running",
         (None, _) => "assigned",
         (Some(Vote::Failure(_)), _) if ended => "failed",

@@ -30,7 +30,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::post(Right::Admin, "/kafka/intake/seek", "Continue reading a partition at another offset", seek)
             .takes::<Seek>(true, BODY_MAX)
-            .answers::<Sought>(200, "The next record is read from this offset")
+            .answers::<SeekBody>(200, "The next record is read from this offset")
             .write(),
         Route::post(
             Right::Admin,
@@ -67,7 +67,7 @@ pub struct Seek {
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = KafkaSought)]
-struct Sought {
+struct SeekBody {
     topic: String,
     partition: u32,
     next_offset: u64,
@@ -133,7 +133,7 @@ async fn seek(api: Api, request: Request) -> Result<Response, Problem> {
     may_seek(&Summary::of(&api.context), &partition, next)?;
     let (topic, number) = (wish.topic, partition.number);
     let (applied_index, _) = api.write(Command::SeekIntake { partition, next }).await?;
-    respond::json(&Sought { topic, partition: number, next_offset: next, applied_index })
+    respond::json(&SeekBody { topic, partition: number, next_offset: next, applied_index })
 }
 
 /// Refuses a partition that the cluster does not read, and an offset outside the watermarks that this node knows.

@@ -37,7 +37,7 @@ impl Monitored for Summary {
     ];
 
     fn duties(&self) -> &[DutyAlarm] {
-        self.own.as_ref().map(|own| own.complaints.as_slice()).unwrap_or_default()
+        self.own.as_ref().map(|own| own.duty_alarms.as_slice()).unwrap_or_default()
     }
 }
 

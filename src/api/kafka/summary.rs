@@ -36,7 +36,7 @@ pub struct LocalView {
     pub missing: Vec<String>,
     pub last_error: Option<String>,
     /// Alarms of this node's duties; only the leader has any.
-    pub complaints: Vec<DutyAlarm>,
+    pub duty_alarms: Vec<DutyAlarm>,
     /// When the node last asked a broker.
     pub as_of: Option<Timestamp>,
 }
@@ -194,7 +194,7 @@ fn own(handle: &kafka::Handle) -> LocalView {
         marks: view.marks.into_iter().map(|marks| (marks.partition, (marks.low, marks.high))).collect(),
         missing: view.missing,
         last_error: view.last_error,
-        complaints: view.alarms,
+        duty_alarms: view.alarms,
         as_of: view.as_of,
     }
 }

@@ -76,13 +76,13 @@ fn own() -> LocalView {
         ]),
         missing: vec![],
         last_error: None,
-        complaints: vec![],
+        duty_alarms: vec![],
         as_of: Some(Timestamp(0)),
     }
 }
 
-fn codes(picture: &Summary) -> Vec<&'static str> {
-    picture.alarms().iter().map(|alarm| alarm.code).collect()
+fn codes(summary: &Summary) -> Vec<&'static str> {
+    summary.alarms().iter().map(|alarm| alarm.code).collect()
 }
 
 fn page(query: Vec<(&'static str, String)>, state: &State) -> Value {
@@ -107,9 +107,9 @@ fn a_status_joins_the_replicated_offsets_with_the_watermarks_this_node_sees() {
 
 #[test]
 fn a_node_without_kafka_still_tells_what_is_replicated_and_does_not_guess_the_lag() {
-    let picture = Summary::from_parts(None, &state());
-    assert!(picture.lag().is_none());
-    let status = json!(status_of(picture));
+    let summary = Summary::from_parts(None, &state());
+    assert!(summary.lag().is_none());
+    let status = json!(status_of(summary));
     assert_eq!((&status["state"], &status["brokers"]), (&json!("disabled"), &json!([])));
     assert_eq!(status["intake"][0]["next_offset"], 20);
     assert!(status["intake"][0]["lag"].is_null() && status["intake"][0]["high_watermark"].is_null());
@@ -202,8 +202,8 @@ fn a_value_that_was_left_out_shows_its_size_and_that_it_is_gone() {
 
 #[test]
 fn the_alarms_of_duties_keep_their_codes() {
-    let complaints = vec![example()];
-    let shown = json!(Summary::from_parts(Some(LocalView { complaints, ..own() }), &state()).alarms());
+    let duty_alarms = vec![example()];
+    let shown = json!(Summary::from_parts(Some(LocalView { duty_alarms, ..own() }), &state()).alarms());
     assert_eq!((&shown[0]["code"], &shown[0]["detail"]), (&json!("duty"), &json!("publish: why")));
     assert_eq!(shown[0]["duties"][0], json!({"duty": "publish", "code": "foreign_records", "detail": "why"}));
 }
@@ -221,18 +221,18 @@ fn each_alarm_is_raised_by_its_cause_alone() {
     assert_eq!(of(|own| own.last_error = Some("not authorised".to_owned())), ["refused"]);
     assert_eq!(of(|own| own.missing = vec!["ciro.results".to_owned()]), ["topic_missing"]);
     assert_eq!(of(|own| own.cluster_id = Some("lkc-2".to_owned())), ["other_cluster"]);
-    assert_eq!(of(|own| own.complaints = vec![example()]), ["duty"]);
+    assert_eq!(of(|own| own.duty_alarms = vec![example()]), ["duty"]);
     assert_eq!(of(|own| own.marks = BTreeMap::from([(partition(0), (21, 50))])), ["records_gone"]);
     let with = |change: &dyn Fn(&mut Summary)| {
-        let mut picture = Summary::from_parts(None, &state);
-        change(&mut picture);
-        codes(&picture)
+        let mut summary = Summary::from_parts(None, &state);
+        change(&mut summary);
+        codes(&summary)
     };
     let bytes = |amount| Some(Backlog { what: Limit::Bytes, amount, limit: 1_000 });
-    assert_eq!(with(&|picture| picture.kept = bytes(800)), ["journal_near_bound"], "also while disabled");
-    assert!(with(&|picture| picture.kept = bytes(799)).is_empty());
-    assert_eq!(with(&|picture| picture.lost = 1), ["events_lost"]);
-    assert_eq!(with(&|picture| picture.letters = 8_000), ["dead_letters_near_bound"]);
+    assert_eq!(with(&|summary| summary.kept = bytes(800)), ["journal_near_bound"], "also while disabled");
+    assert!(with(&|summary| summary.kept = bytes(799)).is_empty());
+    assert_eq!(with(&|summary| summary.lost = 1), ["events_lost"]);
+    assert_eq!(with(&|summary| summary.letters = 8_000), ["dead_letters_near_bound"]);
 }
 
 #[test]
@@ -284,11 +284,11 @@ fn every_alarm_and_every_reason_of_a_letter_is_documented() {
 
 #[test]
 fn intake_moves_only_where_there_are_records_as_far_as_this_node_sees() {
-    let picture = Summary::from_parts(Some(own()), &state());
-    assert!(admin::may_seek(&picture, &partition(0), 0).is_ok());
-    assert!(admin::may_seek(&picture, &partition(1), 8).is_ok(), "never read, but seen");
+    let summary = Summary::from_parts(Some(own()), &state());
+    assert!(admin::may_seek(&summary, &partition(0), 0).is_ok());
+    assert!(admin::may_seek(&summary, &partition(1), 8).is_ok(), "never read, but seen");
     for (to, next) in [(partition(0), 51), (partition(1), 4), (partition(7), 0)] {
-        assert_eq!(admin::may_seek(&picture, &to, next).unwrap_err().code, Code::Conflict, "{to:?} {next}");
+        assert_eq!(admin::may_seek(&summary, &to, next).unwrap_err().code, Code::Conflict, "{to:?} {next}");
     }
     let blind = Summary::from_parts(None, &state());
     assert!(admin::may_seek(&blind, &partition(0), 1_000).is_ok(), "who does not see leaves it to the operator");

@@ -250,7 +250,7 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 
 async fn unregister(api: Api, request: Request) -> Result<Response, Problem> {
     let worker = request.worker()?;
-    let commands = api.client().read(|state| state.dismissal(worker));
+    let commands = api.client().read(|state| state.removal_commands(worker));
     let committed = api.client().submit_many(commands, api.limits().write_deadline).await?;
     committed.replies.into_iter().next_back().transpose()?;
     Ok(respond::empty())
@@ -391,7 +391,7 @@ impl ChangeBody {
 async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.worker()?;
     let heard = api.context.heartbeats.get(id);
-    let vitals = heard.as_ref().map(LastHeartbeat::vitals).unwrap_or_default();
+    let health_report = heard.as_ref().map(LastHeartbeat::health_report).unwrap_or_default();
     let silence = api.context.heartbeats.silence(id, clock::instant());
     let silence_ms = silence.map_or(0, |silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
     let body = api.client().read(|state| {
@@ -401,7 +401,7 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
             state: state.worker_state(worker).as_str(),
             verdict: verdict(worker.verdict),
             verdict_at: json_format::time(worker.verdict_at),
-            ailments: vitals
+            ailments: health_report
                 .ailments(worker.verdict == Liveness::Unhealthy)
                 .into_iter()
                 .map(HealthProblem::as_str)

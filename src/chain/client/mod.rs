@@ -77,7 +77,7 @@ impl Handle {
     }
 
     /// The chain, contract and account that settlement uses; `None` before an endpoint has reported its chain id.
-    pub fn site(&self) -> Option<SettlementTarget> {
+    pub fn target(&self) -> Option<SettlementTarget> {
         let Options { contract, account, .. } = self.0.options;
         Some(SettlementTarget { chain_id: self.chain_id()?, contract, account })
     }

@@ -224,7 +224,7 @@ impl Transport {
         }
         let answer = self.exchange(endpoint, encode(JsonRpcMethod::SpecVersion, [(); 0])?).await.map_err(unsent)?;
         // An endpoint that does not report its version is assumed to be new enough.
-        if let Some(version) = said(&answer).filter(|version| !is_spoken(version)) {
+        if let Some(version) = said(&answer).filter(|version| !is_supported(version)) {
             return Err(Fault::OldNode(version));
         }
         endpoint.condition().verified = true;
@@ -297,7 +297,7 @@ fn said(answer: &[u8]) -> Option<String> {
 }
 
 /// Whether a version of Starknet's JSON-RPC is supported. Preconfirmed blocks need 0.9.
-fn is_spoken(version: &str) -> bool {
+fn is_supported(version: &str) -> bool {
     let mut numbers = version.split(['.', '-']).map(|part| part.parse::<u32>().ok());
     match (numbers.next().flatten(), numbers.next().flatten()) {
         (Some(major), Some(minor)) => (major, minor) >= (0, 9),

@@ -225,21 +225,21 @@ async fn dlq(command: Letters, client: &Client, remote: &Remote) -> Result<(), F
 async fn reset(client: &Client, yes: bool, remote: &Remote) -> Result<(), Failure> {
     let status = client.call(&Call::get("/blockchain/status")).await?.body;
     let part = |key: &str| status[key].clone();
-    let site = json!({
+    let target = json!({
         "chain_id": part("chain_id"), "job_manager_address": part("job_manager_address"),
         "account_address": part("account_address"),
     });
-    if site.as_object().is_some_and(|site| site.values().any(Value::is_null)) {
+    if target.as_object().is_some_and(|target| target.values().any(Value::is_null)) {
         let failure = Failure::usage("the node is not connected to a chain, so there is nothing to accept");
         return Err(failure.hint("choose a connected node with --node URL; see `blockchain status`"));
     }
     if !yes {
-        let plan = json!({ "recorded": part("recorded"), "accept": site });
+        let plan = json!({ "recorded": part("recorded"), "accept": target });
         if remote.json { output::json(&plan) } else { output::thing(&plan) }?;
         return Err(Failure::usage("nothing was changed").hint(
             "to accept the change, repeat the command with --yes; stages with transactions in flight are then planned \
              again",
         ));
     }
-    show(client, &Call::post("/blockchain/reset").body(site).idempotent(), remote).await
+    show(client, &Call::post("/blockchain/reset").body(target).idempotent(), remote).await
 }

@@ -7,7 +7,7 @@ use crate::cli::error::{Failure, Kind};
 use crate::cli::start;
 use crate::clock;
 use crate::config::{Config, Sources};
-use crate::kafka::{Error, Handle, Options, Reader, Survey, Writer};
+use crate::kafka::{Error, Handle, Options, Reader, TopicState, Writer};
 use crate::tasks::Tasks;
 
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -39,7 +39,7 @@ impl Session {
     }
 
     /// Asks for the partitions of a topic. Repeats that for as long as `patience` if no broker is reachable.
-    pub async fn find(&self, topic: &str, patience: Duration) -> Result<Survey, Failure> {
+    pub async fn find(&self, topic: &str, patience: Duration) -> Result<TopicState, Failure> {
         let (reader, give_up) = (self.reader()?, clock::instant() + patience);
         loop {
             match reader.survey(topic).await {

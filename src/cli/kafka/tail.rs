@@ -10,7 +10,7 @@ use crate::cli::error::{Failure, Kind};
 use crate::cli::{Remote, output};
 use crate::clock;
 use crate::domain::kafka::Partition;
-use crate::kafka::{Error, Reader, Record, Survey};
+use crate::kafka::{Error, Reader, Record, TopicState};
 
 /// Most records and bytes of one read.
 const READ_RECORDS: usize = 500;
@@ -63,7 +63,7 @@ pub async fn run(args: Tail, remote: &Remote) -> Result<(), Failure> {
 }
 
 /// The first offset to read in each partition.
-fn begin(survey: &Survey, from: From) -> BTreeMap<Partition, u64> {
+fn begin(survey: &TopicState, from: From) -> BTreeMap<Partition, u64> {
     let start = |marks: &crate::kafka::OffsetRange| match from {
         From::Beginning => marks.low,
         From::End => marks.high,
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn reading_begins_where_it_was_told_in_every_partition() {
         let marks = |number, low, high| OffsetRange { partition: Partition { topic: "t".into(), number }, low, high };
-        let survey = Survey { cluster_id: "c".to_owned(), partitions: vec![marks(0, 3, 9), marks(1, 0, 0)] };
+        let survey = TopicState { cluster_id: "c".to_owned(), partitions: vec![marks(0, 3, 9), marks(1, 0, 0)] };
         let offsets = |from| begin(&survey, from).into_values().collect::<Vec<_>>();
         assert_eq!((offsets(From::Beginning), offsets(From::End)), (vec![3, 0], vec![9, 0]));
         assert_eq!(args(&[]).from, From::End);

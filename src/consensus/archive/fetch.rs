@@ -113,21 +113,21 @@ async fn take(link: &Link, source: NodeId, segment: &Segment) -> Result<Vec<u8>,
 }
 
 /// Replaces missing or damaged segments from other members, as long as the node runs.
-pub(in crate::consensus) async fn repair(core: Arc<NodeContext>) {
-    let archive = &core.archive;
+pub(in crate::consensus) async fn repair(context: Arc<NodeContext>) {
+    let archive = &context.archive;
     loop {
         tokio::select! {
             () = archive.wants_repair() => {}
             () = tokio::time::sleep(REPAIR_INTERVAL) => {}
         }
         for segment in archive.missing() {
-            if core.room().is_ok_and(|room| room < segment.bytes) {
+            if context.room().is_ok_and(|room| room < segment.bytes) {
                 tracing::warn!(segment = segment.name(), "segment of the archive not repaired: not enough disk space");
                 break;
             }
-            let leader = core.metrics().current_leader;
-            let sources: Vec<NodeId> = core.sources(leader);
-            match fetch(archive, &core.link, &core.tasks, &sources, vec![Arc::clone(&segment)]).await {
+            let leader = context.metrics().current_leader;
+            let sources: Vec<NodeId> = context.sources(leader);
+            match fetch(archive, &context.link, &context.tasks, &sources, vec![Arc::clone(&segment)]).await {
                 Ok(lost) if lost.is_empty() => {
                     tracing::info!(segment = segment.name(), "segment of the archive repaired")
                 }

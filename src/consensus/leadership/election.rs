@@ -46,11 +46,11 @@ enum Part {
     OnlyVoter,
 }
 
-fn part(core: &NodeContext) -> Part {
-    let metrics = core.raft.metrics();
+fn part(context: &NodeContext) -> Part {
+    let metrics = context.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    let votes = membership.voter_ids().any(|id| id == core.node);
+    let votes = membership.voter_ids().any(|id| id == context.node);
     match membership.voter_ids().count() {
         _ if !votes || metrics.state == ServerState::Leader => Part::None,
         1 => Part::OnlyVoter,
@@ -59,87 +59,87 @@ fn part(core: &NodeContext) -> Part {
 }
 
 /// Stands for election whenever that is due. Runs as long as the node.
-pub(in crate::consensus) async fn watch(core: Arc<NodeContext>) {
+pub(in crate::consensus) async fn watch(context: Arc<NodeContext>) {
     // Half the lease is early enough to find out whether the leader's process has ended before the lease is over.
-    let missed = (core.options.lease() / 2).max(core.options.heartbeat);
-    let (mut draw, mut turn) = (draw(&core), None);
+    let missed = (context.options.lease() / 2).max(context.options.heartbeat);
+    let (mut draw, mut turn) = (draw(&context), None);
     let (mut ask_at, mut say_at) = (clock::instant(), clock::instant() + SAY_EVERY);
     loop {
-        let (part, now) = (part(&core), clock::instant());
-        if core.unheard() < missed {
+        let (part, now) = (part(&context), clock::instant());
+        if context.unheard() < missed {
             turn = None;
         } else if part == Part::Voter && now >= ask_at {
             // Limits how often a slow leader's host is asked.
             ask_at = now + missed;
-            turn = gone_turn(&core).await;
+            turn = gone_turn(&context).await;
         }
         // A removed node stands rarely. Its removal may be incomplete, and the others may need its log to finish it.
-        let is_removed = core.removed.load(Ordering::Acquire);
-        let due = due(&core, part, turn.unwrap_or(draw)).map(|due| if is_removed { due.max(say_at) } else { due });
+        let is_removed = context.removed.load(Ordering::Acquire);
+        let due = due(&context, part, turn.unwrap_or(draw)).map(|due| if is_removed { due.max(say_at) } else { due });
         if due.is_some_and(|due| due <= now) {
             if now >= say_at {
                 say_at = now + SAY_EVERY;
-                report(&core);
+                report(&context);
             }
-            stand(&core, part).await;
-            (draw, turn) = (self::draw(&core), None);
+            stand(&context, part).await;
+            (draw, turn) = (self::draw(&context), None);
         }
         let left = due.map_or(CHECK_INTERVAL, |due| due.saturating_duration_since(clock::instant()));
         sleep(left.clamp(Duration::from_millis(1), CHECK_INTERVAL)).await;
     }
 }
 
-fn due(core: &NodeContext, part: Part, draw: Duration) -> Option<Instant> {
-    let elections = core.elections();
+fn due(context: &NodeContext, part: Part, draw: Duration) -> Option<Instant> {
+    let elections = context.elections();
     match part {
         Part::None => None,
-        Part::Voter => elections.due(core.heard_at(), core.options.lease(), draw, sync_time(core)),
+        Part::Voter => elections.due(context.heard_at(), context.options.lease(), draw, sync_time(context)),
         Part::OnlyVoter => elections.due(None, Duration::ZERO, Duration::ZERO, Duration::ZERO),
     }
 }
 
-async fn stand(core: &NodeContext, part: Part) {
-    let metrics = core.metrics();
+async fn stand(context: &NodeContext, part: Part) {
+    let metrics = context.metrics();
     let voters = metrics.membership_config.membership().voter_ids();
-    core.elections().stand(voters.filter(|id| *id != core.node));
-    if let Err(fatal) = core.raft.trigger().elect(part == Part::Voter).await {
+    context.elections().stand(voters.filter(|id| *id != context.node));
+    if let Err(fatal) = context.raft.trigger().elect(part == Part::Voter).await {
         tracing::debug!(%fatal, "not starting an election");
     }
 }
 
 /// Why there is no leader, as far as this node can tell; `None` if it has not stood since it last heard one.
-pub(in crate::consensus) fn candidacy(core: &NodeContext) -> Option<Candidacy> {
-    core.elections().candidacy(sync_time(core))
+pub(in crate::consensus) fn candidacy(context: &NodeContext) -> Option<Candidacy> {
+    context.elections().candidacy(sync_time(context))
 }
 
-fn report(core: &NodeContext) {
-    if let Some(candidacy) = candidacy(core) {
+fn report(context: &NodeContext) {
+    if let Some(candidacy) = candidacy(context) {
         tracing::warn!(
-            silent_secs = core.heard_at().map(|at| at.elapsed().as_secs()),
+            silent_secs = context.heard_at().map(|at| at.elapsed().as_secs()),
             "this node hears no leader: {candidacy}"
         );
     }
 }
 
-fn draw(core: &NodeContext) -> Duration {
-    rand::random_range(core.options.draws())
+fn draw(context: &NodeContext) -> Duration {
+    rand::random_range(context.options.draws())
 }
 
 /// How long syncs take: the slower of the last seconds and of all remembered syncs.
-fn sync_time(core: &NodeContext) -> Duration {
-    let recent = step_down::condition(core).sync_p99_us;
-    Duration::from_micros(recent.max(core.store.sync_stats().p99_us))
+fn sync_time(context: &NodeContext) -> Duration {
+    let recent = step_down::condition(context).sync_p99_us;
+    Duration::from_micros(recent.max(context.store.sync_stats().p99_us))
 }
 
 /// This node's delay after the lease if the leader's process has ended. `None` if the leader's host does not report
 /// that.
-async fn gone_turn(core: &NodeContext) -> Option<Duration> {
-    let Route::There(leader) = core.route() else { return None };
-    if !core.transport.is_gone(leader).await {
+async fn gone_turn(context: &NodeContext) -> Option<Duration> {
+    let Route::There(leader) = context.route() else { return None };
+    if !context.transport.is_gone(leader).await {
         return None;
     }
     tracing::debug!(%leader, "the leader's process has ended");
-    Some(TURN * turn(&core.metrics(), core.node, leader)?)
+    Some(TURN * turn(&context.metrics(), context.node, leader)?)
 }
 
 /// The number of voters that stand before `node`, in a ring that begins after `gone`. `None` if it is not a voter.

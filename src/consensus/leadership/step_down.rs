@@ -44,29 +44,29 @@ const WINDOW: Duration = Duration::from_secs(10);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 const MOVE_LIMIT: Duration = Duration::from_secs(5);
 
-pub(in crate::consensus) fn condition(core: &NodeContext) -> MemberHealth {
+pub(in crate::consensus) fn condition(context: &NodeContext) -> MemberHealth {
     let since = clock::instant().checked_sub(WINDOW);
-    let stats = since.map_or_else(|| core.store.sync_stats(), |since| core.store.sync_stats_since(since));
-    let room = core.free_bytes().is_ok_and(|free| free >= core.options.min_free_bytes);
-    MemberHealth { sync_p99_us: stats.p99_us, sound: room && reason_to_step_down(core).is_none() }
+    let stats = since.map_or_else(|| context.store.sync_stats(), |since| context.store.sync_stats_since(since));
+    let room = context.free_bytes().is_ok_and(|free| free >= context.options.min_free_bytes);
+    MemberHealth { sync_p99_us: stats.p99_us, sound: room && reason_to_step_down(context).is_none() }
 }
 
 /// Checks this node's own disk. Runs as long as the node.
-pub(in crate::consensus) async fn watch(core: Arc<NodeContext>) {
+pub(in crate::consensus) async fn watch(context: Arc<NodeContext>) {
     let mut watch = Watch::default();
     loop {
         let begun = clock::instant();
         sleep(CHECK_INTERVAL).await;
-        let stats = core.store.sync_stats_since(begun);
+        let stats = context.store.sync_stats_since(begun);
         let look = Look {
             at: clock::instant(),
-            leads: *core.leadership.borrow() != Leadership::Following,
+            leads: *context.leadership.borrow() != Leadership::Following,
             p99: (stats.barriers > 0).then(|| Duration::from_micros(stats.p99_us)),
         };
-        let slow = watch.slow_disk(look, core.options.slow_disk, core.options.slow_disk_for);
-        let reason = slow.or_else(|| reason_to_step_down(&core).filter(|_| look.leads));
-        if let Some(reason) = reason.filter(|_| watch.may_move(look.at, core.options.slow_disk_for)) {
-            let gave = give_away(&core, reason).await;
+        let slow = watch.slow_disk(look, context.options.slow_disk, context.options.slow_disk_for);
+        let reason = slow.or_else(|| reason_to_step_down(&context).filter(|_| look.leads));
+        if let Some(reason) = reason.filter(|_| watch.may_move(look.at, context.options.slow_disk_for)) {
+            let gave = give_away(&context, reason).await;
             let now = Some(clock::instant());
             (watch.tried, watch.moved) = (now, if gave { now } else { watch.moved });
         }
@@ -74,9 +74,9 @@ pub(in crate::consensus) async fn watch(core: Arc<NodeContext>) {
 }
 
 /// A reason other than a slow disk why this node should not lead.
-fn reason_to_step_down(core: &NodeContext) -> Option<Reason> {
-    let snapshot = core.snapshots.problem().map(Reason::Snapshot);
-    snapshot.or_else(|| core.wall_clocks.problem().map(Reason::Clock))
+fn reason_to_step_down(context: &NodeContext) -> Option<Reason> {
+    let snapshot = context.snapshots.problem().map(Reason::Snapshot);
+    snapshot.or_else(|| context.wall_clocks.problem().map(Reason::Clock))
 }
 
 #[derive(Clone, Copy)]
@@ -128,14 +128,14 @@ impl Watch {
 }
 
 /// Hands over to the voter in the best condition, if it is clearly better. Returns whether leadership moved.
-async fn give_away(core: &NodeContext, reason: Reason) -> bool {
-    let metrics = core.metrics();
+async fn give_away(context: &NodeContext, reason: Reason) -> bool {
+    let metrics = context.metrics();
     let voters = metrics.membership_config.membership().voter_ids();
     // A member that lags behind has little to write, and would seem to have the fastest disk.
-    let able: Vec<NodeId> = voters.filter(|id| *id != core.node && transfer::is_close(&metrics, *id)).collect();
-    let asked = join_all(able.into_iter().map(async |id| (id, ask(core, id).await))).await;
+    let able: Vec<NodeId> = voters.filter(|id| *id != context.node && transfer::is_close(&metrics, *id)).collect();
+    let asked = join_all(able.into_iter().map(async |id| (id, ask(context, id).await))).await;
     let known = asked.into_iter().filter_map(|(id, condition)| Some((id, condition?)));
-    let Some(to) = best(known, core.options.slow_disk) else {
+    let Some(to) = best(known, context.options.slow_disk) else {
         let (detail, reason) = (reason.detail(), reason.as_str());
         tracing::warn!(
             reason,
@@ -144,12 +144,12 @@ async fn give_away(core: &NodeContext, reason: Reason) -> bool {
         );
         return false;
     };
-    let moved = transfer::hand_over(core, Some(to), reason, MOVE_LIMIT).await;
+    let moved = transfer::hand_over(context, Some(to), reason, MOVE_LIMIT).await;
     moved.inspect_err(|error| tracing::warn!(%to, %error, "can not hand over leadership")).is_ok()
 }
 
-async fn ask(core: &NodeContext, member: NodeId) -> Option<MemberHealth> {
-    core.link.send(member, Lane::Forward, &MemberHealthRequest {}, ASK_LIMIT).await.ok()
+async fn ask(context: &NodeContext, member: NodeId) -> Option<MemberHealth> {
+    context.link.send(member, Lane::Forward, &MemberHealthRequest {}, ASK_LIMIT).await.ok()
 }
 
 /// The sound member with the fastest disk, if that is fast enough; `limit` 0: any speed will do.

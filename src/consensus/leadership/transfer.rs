@@ -44,15 +44,15 @@ const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Moves leadership to `to`, or to the voter with the newest log, whichever node leads. The request is repeated only
 /// if it certainly had no effect: without a target, a second one would move leadership on from the new leader.
 pub(in crate::consensus) async fn transfer(
-    core: &NodeContext,
+    context: &NodeContext,
     to: Option<NodeId>,
     limit: Duration,
 ) -> Result<NodeId, Error> {
     let deadline = clock::instant() + limit;
     loop {
-        let (route, left) = core.route_by(deadline).await?;
+        let (route, left) = context.route_by(deadline).await?;
         let leader = match route {
-            Route::Here { .. } => match hand_over(core, to, Reason::Asked, left).await {
+            Route::Here { .. } => match hand_over(context, to, Reason::Asked, left).await {
                 // Another node became leader first.
                 Err(Error::NoLeader) => continue,
                 moved => return moved,
@@ -63,7 +63,7 @@ pub(in crate::consensus) async fn transfer(
         };
         let limit_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX) / 10 * 9;
         let frame = HandOver { to, limit_ms, request_id: request::current().map(|id| id.to_string()) };
-        match core.link.send(leader, Lane::Forward, &frame, left).await {
+        match context.link.send(leader, Lane::Forward, &frame, left).await {
             Ok(Ok(moved)) => return Ok(moved),
             Ok(Err(RemoteError::NoLeader)) | Err(Failure::NotSent(_)) => sleep(jitter().min(left)).await,
             Ok(Err(fault)) => return Err(fault.into()),
@@ -74,29 +74,29 @@ pub(in crate::consensus) async fn transfer(
 
 /// On the leader: moves leadership away from this node. Returns the new leader.
 pub(in crate::consensus) async fn hand_over(
-    core: &NodeContext,
+    context: &NodeContext,
     to: Option<NodeId>,
     reason: Reason,
     limit: Duration,
 ) -> Result<NodeId, Error> {
     let deadline = clock::instant() + limit;
     loop {
-        let metrics = core.metrics();
+        let metrics = context.metrics();
         if metrics.state != ServerState::Leader {
             return Err(Error::NoLeader);
         }
-        let (term, to) = (metrics.current_term, choose(core.node, &metrics, to)?);
-        if to == core.node {
+        let (term, to) = (metrics.current_term, choose(context.node, &metrics, to)?);
+        if to == context.node {
             return Ok(to);
         }
-        catch_up(core, to, term, deadline).await?;
-        core.raft.trigger().transfer_leader(to).await.map_err(|_| Error::Stopping)?;
+        catch_up(context, to, term, deadline).await?;
+        context.raft.trigger().transfer_leader(to).await.map_err(|_| Error::Stopping)?;
         let left = deadline.saturating_duration_since(clock::instant());
         let taken = |metrics: &types::Metrics| metrics.current_term > term && metrics.current_leader.is_some();
-        let moved = core.raft.wait(Some(left)).metrics(taken, "another node took over leadership").await;
+        let moved = context.raft.wait(Some(left)).metrics(taken, "another node took over leadership").await;
         match moved.map_err(|_| Error::Timeout)?.current_leader {
-            Some(leader) if leader != core.node => {
-                note(core, leader, reason);
+            Some(leader) if leader != context.node => {
+                note(context, leader, reason);
                 return Ok(leader);
             }
             // No other voter took over in time, and this node was elected again: retry until the deadline.
@@ -105,7 +105,7 @@ pub(in crate::consensus) async fn hand_over(
     }
 }
 
-fn note(core: &NodeContext, to: NodeId, reason: Reason) {
+fn note(context: &NodeContext, to: NodeId, reason: Reason) {
     match reason {
         Reason::Asked | Reason::Stopping => {
             tracing::info!(%to, reason = reason.as_str(), "leadership handed over");
@@ -116,17 +116,17 @@ fn note(core: &NodeContext, to: NodeId, reason: Reason) {
     }
     metrics::leadership_given_away(reason.as_str());
     let handed = HandedOver { at: clock::now(), to, reason };
-    *core.handed_over.lock() = Some(handed);
+    *context.handed_over.lock() = Some(handed);
 }
 
 /// Waits until `to` answers and has almost all of the log, because a leader that has begun a transfer no longer
 /// leads. If it does not take long, waits for all of the log: a member with a slow disk refuses to lead until the
 /// newest entries are durable there.
-async fn catch_up(core: &NodeContext, to: NodeId, term: u64, deadline: Instant) -> Result<(), Error> {
+async fn catch_up(context: &NodeContext, to: NodeId, term: u64, deadline: Instant) -> Result<(), Error> {
     let begun = clock::instant();
     let deadline = deadline.min(begun + CATCH_UP);
     loop {
-        let metrics = core.metrics();
+        let metrics = context.metrics();
         if metrics.state != ServerState::Leader || metrics.current_term != term {
             return Err(Error::NoLeader);
         }
@@ -174,12 +174,12 @@ fn choose(node: NodeId, metrics: &types::Metrics, to: Option<NodeId>) -> Result<
 }
 
 /// Waits until no other voter can be reached: often all nodes are told to stop at once.
-async fn all_gone(core: &NodeContext) {
+async fn all_gone(context: &NodeContext) {
     loop {
         sleep(MEMBERS_POLL_INTERVAL).await;
-        let voters: Vec<NodeId> = core.metrics().membership_config.membership().voter_ids().collect();
-        let others = voters.into_iter().filter(|id| *id != core.node);
-        let asked = others.map(|id| core.link.send(id, Lane::Forward, &MemberHealthRequest {}, RECENT));
+        let voters: Vec<NodeId> = context.metrics().membership_config.membership().voter_ids().collect();
+        let others = voters.into_iter().filter(|id| *id != context.node);
+        let asked = others.map(|id| context.link.send(id, Lane::Forward, &MemberHealthRequest {}, RECENT));
         if join_all(asked).await.iter().all(|answer| matches!(answer, Err(Failure::NotSent(_)))) {
             return;
         }
@@ -187,14 +187,14 @@ async fn all_gone(core: &NodeContext) {
 }
 
 /// Hands over before this node stops, if it leads and there are other voters.
-pub(in crate::consensus) async fn before_stop(core: &NodeContext, limit: Duration) {
-    let others = core.metrics().membership_config.membership().voter_ids().count() > 1;
-    if !others || !core.raft.is_leader() {
+pub(in crate::consensus) async fn before_stop(context: &NodeContext, limit: Duration) {
+    let others = context.metrics().membership_config.membership().voter_ids().count() > 1;
+    if !others || !context.raft.is_leader() {
         return;
     }
     let moved = tokio::select! {
-        moved = hand_over(core, None, Reason::Stopping, limit) => moved,
-        () = all_gone(core) => return tracing::info!("there is no voter to hand leadership to"),
+        moved = hand_over(context, None, Reason::Stopping, limit) => moved,
+        () = all_gone(context) => return tracing::info!("there is no voter to hand leadership to"),
     };
     if let Err(error) = moved {
         tracing::warn!(%error, "hand leadership over");
@@ -202,8 +202,8 @@ pub(in crate::consensus) async fn before_stop(core: &NodeContext, limit: Duratio
     }
     // Requests that reach this node can be forwarded only once it knows the new leader.
     let routed = async {
-        while !matches!(core.route(), Route::There(_)) {
-            core.route_changed(core.route()).await
+        while !matches!(context.route(), Route::There(_)) {
+            context.route_changed(context.route()).await
         }
     };
     let _ = timeout(RECENT, routed).await;

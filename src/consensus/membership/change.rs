@@ -31,7 +31,7 @@ impl Change {
     }
 
     /// Whether the change takes a voter's vote away.
-    pub(super) fn unseats(&self) -> bool {
+    pub(super) fn removes_vote(&self) -> bool {
         matches!(self, Self::SetVoter { voter: false, .. } | Self::Remove { .. })
     }
 

@@ -36,61 +36,61 @@ pub(in crate::consensus) const CLOSE: u64 = 500;
 
 /// Runs until Raft ends.
 pub(in crate::consensus) async fn watch(client: Client) {
-    let core = client.core.clone();
+    let context = client.context.clone();
     let mut watched: Option<(u64, Reported)> = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let Leadership::Leading { term } = *core.leadership.borrow() else {
+        let Leadership::Leading { term } = *context.leadership.borrow() else {
             if watched.take().is_some() {
-                core.followers.forget();
+                context.followers.forget();
             }
             continue;
         };
         if watched.as_ref().is_none_or(|(known, _)| *known != term) {
             watched = Some((term, Reported::default()));
         }
-        let seen = core.metrics();
-        core.followers.update(core.node, &seen);
+        let seen = context.metrics();
+        context.followers.update(context.node, &seen);
         if let Some((_, reported)) = &mut watched {
-            reported.report(&core);
+            reported.report(&context);
         }
         step(&client, term, &seen).await;
     }
 }
 
 async fn step(client: &Client, term: u64, seen: &Metrics) {
-    let core = &client.core;
-    let ready = |node: NodeId| is_ready(core, seen, node);
+    let context = &client.context;
+    let ready = |node: NodeId| is_ready(context, seen, node);
     if let Some(act) = missing(client).or_else(|| replacement(client, ready)) {
         let written = client.submit_as_leader(term, vec![Command::Member(act.clone())], MOVE_LIMIT).await;
         tracing::debug!(?act, ?written, "membership recorded");
         return;
     }
-    let Some(next) = client.read(|state| state.members().next_move(core.node, ready)) else { return };
+    let Some(next) = client.read(|state| state.members().next_move(context.node, ready)) else { return };
     let joint = seen.membership_config.membership().get_joint_config().len() > 1;
     if let Move::SetVoters(target) = &next
         && !joint
-        && !can_commit(core, seen, target)
+        && !can_commit(context, seen, target)
     {
         tracing::debug!(?target, "change of voters delayed: too few of the new voters answer");
         return;
     }
     tracing::info!(?next, "changing the members");
-    match timeout(MOVE_LIMIT, take(core, next)).await {
+    match timeout(MOVE_LIMIT, take(context, next)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(error, "change the members"),
         Err(_) => tracing::warn!("the change of the members takes long"),
     }
 }
 
-async fn take(core: &NodeContext, next: Move) -> Result<(), String> {
-    let raft = &core.raft;
+async fn take(context: &NodeContext, next: Move) -> Result<(), String> {
+    let raft = &context.raft;
     let done = match next {
         Move::Admit { node, address } => raft.add_learner(node, address, false).await,
         Move::SetVoters(voters) => raft.change_membership(voters, true).await,
         Move::Drop(node) => raft.change_membership(ChangeMembers::RemoveNodes([node].into()), true).await,
         Move::HandOver => {
-            let moved = transfer::hand_over(core, None, Reason::Asked, MOVE_LIMIT).await;
+            let moved = transfer::hand_over(context, None, Reason::Asked, MOVE_LIMIT).await;
             return moved.map(drop).map_err(|error| error.to_string());
         }
     };
@@ -98,34 +98,34 @@ async fn take(core: &NodeContext, next: Move) -> Result<(), String> {
 }
 
 /// Whether a learner may become a voter: it answers, and lacks little.
-pub(in crate::consensus) fn is_ready(core: &NodeContext, seen: &Metrics, node: NodeId) -> bool {
+pub(in crate::consensus) fn is_ready(context: &NodeContext, seen: &Metrics, node: NodeId) -> bool {
     let matched = seen.replication.as_ref().and_then(|replication| *replication.get(&node)?);
     let last = seen.last_log_index.unwrap_or(0);
     let close = matched.is_some_and(|matched| last.saturating_sub(matched.index) <= CLOSE);
-    close && core.has_answered(seen, node, ALIVE)
+    close && context.has_answered(seen, node, ALIVE)
 }
 
 /// Whether a majority of `voters` has answered this leader recently. Others may be dead.
-fn can_commit(core: &NodeContext, seen: &Metrics, voters: &BTreeSet<NodeId>) -> bool {
-    voters.iter().filter(|voter| core.has_answered(seen, **voter, ALIVE)).count() * 2 > voters.len()
+fn can_commit(context: &NodeContext, seen: &Metrics, voters: &BTreeSet<NodeId>) -> bool {
+    voters.iter().filter(|voter| context.has_answered(seen, **voter, ALIVE)).count() * 2 > voters.len()
 }
 
 /// Records the data directory of a member, if this node knows it and the replicated state does not.
 fn missing(client: &Client) -> Option<MembershipCommand> {
-    let core = &client.core;
+    let context = &client.context;
     let unmet: Vec<NodeId> = client.read(|state| {
-        state.members().seated().filter(|(_, known)| known.incarnation.is_none()).map(|(node, _)| node).collect()
+        state.members().raft_members().filter(|(_, known)| known.incarnation.is_none()).map(|(node, _)| node).collect()
     });
     let known = |node: &NodeId| {
-        if *node == core.node { Some(core.store.incarnation()) } else { core.peers.known(*node) }
+        if *node == context.node { Some(context.store.incarnation()) } else { context.peers.known(*node) }
     };
     unmet.into_iter().find_map(|node| Some(MembershipCommand::Met { node, incarnation: known(&node)? }))
 }
 
 fn replacement(client: &Client, ready: impl Fn(NodeId) -> bool) -> Option<MembershipCommand> {
-    let core = &client.core;
-    let after = core.options.autopilot?.max(core.dead_after());
-    let dead = |node: NodeId| core.followers.silence(node).is_some_and(|silence| silence >= after);
+    let context = &client.context;
+    let after = context.options.autopilot?.max(context.dead_after());
+    let dead = |node: NodeId| context.followers.silence(node).is_some_and(|silence| silence >= after);
     let (dead, by) = client.read(|state| state.members().replacement(dead, ready))?;
     tracing::warn!(%dead, %by, "a dead voter is replaced by a learner");
     Some(MembershipCommand::Replace { dead, by })
@@ -140,14 +140,15 @@ struct Reported {
 
 impl Reported {
     /// Logs when a member becomes dead or late, and when it recovers.
-    fn report(&mut self, core: &NodeContext) {
-        let (voters, others) = core.applied.read(|state| {
+    fn report(&mut self, context: &NodeContext) {
+        let (voters, others) = context.applied.read(|state| {
             let members = state.members();
-            (members.voters(), members.seated().map(|(id, _)| id).collect::<BTreeSet<NodeId>>())
+            (members.voters(), members.raft_members().map(|(id, _)| id).collect::<BTreeSet<NodeId>>())
         });
-        let silence = |id: &NodeId| core.followers.silence(*id).unwrap_or_default();
-        let behind = |id: &NodeId| core.followers.behind(*id).unwrap_or_default();
-        let dead: BTreeSet<NodeId> = voters.into_iter().filter(|voter| silence(voter) >= core.dead_after()).collect();
+        let silence = |id: &NodeId| context.followers.silence(*id).unwrap_or_default();
+        let behind = |id: &NodeId| context.followers.behind(*id).unwrap_or_default();
+        let dead: BTreeSet<NodeId> =
+            voters.into_iter().filter(|voter| silence(voter) >= context.dead_after()).collect();
         let late = others.into_iter().filter(|id| !dead.contains(id) && is_late(Some(behind(id)))).collect();
         for voter in dead.difference(&self.dead) {
             let silent_secs = silence(voter).as_secs();

@@ -1,13 +1,13 @@
 //! Forming or joining a cluster with a shared secret, without peer ids in the configuration.
 //!
-//! A node that has no membership in its log asks its peers once a second for their [`Stance`], and takes the next step
-//! of [`super::formation_rules`]. A member admits every new node that proves the secret, as a voter.
+//! A node that has no membership in its log asks its peers once a second for their [`FormationState`], and takes the
+//! next step of [`super::formation_rules`]. A member admits every new node that proves the secret, as a voter.
 //!
 //! Invariants
 //!
 //! * Both sides prove the secret, by a keyed hash of both peer ids. The mesh has authenticated these ids, so a proof is
 //!   worthless to anybody else.
-//! * A stance is durable before another node hears it.
+//! * A formation state is durable before another node hears it.
 //!
 //! Deliberately absent: admitting a node that was removed. That needs an invitation, or a new data directory.
 
@@ -25,7 +25,7 @@ use crate::domain::command::Command;
 use crate::domain::membership::{ADDRESS_MAX, MEMBERS_MAX, MembershipCommand, Secret};
 use crate::mesh::Lane;
 
-use super::formation_rules::{NewNode, Stance, Step};
+use super::formation_rules::{FormationState, NewNode, Step};
 use super::join::logged;
 use crate::consensus::Error;
 use crate::consensus::client::Client;
@@ -40,7 +40,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_LIMIT: Duration = Duration::from_secs(3);
 const ADMIT_LIMIT: Duration = Duration::from_secs(2);
 
-/// Where the stance is stored.
+/// Where the formation state is stored.
 const TREE: &str = "formation";
 const KEY: &[u8] = b"stance";
 
@@ -65,24 +65,24 @@ impl Formation {
     }
 }
 
-/// The question for a node's stance. On the join lane.
+/// The question for a node's formation state. On the join lane.
 #[derive(Serialize, Deserialize)]
-pub(super) struct StanceRequest {
+pub(super) struct FormationRequest {
     proof: [u8; 32],
     /// The sender's address, if it follows the receiver and wants to be admitted.
     admit_at: Option<String>,
 }
 
-impl Frame for StanceRequest {
+impl Frame for FormationRequest {
     const KIND: u8 = 40;
     /// `None`: the receiver has another secret, or none.
-    type Answer = Option<StanceAnswer>;
+    type Answer = Option<FormationAnswer>;
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct StanceAnswer {
+pub(super) struct FormationAnswer {
     proof: [u8; 32],
-    stance: Stance,
+    formation_state: FormationState,
     address: String,
     /// From a member that was asked for admission: the members with their addresses, or why it admits nobody now.
     admission: Option<Result<Vec<(NodeId, String)>, String>>,
@@ -90,38 +90,39 @@ pub(super) struct StanceAnswer {
 
 /// Runs until this node's log has a membership.
 pub(in crate::consensus) async fn run(client: Client) {
-    let core = &client.core;
-    let Some(formation) = core.options.formation.clone() else { return };
+    let context = &client.context;
+    let Some(formation) = context.options.formation.clone() else { return };
     // Raft answers once it has published the membership that its log has.
-    if core.raft.with_raft_state(|_| ()).await.is_ok()
-        && logged(core).is_none()
-        && let Err(error) = form_or_join(core, formation).await
+    if context.raft.with_raft_state(|_| ()).await.is_ok()
+        && logged(context).is_none()
+        && let Err(error) = form_or_join(context, formation).await
     {
-        core.fail(error);
+        context.fail(error);
     }
-    *core.formation.waiting.lock() = None;
+    *context.formation.waiting.lock() = None;
 }
 
-async fn form_or_join(core: &NodeContext, mut formation: Formation) -> Result<(), Error> {
-    let stored = core.store.tree(TREE)?.get(KEY)?.map(|bytes| decode::<Stance>(&bytes)).transpose();
+async fn form_or_join(context: &NodeContext, mut formation: Formation) -> Result<(), Error> {
+    let stored = context.store.tree(TREE)?.get(KEY)?.map(|bytes| decode::<FormationState>(&bytes)).transpose();
     let stored = stored.map_err(|error| Error::Setup(format!("read the state of the formation: {error}")))?;
-    let mut node = NewNode { id: core.node, expect: formation.expect, stance: stored.unwrap_or_default().restarted() };
-    *core.formation.stance.lock() = Some(node.stance);
+    let mut node =
+        NewNode { id: context.node, expect: formation.expect, formation_state: stored.unwrap_or_default().restarted() };
+    *context.formation.formation_state.lock() = Some(node.formation_state);
     let _ = formation.peers.changed().await;
-    while logged(core).is_none() {
-        let round = Round::ask(core, &formation, node.stance).await;
-        let stances = round.answers.iter().map(|(peer, answer)| (*peer, answer.stance)).collect();
-        match node.step(&stances, rand::random()) {
-            Step::Form(followers) => return form(core, &round, &followers).await,
-            Step::Take(stance) if stance != node.stance => {
-                take(core, stance).await?;
-                node.stance = stance;
+    while logged(context).is_none() {
+        let round = Round::ask(context, &formation, node.formation_state).await;
+        let states = round.answers.iter().map(|(peer, answer)| (*peer, answer.formation_state)).collect();
+        match node.step(&states, rand::random()) {
+            Step::Form(followers) => return form(context, &round, &followers).await,
+            Step::Take(formation_state) if formation_state != node.formation_state => {
+                take(context, formation_state).await?;
+                node.formation_state = formation_state;
             }
             Step::Take(_) => {}
         }
-        round.trust(core, node.stance);
+        round.trust(context, node.formation_state);
         let waiting = round.describe(&node);
-        if core.formation.waiting.lock().replace(waiting.clone()).as_ref() != Some(&waiting) {
+        if context.formation.waiting.lock().replace(waiting.clone()).as_ref() != Some(&waiting) {
             // In production, the log has only warnings.
             tracing::warn!("{waiting}");
         }
@@ -130,53 +131,54 @@ async fn form_or_join(core: &NodeContext, mut formation: Formation) -> Result<()
     Ok(())
 }
 
-async fn take(core: &NodeContext, stance: Stance) -> Result<(), Error> {
-    let bytes = encode(&stance).map_err(|error| Error::Setup(format!("encode the state of the formation: {error}")))?;
-    core.store.tree(TREE)?.put(KEY, &bytes)?;
-    core.store.barrier().await?;
-    *core.formation.stance.lock() = Some(stance);
+async fn take(context: &NodeContext, formation_state: FormationState) -> Result<(), Error> {
+    let bytes = encode(&formation_state)
+        .map_err(|error| Error::Setup(format!("encode the state of the formation: {error}")))?;
+    context.store.tree(TREE)?.put(KEY, &bytes)?;
+    context.store.barrier().await?;
+    *context.formation.formation_state.lock() = Some(formation_state);
     Ok(())
 }
 
 /// Writes the first membership. Followers beyond the limit of members stay outside.
-async fn form(core: &NodeContext, round: &Round, followers: &[NodeId]) -> Result<(), Error> {
+async fn form(context: &NodeContext, round: &Round, followers: &[NodeId]) -> Result<(), Error> {
     let others = followers.iter().filter_map(|node| Some((*node, round.answers.get(node)?.address.clone())));
-    let members: BTreeMap<_, _> = others.take(MEMBERS_MAX - 1).chain([(core.node, own_address(core))]).collect();
+    let members: BTreeMap<_, _> = others.take(MEMBERS_MAX - 1).chain([(context.node, own_address(context))]).collect();
     let voters = members.len();
-    core.raft.initialize(members).await.map_err(|error| Error::Setup(format!("form the cluster: {error}")))?;
+    context.raft.initialize(members).await.map_err(|error| Error::Setup(format!("form the cluster: {error}")))?;
     tracing::info!(voters, "cluster formed");
     Ok(())
 }
 
-fn own_address(core: &NodeContext) -> String {
-    core.own_addresses().into_iter().next().unwrap_or_default()
+fn own_address(context: &NodeContext) -> String {
+    context.own_addresses().into_iter().next().unwrap_or_default()
 }
 
 /// The answers of one round.
 #[derive(Default)]
 struct Round {
-    answers: BTreeMap<NodeId, StanceAnswer>,
+    answers: BTreeMap<NodeId, FormationAnswer>,
     /// Peers that have another secret, or none.
     strangers: usize,
 }
 
 impl Round {
-    async fn ask(core: &NodeContext, formation: &Formation, own: Stance) -> Self {
+    async fn ask(context: &NodeContext, formation: &Formation, own: FormationState) -> Self {
         let mut peers = formation.peers.borrow().clone();
-        if let Stance::Follower { of, .. } = own {
+        if let FormationState::Follower { of, .. } = own {
             peers.insert(of);
         }
-        peers.remove(&core.node);
+        peers.remove(&context.node);
         let ask = async |peer: NodeId| {
-            let admit_at = own.follows(peer).then(|| own_address(core));
-            let request = StanceRequest { proof: formation.proof(core.node, peer).into(), admit_at };
+            let admit_at = own.follows(peer).then(|| own_address(context));
+            let request = FormationRequest { proof: formation.proof(context.node, peer).into(), admit_at };
             let body = messages::request(&request).ok()?;
-            let answer = core.transport.request(peer, Lane::Join, body, ASK_LIMIT).await.ok()?;
-            Some((peer, messages::read_answer::<StanceRequest>(&answer).ok()?))
+            let answer = context.transport.request(peer, Lane::Join, body, ASK_LIMIT).await.ok()?;
+            Some((peer, messages::read_answer::<FormationRequest>(&answer).ok()?))
         };
         let mut round = Self::default();
         for (peer, answer) in join_all(peers.into_iter().map(ask)).await.into_iter().flatten() {
-            match answer.filter(|answer| formation.proof(peer, core.node) == answer.proof) {
+            match answer.filter(|answer| formation.proof(peer, context.node) == answer.proof) {
                 Some(answer) => drop(round.answers.insert(peer, answer)),
                 None => round.strangers += 1,
             }
@@ -185,23 +187,25 @@ impl Round {
     }
 
     /// Lets the nodes use the members' lanes that will send this node its log.
-    fn trust(&self, core: &NodeContext, own: Stance) {
-        let Stance::Follower { of, .. } = own else { return core.trusted.replace(BTreeSet::new()) };
+    fn trust(&self, context: &NodeContext, own: FormationState) {
+        let FormationState::Follower { of, .. } = own else { return context.trusted.replace(BTreeSet::new()) };
         match self.answers.get(&of) {
-            Some(StanceAnswer { admission: Some(Ok(members)), .. }) => {
-                core.trusted.replace(members.iter().map(|(node, _)| *node).collect());
-                core.transport.learn(members.clone());
+            Some(FormationAnswer { admission: Some(Ok(members)), .. }) => {
+                context.trusted.replace(members.iter().map(|(node, _)| *node).collect());
+                context.transport.learn(members.clone());
             }
-            Some(StanceAnswer { stance: Stance::Candidate { .. }, .. }) => core.trusted.replace([of].into()),
+            Some(FormationAnswer { formation_state: FormationState::Candidate { .. }, .. }) => {
+                context.trusted.replace([of].into())
+            }
             _ => {}
         }
     }
 
     fn describe(&self, node: &NewNode) -> String {
         let found = self.answers.len() + 1;
-        let waiting = match node.stance {
-            Stance::Follower { of, .. } => match self.answers.get(&of) {
-                Some(StanceAnswer { admission: Some(Err(why)), .. }) => format!("waiting to be admitted: {why}"),
+        let waiting = match node.formation_state {
+            FormationState::Follower { of, .. } => match self.answers.get(&of) {
+                Some(FormationAnswer { admission: Some(Err(why)), .. }) => format!("waiting to be admitted: {why}"),
                 Some(_) => format!("joining the cluster of {of}"),
                 None => format!(
                     "waiting for {of}, whose cluster this node has agreed to join. If that cluster is gone for good, \
@@ -218,29 +222,38 @@ impl Round {
     }
 }
 
-/// Answers a [`StanceRequest`].
-pub(super) async fn serve(client: &Client, peer: NodeId, request: StanceRequest) -> Result<Bytes, Error> {
-    let core = &client.core;
-    let formation = core.options.formation.as_ref();
-    let Some(formation) = formation.filter(|formation| formation.proof(peer, core.node) == request.proof) else {
-        return messages::answer::<StanceRequest>(&None);
+/// Answers a [`FormationRequest`].
+pub(super) async fn serve(client: &Client, peer: NodeId, request: FormationRequest) -> Result<Bytes, Error> {
+    let context = &client.context;
+    let formation = context.options.formation.as_ref();
+    let Some(formation) = formation.filter(|formation| formation.proof(peer, context.node) == request.proof) else {
+        return messages::answer::<FormationRequest>(&None);
     };
-    let stance = match logged(core) {
-        Some(inside) => inside.then_some(Stance::Member),
-        None => *core.formation.stance.lock(),
+    let formation_state = match logged(context) {
+        Some(inside) => inside.then_some(FormationState::Member),
+        None => *context.formation.formation_state.lock(),
     };
-    let stance = stance.ok_or_else(|| Error::Setup("this node is neither new nor a member".into()))?;
-    let admission = match request.admit_at.filter(|address| stance == Stance::Member && address.len() <= ADDRESS_MAX) {
+    let formation_state =
+        formation_state.ok_or_else(|| Error::Setup("this node is neither new nor a member".into()))?;
+    let admission = match request
+        .admit_at
+        .filter(|address| formation_state == FormationState::Member && address.len() <= ADDRESS_MAX)
+    {
         Some(address) => Some(admit(client, peer, address).await),
         None => None,
     };
-    let proof = formation.proof(core.node, peer).into();
-    messages::answer::<StanceRequest>(&Some(StanceAnswer { proof, stance, address: own_address(core), admission }))
+    let proof = formation.proof(context.node, peer).into();
+    messages::answer::<FormationRequest>(&Some(FormationAnswer {
+        proof,
+        formation_state,
+        address: own_address(context),
+        admission,
+    }))
 }
 
 /// Adds the node unless the cluster has it, and returns the members.
 async fn admit(client: &Client, node: NodeId, address: String) -> Result<Vec<(NodeId, String)>, String> {
-    let metrics = client.core.metrics();
+    let metrics = client.context.metrics();
     let members: Vec<_> = metrics.membership_config.nodes().map(|(id, address)| (*id, address.clone())).collect();
     // A founding member is needed for the first election, so it gets its answer without a leader.
     if members.iter().any(|(id, _)| *id == node) {

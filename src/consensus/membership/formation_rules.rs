@@ -18,7 +18,7 @@ use crate::domain::NodeId;
 
 /// A node's part in the formation, as it reports it to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::consensus) enum Stance {
+pub(in crate::consensus) enum FormationState {
     #[default]
     Idle,
     /// `ballot` is random and names this candidacy. The cluster will have at least `expect` voters.
@@ -34,8 +34,8 @@ pub(in crate::consensus) enum Stance {
     Member,
 }
 
-impl Stance {
-    /// The stance after a restart. A candidate that has not formed its cluster has given up.
+impl FormationState {
+    /// The state after a restart. A candidate that has not formed its cluster has given up.
     pub fn restarted(self) -> Self {
         if matches!(self, Self::Follower { .. }) { self } else { Self::Idle }
     }
@@ -47,7 +47,7 @@ impl Stance {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    Take(Stance),
+    Take(FormationState),
     /// Form the cluster with these other nodes.
     Form(Vec<NodeId>),
 }
@@ -57,42 +57,51 @@ pub(super) struct NewNode {
     pub id: NodeId,
     /// 0: it never becomes a candidate.
     pub expect: u32,
-    pub stance: Stance,
+    pub formation_state: FormationState,
 }
 
 impl NewNode {
-    /// `others`: the answers to questions that were sent after this node took its stance. `new_ballot`: a random number.
-    pub fn step(&self, others: &BTreeMap<NodeId, Stance>, new_ballot: u64) -> Step {
-        let members: Vec<NodeId> = others.iter().filter(|(_, it)| **it == Stance::Member).map(|(id, _)| *id).collect();
-        if let Some(&of) = members.iter().find(|member| self.stance.follows(**member)).or(members.first()) {
-            return Step::Take(Stance::Follower { of, ballot: 0 });
+    /// `others`: the answers to questions that were sent after this node entered its state. `new_ballot`: a random
+    /// number.
+    pub fn step(&self, others: &BTreeMap<NodeId, FormationState>, new_ballot: u64) -> Step {
+        let members: Vec<NodeId> =
+            others.iter().filter(|(_, it)| **it == FormationState::Member).map(|(id, _)| *id).collect();
+        if let Some(&of) = members.iter().find(|member| self.formation_state.follows(**member)).or(members.first()) {
+            return Step::Take(FormationState::Follower { of, ballot: 0 });
         }
-        match self.stance {
-            Stance::Follower { of, ballot } => {
-                let has_given_up = |it: &Stance| !matches!(it, Stance::Candidate { ballot: own, .. } if *own == ballot);
-                Step::Take(if others.get(&of).is_some_and(has_given_up) { Stance::Idle } else { self.stance })
+        match self.formation_state {
+            FormationState::Follower { of, ballot } => {
+                let has_given_up = |it: &FormationState| !matches!(it, FormationState::Candidate { ballot: own, .. } if *own == ballot);
+                Step::Take(if others.get(&of).is_some_and(has_given_up) {
+                    FormationState::Idle
+                } else {
+                    self.formation_state
+                })
             }
-            Stance::Candidate { ballot, .. } => {
-                let follows = |(_, it): &(&NodeId, &Stance)| **it == Stance::Follower { of: self.id, ballot };
+            FormationState::Candidate { ballot, .. } => {
+                let follows =
+                    |(_, it): &(&NodeId, &FormationState)| **it == FormationState::Follower { of: self.id, ballot };
                 let followers: Vec<NodeId> = others.iter().filter(follows).map(|(id, _)| *id).collect();
                 if self.are_enough(followers.len()) { Step::Form(followers) } else { self.choose(others, ballot) }
             }
-            Stance::Idle | Stance::Member => self.choose(others, new_ballot),
+            FormationState::Idle | FormationState::Member => self.choose(others, new_ballot),
         }
     }
 
     /// Follows the best candidate, or is it. The best one expects the most nodes, and then has the lowest id.
-    fn choose(&self, others: &BTreeMap<NodeId, Stance>, ballot: u64) -> Step {
-        let own = Stance::Candidate { ballot, expect: self.expect };
+    fn choose(&self, others: &BTreeMap<NodeId, FormationState>, ballot: u64) -> Step {
+        let own = FormationState::Candidate { ballot, expect: self.expect };
         let own = self.are_enough(others.len()).then_some((&self.id, &own));
-        let ranked = others.iter().chain(own).filter_map(|(id, stance)| match *stance {
-            Stance::Candidate { ballot, expect } if expect >= self.expect => Some((Reverse(expect), *id, ballot)),
+        let ranked = others.iter().chain(own).filter_map(|(id, formation_state)| match *formation_state {
+            FormationState::Candidate { ballot, expect } if expect >= self.expect => {
+                Some((Reverse(expect), *id, ballot))
+            }
             _ => None,
         });
         Step::Take(match ranked.min() {
-            None => Stance::Idle,
-            Some((Reverse(expect), id, ballot)) if id == self.id => Stance::Candidate { ballot, expect },
-            Some((_, of, ballot)) => Stance::Follower { of, ballot },
+            None => FormationState::Idle,
+            Some((Reverse(expect), id, ballot)) if id == self.id => FormationState::Candidate { ballot, expect },
+            Some((_, of, ballot)) => FormationState::Follower { of, ballot },
         })
     }
 
@@ -111,35 +120,39 @@ mod tests {
 
     /// Nodes, each with the answers of its current round.
     struct World {
-        nodes: Vec<(NewNode, BTreeMap<NodeId, Stance>)>,
+        nodes: Vec<(NewNode, BTreeMap<NodeId, FormationState>)>,
         clusters: Vec<Vec<NodeId>>,
         rng: StdRng,
     }
 
     impl World {
         fn new(expects: &[u32], seed: u64) -> Self {
-            let node = |(n, expect): (u8, &u32)| NewNode { id: PeerId([n; 32]), expect: *expect, stance: Stance::Idle };
+            let node = |(n, expect): (u8, &u32)| NewNode {
+                id: PeerId([n; 32]),
+                expect: *expect,
+                formation_state: FormationState::Idle,
+            };
             let nodes = (0..).zip(expects).map(|it| (node(it), BTreeMap::new())).collect();
             Self { nodes, clusters: vec![], rng: StdRng::seed_from_u64(seed) }
         }
 
         fn ask(&mut self, asker: usize, other: usize) {
-            let NewNode { id, stance, .. } = self.nodes[other].0;
+            let NewNode { id, formation_state, .. } = self.nodes[other].0;
             if asker != other {
-                self.nodes[asker].1.entry(id).or_insert(stance);
+                self.nodes[asker].1.entry(id).or_insert(formation_state);
             }
         }
 
         fn end_round(&mut self, index: usize) {
             let (node, answers) = &mut self.nodes[index];
-            if node.stance == Stance::Member {
+            if node.formation_state == FormationState::Member {
                 return;
             }
-            node.stance = match node.step(&std::mem::take(answers), self.rng.random()) {
-                Step::Take(stance) => stance,
+            node.formation_state = match node.step(&std::mem::take(answers), self.rng.random()) {
+                Step::Take(formation_state) => formation_state,
                 Step::Form(followers) => {
                     self.clusters.push(followers);
-                    Stance::Member
+                    FormationState::Member
                 }
             };
         }
@@ -150,8 +163,8 @@ mod tests {
             for _ in 0..events {
                 let (node, other) = (self.rng.random_range(0..count), self.rng.random_range(0..count));
                 match self.rng.random_range(0..40) {
-                    0 if self.nodes[node].0.stance != Stance::Member => {
-                        self.nodes[node].0.stance = self.nodes[node].0.stance.restarted();
+                    0 if self.nodes[node].0.formation_state != FormationState::Member => {
+                        self.nodes[node].0.formation_state = self.nodes[node].0.formation_state.restarted();
                         self.nodes[node].1.clear();
                     }
                     0..10 => self.end_round(node),
@@ -175,8 +188,12 @@ mod tests {
             world.disturb(400);
             world.settle();
             assert!(matches!(&*world.clusters, [others] if others.len() >= 2), "seed {seed}: {:?}", world.clusters);
-            let founder = world.nodes.iter().find(|(node, _)| node.stance == Stance::Member).unwrap().0.id;
-            assert!(world.nodes.iter().all(|(node, _)| node.id == founder || node.stance.follows(founder)), "{seed}");
+            let founder =
+                world.nodes.iter().find(|(node, _)| node.formation_state == FormationState::Member).unwrap().0.id;
+            assert!(
+                world.nodes.iter().all(|(node, _)| node.id == founder || node.formation_state.follows(founder)),
+                "{seed}"
+            );
         }
     }
 

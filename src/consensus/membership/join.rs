@@ -28,24 +28,24 @@ use crate::consensus::messages::{self, Answer, JoinRequest};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval of join requests of a node that is not a member.
-const KNOCK_EVERY: Duration = Duration::from_millis(300);
+const JOIN_REQUEST_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How long to wait for an answer.
-const KNOCK_LIMIT: Duration = Duration::from_secs(3);
+const JOIN_REQUEST_LIMIT: Duration = Duration::from_secs(3);
 
 /// Lower bound for the time without a leader after which a member asks the others.
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// Runs until Raft ends.
 pub(in crate::consensus) async fn follow(client: Client) {
-    let core = client.core.clone();
-    // Raft answers once it has published the membership that its log has. Before, a member would look like a newcomer, and
-    // could use its invitation to another cluster.
-    let _ = core.raft.with_raft_state(|_| ()).await;
+    let context = client.context.clone();
+    // Raft answers once it has published the membership that its log has. Before, a member would look like a newcomer,
+    // and could use its invitation to another cluster.
+    let _ = context.raft.with_raft_state(|_| ()).await;
     let mut join_state = JoinState { client, turn: 0, lost: None, last_logged: None, mesh_members: Vec::new() };
     loop {
         join_state.tell_the_mesh();
-        let pause = join_state.step(&core).await;
+        let pause = join_state.step(&context).await;
         sleep(pause).await;
     }
 }
@@ -64,84 +64,84 @@ struct JoinState {
 
 impl JoinState {
     /// Does what is due, and returns the time until the next check.
-    async fn step(&mut self, core: &NodeContext) -> Duration {
-        let logged = logged(core);
+    async fn step(&mut self, context: &NodeContext) -> Duration {
+        let logged = logged(context);
         let inside = logged == Some(true);
         // A node that believes that it was removed gets no confirmation of what it hears; hearing a leader is enough.
-        let led =
-            core.has_leader() || core.removed.load(Ordering::Acquire) && core.unheard() <= core.options.election_max;
+        let led = context.has_leader()
+            || context.removed.load(Ordering::Acquire) && context.unheard() <= context.options.election_max;
         // A leader that is not in this node's log was admitted while this node was away; the log will catch up.
-        if inside && led && core.leader_is_logged() {
+        if inside && led && context.leader_is_logged() {
             self.lost = None;
-            core.trusted.set_ahead(false);
-            back_in(core);
-            self.say_where(core).await;
+            context.trusted.set_ahead(false);
+            mark_readmitted(context);
+            self.report_address(context).await;
             return CHECK_INTERVAL;
         }
-        if !inside && core.options.join.is_none() {
+        if !inside && context.options.join.is_none() {
             // Not a member yet, or no longer one according to the log.
             if logged == Some(false) {
-                put_out(core);
+                mark_removed(context);
             }
             return CHECK_INTERVAL;
         }
         let lost = *self.lost.get_or_insert_with(clock::instant);
-        if inside && lost.elapsed() < SILENCE.max(core.options.election_max * 2) {
+        if inside && lost.elapsed() < SILENCE.max(context.options.election_max * 2) {
             return CHECK_INTERVAL;
         }
-        let Some(peer) = self.next(core) else { return CHECK_INTERVAL };
-        match knock(core, peer, !inside || core.removed.load(Ordering::Acquire)).await {
-            Ok(answer) => self.on_answer(core, peer, answer, inside),
+        let Some(peer) = self.next(context) else { return CHECK_INTERVAL };
+        match join_request(context, peer, !inside || context.removed.load(Ordering::Acquire)).await {
+            Ok(answer) => self.on_answer(context, peer, answer, inside),
             Err(why) => tracing::debug!(%peer, why, "request to join was refused"),
         }
-        if inside || core.removed.load(Ordering::Acquire) { CHECK_INTERVAL } else { KNOCK_EVERY }
+        if inside || context.removed.load(Ordering::Acquire) { CHECK_INTERVAL } else { JOIN_REQUEST_INTERVAL }
     }
 
     /// Picks the known nodes in turn.
-    fn next(&mut self, core: &NodeContext) -> Option<NodeId> {
-        let mut peers: BTreeSet<NodeId> = core.trusted.all();
+    fn next(&mut self, context: &NodeContext) -> Option<NodeId> {
+        let mut peers: BTreeSet<NodeId> = context.trusted.all();
         {
-            let metrics = core.raft.metrics();
+            let metrics = context.raft.metrics();
             let metrics = metrics.borrow_watched();
             peers.extend(metrics.membership_config.membership().nodes().map(|(id, _)| *id));
         }
-        peers.extend(core.options.join.iter().flat_map(|join| join.peers.iter().copied()));
-        peers.remove(&core.node);
+        peers.extend(context.options.join.iter().flat_map(|join| join.peers.iter().copied()));
+        peers.remove(&context.node);
         self.turn = self.turn.wrapping_add(1);
         let count = peers.len().max(1);
         peers.into_iter().nth(self.turn % count)
     }
 
-    fn on_answer(&mut self, core: &NodeContext, peer: NodeId, answer: Answer, inside: bool) {
+    fn on_answer(&mut self, context: &NodeContext, peer: NodeId, answer: Answer, inside: bool) {
         match answer {
             Answer::Welcome(members) => {
                 self.log_once(peer, "joined the cluster, catching up", inside);
                 let mut trusted: BTreeSet<NodeId> = members.iter().map(|(node, _)| *node).collect();
                 trusted.insert(peer);
-                core.transport.learn(members);
-                core.trusted.replace(trusted);
-                core.trusted.set_ahead(inside);
+                context.transport.learn(members);
+                context.trusted.replace(trusted);
+                context.trusted.set_ahead(inside);
             }
             // A former member keeps its state, and serves it.
-            Answer::Gone if inside || was_member(core) => put_out(core),
-            Answer::Gone => core.fail(Error::Setup(format!(
+            Answer::Gone if inside || was_member(context) => mark_removed(context),
+            Answer::Gone => context.fail(Error::Setup(format!(
                 "this node {} was removed from the cluster: to add it again, use a new invitation (`cluster invite`)",
-                core.node
+                context.node
             ))),
-            Answer::Stranger if inside || was_member(core) => put_out(core),
+            Answer::Stranger if inside || was_member(context) => mark_removed(context),
             Answer::Stranger => self.log_once(
                 peer,
                 "no invitation: waiting until an operator runs `cluster add` with this node's address",
                 false,
             ),
             Answer::Later(why) => tracing::debug!(%peer, why, "not a member yet"),
-            Answer::Denied(MembershipError::OtherStore(_)) => core.fail(Error::Amnesiac(format!(
+            Answer::Denied(MembershipError::OtherStore(_)) => context.fail(Error::LostData(format!(
                 "the cluster knows this node {} with another data directory. Restore the original directory, never an \
                  older copy. If that is not possible: {WAY_OUT}",
-                core.node
+                context.node
             ))),
             Answer::Denied(denied @ MembershipError::Full { .. }) => self.log_once(peer, &denied.to_string(), false),
-            Answer::Denied(denied) if !inside && !was_member(core) => core.fail(Error::Setup(format!(
+            Answer::Denied(denied) if !inside && !was_member(context) => context.fail(Error::Setup(format!(
                 "can not join the cluster: {denied}. To create a new invitation, run `ciro-coordinator cluster invite` \
                  on a member"
             ))),
@@ -158,15 +158,15 @@ impl JoinState {
     }
 
     /// Corrects this node's address in the replicated state if that is wrong.
-    async fn say_where(&self, core: &NodeContext) {
-        let own = core.own_addresses();
-        let address = core.applied.read(|state| {
-            let known = state.members().known(core.node)?;
+    async fn report_address(&self, context: &NodeContext) {
+        let own = context.own_addresses();
+        let address = context.applied.read(|state| {
+            let known = state.members().known(context.node)?;
             (known.is_wanted() && !is_there(&known.address, &own)).then(|| own.first().cloned())?
         });
         let Some(address) = address else { return };
-        let act = MembershipCommand::Moved { node: core.node, address: address.clone() };
-        match self.client.submit(Command::Member(act), KNOCK_LIMIT).await {
+        let act = MembershipCommand::Moved { node: context.node, address: address.clone() };
+        match self.client.submit(Command::Member(act), JOIN_REQUEST_LIMIT).await {
             Ok((_, Ok(_))) => tracing::info!(address, "announced the new address of this node"),
             Ok((_, Err(refusal))) => tracing::warn!(%refusal, address, "announce the address of this node"),
             Err(error) => tracing::debug!(%error, "announce the address of this node"),
@@ -175,59 +175,63 @@ impl JoinState {
 
     /// Gives the mesh the members' addresses from the replicated state.
     fn tell_the_mesh(&mut self) {
-        let core = &self.client.core;
-        let now: Vec<(NodeId, String)> = core
-            .applied
-            .read(|state| state.members().seated().map(|(node, known)| (node, known.address.to_string())).collect());
+        let context = &self.client.context;
+        let now: Vec<(NodeId, String)> = context.applied.read(|state| {
+            state.members().raft_members().map(|(node, known)| (node, known.address.to_string())).collect()
+        });
         if now != self.mesh_members {
-            *core.moved.lock() = now.iter().cloned().collect();
-            core.transport.learn(now.clone());
+            *context.moved.lock() = now.iter().cloned().collect();
+            context.transport.learn(now.clone());
             self.mesh_members = now;
         }
     }
 }
 
-async fn knock(core: &NodeContext, peer: NodeId, with_secret: bool) -> Result<Answer, String> {
-    let secret = core.options.join.as_ref().and_then(|join| join.secret).filter(|_| with_secret);
-    let limit_ms = u64::try_from(KNOCK_LIMIT.as_millis()).unwrap_or(u64::MAX) / 10 * 8;
+async fn join_request(context: &NodeContext, peer: NodeId, with_secret: bool) -> Result<Answer, String> {
+    let secret = context.options.join.as_ref().and_then(|join| join.secret).filter(|_| with_secret);
+    let limit_ms = u64::try_from(JOIN_REQUEST_LIMIT.as_millis()).unwrap_or(u64::MAX) / 10 * 8;
     let frame = JoinRequest {
-        incarnation: core.store.incarnation(),
-        address: core.own_addresses().into_iter().next().unwrap_or_default(),
+        incarnation: context.store.incarnation(),
+        address: context.own_addresses().into_iter().next().unwrap_or_default(),
         secret: secret.map(|secret| secret.0),
         limit_ms,
     };
     let body = messages::request(&frame).map_err(|error| error.to_string())?;
-    let sent = core.transport.request(peer, Lane::Join, body, KNOCK_LIMIT).await.map_err(|error| error.to_string())?;
+    let sent = context
+        .transport
+        .request(peer, Lane::Join, body, JOIN_REQUEST_LIMIT)
+        .await
+        .map_err(|error| error.to_string())?;
     messages::read_answer::<JoinRequest>(&sent).map_err(|error| error.to_string())
 }
 
 /// Whether Raft's membership lists this node; `None` if it is empty, as before the log was read. Both are read at the
 /// same moment: else a starting node could see an empty list first, then the others, and believe that it was removed.
-pub(super) fn logged(core: &NodeContext) -> Option<bool> {
-    let metrics = core.raft.metrics();
+pub(super) fn logged(context: &NodeContext) -> Option<bool> {
+    let metrics = context.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     membership.nodes().next()?;
-    Some(membership.get_node(&core.node).is_some())
+    Some(membership.get_node(&context.node).is_some())
 }
 
 /// Whether the replicated state lists this node, as a member or a former one.
-fn was_member(core: &NodeContext) -> bool {
-    core.applied.read(|state| state.members().known(core.node).is_some())
+fn was_member(context: &NodeContext) -> bool {
+    context.applied.read(|state| state.members().known(context.node).is_some())
 }
 
 /// Other members say that this node is no member.
-fn put_out(core: &NodeContext) {
-    if !core.removed.swap(true, Ordering::AcqRel) {
+fn mark_removed(context: &NodeContext) {
+    if !context.removed.swap(true, Ordering::AcqRel) {
         tracing::warn!(
-            node = %core.node,
+            node = %context.node,
             "this node was removed from the cluster. It still serves its last state, and can be stopped"
         );
     }
 }
 
-fn back_in(core: &NodeContext) {
-    if core.removed.swap(false, Ordering::AcqRel) {
+fn mark_readmitted(context: &NodeContext) {
+    if context.removed.swap(false, Ordering::AcqRel) {
         tracing::info!("this node is a member again");
     }
 }

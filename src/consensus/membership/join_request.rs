@@ -14,62 +14,63 @@ use crate::domain::command::{Command, Rejection};
 use crate::domain::membership::{ADDRESS_MAX, MemberRecord, MembershipCommand, MembershipError, Secret};
 use crate::mesh::Lane;
 
-use super::formation::{self, StanceRequest};
+use super::formation::{self, FormationRequest};
 use crate::consensus::client::Client;
 use crate::consensus::context::{NodeContext, Route};
 use crate::consensus::messages::{self, Answer, ForwardedJoinRequest, Frame, JoinRequest};
 use crate::consensus::{Error, Leadership, linearizable_read};
 
 /// Join requests that are processed at once. Others are told to retry.
-pub(in crate::consensus) const KNOCKS_MAX: usize = 32;
+pub(in crate::consensus) const JOIN_REQUESTS_MAX: usize = 32;
 
 /// Upper bound for the processing time of a join request.
 const LIMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Answers a join request, here or through the leader.
 pub(in crate::consensus) async fn serve(client: &Client, peer: NodeId, body: &[u8]) -> Result<Bytes, Error> {
-    let core = &client.core;
+    let context = &client.context;
     let (kind, body) = body.split_first().ok_or_else(|| Error::Setup("empty request".into()))?;
-    if *kind == StanceRequest::KIND {
-        let request = messages::read_request(body).inspect_err(|_| core.transport.penalise(peer, "malformed_knock"))?;
+    if *kind == FormationRequest::KIND {
+        let request =
+            messages::read_request(body).inspect_err(|_| context.transport.penalise(peer, "malformed_knock"))?;
         return formation::serve(client, peer, request).await;
     }
     if *kind != JoinRequest::KIND {
-        core.transport.penalise(peer, "malformed_knock");
+        context.transport.penalise(peer, "malformed_knock");
         return Err(Error::Setup(format!("unknown request kind {kind} on this lane")));
     }
-    let knock: JoinRequest =
-        messages::read_request(body).inspect_err(|_| core.transport.penalise(peer, "malformed_knock"))?;
-    if !is_inside(core) {
+    let join_request: JoinRequest =
+        messages::read_request(body).inspect_err(|_| context.transport.penalise(peer, "malformed_knock"))?;
+    if !is_inside(context) {
         return Err(Error::Setup("this node is not a member itself".into()));
     }
-    let Ok(_held) = core.knocks.try_acquire() else {
+    let Ok(_held) = context.join_permits.try_acquire() else {
         return messages::answer::<JoinRequest>(&Answer::Later("too many nodes try to join at the same time".into()));
     };
-    let answer = ask(client, peer, knock).await;
+    let answer = ask(client, peer, join_request).await;
     if let Answer::Denied(
         denied @ (MembershipError::UnknownInvitation | MembershipError::Expired | MembershipError::Used),
     ) = &answer
     {
         tracing::warn!(%peer, %denied, "refused a node that asked to join");
-        core.transport.penalise(peer, "wrong_invitation");
+        context.transport.penalise(peer, "wrong_invitation");
     }
     messages::answer::<JoinRequest>(&answer)
 }
 
 /// Whether Raft's membership lists this node.
-fn is_inside(core: &NodeContext) -> bool {
-    let metrics = core.raft.metrics();
-    metrics.borrow_watched().membership_config.membership().get_node(&core.node).is_some()
+fn is_inside(context: &NodeContext) -> bool {
+    let metrics = context.raft.metrics();
+    metrics.borrow_watched().membership_config.membership().get_node(&context.node).is_some()
 }
 
-async fn ask(client: &Client, peer: NodeId, knock: JoinRequest) -> Answer {
-    let limit = Duration::from_millis(knock.limit_ms).min(LIMIT_MAX);
-    match client.core.route() {
-        Route::Here { .. } => judge(client, peer, &knock).await,
+async fn ask(client: &Client, peer: NodeId, join_request: JoinRequest) -> Answer {
+    let limit = Duration::from_millis(join_request.limit_ms).min(LIMIT_MAX);
+    match client.context.route() {
+        Route::Here { .. } => judge(client, peer, &join_request).await,
         Route::There(leader) => {
-            let frame = ForwardedJoinRequest { peer, knock };
-            let sent = client.core.link.send(leader, Lane::Forward, &frame, limit).await;
+            let frame = ForwardedJoinRequest { peer, join_request };
+            let sent = client.context.link.send(leader, Lane::Forward, &frame, limit).await;
             sent.unwrap_or_else(|failure| Answer::Later(format!("the leader did not answer: {failure:?}")))
         }
         Route::Nowhere => Answer::Later("no leader is known".into()),
@@ -78,32 +79,32 @@ async fn ask(client: &Client, peer: NodeId, knock: JoinRequest) -> Answer {
 
 /// On the leader. The asking node stops after a refusal, so a refusal is sent only after a quorum has confirmed this
 /// leader.
-pub(in crate::consensus) async fn judge(client: &Client, peer: NodeId, knock: &JoinRequest) -> Answer {
-    let answer = weigh(client, peer, knock).await;
+pub(in crate::consensus) async fn judge(client: &Client, peer: NodeId, join_request: &JoinRequest) -> Answer {
+    let answer = weigh(client, peer, join_request).await;
     if matches!(answer, Answer::Welcome(_) | Answer::Later(_)) {
         return answer;
     }
-    let limit = Duration::from_millis(knock.limit_ms).min(LIMIT_MAX);
-    match linearizable_read::read_index(&client.core, limit).await {
+    let limit = Duration::from_millis(join_request.limit_ms).min(LIMIT_MAX);
+    match linearizable_read::read_index(&client.context, limit).await {
         Ok(_) => answer,
         Err(error) => Answer::Later(format!("not certain to lead: {error}")),
     }
 }
 
-async fn weigh(client: &Client, peer: NodeId, knock: &JoinRequest) -> Answer {
-    let core = &client.core;
-    let Leadership::Leading { term } = *core.leadership.borrow() else {
+async fn weigh(client: &Client, peer: NodeId, join_request: &JoinRequest) -> Answer {
+    let context = &client.context;
+    let Leadership::Leading { term } = *context.leadership.borrow() else {
         return Answer::Later("the leader has just changed".into());
     };
-    if knock.address.len() > ADDRESS_MAX {
+    if join_request.address.len() > ADDRESS_MAX {
         return Answer::Denied(MembershipError::UnknownInvitation);
     }
     let known = client.read(|state| state.members().known(peer).cloned());
-    let incarnation = known.as_ref().and_then(|known| known.incarnation).or_else(|| core.peers.known(peer));
-    if incarnation.is_some_and(|incarnation| incarnation != knock.incarnation) {
+    let incarnation = known.as_ref().and_then(|known| known.incarnation).or_else(|| context.peers.known(peer));
+    if incarnation.is_some_and(|incarnation| incarnation != join_request.incarnation) {
         return Answer::Denied(MembershipError::OtherStore(peer));
     }
-    let Some(act) = wanted_act(peer, knock, known.as_ref()) else {
+    let Some(act) = wanted_act(peer, join_request, known.as_ref()) else {
         return match known {
             Some(known) if known.is_wanted() => welcome(client),
             Some(_) => Answer::Gone,
@@ -115,11 +116,11 @@ async fn weigh(client: &Client, peer: NodeId, knock: &JoinRequest) -> Answer {
         Ok(false) => return welcome(client),
         Err(denied) => return deny(denied, known.as_ref()),
     }
-    let limit = Duration::from_millis(knock.limit_ms).min(LIMIT_MAX);
+    let limit = Duration::from_millis(join_request.limit_ms).min(LIMIT_MAX);
     let committed = client.submit_as_leader(term, vec![Command::Member(act)], limit).await;
     match committed.map(|committed| committed.replies.into_iter().next()) {
         Ok(Some(Ok(_))) => {
-            tracing::info!(%peer, address = knock.address, "a node joins the cluster");
+            tracing::info!(%peer, address = join_request.address, "a node joins the cluster");
             welcome(client)
         }
         Ok(Some(Err(Rejection::Member(denied)))) => deny(denied, known.as_ref()),
@@ -128,14 +129,14 @@ async fn weigh(client: &Client, peer: NodeId, knock: &JoinRequest) -> Answer {
 }
 
 /// The command that has to be committed before the answer, if any.
-fn wanted_act(node: NodeId, knock: &JoinRequest, known: Option<&MemberRecord>) -> Option<MembershipCommand> {
-    let incarnation = knock.incarnation;
+fn wanted_act(node: NodeId, join_request: &JoinRequest, known: Option<&MemberRecord>) -> Option<MembershipCommand> {
+    let incarnation = join_request.incarnation;
     match known.filter(|known| known.is_wanted()) {
         Some(known) if known.incarnation.is_some() => None,
         Some(_) => Some(MembershipCommand::Met { node, incarnation }),
         None => {
-            let id = Secret(knock.secret?).id();
-            Some(MembershipCommand::Redeem { id, node, incarnation, address: knock.address.clone() })
+            let id = Secret(join_request.secret?).id();
+            Some(MembershipCommand::Redeem { id, node, incarnation, address: join_request.address.clone() })
         }
     }
 }
@@ -152,8 +153,8 @@ fn deny(denied: MembershipError, known: Option<&MemberRecord>) -> Answer {
 }
 
 fn welcome(client: &Client) -> Answer {
-    let seated = |state: &crate::domain::State| {
-        state.members().seated().map(|(node, known)| (node, known.address.to_string())).collect()
+    let raft_members = |state: &crate::domain::State| {
+        state.members().raft_members().map(|(node, known)| (node, known.address.to_string())).collect()
     };
-    Answer::Welcome(client.read(seated))
+    Answer::Welcome(client.read(raft_members))
 }

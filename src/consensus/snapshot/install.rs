@@ -25,51 +25,51 @@ const FETCH_LIMIT: Duration = Duration::from_secs(60);
 
 /// Answers the last frame of a transfer: installs the snapshot.
 pub(in crate::consensus) async fn end(
-    core: &NodeContext,
+    context: &NodeContext,
     peer: NodeId,
     end: SnapshotEnd,
 ) -> Result<SnapshotResponse<TypeConfig>, Error> {
-    let received = core.receiver.finish(peer, &end).await?;
-    let segments = readable(core, &received).await?;
-    if let Err(error) = complete(core, peer, segments, core.room()?).await {
-        core.receiver.put_back(received);
+    let received = context.receiver.finish(peer, &end).await?;
+    let segments = readable(context, &received).await?;
+    if let Err(error) = complete(context, peer, segments, context.room()?).await {
+        context.receiver.put_back(received);
         return Err(error);
     }
     let snapshot = Snapshot { meta: received.meta, snapshot: received.file };
-    core.raft.install_full_snapshot(end.vote, snapshot).await.map_err(|fatal| refused(&fatal.to_string()))
+    context.raft.install_full_snapshot(end.vote, snapshot).await.map_err(|fatal| refused(&fatal.to_string()))
 }
 
 /// Checks that a snapshot can be installed here, and returns the segments that it names. Raft would stop this
 /// node over an unreadable one, and the leader would send it again after every restart. So it is refused before
 /// Raft gets it.
-async fn readable(core: &NodeContext, received: &Receiving) -> Result<Vec<Arc<Segment>>, Error> {
+async fn readable(context: &NodeContext, received: &Receiving) -> Result<Vec<Arc<Segment>>, Error> {
     let (path, meta) = (received.file.path.clone(), received.meta.clone());
     let load = move || match snapshot::load(&path) {
         Ok((found, state)) if found == meta => Ok(state.archive().segments().cloned().collect()),
         Ok(_) => Err(refused("the snapshot is not the announced one")),
         Err(error) => Err(refused(&error.to_string())),
     };
-    let loaded = core.tasks.spawn_blocking(load).await.map_err(|error| refused(&error.to_string()))?;
+    let loaded = context.tasks.spawn_blocking(load).await.map_err(|error| refused(&error.to_string()))?;
     loaded.inspect_err(|error| tracing::warn!(%error, "snapshot from the leader not installed"))
 }
 
 /// Fetches the missing segments, from the sender or from any member, if `room` bytes of disk are enough.
 pub(in crate::consensus) async fn complete(
-    core: &NodeContext,
+    context: &NodeContext,
     peer: NodeId,
     segments: Vec<Arc<Segment>>,
     room: u64,
 ) -> Result<(), Error> {
-    let archive = core.archive.clone();
-    let lacking = core.tasks.spawn_blocking(move || archive.lacking(segments)).await;
+    let archive = context.archive.clone();
+    let lacking = context.tasks.spawn_blocking(move || archive.lacking(segments)).await;
     let lacking = lacking.map_err(|error| refused(&error.to_string()))?;
     if lacking.is_empty() {
         return Ok(());
     }
-    core.receiver.check_room(lacking.iter().map(|segment| segment.bytes).sum(), room)?;
-    let (count, sources) = (lacking.len(), core.sources(Some(peer)));
+    context.receiver.check_room(lacking.iter().map(|segment| segment.bytes).sum(), room)?;
+    let (count, sources) = (lacking.len(), context.sources(Some(peer)));
     tracing::info!(segments = count, from = %peer, "downloading segments of the snapshot");
-    let fetched = fetch(&core.archive, &core.link, &core.tasks, &sources, lacking);
+    let fetched = fetch(&context.archive, &context.link, &context.tasks, &sources, lacking);
     match tokio::time::timeout(FETCH_LIMIT, fetched).await {
         Ok(Ok(lost)) => {
             if let Some(first) = lost.first() {

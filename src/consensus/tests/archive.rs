@@ -205,7 +205,7 @@ async fn segments_are_sent_within_the_limit_for_large_transfers() {
     let ask = SegmentRead { number: segment.number, sha256: segment.sha256, offset: 0 };
     let (begun, mut served) = (clock::instant(), 0);
     while served < rate {
-        let part = client.core.link.send(leader, Lane::Snapshot, &ask, LIMIT).await.unwrap().unwrap();
+        let part = client.context.link.send(leader, Lane::Snapshot, &ask, LIMIT).await.unwrap().unwrap();
         served += part.0.len() as u64;
     }
     assert!(begun.elapsed() > Duration::from_millis(900), "{served} bytes in {:?}", begun.elapsed());
@@ -221,7 +221,7 @@ async fn segments_are_not_fetched_without_disk_space() {
         let (sha256, first) = (Digest::of(b"nowhere"), Timestamp(1));
         Arc::new(Segment { number, sha256, bytes: 500, jobs: [1, 0, 0], first, last: first })
     };
-    let complete = |room| install::complete(&client.core, leader, vec![segment(1), segment(2)], room);
+    let complete = |room| install::complete(&client.context, leader, vec![segment(1), segment(2)], room);
     assert!(complete(999).await.unwrap_err().to_string().contains("not enough disk space"));
     complete(1_000).await.unwrap();
     cluster.shutdown().await;

@@ -113,7 +113,7 @@ impl Cluster {
         self.hub.unplug(id);
         let node = self.nodes.remove(&id).unwrap();
         node.tasks.cancel();
-        let _ = node.raft.client.core.raft.shutdown().await;
+        let _ = node.raft.client.context.raft.shutdown().await;
         assert!(node.tasks.join(LIMIT).await && node.raft.tasks.join(LIMIT).await, "tasks of {id} did not end");
     }
 
@@ -136,7 +136,7 @@ impl Cluster {
         let encoded = Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
         let proposal = Proposal(Blob(record(feature_level::FIRST, at, [&encoded].into_iter()).unwrap()));
         let (leader, _) = self.leader().await;
-        self.client(leader).core.raft.client_write(proposal).await.unwrap();
+        self.client(leader).context.raft.client_write(proposal).await.unwrap();
     }
 
     pub fn running(&self) -> Vec<NodeId> {

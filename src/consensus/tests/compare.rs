@@ -16,7 +16,7 @@ const WRONG: u64 = 1_000_000;
 
 /// Changes this node's state without a log entry, as a build that decides differently would.
 fn falsify(client: &Client) {
-    client.core.applied.falsify(|state| {
+    client.context.applied.falsify(|state| {
         let position = Position { index: state.applied(), term: state.applied_term() };
         state.apply(position, &Record { at: state.now(), commands: vec![submission(WRONG)] });
     });
@@ -31,7 +31,7 @@ async fn write(client: &Client, written: &mut u64, jobs: u64) {
 }
 
 fn is_accused(client: &Client) -> bool {
-    client.core.failure.borrow().is_some()
+    client.context.failure.borrow().is_some()
 }
 
 /// Writes until every node has confirmed its state, and checks that none was reported as wrong before.
@@ -39,7 +39,7 @@ async fn agree(cluster: &Cluster, written: &mut u64) {
     let (leader, _) = cluster.leader().await;
     for id in cluster.running() {
         let (client, begun) = (cluster.client(id), clock::instant());
-        while compare(&client.core).await != Divergence::Right {
+        while compare(&client.context).await != Divergence::Right {
             assert!(begun.elapsed() < LIMIT, "{id} does not confirm its state");
             write(&cluster.client(leader), written, 1).await;
         }
@@ -103,8 +103,8 @@ async fn a_node_is_not_reported_after_a_snapshot_corrected_its_state() {
     falsify(&late);
     write(&client, &mut written, MARK_EVERY).await;
     let differs = || {
-        let right = client.core.applied.hashes();
-        late.core.applied.hashes().iter().any(|(index, hash)| right.get(index).is_some_and(|right| right != hash))
+        let right = client.context.applied.hashes();
+        late.context.applied.hashes().iter().any(|(index, hash)| right.get(index).is_some_and(|right| right != hash))
     };
     wait_until("a mark of the wrong state", differs).await;
 

@@ -62,7 +62,7 @@ async fn an_election_begins_when_the_lease_of_a_dead_leader_expires() {
     let begun = clock::instant();
     cluster.kill(leader).await;
     // On a busy machine both voters may stand and split the vote. Then the next election is Raft's own.
-    let stood = |id: NodeId| cluster.client(id).core.metrics().current_term > term;
+    let stood = |id: NodeId| cluster.client(id).context.metrics().current_term > term;
     wait_until("a node is a candidate", || cluster.running().into_iter().any(stood)).await;
     assert!(begun.elapsed() < election_min, "the election did not begin early");
     cluster.shutdown().await;

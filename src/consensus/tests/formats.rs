@@ -180,9 +180,9 @@ fn forwarded(book: &mut Book) {
 /// Messages from nodes that are not members yet.
 fn joining(book: &mut Book) {
     let address = "/ip4/192.0.2.2/tcp/4001".to_owned();
-    let knock = JoinRequest { incarnation: 7, address: address.clone(), secret: Some([5; 32]), limit_ms: 5_000 };
+    let join_request = JoinRequest { incarnation: 7, address: address.clone(), secret: Some([5; 32]), limit_ms: 5_000 };
     let welcome = Answer::Welcome(vec![(node(1), address)]);
-    book.frame("knock", &knock, &welcome);
-    book.frame("knocked", &ForwardedJoinRequest { peer: node(2), knock }, &welcome);
+    book.frame("knock", &join_request, &welcome);
+    book.frame("knocked", &ForwardedJoinRequest { peer: node(2), join_request }, &welcome);
     book.order::<Answer>("answers");
 }

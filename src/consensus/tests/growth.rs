@@ -21,8 +21,8 @@ fn joining(peers: &[NodeId], secret: Option<Secret>) -> Joining {
     Joining { peers: peers.to_vec(), secret }
 }
 
-fn seat(cluster: &Cluster, on: NodeId, node: NodeId) -> Option<CurrentRole> {
-    cluster.client(on).read(|state| state.members().known(node).and_then(|known| known.seat))
+fn set_raft_members(cluster: &Cluster, on: NodeId, node: NodeId) -> Option<CurrentRole> {
+    cluster.client(on).read(|state| state.members().known(node).and_then(|known| known.current_role))
 }
 
 async fn change(cluster: &Cluster, on: NodeId, change: Change) -> Result<bool, MembershipError> {
@@ -48,7 +48,7 @@ async fn an_invitation_admits_one_node_as_a_voter() {
     assert_eq!(token.to_string().parse(), Ok(token.clone()));
     let (newcomer, other) = (PeerId([4; 32]), PeerId([5; 32]));
     cluster.start_joining(newcomer, joining(&[follower], Some(token.secret))).await.unwrap();
-    wait_until("the node votes", || seat(&cluster, newcomer, newcomer) == Some(CurrentRole::Voter)).await;
+    wait_until("the node votes", || set_raft_members(&cluster, newcomer, newcomer) == Some(CurrentRole::Voter)).await;
     cluster.converge().await;
     assert!(cluster.client(newcomer).read(|state| (0..50).all(|n| has(state, n))));
 
@@ -64,7 +64,7 @@ async fn an_invitation_admits_one_node_as_a_voter() {
         cluster.kill(other).await;
     }
     assert!(cluster.hub.penalties(other) >= 2, "wrong tokens count against the sender");
-    assert_eq!(seat(&cluster, leader, other), None);
+    assert_eq!(set_raft_members(&cluster, leader, other), None);
     cluster.shutdown().await;
 }
 
@@ -79,17 +79,17 @@ async fn a_new_node_gets_a_snapshot_before_it_becomes_a_voter() {
     wait_until("the log has lost its beginning", || client.status().purged > 0).await;
     let (newcomer, token) = (PeerId([2; 32]), token(&cluster, leader, true).await);
     cluster.start_joining(newcomer, joining(&[leader], Some(token.secret))).await.unwrap();
-    wait_until("the node votes", || seat(&cluster, newcomer, newcomer) == Some(CurrentRole::Voter)).await;
+    wait_until("the node votes", || set_raft_members(&cluster, newcomer, newcomer) == Some(CurrentRole::Voter)).await;
     assert!(cluster.hub.carried::<SnapshotEnd>() > 0, "the voter got no snapshot");
     assert!(cluster.client(newcomer).read(|state| (0..50).all(|n| has(state, n))));
 
     // A learner that lacks more is not promoted yet, because commits would wait for it as a voter.
     wait_until("the learner lacks few enough entries to be promoted", || {
-        let mut seen = client.core.metrics();
+        let mut seen = client.context.metrics();
         let matched = seen.replication.as_ref().unwrap()[&newcomer].unwrap().index;
         let mut ready = |lacks: u64| {
             seen.last_log_index = Some(matched + lacks);
-            is_ready(&client.core, &seen, newcomer)
+            is_ready(&client.context, &seen, newcomer)
         };
         ready(CLOSE) && !ready(CLOSE + 1)
     })
@@ -126,10 +126,10 @@ async fn learners_are_promoted_demoted_and_removed_only_on_request() {
     let token = token(&cluster, leader, false).await;
     cluster.start_joining(learner, joining(&[leader], Some(token.secret))).await.unwrap();
     wait_until("the node follows the leader", || cluster.client(learner).status().ready).await;
-    assert_eq!(seat(&cluster, leader, learner), Some(CurrentRole::Learner));
+    assert_eq!(set_raft_members(&cluster, leader, learner), Some(CurrentRole::Learner));
     for (voter, wanted) in [(true, CurrentRole::Voter), (false, CurrentRole::Learner)] {
         assert_eq!(change(&cluster, follower, Change::SetVoter { node: learner, voter }).await, Ok(true));
-        assert_eq!(seat(&cluster, leader, learner), Some(wanted));
+        assert_eq!(set_raft_members(&cluster, leader, learner), Some(wanted));
     }
     assert_eq!(change(&cluster, follower, Change::Remove { node: learner }).await, Ok(true));
     assert_eq!(
@@ -170,7 +170,7 @@ async fn a_member_that_believes_to_be_removed_recovers_when_it_hears_the_leader(
     cluster.kill(follower).await;
     cluster.start(follower).await.unwrap();
     let client = cluster.client(follower);
-    client.core.removed.store(true, Ordering::Release);
+    client.context.removed.store(true, Ordering::Release);
     wait_until("the node is a member again", || !client.status().removed && client.status().ready).await;
     client.submit(submission(1), LIMIT).await.unwrap().1.unwrap();
     cluster.shutdown().await;
@@ -234,7 +234,7 @@ async fn fatal_changes_are_refused_and_risky_ones_need_force() {
     let denied = demote(others[1], false).await.unwrap().unwrap_err();
     assert_eq!(denied.code(), "needs_force", "{denied}");
     assert!(demote(others[1], true).await.unwrap().unwrap().settled);
-    assert_eq!(seat(&cluster, leader, others[1]), Some(CurrentRole::Learner));
+    assert_eq!(set_raft_members(&cluster, leader, others[1]), Some(CurrentRole::Learner));
     cluster.shutdown().await;
 }
 
@@ -309,13 +309,13 @@ async fn a_restarted_node_follows_a_leader_that_joined_meanwhile() {
     cluster.kill(away).await;
     let (newcomer, token) = (PeerId([4; 32]), token(&cluster, leader, true).await);
     cluster.start_joining(newcomer, joining(&[leader], Some(token.secret))).await.unwrap();
-    wait_until("the node votes", || seat(&cluster, leader, newcomer) == Some(CurrentRole::Voter)).await;
+    wait_until("the node votes", || set_raft_members(&cluster, leader, newcomer) == Some(CurrentRole::Voter)).await;
     cluster.client(leader).transfer_leadership(Some(newcomer), LIMIT).await.unwrap();
     cluster.client(newcomer).submit(submission(1), LIMIT).await.unwrap().1.unwrap();
 
     cluster.start(away).await.unwrap();
     wait_until("the node follows the leader", || cluster.client(away).status().ready).await;
-    assert_eq!(seat(&cluster, away, newcomer), Some(CurrentRole::Voter));
+    assert_eq!(set_raft_members(&cluster, away, newcomer), Some(CurrentRole::Voter));
     // The new voter counts: without it, there would be no majority of the four.
     let third = cluster.ids.iter().copied().find(|id| ![leader, away].contains(id)).unwrap();
     cluster.kill(third).await;
@@ -337,13 +337,13 @@ async fn a_removed_and_wiped_node_is_refused_with_advice() {
     let token = token(&cluster, leader, true).await;
     cluster.start_joining(wiped, joining(&[leader], Some(token.secret))).await.unwrap();
     let failed = tokio::time::timeout(LIMIT, cluster.raft(wiped).failed()).await.unwrap();
-    assert!(matches!(&failed, Error::Amnesiac(why) if why.contains("cluster invite")), "{failed}");
-    assert_eq!(seat(&cluster, leader, wiped), None);
+    assert!(matches!(&failed, Error::LostData(why) if why.contains("cluster invite")), "{failed}");
+    assert_eq!(set_raft_members(&cluster, leader, wiped), None);
 
     // With a new identity, the same token is valid.
     let fresh = PeerId([8; 32]);
     cluster.start_joining(fresh, joining(&[leader], Some(token.secret))).await.unwrap();
-    wait_until("the node votes", || seat(&cluster, fresh, fresh) == Some(CurrentRole::Voter)).await;
+    wait_until("the node votes", || set_raft_members(&cluster, fresh, fresh) == Some(CurrentRole::Voter)).await;
     cluster.shutdown().await;
 }
 
@@ -354,10 +354,10 @@ async fn a_node_waits_without_an_invitation_until_it_is_added() {
     let waiting = PeerId([2; 32]);
     cluster.start_joining(waiting, joining(&[leader], None)).await.unwrap();
     wait_until("the node has sent join requests", || cluster.hub.carried::<JoinRequest>() > 1).await;
-    assert_eq!(seat(&cluster, leader, waiting), None);
+    assert_eq!(set_raft_members(&cluster, leader, waiting), None);
     let address = format!("/memory/2/p2p/{waiting}");
     change(&cluster, leader, Change::Add { node: waiting, address, voter: true }).await.unwrap();
-    wait_until("the node votes", || seat(&cluster, waiting, waiting) == Some(CurrentRole::Voter)).await;
+    wait_until("the node votes", || set_raft_members(&cluster, waiting, waiting) == Some(CurrentRole::Voter)).await;
     cluster.shutdown().await;
 }
 
@@ -375,7 +375,7 @@ async fn a_join_survives_a_lost_answer_and_a_new_leader() {
     .await;
     cluster.kill(leader).await;
     cluster.hub.heal();
-    wait_until("the node votes", || seat(&cluster, newcomer, newcomer) == Some(CurrentRole::Voter)).await;
+    wait_until("the node votes", || set_raft_members(&cluster, newcomer, newcomer) == Some(CurrentRole::Voter)).await;
     cluster.client(newcomer).submit(submission(7), LIMIT).await.unwrap().1.unwrap();
     cluster.shutdown().await;
 }
@@ -388,11 +388,17 @@ async fn the_autopilot_replaces_a_dead_voter_by_a_learner() {
     let token = token(&cluster, leader, false).await;
     let learner = PeerId([4; 32]);
     cluster.start_joining(learner, joining(&[leader], Some(token.secret))).await.unwrap();
-    wait_until("the node follows the leader", || seat(&cluster, learner, learner) == Some(CurrentRole::Learner)).await;
+    wait_until("the node follows the leader", || {
+        set_raft_members(&cluster, learner, learner) == Some(CurrentRole::Learner)
+    })
+    .await;
     let dead = cluster.follower().await;
     cluster.kill(dead).await;
-    wait_until("the learner votes", || seat(&cluster, learner, learner) == Some(CurrentRole::Voter)).await;
-    wait_until("the dead voter is a learner", || seat(&cluster, learner, dead) == Some(CurrentRole::Learner)).await;
+    wait_until("the learner votes", || set_raft_members(&cluster, learner, learner) == Some(CurrentRole::Voter)).await;
+    wait_until("the dead voter is a learner", || {
+        set_raft_members(&cluster, learner, dead) == Some(CurrentRole::Learner)
+    })
+    .await;
     cluster.shutdown().await;
 }
 

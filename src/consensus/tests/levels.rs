@@ -124,7 +124,7 @@ async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
     for n in 0..50 {
         cluster.client(leader).submit(submission(n), LIMIT).await.unwrap().1.unwrap();
     }
-    let raft = &cluster.client(leader).core.raft;
+    let raft = &cluster.client(leader).context.raft;
     raft.trigger().snapshot().await.unwrap();
     wait_until("a snapshot", || cluster.client(leader).status().snapshot > 50).await;
     raft.trigger().purge_log(cluster.client(leader).status().snapshot).await.unwrap();

@@ -19,7 +19,7 @@ async fn a_wiped_node_is_refused_with_a_reason() {
 
     cluster.start(wiped).await.unwrap();
     let failed = tokio::time::timeout(LIMIT, cluster.raft(wiped).failed()).await.unwrap();
-    assert!(matches!(failed, Error::Amnesiac(_)), "{failed:?}");
+    assert!(matches!(failed, Error::LostData(_)), "{failed:?}");
     let message = failed.to_string();
     assert!(message.contains(&wiped.to_string()) && message.contains("Restore the original directory"), "{message}");
     assert_eq!(cluster.client(wiped).status().last_log, 0, "the refused node got log entries");

@@ -108,7 +108,7 @@ async fn a_recovered_node_continues_alone_and_the_others_stop() {
     }
     for id in &others {
         let failed = tokio::time::timeout(LIMIT, cluster.raft(*id).failed()).await.unwrap();
-        assert!(matches!(&failed, Error::Amnesiac(why) if why.contains("was recovered")), "{failed:?}");
+        assert!(matches!(&failed, Error::LostData(why) if why.contains("was recovered")), "{failed:?}");
         cluster.kill(*id).await;
     }
     client.submit(submission(61), LIMIT).await.unwrap().1.unwrap();

@@ -14,9 +14,9 @@ async fn leased() -> Cluster {
     Cluster::with(3, Options { lease_reads: true, ..options() }).await
 }
 
-async fn lease_is_held(core: &NodeContext, wanted: bool) {
+async fn lease_is_held(context: &NodeContext, wanted: bool) {
     let begun = clock::instant();
-    while linearizable_read::lease_index(core).await.is_ok() != wanted {
+    while linearizable_read::lease_index(context).await.is_ok() != wanted {
         assert!(begun.elapsed() < LIMIT, "wrong state of the lease: {}", !wanted);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -78,21 +78,21 @@ async fn lease_reads_need_no_quorum_and_end_with_the_lease() {
         cluster.client(id).wait_linearizable_by_lease(LIMIT).await.unwrap();
         assert!(cluster.client(id).read(|state| has(state, n)), "{id}");
     }
-    let core = cluster.client(leader).core;
-    lease_is_held(&core, true).await;
+    let context = cluster.client(leader).context;
+    lease_is_held(&context, true).await;
 
     cluster.hub.isolate([leader]);
     let lost = clock::instant();
-    lease_is_held(&core, false).await;
+    lease_is_held(&context, false).await;
     println!("the lease expired at most {:?} after the last answer", lost.elapsed());
-    assert!(lost.elapsed() < core.options.lease() + Duration::from_secs(5));
+    assert!(lost.elapsed() < context.options.lease() + Duration::from_secs(5));
     let others = cluster.ids.iter().copied().filter(|id| *id != leader);
     let leads = |id| cluster.client(id).status().role == Role::Leader;
     wait_until("another node leads", || others.clone().any(leads)).await;
-    assert!(linearizable_read::lease_index(&core).await.is_err(), "two leaders hold a lease");
+    assert!(linearizable_read::lease_index(&context).await.is_err(), "two leaders hold a lease");
     let refused = cluster.client(leader).wait_linearizable_by_lease(Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(refused, Error::NoLeader | Error::Timeout), "{refused}");
-    drop(core);
+    drop(context);
     cluster.shutdown().await;
 }
 
@@ -100,13 +100,13 @@ async fn lease_reads_need_no_quorum_and_end_with_the_lease() {
 async fn lease_reads_are_refused_when_disabled() {
     let cluster = Cluster::new(1).await;
     let (leader, _) = cluster.leader().await;
-    let core = cluster.client(leader).core;
-    assert!(linearizable_read::lease_index(&core).await.is_err());
+    let context = cluster.client(leader).context;
+    assert!(linearizable_read::lease_index(&context).await.is_err());
     assert!(
         cluster.client(leader).wait_linearizable_by_lease(LIMIT).await.is_ok(),
         "without a lease, a quorum confirms the read"
     );
-    drop(core);
+    drop(context);
     cluster.shutdown().await;
 }
 

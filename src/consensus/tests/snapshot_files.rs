@@ -110,8 +110,8 @@ async fn a_follower_refuses_an_unreadable_snapshot_and_continues() {
     cluster.converge().await;
     let client = cluster.client(follower);
     let too_long = SnapshotBegin { transfer: 1, meta: meta(900), length: 1_001 };
-    client.core.receiver.begin(leader, too_long, 1_000).await.unwrap_err();
-    let vote = cluster.client(leader).core.raft.metrics().borrow_watched().vote;
+    client.context.receiver.begin(leader, too_long, 1_000).await.unwrap_err();
+    let vote = cluster.client(leader).context.raft.metrics().borrow_watched().vote;
 
     let dir = tempfile::tempdir().unwrap();
     let written = Directory::open(dir.path()).unwrap().write(&meta(900), &State::default()).unwrap();
@@ -119,16 +119,16 @@ async fn a_follower_refuses_an_unreadable_snapshot_and_continues() {
     make_foreign(&written.path);
     let other_format = fs::read(&written.path).unwrap();
     for (meta, bytes) in [(meta(900), other_format), (meta(901), other_meta), (meta(900), b"nonsense".repeat(100))] {
-        let receiver = &client.core.receiver;
+        let receiver = &client.context.receiver;
         let (transfer, length) = (rand::random(), bytes.len() as u64);
         receiver.begin(leader, SnapshotBegin { transfer, meta, length }, length).await.unwrap();
         let hash = blake3::hash(&bytes).into();
         receiver.chunk(leader, SnapshotChunk { transfer, offset: 0, bytes: Blob(bytes.into()) }).await.unwrap();
-        let refused = install::end(&client.core, leader, SnapshotEnd { transfer, vote, hash }).await;
+        let refused = install::end(&client.context, leader, SnapshotEnd { transfer, vote, hash }).await;
         assert!(matches!(refused, Err(Error::Setup(_))), "{refused:?}");
         client.submit(submission(length), LIMIT).await.unwrap().1.unwrap();
     }
-    assert!(client.core.failure.borrow().is_none());
+    assert!(client.context.failure.borrow().is_none());
     cluster.converge().await;
     cluster.shutdown().await;
 }
@@ -140,8 +140,8 @@ async fn an_interrupted_snapshot_transfer_resumes_with_any_leader() {
     let follower = cluster.follower().await;
     let other = cluster.ids.iter().copied().find(|id| *id != leader && *id != follower).unwrap();
     let client = cluster.client(follower);
-    let vote = cluster.client(leader).core.raft.metrics().borrow_watched().vote;
-    let receiver = &client.core.receiver;
+    let vote = cluster.client(leader).context.raft.metrics().borrow_watched().vote;
+    let receiver = &client.context.receiver;
     let bytes: Vec<u8> = (0..1_000u32).map(|n| (n % 251) as u8).collect();
     let begin = |transfer, index| SnapshotBegin { transfer, meta: meta(index), length: 1_000 };
     let chunk = |transfer, from: usize, to: usize| {
@@ -157,7 +157,7 @@ async fn an_interrupted_snapshot_transfer_resumes_with_any_leader() {
     receiver.chunk(other, chunk(2, 400, 1_000)).await.unwrap();
     // Only the checksum of the whole file shows whether it was the same snapshot. If not, the transfer starts again.
     let end = SnapshotEnd { transfer: 2, vote, hash: [0; 32] };
-    install::end(&client.core, other, end).await.unwrap_err();
+    install::end(&client.context, other, end).await.unwrap_err();
     assert_eq!(receiver.begin(other, begin(3, 900), 1_000).await.unwrap(), 0);
     receiver.chunk(other, chunk(3, 0, 400)).await.unwrap();
     assert_eq!(

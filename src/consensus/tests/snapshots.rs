@@ -116,7 +116,7 @@ async fn a_slow_follower_does_not_prevent_purging_of_the_log() {
     for n in 0..12 {
         client.submit(submission_of(n, 900 << 10), LIMIT).await.unwrap().1.unwrap();
     }
-    wait_until("a short log", || client.core.log.stored_bytes() < 4 << 20).await;
+    wait_until("a short log", || client.context.log.stored_bytes() < 4 << 20).await;
 
     cluster.hub.heal();
     cluster.converge().await;
@@ -159,8 +159,9 @@ async fn a_late_member_gets_a_new_snapshot(place: impl Fn(usize) -> usize) {
     cluster.converge().await;
     assert!(cluster.client(late).read(|state| (0..120).all(|n| has(state, n))));
     assert!(newest.with_extension("damaged").exists(), "the damaged snapshot must be kept for inspection");
-    assert!(client.core.failure.borrow().is_none());
-    wait_until("the leader reports no damaged snapshot any more", || client.core.snapshots.problem().is_none()).await;
+    assert!(client.context.failure.borrow().is_none());
+    wait_until("the leader reports no damaged snapshot any more", || client.context.snapshots.problem().is_none())
+        .await;
     cluster.shutdown().await;
 }
 
@@ -200,7 +201,7 @@ async fn large_entries_are_not_kept_behind_a_snapshot() {
     for n in 0..40 {
         client.submit(submission_of(n, 200 << 10), LIMIT).await.unwrap().1.unwrap();
     }
-    let log = client.core.log.clone();
+    let log = client.context.log.clone();
     wait_until("a short log", || client.status().purged > 0 && log.stored_bytes() < 5 << 20).await;
 
     // Later entries are never returned in place of purged ones. For a replication that reads too late, an error would

@@ -81,7 +81,7 @@ async fn commands_keep_their_order_across_log_entries() {
     let cluster = Cluster::with(3, crate::consensus::Options { inflight: 300, ..steady() }).await;
     let follower = cluster.client(cluster.follower().await);
     // The leader's own commands about the members share the proposal queue, so wait until they are done.
-    let noted = || follower.read(|state| state.members().seated().all(|(_, known)| known.incarnation.is_some()));
+    let noted = || follower.read(|state| state.members().raft_members().all(|(_, known)| known.incarnation.is_some()));
     wait_until("all members are recorded", noted).await;
     let commands = (0..1_000).map(submission).collect();
     let committed = follower.submit_many(commands, LIMIT).await.unwrap();

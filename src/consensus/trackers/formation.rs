@@ -2,12 +2,12 @@
 
 use parking_lot::Mutex;
 
-use crate::consensus::membership::formation_rules::Stance;
+use crate::consensus::membership::formation_rules::FormationState;
 
 #[derive(Default)]
 pub(in crate::consensus) struct Progress {
     /// `None` until it is certain that this node is new: a member must never answer like a new node.
-    pub stance: Mutex<Option<Stance>>,
+    pub formation_state: Mutex<Option<FormationState>>,
     /// The reason why this node still waits, in words for the operator.
     pub waiting: Mutex<Option<String>>,
 }

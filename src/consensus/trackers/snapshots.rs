@@ -12,50 +12,50 @@ const GO_ON_LIMIT: Duration = Duration::from_secs(10);
 
 /// Failures to write or read snapshots, until the next one is written or installed.
 #[derive(Default)]
-pub(in crate::consensus) struct Snapshots(Mutex<Troubles>);
+pub(in crate::consensus) struct Snapshots(Mutex<Failures>);
 
 #[derive(Default)]
-struct Troubles {
+struct Failures {
     unwritten: Option<String>,
     damaged: Option<String>,
     succeeded: Option<Instant>,
 }
 
 impl Snapshots {
-    fn troubles(&self) -> MutexGuard<'_, Troubles> {
+    fn failures(&self) -> MutexGuard<'_, Failures> {
         self.0.lock()
     }
 
     /// Records that no snapshot can be written.
     pub fn mark_failed(&self, why: impl Into<String>) {
-        self.troubles().unwritten = Some(why.into());
+        self.failures().unwritten = Some(why.into());
     }
 
     /// Records that the newest snapshot, as of `since`, can not be read: none is sent until there is another. False
     /// if that was known, or a new snapshot was written meanwhile.
     pub fn mark_damaged(&self, since: Instant, error: &io::Error) -> bool {
-        let mut troubles = self.troubles();
-        let news = troubles.damaged.is_none() && troubles.succeeded.is_none_or(|at| at < since);
+        let mut failures = self.failures();
+        let news = failures.damaged.is_none() && failures.succeeded.is_none_or(|at| at < since);
         if news {
-            troubles.damaged = Some(format!("the newest snapshot is damaged: {error}"));
+            failures.damaged = Some(format!("the newest snapshot is damaged: {error}"));
         }
         news
     }
 
     /// Records that there is a new snapshot.
     pub fn mark_written(&self) {
-        *self.troubles() = Troubles { succeeded: Some(clock::instant()), ..Troubles::default() };
+        *self.failures() = Failures { succeeded: Some(clock::instant()), ..Failures::default() };
     }
 
     /// Why no snapshot can be sent.
     pub fn damaged(&self) -> Option<String> {
-        self.troubles().damaged.clone()
+        self.failures().damaged.clone()
     }
 
     /// Why this node should not lead.
     pub fn problem(&self) -> Option<String> {
-        let troubles = self.troubles();
-        troubles.damaged.as_ref().or(troubles.unwritten.as_ref()).cloned()
+        let failures = self.failures();
+        failures.damaged.as_ref().or(failures.unwritten.as_ref()).cloned()
     }
 }
 

@@ -44,12 +44,12 @@ impl Step<'_> {
             worker: outcome.map(|outcome| outcome.worker).or(worker),
             submitted_at: job.submitted_at,
             ended_at: self.state.now,
-            result: self.brought(job),
+            result: self.result_summary(job),
             error: error(job),
         })
     }
 
-    fn brought(&self, job: &Job) -> Option<ResultSummary> {
+    fn result_summary(&self, job: &Job) -> Option<ResultSummary> {
         let outcome = job.outcome.as_ref()?;
         let output = self.state.outputs.get(&job.id).filter(|output| output.len() <= OUTPUT_MAX);
         Some(ResultSummary {

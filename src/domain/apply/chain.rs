@@ -20,7 +20,7 @@ impl Step<'_> {
     pub(super) fn chain(&mut self, act: &ChainCommand) -> Reply {
         self.touched.chain = true;
         match act {
-            ChainCommand::RaiseEpoch { site, least } => self.raise_epoch(site, *least),
+            ChainCommand::RaiseEpoch { target, least } => self.raise_epoch(target, *least),
             ChainCommand::Prepare { transaction, through } => self.prepare(transaction, *through),
             ChainCommand::Skip { through } => self.plan_through(*through),
             ChainCommand::Landed { nonce, landed } => self.landed(*nonce, landed),
@@ -30,7 +30,7 @@ impl Step<'_> {
             ChainCommand::Park { parked, through } => self.park(parked, *through),
             ChainCommand::Retry { seq } => self.retry_parked(*seq),
             ChainCommand::Drop { seq } => self.drop_parked(*seq),
-            ChainCommand::Reset { site } => self.reset_chain(site),
+            ChainCommand::Reset { target } => self.reset_chain(target),
             ChainCommand::Followed { from, to, arrivals, payments } => self.followed(*from, *to, arrivals, payments),
             ChainCommand::Rewind { to } => self.rewind(*to),
             ChainCommand::AcceptedL1 { blocks } => self.accepted_l1(blocks),
@@ -39,13 +39,13 @@ impl Step<'_> {
         }
     }
 
-    fn raise_epoch(&mut self, site: &SettlementTarget, least: u64) -> Reply {
-        match self.state.chain.site() {
-            Some(known) if known == site => {}
+    fn raise_epoch(&mut self, target: &SettlementTarget, least: u64) -> Reply {
+        match self.state.chain.target() {
+            Some(known) if known == target => {}
             // Nothing was read from the earlier target.
-            Some(_) if self.state.chain.is_blank() => self.state.chain.counters.switch_to(site),
-            Some(known) => return Err(other_chain(known, site)),
-            None => self.state.chain.counters.site = Some(site.clone()),
+            Some(_) if self.state.chain.is_blank() => self.state.chain.counters.switch_to(target),
+            Some(known) => return Err(other_chain(known, target)),
+            None => self.state.chain.counters.target = Some(target.clone()),
         }
         if self.state.journal.cursor(Sink::Chain).is_none() {
             let begin = self.state.journal.first_seq().saturating_sub(1).max(self.state.chain.counters.planned);
@@ -86,7 +86,7 @@ impl Step<'_> {
         slot.tries.push(transaction.clone());
         self.state.chain.tracked.insert(nonce, Arc::new(slot));
         self.link(transaction);
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     fn track_nonce(&mut self, transaction: &Transaction, through: u64) -> Reply {
@@ -243,8 +243,8 @@ impl Step<'_> {
 }
 
 fn other_chain(known: &SettlementTarget, found: &SettlementTarget) -> Rejection {
-    let show = |site: &SettlementTarget| {
-        format!("contract {} by account {} on {}", site.contract, site.account, name(site.chain_id))
+    let show = |target: &SettlementTarget| {
+        format!("contract {} by account {} on {}", target.contract, target.account, name(target.chain_id))
     };
     Rejection::OtherChain { known: show(known), found: show(found) }
 }

@@ -1,7 +1,7 @@
 //! Runs whose worker went offline.
 //!
 //! When a worker goes offline, its jobs are offered to others at once. A run that it had started stays as a
-//! disconnected run ([`Run::is_adrift`]) until another worker is awarded its place, its lease expires, or the job
+//! disconnected run ([`Run::is_disconnected`]) until another worker is awarded its place, its lease expires, or the job
 //! ends. If the worker returns before that, it continues the same attempt, and its result counts. So a short
 //! network failure costs nothing if no other worker took over.
 //!
@@ -31,7 +31,7 @@ impl Step<'_> {
 
     /// Continues a disconnected run, after its worker has reported.
     pub(super) fn reconnect_run(&mut self, id: JobId, attempt: u32) -> Result<(), Rejection> {
-        if !self.job(id)?.run(attempt).is_some_and(Run::is_adrift) {
+        if !self.job(id)?.run(attempt).is_some_and(Run::is_disconnected) {
             return Ok(());
         }
         let regained = self.transition(id, Some(attempt), Cause::Started, |job| {
@@ -52,7 +52,7 @@ impl Step<'_> {
     pub(super) fn free_slot(&mut self, id: JobId) -> Result<(), Rejection> {
         let job = self.job(id)?;
         let full = job.runs.len() >= job.redundancy();
-        let Some(run) = job.runs.iter().find(|run| full && run.is_adrift()) else { return Ok(()) };
+        let Some(run) = job.runs.iter().find(|run| full && run.is_disconnected()) else { return Ok(()) };
         let (attempt, worker) = (run.attempt, run.award.worker);
         self.count_lost(worker, id);
         let lost = self.change(id, |job| {
@@ -64,8 +64,9 @@ impl Step<'_> {
 
     /// Counts disconnected runs as lost when the job or a round ends. Not `speaker`, whose report ended it.
     pub(super) fn drop_disconnected(&mut self, id: JobId, speaker: Option<u32>) -> Result<(), Rejection> {
-        let adrift = self.job(id)?.runs.iter().filter(|run| run.is_adrift() && Some(run.attempt) != speaker);
-        let lost: Vec<WorkerId> = adrift.map(|run| run.award.worker).collect();
+        let disconnected =
+            self.job(id)?.runs.iter().filter(|run| run.is_disconnected() && Some(run.attempt) != speaker);
+        let lost: Vec<WorkerId> = disconnected.map(|run| run.award.worker).collect();
         lost.into_iter().for_each(|worker| self.count_lost(worker, id));
         Ok(())
     }

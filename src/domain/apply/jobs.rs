@@ -11,7 +11,7 @@ use crate::chain::Policy;
 use crate::command::{Applied, Complete, Fail, Rejection, Reply, Submit};
 use crate::fair_queueing::{client, share};
 use crate::ids::{Digest, JobId, Price, WorkerId};
-use crate::index::{Facets, texts};
+use crate::index::{IndexEntries, texts};
 use crate::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::journal::Event;
 use crate::matching::misfits;
@@ -51,7 +51,7 @@ impl Step<'_> {
             self.room_for_client(submit.source, &submit.spec)?;
         }
         let job = self.new_job(submit);
-        self.state.index.change(None, Some(&Facets::of(&job, self.state.now)), &mut self.state.shares);
+        self.state.index.change(None, Some(&IndexEntries::of(&job, self.state.now)), &mut self.state.shares);
         self.state.jobs.insert(id, Arc::new(job));
         if let Some(payload) = &submit.payload {
             self.state.payloads.insert(id, Arc::from(payload.as_slice()));
@@ -310,7 +310,7 @@ impl Step<'_> {
         let compared = job.spec.redundancy > 1;
         let failures = job.failures.saturating_add(1);
         let delay = retry_delay_ms(&job.spec.retry, fail.job, rounds(job, failures));
-        let hopeless = !fail.retryable && self.is_hopeless(job, fail.worker);
+        let hopeless = !fail.retryable && self.fails_permanently(job, fail.worker);
         let more = !hopeless && failures < job.failures_max();
         let cause = if more && fail.retryable { Cause::Retry } else { Cause::Failed };
         let error = JobError { code: fail.code.clone(), detail: cut(&fail.detail) };

@@ -16,14 +16,19 @@ impl State {
     }
 
     /// Sets the members of a new cluster that starts from this state.
-    pub fn reseat(&mut self, voters: &BTreeSet<NodeId>, nodes: &BTreeMap<NodeId, String>) {
-        self.members.seat(std::slice::from_ref(voters), nodes, self.now);
+    pub fn reset_raft_members(&mut self, voters: &BTreeSet<NodeId>, nodes: &BTreeMap<NodeId, String>) {
+        self.members.set_raft_members(std::slice::from_ref(voters), nodes, self.now);
     }
 
     /// Takes over a new membership from Raft: each set of voters (two while it changes), and all nodes with the
     /// addresses they were admitted with.
-    pub fn seat(&mut self, position: Position, configs: &[BTreeSet<NodeId>], nodes: &BTreeMap<NodeId, String>) {
-        self.members.seat(configs, nodes, self.now);
+    pub fn set_raft_members(
+        &mut self,
+        position: Position,
+        configs: &[BTreeSet<NodeId>],
+        nodes: &BTreeMap<NodeId, String>,
+    ) {
+        self.members.set_raft_members(configs, nodes, self.now);
         let touched = Touched { members: true, ..Touched::default() };
         self.advance(position, Timestamp::default(), &touched, &[]);
     }

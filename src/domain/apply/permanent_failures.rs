@@ -40,7 +40,7 @@ impl Job {
 
 impl Step<'_> {
     /// Whether the job fails for good when `worker` gives it up.
-    pub(super) fn is_hopeless(&self, job: &Job, worker: WorkerId) -> bool {
+    pub(super) fn fails_permanently(&self, job: &Job, worker: WorkerId) -> bool {
         let may_try = |other: &Arc<Worker>| {
             other.id != worker
                 && state_without_load(other) == WorkerState::Online

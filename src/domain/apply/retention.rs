@@ -4,7 +4,7 @@ use super::Step;
 use crate::archive::{Archived, Retain, seal};
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
-use crate::index::Facets;
+use crate::index::IndexEntries;
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -30,7 +30,7 @@ impl Step<'_> {
     fn take(&mut self, id: JobId, segment: u64) -> Option<Archived> {
         let State { limits, jobs, payloads, outputs, retired, index, shares, now, chain, .. } = &mut *self.state;
         let job = jobs.remove(&id)?;
-        index.change(Some(&Facets::of(&job, *now)), None, shares);
+        index.change(Some(&IndexEntries::of(&job, *now)), None, shares);
         retired.add(id, job.fingerprint, segment, limits.retired);
         let settlement = chain.settlement(id).cloned();
         chain.forget(id);

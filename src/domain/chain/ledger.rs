@@ -55,7 +55,7 @@ pub(crate) fn counts_on_l1(job: &Job) -> bool {
 /// Counters and positions of settlement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainCounters {
-    pub site: Option<SettlementTarget>,
+    pub target: Option<SettlementTarget>,
     pub epoch: u64,
     /// Position of planning in the journal. Stays known if the sink is forgotten.
     pub planned: u64,
@@ -73,8 +73,8 @@ pub struct ChainCounters {
 
 impl ChainCounters {
     /// Switches to another target: nonces and blocks start anew.
-    pub(crate) fn switch_to(&mut self, site: &SettlementTarget) {
-        self.site = Some(site.clone());
+    pub(crate) fn switch_to(&mut self, target: &SettlementTarget) {
+        self.target = Some(target.clone());
         self.next_nonce = None;
         self.next_block = None;
         self.tail = Vec::new();
@@ -83,8 +83,8 @@ impl ChainCounters {
 
 impl ChainState {
     /// `None` before the first leader with settlement.
-    pub fn site(&self) -> Option<&SettlementTarget> {
-        self.counters.site.as_ref()
+    pub fn target(&self) -> Option<&SettlementTarget> {
+        self.counters.target.as_ref()
     }
 
     /// Whether nothing was ever prepared, parked or read from the chain. Then the target can still be changed

@@ -27,7 +27,7 @@ impl Members {
         let mut target: BTreeSet<NodeId> = BTreeSet::new();
         let mut waiting = false;
         for (node, known) in self.all() {
-            match (known.wish, known.seat) {
+            match (known.desired_role, known.current_role) {
                 (DesiredRole::Voter, Some(CurrentRole::Voter)) => drop(target.insert(node)),
                 (DesiredRole::Voter, Some(CurrentRole::Learner)) if ready(node) => drop(target.insert(node)),
                 // The voter that this learner replaces stays until the learner is ready.
@@ -43,18 +43,22 @@ impl Members {
                 (!target.is_empty()).then_some(Move::HandOver)
             };
         }
-        let unseated = |known: &MemberRecord| known.is_wanted() && known.seat.is_none() && known.incarnation.is_some();
+        let unseated =
+            |known: &MemberRecord| known.is_wanted() && known.current_role.is_none() && known.incarnation.is_some();
         if let Some((node, known)) = self.all().find(|(_, known)| unseated(known)) {
             return Some(Move::Admit { node, address: known.address.to_string() });
         }
-        let leaving =
-            |known: &MemberRecord| known.wish == DesiredRole::Gone && known.seat == Some(CurrentRole::Learner);
+        let leaving = |known: &MemberRecord| {
+            known.desired_role == DesiredRole::Gone && known.current_role == Some(CurrentRole::Learner)
+        };
         self.all().find(|(_, known)| leaving(known)).map(|(node, _)| Move::Drop(node))
     }
 
     /// The other node of a [`super::MembershipCommand::Replace`] that has not happened yet.
     pub(super) fn partner(&self, node: NodeId) -> Option<NodeId> {
-        let swap = |known: &MemberRecord, wish, seat| (known.wish, known.seat) == (wish, Some(seat));
+        let swap = |known: &MemberRecord, desired_role, current_role| {
+            (known.desired_role, known.current_role) == (desired_role, Some(current_role))
+        };
         let goes = self.all().find(|(_, known)| swap(known, DesiredRole::Learner, CurrentRole::Voter))?.0;
         let comes = self.all().find(|(_, known)| swap(known, DesiredRole::Voter, CurrentRole::Learner))?.0;
         match node {
@@ -81,8 +85,8 @@ impl Members {
             return None;
         }
         let gone = voters.into_iter().find(|voter| dead(*voter))?;
-        let learner = |known: &MemberRecord| known.seat == Some(CurrentRole::Learner) && known.is_wanted();
-        let by = self.seated().find(|(node, known)| learner(known) && ready(*node))?;
+        let learner = |known: &MemberRecord| known.current_role == Some(CurrentRole::Learner) && known.is_wanted();
+        let by = self.raft_members().find(|(node, known)| learner(known) && ready(*node))?;
         Some((gone, by.0))
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of archiving, segments and retention.
 
-use super::chain::{Cluster, item, landed, site};
+use super::chain::{Cluster, item, landed, target};
 use super::fixture::{SMALL, bytes, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
 use crate::archive::{Archived, Damage, HEAD, LENGTH_MAX, Retain, SealedSegment, Segment, head, index, record};
@@ -284,7 +284,7 @@ fn memory_is_bounded_even_if_settlement_does_not_finish() {
     let (mut cluster, items) = settling();
     cluster.prepare(5, 50, items).unwrap();
     cluster.0.limits.finished_bytes = 0;
-    cluster.act(ChainCommand::RaiseEpoch { site: site(1), least: 0 }).unwrap();
+    cluster.act(ChainCommand::RaiseEpoch { target: target(1), least: 0 }).unwrap();
     assert_eq!(ids(&archived(&mut cluster.0)), [job(1)]);
 
     // The limit on memory is reached: the oldest jobs are archived although their settlement is not finished.

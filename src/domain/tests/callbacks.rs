@@ -68,9 +68,9 @@ fn a_completed_job_leaves_a_notice_for_its_client() {
         (job(1), JobState::Completed, 1, Some(worker(1)))
     );
     assert_eq!((notice.receiver(), &notice.error), ("a", &None));
-    let brought = notice.result.unwrap();
-    assert_eq!((brought.output_sha256, brought.output_size), (Digest::of(b"out"), 3));
-    assert_eq!(brought.output.as_deref(), Some(&b"out"[..]), "a short output is in the notice");
+    let result_summary = notice.result.unwrap();
+    assert_eq!((result_summary.output_sha256, result_summary.output_size), (Digest::of(b"out"), 3));
+    assert_eq!(result_summary.output.as_deref(), Some(&b"out"[..]), "a short output is in the notice");
 
     let read = reread(&state);
     assert_eq!(read.callbacks(), state.callbacks());
@@ -89,9 +89,12 @@ fn notices_contain_no_long_outputs_and_shortened_errors() {
     }
     apply(&mut state, complete(job(1), 1, worker(1), &vec![7; OUTPUT_MAX + 1])).unwrap();
     apply(&mut state, keep(job(2), 1, worker(1), 1 << 30)).unwrap();
-    let brought: Vec<_> = waiting(&state).into_iter().map(|notice| notice.result.unwrap()).collect();
-    assert!(brought.iter().all(|brought| brought.output.is_none()));
-    assert_eq!(brought.iter().map(|brought| brought.output_size).collect::<Vec<_>>(), [OUTPUT_MAX as u64 + 1, 1 << 30]);
+    let result_summary: Vec<_> = waiting(&state).into_iter().map(|notice| notice.result.unwrap()).collect();
+    assert!(result_summary.iter().all(|result_summary| result_summary.output.is_none()));
+    assert_eq!(
+        result_summary.iter().map(|result_summary| result_summary.output_size).collect::<Vec<_>>(),
+        [OUTPUT_MAX as u64 + 1, 1 << 30]
+    );
     cancelled_at(&mut state, 3, "https://a/x");
     let error = waiting(&state).pop().unwrap().error.unwrap();
     assert_eq!((error.code.as_str(), error.detail.len()), ("cancelled", DETAIL_MAX));

@@ -18,7 +18,7 @@ pub(super) fn felt(n: u64) -> Felt {
     Felt::from(n)
 }
 
-pub(super) fn site(n: u64) -> SettlementTarget {
+pub(super) fn target(n: u64) -> SettlementTarget {
     SettlementTarget { chain_id: Felt::short(b"SN_TEST").unwrap(), contract: felt(n), account: felt(7) }
 }
 
@@ -43,7 +43,7 @@ impl Cluster {
     /// A cluster whose leader has claimed an epoch.
     pub fn new() -> Self {
         let mut cluster = Self(State::within(SMALL));
-        assert_eq!(cluster.act(ChainCommand::RaiseEpoch { site: site(1), least: 0 }), Ok(Applied::Epoch(1)));
+        assert_eq!(cluster.act(ChainCommand::RaiseEpoch { target: target(1), least: 0 }), Ok(Applied::Epoch(1)));
         cluster
     }
 
@@ -99,7 +99,7 @@ fn a_planned_transaction_is_found_by_the_next_leader_and_counted_once() {
     assert_eq!(cluster.0.journal().cursor(Sink::Chain), Some(seq), "the entry was planned");
     assert_eq!(cluster.link(job(1), Stage::Register), Some((felt(50), None)));
     // The leader dies. The next one claims an epoch and finds the transaction in flight.
-    assert_eq!(cluster.act(ChainCommand::RaiseEpoch { site: site(1), least: 9 }), Ok(Applied::Epoch(9)));
+    assert_eq!(cluster.act(ChainCommand::RaiseEpoch { target: target(1), least: 9 }), Ok(Applied::Epoch(9)));
     let (nonce, slot) = cluster.0.chain().pending().next().unwrap();
     assert_eq!((nonce, slot.newest().unwrap().hash, slot.newest().unwrap().epoch), (5, felt(50), 1));
     for _ in 0..2 {
@@ -127,7 +127,7 @@ fn a_journal_entry_is_planned_once() {
 fn a_deposed_leader_cannot_plan_transactions() {
     let mut cluster = Cluster::new();
     let seq = cluster.submit(job(1), Policy::SettleLater);
-    cluster.act(ChainCommand::RaiseEpoch { site: site(1), least: 0 }).unwrap();
+    cluster.act(ChainCommand::RaiseEpoch { target: target(1), least: 0 }).unwrap();
     let old = Box::new(transaction(0, 1, 1, vec![item(seq, job(1), Stage::Register)]));
     let refused = cluster.act(ChainCommand::Prepare { transaction: old, through: seq });
     assert_eq!(refused, Err(Rejection::StaleEpoch { sent: 1, current: 2 }));
@@ -209,7 +209,7 @@ fn a_job_that_waits_for_l1_is_open_when_its_block_is_accepted_there() {
         |cluster: &Cluster| (cluster.0.chain().next_for_l1(None), cluster.0.chain().next_for_l1(Some(block(1))));
     assert_eq!(awaited(&cluster), (Some(block(1)), Some(block(2))), "job 3 does not wait for L1");
 
-    assert_eq!(cluster.act(ChainCommand::AcceptedL1 { blocks: vec![block(1), block(3)] }), Ok(Applied::Booked));
+    assert_eq!(cluster.act(ChainCommand::AcceptedL1 { blocks: vec![block(1), block(3)] }), Ok(Applied::ChainUpdated));
     assert_eq!(waiting(&cluster), [false, true, false]);
     assert_eq!(cluster.link(job(1), Stage::Register), Some((felt(1), Some(Confirmation::AcceptedL1))));
     assert_eq!(cluster.link(job(2), Stage::Register), Some((felt(2), Some(Confirmation::AcceptedL2))));
@@ -233,7 +233,7 @@ fn a_transaction_in_an_abandoned_block_is_not_accepted_with_the_block_that_repla
     assert_eq!(cluster.act(ChainCommand::AcceptedL1 { blocks: vec![block(4)] }), Ok(Applied::Unchanged));
     let again = Landed { block: Some(block(7)), ..landed(4, Confirmation::AcceptedL2, None) };
     cluster.land(4, again).unwrap();
-    assert_eq!(cluster.act(ChainCommand::AcceptedL1 { blocks: vec![block(7)] }), Ok(Applied::Booked));
+    assert_eq!(cluster.act(ChainCommand::AcceptedL1 { blocks: vec![block(7)] }), Ok(Applied::ChainUpdated));
     assert_eq!(cluster.link(job(4), Stage::Register), Some((felt(4), Some(Confirmation::AcceptedL1))));
 }
 
@@ -342,7 +342,7 @@ fn items_of_a_finished_transaction_are_planned_again_once_if_it_vanished() {
     assert_eq!(cluster.act(replan(1)), Ok(Applied::Unchanged), "a tracked one is sent again as it is");
     cluster.act(ChainCommand::Close { nonce: 0 }).unwrap();
     let replies = [2, 1, 1].map(|hash| cluster.act(replan(hash)));
-    assert_eq!(replies, [Applied::Unchanged, Applied::Booked, Applied::Unchanged].map(Ok));
+    assert_eq!(replies, [Applied::Unchanged, Applied::ChainUpdated, Applied::Unchanged].map(Ok));
     assert_eq!((cluster.0.chain().retries_len(), cluster.link(job(1), Stage::Register)), (1, Some((felt(1), None))));
     cluster.act(ChainCommand::ForgetPayees).unwrap();
     assert_eq!(cluster.0.chain().payee(worker(1)), None);
@@ -395,12 +395,12 @@ fn another_contract_is_accepted_only_after_a_reset() {
     let seq = cluster.submit(job(1), Policy::SettleLater);
     cluster.prepare(0, 1, vec![item(seq, job(1), Stage::Register)]).unwrap();
     assert!(matches!(
-        cluster.act(ChainCommand::RaiseEpoch { site: site(2), least: 0 }),
+        cluster.act(ChainCommand::RaiseEpoch { target: target(2), least: 0 }),
         Err(Rejection::OtherChain { .. })
     ));
-    cluster.act(ChainCommand::Reset { site: site(2) }).unwrap();
+    cluster.act(ChainCommand::Reset { target: target(2) }).unwrap();
     assert_eq!(cluster.0.chain().retries_len(), 1, "what was in flight is planned again");
-    assert_eq!(cluster.act(ChainCommand::RaiseEpoch { site: site(2), least: 0 }), Ok(Applied::Epoch(2)));
+    assert_eq!(cluster.act(ChainCommand::RaiseEpoch { target: target(2), least: 0 }), Ok(Applied::Epoch(2)));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 
 use super::access::{create, secret};
 use super::archive::whole;
-use super::chain::{felt, item, site};
+use super::chain::{felt, item, target};
 use super::fixture::{SMALL, bytes, check, job, worker};
 use super::properties::record;
 use crate::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right};
@@ -152,7 +152,7 @@ fn others() -> Vec<Command> {
     ];
     let rules = Rules { completed: 16, lost: -26, ..Rules::default() };
     let accepted = ChainCommand::AcceptedL1 { blocks: vec![Block { number: 7, hash: felt(8) }] };
-    let chain = [ChainCommand::Reset { site: site(1) }, accepted].map(Command::Chain);
+    let chain = [ChainCommand::Reset { target: target(1) }, accepted].map(Command::Chain);
     let one = [Command::RaiseLevel { to: FIRST + 1 }, Command::SetRules(rules)];
     let retain = retain.into_iter().map(Command::Retain);
     members.into_iter().map(Command::Member).chain(retain).chain(chain).chain(one).collect()

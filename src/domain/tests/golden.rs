@@ -331,16 +331,16 @@ impl Story {
 
 /// A run of a job with redundancy: attempt, worker, result or state, and the amount owed.
 fn run_text(job: &Job, run: &Run) -> String {
-    let brought = match run.vote() {
+    let result_summary = match run.vote() {
         Some(Vote::Output(vote)) => format!("{:02x}", vote.output_sha256.0[0]),
         Some(Vote::Failure(error)) => error.code.clone(),
         None if job.state.is_final() => "cancelled".to_owned(),
-        None if run.is_adrift() => "adrift".to_owned(),
+        None if run.is_disconnected() => "adrift".to_owned(),
         None if run.award.started_at.is_some() => "running".to_owned(),
         None => "assigned".to_owned(),
     };
     let owed = job.owed(run).map_or(String::new(), |owed| format!(" owed={owed}"));
-    format!("{}:w{}={brought}{owed}", run.attempt, run.award.worker.0[0])
+    format!("{}:w{}={result_summary}{owed}", run.attempt, run.award.worker.0[0])
 }
 
 fn draft_submit(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {

@@ -41,7 +41,7 @@ fn lost_bids_are_explained_the_cheapest_first() {
     assert_eq!(told.len(), BIDS_MAX);
     assert!(matches!(&told[0].why, Why::Unfit(lack) if lack.requirement == "max_worker_load"), "{:?}", told[0]);
     assert_eq!((told[1].worker, &told[1].why), (worker(3), &Why::NoRoom));
-    assert_eq!((told[2].worker, &told[2].why), (worker(1), &Why::TooDear));
+    assert_eq!((told[2].worker, &told[2].why), (worker(1), &Why::TooExpensive));
     let (at, ceiling) = (Timestamp(0), Some(Price(10)));
     let round = UnplacedRound { at, attempt: 1, ceiling, answers: 30, bids: bids.len(), cheapest: told };
     assert_eq!(round.enough(), Some(Price(12)), "the lowest price above the maximum, of workers that fit");

@@ -88,13 +88,13 @@ fn the_policy_determines_the_winner() {
 #[test]
 fn a_job_may_have_its_own_weights_and_a_preferred_region() {
     let only_price = Weights { price: 1, time: 0, reputation: 0, load: 0, distance: 0 };
-    let mut wish = spec(b"y");
-    wish.requirements.preferred_regions = vec!["eu-north".to_owned()];
+    let mut desired_role = spec(b"y");
+    desired_role.requirements.preferred_regions = vec!["eu-north".to_owned()];
     let mut elsewhere = register(worker(2), 4);
     let Command::RegisterWorker { location, .. } = &mut elsewhere else { unreachable!() };
     location.region = "us-west".to_owned();
     let cheap = JobSpec { weights: Some(only_price), ..spec(b"x") };
-    let jobs = [submit(job(0), cheap, b"x"), submit(job(1), wish, b"y")];
+    let jobs = [submit(job(0), cheap, b"x"), submit(job(1), desired_role, b"y")];
     let state = state([register(worker(1), 4), elsewhere].into_iter().chain(jobs).collect());
     let bids = [bid(0, 1, 100, 0), bid(0, 2, 99, 1_000), bid(1, 1, 100, 0), bid(1, 2, 99, 0)];
     let wins = clear(&state, &bids);

@@ -22,15 +22,15 @@ fn ids(of: &[u8]) -> BTreeSet<NodeId> {
     of.iter().map(|n| id(*n)).collect()
 }
 
-fn seat(members: &mut Members, configs: &[&[u8]], nodes: &[u8]) {
+fn set_raft_members(members: &mut Members, configs: &[&[u8]], nodes: &[u8]) {
     let configs: Vec<_> = configs.iter().map(|voters| ids(voters)).collect();
     let nodes: BTreeMap<_, _> = nodes.iter().map(|n| (id(*n), address(*n))).collect();
-    members.seat(&configs, &nodes, NOW);
+    members.set_raft_members(&configs, &nodes, NOW);
 }
 
 fn cluster(voters: &[u8]) -> Members {
     let mut members = Members::default();
-    seat(&mut members, &[voters], voters);
+    set_raft_members(&mut members, &[voters], voters);
     members
 }
 
@@ -70,14 +70,14 @@ fn a_joining_node_is_a_learner_until_it_is_ready_to_vote() {
     redeem(&mut members, token, 4, 44, NOW).unwrap();
     let next = members.next_move(id(1), |_| true);
     assert_eq!(next, Some(Move::Admit { node: id(4), address: address(4) }));
-    seat(&mut members, &[&[1, 2, 3]], &[1, 2, 3, 4]);
+    set_raft_members(&mut members, &[&[1, 2, 3]], &[1, 2, 3, 4]);
     assert_eq!(members.next_move(id(1), |_| false), None);
     assert_eq!(members.next_move(id(1), |_| true), Some(Move::SetVoters(ids(&[1, 2, 3, 4]))));
     // A leader died during the change.
-    seat(&mut members, &[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4]);
+    set_raft_members(&mut members, &[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4]);
     assert!(members.in_flight().is_some() && !members.is_stable(id(4)));
     assert_eq!(members.next_move(id(2), |_| false), Some(Move::SetVoters(ids(&[1, 2, 3, 4]))));
-    seat(&mut members, &[&[1, 2, 3, 4]], &[1, 2, 3, 4]);
+    set_raft_members(&mut members, &[&[1, 2, 3, 4]], &[1, 2, 3, 4]);
     assert_eq!((members.in_flight(), members.next_move(id(2), |_| true)), (None, None));
 }
 
@@ -87,13 +87,17 @@ fn a_removed_voter_becomes_a_learner_first_and_a_leader_hands_over() {
     members.act(&MembershipCommand::Remove { node: id(3) }, NOW).unwrap();
     assert_eq!(members.next_move(id(3), |_| true), Some(Move::HandOver));
     assert_eq!(members.next_move(id(1), |_| true), Some(Move::SetVoters(ids(&[1, 2]))));
-    seat(&mut members, &[&[1, 2, 3], &[1, 2]], &[1, 2, 3]);
+    set_raft_members(&mut members, &[&[1, 2, 3], &[1, 2]], &[1, 2, 3]);
     assert_eq!(members.next_move(id(3), |_| true), Some(Move::HandOver));
-    seat(&mut members, &[&[1, 2]], &[1, 2, 3]);
+    set_raft_members(&mut members, &[&[1, 2]], &[1, 2, 3]);
     assert_eq!(members.next_move(id(1), |_| true), Some(Move::Drop(id(3))));
-    seat(&mut members, &[&[1, 2]], &[1, 2]);
+    set_raft_members(&mut members, &[&[1, 2]], &[1, 2]);
     assert_eq!(members.next_move(id(1), |_| true), None);
-    assert_eq!(members.known(id(3)).map(|known| known.wish), Some(DesiredRole::Gone), "the removed node is remembered");
+    assert_eq!(
+        members.known(id(3)).map(|known| known.desired_role),
+        Some(DesiredRole::Gone),
+        "the removed node is remembered"
+    );
 }
 
 #[test]
@@ -122,7 +126,7 @@ fn the_last_voter_stays() {
 fn a_node_that_left_the_raft_membership_is_not_added_again() {
     // An operator rebuilt the cluster from one surviving node.
     let mut members = cluster(&[1, 2, 3]);
-    seat(&mut members, &[&[1]], &[1]);
+    set_raft_members(&mut members, &[&[1]], &[1]);
     assert_eq!((members.in_flight(), members.next_move(id(1), |_| true)), (None, None));
     members.act(&MembershipCommand::Met { node: id(2), incarnation: 22 }, NOW).unwrap();
     let token = invite(&mut members, 7, 1_000);
@@ -137,8 +141,8 @@ fn a_node_that_left_the_raft_membership_is_not_added_again() {
 #[test]
 fn a_dead_voter_is_replaced_by_its_stand_in_in_one_change() {
     let mut members = cluster(&[1, 2, 3]);
-    seat(&mut members, &[&[1, 2, 3]], &[1, 2, 3, 4]);
-    assert_eq!(members.known(id(4)).and_then(|known| known.seat), Some(CurrentRole::Learner));
+    set_raft_members(&mut members, &[&[1, 2, 3]], &[1, 2, 3, 4]);
+    assert_eq!(members.known(id(4)).and_then(|known| known.current_role), Some(CurrentRole::Learner));
     assert_eq!(members.replacement(|node| node == id(2), |_| false), None);
     assert_eq!(members.replacement(|node| node != id(1), |_| true), None, "there is no majority for the change");
     assert_eq!(members.replacement(|node| node == id(2), |_| true), Some((id(2), id(4))));
@@ -151,7 +155,7 @@ fn a_dead_voter_is_replaced_by_its_stand_in_in_one_change() {
 fn a_replacement_without_its_stand_in_can_be_ended() {
     let stuck = || {
         let mut members = cluster(&[1, 2, 3]);
-        seat(&mut members, &[&[1, 2, 3]], &[1, 2, 3, 4, 5]);
+        set_raft_members(&mut members, &[&[1, 2, 3]], &[1, 2, 3, 4, 5]);
         members.act(&MembershipCommand::Replace { dead: id(2), by: id(4) }, NOW).unwrap();
         assert_eq!(members.next_move(id(1), |_| false), None);
         assert!(matches!(
@@ -160,7 +164,7 @@ fn a_replacement_without_its_stand_in_can_be_ended() {
         ));
         members
     };
-    let wish = |members: &Members, n| members.known(id(n)).unwrap().wish;
+    let desired_role = |members: &Members, n| members.known(id(n)).unwrap().desired_role;
     let after = |act: MembershipCommand| {
         let mut members = stuck();
         assert_eq!(members.act(&act, NOW), Ok(true), "{act:?}");
@@ -172,7 +176,7 @@ fn a_replacement_without_its_stand_in_can_be_ended() {
         MembershipCommand::SetVoter { node: id(2), voter: true },
     ] {
         let mut members = after(undone);
-        assert_eq!((wish(&members, 2), wish(&members, 4)), (DesiredRole::Voter, DesiredRole::Learner));
+        assert_eq!((desired_role(&members, 2), desired_role(&members, 4)), (DesiredRole::Voter, DesiredRole::Learner));
         assert_eq!(members.in_flight(), None);
         assert_eq!(
             members.act(&MembershipCommand::Replace { dead: id(2), by: id(5) }, NOW),
@@ -182,15 +186,18 @@ fn a_replacement_without_its_stand_in_can_be_ended() {
     }
 
     let members = after(MembershipCommand::Remove { node: id(4) });
-    assert_eq!((wish(&members, 2), members.next_move(id(1), |_| false)), (DesiredRole::Voter, Some(Move::Drop(id(4)))));
+    assert_eq!(
+        (desired_role(&members, 2), members.next_move(id(1), |_| false)),
+        (DesiredRole::Voter, Some(Move::Drop(id(4))))
+    );
 
     let members = after(MembershipCommand::Remove { node: id(2) });
-    assert_eq!(wish(&members, 4), DesiredRole::Learner);
+    assert_eq!(desired_role(&members, 4), DesiredRole::Learner);
     assert_eq!(members.next_move(id(1), |_| false), Some(Move::SetVoters(ids(&[1, 3]))));
 
     // Once Raft has begun the change, it must be completed.
     let mut members = stuck();
-    seat(&mut members, &[&[1, 2, 3], &[1, 3, 4]], &[1, 2, 3, 4, 5]);
+    set_raft_members(&mut members, &[&[1, 2, 3], &[1, 3, 4]], &[1, 2, 3, 4, 5]);
     assert!(matches!(
         members.act(&MembershipCommand::Remove { node: id(4) }, NOW),
         Err(MembershipError::InFlight { .. })
@@ -209,7 +216,7 @@ fn a_pending_removal_can_be_cancelled() {
     assert_eq!((members.in_flight(), members.next_move(id(1), |_| true)), (None, None));
 
     members.act(&MembershipCommand::Remove { node: id(3) }, NOW).unwrap();
-    seat(&mut members, &[&[1, 2]], &[1, 2, 3]);
+    set_raft_members(&mut members, &[&[1, 2]], &[1, 2, 3]);
     assert_eq!(
         members.act(&MembershipCommand::SetVoter { node: id(3), voter: true }, NOW),
         Ok(true),
@@ -218,7 +225,7 @@ fn a_pending_removal_can_be_cancelled() {
     assert_eq!(members.next_move(id(1), |_| true), Some(Move::SetVoters(ids(&[1, 2, 3]))));
 
     members.act(&MembershipCommand::Remove { node: id(3) }, NOW).unwrap();
-    seat(&mut members, &[&[1, 2]], &[1, 2]);
+    set_raft_members(&mut members, &[&[1, 2]], &[1, 2]);
     assert_eq!(
         members.act(&MembershipCommand::SetVoter { node: id(3), voter: true }, NOW),
         Err(MembershipError::NotAMember(id(3)))
@@ -229,7 +236,7 @@ fn a_pending_removal_can_be_cancelled() {
 fn members_and_invitations_are_bounded() {
     let mut members = cluster(&[1]);
     for n in 2..=u8::try_from(MEMBERS_MAX).unwrap() {
-        seat(&mut members, &[&[1]], &(1..=n).collect::<Vec<u8>>());
+        set_raft_members(&mut members, &[&[1]], &(1..=n).collect::<Vec<u8>>());
     }
     let act = MembershipCommand::Add { node: id(200), address: address(200), voter: false };
     assert_eq!(members.act(&act, NOW), Err(MembershipError::Full { limit: MEMBERS_MAX as u64 }));

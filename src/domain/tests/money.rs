@@ -1,6 +1,6 @@
 //! Tests that no money is lost, by a wrong settlement target, prices, or jobs from the contract.
 
-use super::chain::{Cluster, felt, item, landed, site};
+use super::chain::{Cluster, felt, item, landed, target};
 use super::fixture::{SMALL, complete, fail, job, register, spec, submit, worker};
 use crate::auction::{self, Bid, Bidder};
 use crate::chain::{
@@ -14,8 +14,8 @@ use crate::journal::Sink;
 use crate::matching::obstacles;
 use crate::state::State;
 
-fn claim(cluster: &mut Cluster, site: SettlementTarget) -> Reply {
-    cluster.act(ChainCommand::RaiseEpoch { site, least: 0 })
+fn claim(cluster: &mut Cluster, target: SettlementTarget) -> Reply {
+    cluster.act(ChainCommand::RaiseEpoch { target, least: 0 })
 }
 
 fn park(cluster: &mut Cluster, item: Item, code: &str) -> Reply {
@@ -98,9 +98,9 @@ fn ids_of_a_contract_are_forgotten_with_it() {
     park(&mut cluster, payment, "no_payout_address").unwrap();
 
     // Only the account changes: the ids stay valid.
-    cluster.act(ChainCommand::Reset { site: SettlementTarget { account: felt(8), ..site(1) } }).unwrap();
+    cluster.act(ChainCommand::Reset { target: SettlementTarget { account: felt(8), ..target(1) } }).unwrap();
     assert_eq!((theirs(&cluster, 1), cluster.0.chain().parked_len()), (Some(job(1)), 1));
-    cluster.act(ChainCommand::Reset { site: site(2) }).unwrap();
+    cluster.act(ChainCommand::Reset { target: target(2) }).unwrap();
     for n in [1, 2] {
         assert_eq!(theirs(&cluster, n), None);
         assert_eq!(cluster.0.job(job(n)).unwrap().state, JobState::Cancelled, "the job could not be paid");
@@ -134,16 +134,16 @@ fn an_unused_settlement_target_is_replaced_without_a_reset() {
     let seq = cluster.submit(job(1), Policy::SettleLater);
     // The target's blocks were read, but had no events.
     cluster.act(read(10, 20, vec![], vec![])).unwrap();
-    assert_eq!(claim(&mut cluster, site(2)), Ok(Applied::Epoch(2)));
+    assert_eq!(claim(&mut cluster, target(2)), Ok(Applied::Epoch(2)));
     let chain = cluster.0.chain();
-    assert_eq!((chain.site(), chain.next_block(), chain.tail().len()), (Some(&site(2)), None, 0));
-    let back = SettlementTarget { chain_id: felt(9), ..site(1) };
+    assert_eq!((chain.target(), chain.next_block(), chain.tail().len()), (Some(&target(2)), None, 0));
+    let back = SettlementTarget { chain_id: felt(9), ..target(1) };
     assert_eq!(claim(&mut cluster, back.clone()), Ok(Applied::Epoch(3)));
     // Earlier events are settled with the new target.
     assert_eq!(cluster.0.journal().cursor(Sink::Chain), Some(0));
     cluster.prepare(0, 1, vec![item(seq, job(1), Stage::Register)]).unwrap();
-    assert!(matches!(claim(&mut cluster, site(1)), Err(Rejection::OtherChain { .. })));
-    assert_eq!(cluster.0.chain().site(), Some(&back));
+    assert!(matches!(claim(&mut cluster, target(1)), Err(Rejection::OtherChain { .. })));
+    assert_eq!(cluster.0.chain().target(), Some(&back));
 }
 
 /// Changes a cluster, given the journal entry of its first job.
@@ -176,8 +176,8 @@ fn a_settlement_target_in_use_is_not_replaced() {
         let mut cluster = Cluster::new();
         let seq = cluster.submit(job(1), Policy::SettleLater);
         story(&mut cluster, seq);
-        assert!(matches!(claim(&mut cluster, site(2)), Err(Rejection::OtherChain { .. })), "{what}");
-        assert!(claim(&mut cluster, site(1)).is_ok(), "{what}");
+        assert!(matches!(claim(&mut cluster, target(2)), Err(Rejection::OtherChain { .. })), "{what}");
+        assert!(claim(&mut cluster, target(1)).is_ok(), "{what}");
     }
 }
 
@@ -272,9 +272,9 @@ fn jobs_from_the_chain_are_accepted_all_together_or_not_at_all() {
 
     // There is room again: all jobs are accepted. Known jobs need no room.
     cluster.apply(Command::Cancel { job: job(1), reason: String::new() }).unwrap();
-    assert_eq!(cluster.act(all), Ok(Applied::Booked));
+    assert_eq!(cluster.act(all), Ok(Applied::ChainUpdated));
     let chain = cluster.0.chain();
     assert_eq!((chain.totals().arrived, chain.next_block()), (room as u64 + 1, Some(7)));
     assert_eq!(chain.settlement(job(1)).unwrap().paid(), 70);
-    assert_eq!(cluster.act(read(7, 8, many, vec![])), Ok(Applied::Booked), "the same jobs again need no room");
+    assert_eq!(cluster.act(read(7, 8, many, vec![])), Ok(Applied::ChainUpdated), "the same jobs again need no room");
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proptest::prelude::{ProptestConfig, any, prop, proptest};
 
-use super::chain::{felt, item, landed, site, transaction};
+use super::chain::{felt, item, landed, target, transaction};
 use super::fixture::{SMALL, bytes, check, complete, fail, job, register, reread, spec, submit, worker};
 use super::kafka::{letter, partition};
 use crate::apply::Position;
@@ -142,7 +142,7 @@ fn draft_chain(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
     let nonce = nonces.get(usize::from(b) % nonces.len().max(1)).copied().unwrap_or(0);
     let cursor = state.journal().cursor(Sink::Chain).unwrap_or(0);
     Command::Chain(match which % 16 {
-        0 => ChainCommand::RaiseEpoch { site: site(u64::from(a / 250 + 1)), least: u64::from(b % 4) },
+        0 => ChainCommand::RaiseEpoch { target: target(u64::from(a / 250 + 1)), least: u64::from(b % 4) },
         1..=6 => draft_prepare(state, nonce, nudge, a, b),
         7..=9 => {
             let reverted = a.is_multiple_of(3).then_some("('NO_ROOM')");
@@ -168,7 +168,7 @@ fn draft_chain(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
         },
         _ => match a % 4 {
             0 => ChainCommand::Skip { through: cursor + u64::from(b % 4) },
-            1 if b.is_multiple_of(8) => ChainCommand::Reset { site: site(u64::from(b / 128 + 1)) },
+            1 if b.is_multiple_of(8) => ChainCommand::Reset { target: target(u64::from(b / 128 + 1)) },
             1 => ChainCommand::Rewind { to: u64::from(b / 32) },
             2 => ChainCommand::AcceptedL1 { blocks: chain.next_for_l1(None).into_iter().collect() },
             _ => {
@@ -319,12 +319,15 @@ fn random_commands_reach_every_state_and_most_rejections() {
         let mut state = State::within(SMALL);
         for (index, draft) in (1..).zip(&drafts) {
             let record = record(&state, draft);
-            let adrift: Vec<(JobId, u32)> =
-                state.held_runs().filter(|(_, run)| run.is_adrift()).map(|(job, run)| (job.id, run.attempt)).collect();
+            let disconnected: Vec<(JobId, u32)> = state
+                .held_runs()
+                .filter(|(_, run)| run.is_disconnected())
+                .map(|(job, run)| (job.id, run.attempt))
+                .collect();
             let replies = state.apply(position(index), &record);
-            let goes_on = |job: &Job, attempt| job.run(attempt).is_some_and(|run| !run.is_adrift());
+            let goes_on = |job: &Job, attempt| job.run(attempt).is_some_and(|run| !run.is_disconnected());
             let back = |(id, attempt): &&(JobId, u32)| state.job(*id).is_some_and(|job| goes_on(job, *attempt));
-            regained += adrift.iter().filter(back).count();
+            regained += disconnected.iter().filter(back).count();
             voted += usize::from(state.ballots.len() > 0);
             let compared = |job: &&Arc<Job>| job.spec.redundancy > 1 && job.finished_at == Some(state.now());
             elected += state.jobs_after(None).filter(compared).filter(|job| job.outcome.is_some()).count();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::chain::{Cluster, item, landed, site};
+use super::chain::{Cluster, item, landed, target};
 use super::fixture::{bytes, check, complete, fail, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
 use crate::chain::{ChainCommand, Confirmation, Policy, Stage};
@@ -248,7 +248,7 @@ fn jobs_that_an_operator_settled_manually_are_not_settled_again() {
         assert_eq!(state.chain().settlement(job(4)).unwrap().links.len(), 1, "the sent transaction remains known");
         // A leader continues with new jobs.
         let mut next = Cluster(state);
-        next.act(ChainCommand::RaiseEpoch { site: site(1), least: 0 }).unwrap();
+        next.act(ChainCommand::RaiseEpoch { target: target(1), least: 0 }).unwrap();
         let late = next.submit(job(6), Policy::SettleLater);
         next.prepare(6, 61, vec![item(late, job(6), Stage::Register)]).unwrap();
         assert_eq!(next.0.chain().pending().count(), 1);

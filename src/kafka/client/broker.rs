@@ -61,7 +61,7 @@ impl Broker {
     }
 
     /// Executes a command line.
-    pub(crate) fn obey(&self, line: &str) -> Result<(), String> {
-        commands::obey(&self.cluster, line)
+    pub(crate) fn execute(&self, line: &str) -> Result<(), String> {
+        commands::execute(&self.cluster, line)
     }
 }

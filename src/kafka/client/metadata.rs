@@ -14,7 +14,7 @@ use super::context::ClientCallbacks;
 use super::errors;
 use crate::domain::kafka::Partition;
 use crate::kafka::catch_panic::guarded;
-use crate::kafka::{Error, OffsetRange, Survey};
+use crate::kafka::{Error, OffsetRange, TopicState};
 
 /// The maximum number of librdkafka's events that are handled in one call.
 const EVENTS_AT_ONCE: usize = 64;
@@ -31,12 +31,12 @@ pub(super) fn survey(
     consumer: &BaseConsumer<ClientCallbacks>,
     topic: &str,
     deadline: &Deadline,
-) -> Result<Survey, Error> {
+) -> Result<TopicState, Error> {
     let shape = shape(consumer, topic, deadline)?;
     let numbers = shape.partitions.ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
     let cluster_id = cluster_id(consumer.client(), deadline)?;
     let partitions: Vec<_> = numbers.into_iter().map(|number| (topic.to_owned(), number)).collect();
-    Ok(Survey { cluster_id, partitions: marks(consumer, &partitions, deadline)?.ranges })
+    Ok(TopicState { cluster_id, partitions: marks(consumer, &partitions, deadline)?.ranges })
 }
 
 /// Requests a topic's partitions, without creating the topic.

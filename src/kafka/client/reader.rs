@@ -25,7 +25,7 @@ use super::truncation::{self, Epochs};
 use super::{errors, metadata, settings};
 use crate::domain::kafka::{Header, Partition};
 use crate::kafka::catch_panic::guarded;
-use crate::kafka::{Error, HEADERS_MAX, Handle, OffsetRange, Record, Survey};
+use crate::kafka::{Error, HEADERS_MAX, Handle, OffsetRange, Record, TopicState};
 use crate::tasks::Tasks;
 
 /// Interval between checks whether librdkafka has dropped an assignment.
@@ -94,7 +94,7 @@ impl Reader {
     /// # Errors
     ///
     /// [`Error::NoTopic`], [`Error::Down`], [`Error::Refused`].
-    pub async fn survey(&self, topic: &str) -> Result<Survey, Error> {
+    pub async fn survey(&self, topic: &str) -> Result<TopicState, Error> {
         let topic = topic.to_owned();
         self.ask(move |consumer, deadline| metadata::survey(consumer, &topic, deadline)).await
     }

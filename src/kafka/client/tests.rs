@@ -40,7 +40,7 @@ impl Stage {
     }
 
     fn order(&self, line: &str) {
-        self.broker.obey(line).unwrap();
+        self.broker.execute(line).unwrap();
     }
 
     async fn produce(&self, topic: &str, values: std::ops::Range<usize>) {

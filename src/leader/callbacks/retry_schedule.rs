@@ -48,7 +48,7 @@ const TRIES_MIN: u32 = 3;
 const KNOWN_MAX: usize = 4_096;
 
 /// Silent hosts that are remembered. Beyond it all are forgotten and detected again.
-const MUTE_MAX: usize = 4_096;
+const UNRESPONSIVE_MAX: usize = 4_096;
 
 /// Most notices that are given up in one step.
 const EXPIRED_MAX: usize = 500;
@@ -113,12 +113,12 @@ struct ReceiverQueue {
 }
 
 impl ReceiverQueue {
-    /// `mute`: the receiver's host does not answer.
-    fn health(&self, mute: bool) -> ReceiverHealth {
+    /// `unresponsive`: the receiver's host does not answer.
+    fn health(&self, unresponsive: bool) -> ReceiverHealth {
         match self {
             Self { silences: 1.., .. } => ReceiverHealth::Silent,
             Self { answered: true, .. } => ReceiverHealth::Answers,
-            _ if mute => ReceiverHealth::Silent,
+            _ if unresponsive => ReceiverHealth::Silent,
             _ => ReceiverHealth::New,
         }
     }
@@ -136,9 +136,9 @@ pub(super) struct RetrySchedule {
     items: BTreeMap<u64, Item>,
     queues: BTreeMap<Arc<str>, ReceiverQueue>,
     ready: [BTreeSet<(Instant, Arc<str>)>; 3],
-    flying: [usize; 3],
+    in_flight: [usize; 3],
     /// Hosts with a port that did not answer, and none that has answered since.
-    mute: BTreeSet<Box<str>>,
+    unresponsive: BTreeSet<Box<str>>,
     /// Number of queues without notices.
     idle: usize,
     seen: u64,
@@ -176,14 +176,14 @@ impl RetrySchedule {
     pub fn next(&mut self, now: Instant) -> Option<u64> {
         for health in [ReceiverHealth::Answers, ReceiverHealth::New, ReceiverHealth::Silent] {
             let class = health as usize;
-            if self.flying[class] >= AT_ONCE[class] {
+            if self.in_flight[class] >= AT_ONCE[class] {
                 continue;
             }
             let Some(receiver) = self.first(health, now) else { continue };
             let queue = self.queues.get_mut(&receiver)?;
             let (_, event) = queue.due.pop_first()?;
             queue.in_flight += 1;
-            self.flying[class] += 1;
+            self.in_flight[class] += 1;
             if let Some(item) = self.items.get_mut(&event) {
                 item.tries = item.tries.saturating_add(1);
                 item.in_flight_as = Some(health);
@@ -198,7 +198,7 @@ impl RetrySchedule {
     fn first(&mut self, health: ReceiverHealth, now: Instant) -> Option<Arc<str>> {
         loop {
             let (_, receiver) = self.ready[health as usize].first().filter(|(at, _)| *at <= now).cloned()?;
-            if self.queues.get(&receiver)?.health(self.mute.contains(host(&receiver))) == health {
+            if self.queues.get(&receiver)?.health(self.unresponsive.contains(host(&receiver))) == health {
                 return Some(receiver);
             }
             self.list(&receiver);
@@ -212,7 +212,7 @@ impl RetrySchedule {
 
     /// When the next notice is due for which there is a slot.
     pub fn wakes_at(&self) -> Option<Instant> {
-        let open = |class: &usize| self.flying[*class] < AT_ONCE[*class];
+        let open = |class: &usize| self.in_flight[*class] < AT_ONCE[*class];
         (0..3).filter(open).filter_map(|class| self.ready[class].first().map(|(at, _)| *at)).min()
     }
 
@@ -221,7 +221,7 @@ impl RetrySchedule {
     pub fn landed(&mut self, event: u64, answer: &Answer, now: Instant, chance: f64) -> Option<CallbackOutcome> {
         let item = self.items.get_mut(&event)?;
         if let Some(health) = item.in_flight_as.take() {
-            self.flying[health as usize] -= 1;
+            self.in_flight[health as usize] -= 1;
         }
         let (receiver, tries) = (Arc::clone(&item.receiver), item.tries);
         if let Some(queue) = self.queues.get_mut(&receiver) {
@@ -245,13 +245,13 @@ impl RetrySchedule {
     fn note_host(&mut self, host: &str, answer: &Answer) {
         match answer {
             Answer::Taken | Answer::Refused { .. } => {
-                self.mute.remove(host);
+                self.unresponsive.remove(host);
             }
             Answer::Silent { .. } => {
-                if self.mute.len() >= MUTE_MAX {
-                    self.mute.clear();
+                if self.unresponsive.len() >= UNRESPONSIVE_MAX {
+                    self.unresponsive.clear();
                 }
-                self.mute.insert(host.into());
+                self.unresponsive.insert(host.into());
             }
             Answer::Never { .. } => {}
         }
@@ -279,7 +279,7 @@ impl RetrySchedule {
             queue.due.remove(&(item.due, event));
             if let Some(health) = item.in_flight_as {
                 queue.in_flight -= 1;
-                self.flying[health as usize] -= 1;
+                self.in_flight[health as usize] -= 1;
             }
         }
         self.list(&item.receiver);
@@ -315,8 +315,8 @@ impl RetrySchedule {
     }
 
     pub fn health(&self, receiver: &str) -> ReceiverHealth {
-        let mute = self.mute.contains(host(receiver));
-        self.queues.get(receiver).map_or(ReceiverHealth::New, |queue| queue.health(mute))
+        let unresponsive = self.unresponsive.contains(host(receiver));
+        self.queues.get(receiver).map_or(ReceiverHealth::New, |queue| queue.health(unresponsive))
     }
 
     /// Silences in a row of a receiver.
@@ -331,13 +331,13 @@ impl RetrySchedule {
 
     /// Updates a queue's entry in `ready`, and removes the queue if it is not needed any more.
     fn list(&mut self, receiver: &Arc<str>) {
-        let mute = self.mute.contains(host(receiver));
+        let unresponsive = self.unresponsive.contains(host(receiver));
         let Some(queue) = self.queues.get_mut(receiver) else { return };
         if let Some((health, at)) = queue.listed.take() {
             self.ready[health as usize].remove(&(at, Arc::clone(receiver)));
         }
         if let Some(at) = queue.next() {
-            let health = queue.health(mute);
+            let health = queue.health(unresponsive);
             queue.listed = Some((health, at));
             self.ready[health as usize].insert((at, Arc::clone(receiver)));
         }

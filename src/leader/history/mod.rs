@@ -1,8 +1,8 @@
 //! Writes the end of every job to PostgreSQL.
 //!
 //! The source is the finished jobs that nodes keep anyway, in memory and in the archive; the cursor is in the database.
-//! So nothing is added to the log, a database that is away fills no memory and refuses no job, and one that was set back
-//! gets again what it lost. [`super::retention`] keeps the jobs that the database lacks.
+//! So nothing is added to the log, a database that is away fills no memory and refuses no job, and one that was set
+//! back gets again what it lost. [`super::retention`] keeps the jobs that the database lacks.
 //!
 //! Invariants
 //!

@@ -263,7 +263,7 @@ async fn replaced_records_stop_their_partition_until_a_seek() {
     let mut reader = stage.handle.reader().unwrap();
     read_two_more(&mut reader, &partition(0), 8).await;
     stage.command(Command::SeekIntake { partition: partition(0), next: 10 }).await;
-    stage.broker.obey("leader jobs 0 1").unwrap();
+    stage.broker.execute("leader jobs 0 1").unwrap();
     stage.produce(jobs(24..36).step_by(PARTITIONS as usize)).await;
     reader.renew().unwrap();
 
@@ -353,10 +353,10 @@ async fn deadlines_are_compared_with_the_real_time_after_a_clock_was_wrong() {
 async fn partitions_with_a_leader_are_read_while_another_has_none() {
     let stage = Stage::new(100_000).await;
     stage.produce(jobs(0..30)).await;
-    stage.broker.obey("leader jobs 1 none").unwrap();
+    stage.broker.execute("leader jobs 1 none").unwrap();
     let term = stage.lead(stage.term);
     stage.wait_until_taken(20).await;
-    stage.broker.obey("leader jobs 1 1").unwrap();
+    stage.broker.execute("leader jobs 1 1").unwrap();
     stage.wait_until_taken(30).await;
     assert_eq!(stage.taken().jobs, 30);
     stop(term).await;
@@ -470,9 +470,9 @@ async fn reading_continues_after_a_broker_restart() {
     stage.produce(jobs(0..30)).await;
     let term = stage.lead(stage.term);
     stage.wait_until_taken(30).await;
-    stage.broker.obey("down").unwrap();
+    stage.broker.execute("down").unwrap();
     wait_until("it to be noticed", || stage.handle.view().state == crate::kafka::State::Down).await;
-    stage.broker.obey("up").unwrap();
+    stage.broker.execute("up").unwrap();
     wait_until("the connection", || stage.handle.view().state == crate::kafka::State::Connected).await;
     stage.produce(jobs(30..60)).await;
     stage.wait_until_taken(60).await;

@@ -49,8 +49,8 @@ impl Event<'_> {
     }
 }
 
-/// W3C Trace Context, version 00: the job is the trace, and its span the parent. If the job is not traced, the parent is
-/// the journal entry, and the flag says "not sampled".
+/// W3C Trace Context, version 00: the job is the trace, and its span the parent. If the job is not traced, the parent
+/// is the journal entry, and the flag says "not sampled".
 fn traceparent(job: JobId, seq: u64) -> String {
     traces::traceparent(job, traces::Name::Job).unwrap_or_else(|| format!("00-{}-{seq:016x}-00", hex::encode(job.0)))
 }

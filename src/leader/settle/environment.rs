@@ -28,7 +28,7 @@ pub(super) trait Environment: Send + Sync + 'static {
     /// Commits in this leader's term or not at all.
     fn record(&self, commands: Vec<ChainCommand>) -> impl Future<Output = Result<Vec<Reply>, consensus::Error>> + Send;
 
-    fn site(&self) -> Option<SettlementTarget>;
+    fn target(&self) -> Option<SettlementTarget>;
     fn view(&self) -> View;
 
     fn nonce(&self) -> impl Future<Output = Result<u64, Error>> + Send;
@@ -75,8 +75,8 @@ impl Environment for Live {
         self.term.record("settle", commands.into_iter().map(Command::Chain).collect()).await
     }
 
-    fn site(&self) -> Option<SettlementTarget> {
-        self.chain.site()
+    fn target(&self) -> Option<SettlementTarget> {
+        self.chain.target()
     }
 
     fn view(&self) -> View {

@@ -31,15 +31,15 @@ impl<E: Environment> Settler<E> {
     /// Records the chain, contract and account at the first start, so that the journal keeps entries for settlement. A
     /// wrong configuration can be corrected as long as nothing was settled.
     pub(super) async fn adopt_target(&mut self) -> Result<(), Error> {
-        let Some(site) = self.env.site() else { return Ok(()) };
-        let is_new = |state: &State| match state.chain().site() {
-            Some(known) if *known == site => state.journal().cursor(Sink::Chain).is_none(),
+        let Some(target) = self.env.target() else { return Ok(()) };
+        let is_new = |state: &State| match state.chain().target() {
+            Some(known) if *known == target => state.journal().cursor(Sink::Chain).is_none(),
             Some(_) => state.chain().is_blank(),
             None => true,
         };
         if self.env.read(is_new) {
-            info!(contract = %site.contract, account = %site.account, "settling with this contract and account");
-            self.raise_epoch(site, 0).await?;
+            info!(contract = %target.contract, account = %target.account, "settling with this contract and account");
+            self.raise_epoch(target, 0).await?;
         }
         Ok(())
     }
@@ -47,12 +47,12 @@ impl<E: Environment> Settler<E> {
     /// Raises the epoch, once in a term, as soon as nothing blocks settlement. Returns the pause until the next turn if
     /// no new transaction may be prepared yet, and `None` if one may.
     pub(super) async fn ensure_ready(&mut self, context: SettlementContext) -> Result<Option<Pause>, Error> {
-        let Some(site) = self.env.site() else {
+        let Some(target) = self.env.target() else {
             self.alarms.only(&BLOCKING_ALARMS, Some((AlarmKind::Down, "the chain has not answered yet".to_owned())));
             return Ok(Some(Pause::Fixed(BLOCKED_PAUSE)));
         };
-        let known = self.read_chain(|chain| chain.site().cloned());
-        let told = block_reason(&self.env.view(), &site, known.as_ref());
+        let known = self.read_chain(|chain| chain.target().cloned());
+        let told = block_reason(&self.env.view(), &target, known.as_ref());
         let is_blocked = told.is_some();
         self.alarms.only(&BLOCKING_ALARMS, told);
         if is_blocked {
@@ -78,14 +78,14 @@ impl<E: Environment> Settler<E> {
             ContractVersion::SubmissionOnly => 0,
             _ => self.env.epoch().await?.saturating_add(1),
         };
-        let epoch = self.raise_epoch(site, least).await?;
+        let epoch = self.raise_epoch(target, least).await?;
         info!(epoch, "settlement begins");
         self.epoch_raised = true;
         Ok(None)
     }
 
-    async fn raise_epoch(&mut self, site: SettlementTarget, least: u64) -> Result<u64, Error> {
-        match self.env.record(vec![ChainCommand::RaiseEpoch { site, least }]).await?.into_iter().next() {
+    async fn raise_epoch(&mut self, target: SettlementTarget, least: u64) -> Result<u64, Error> {
+        match self.env.record(vec![ChainCommand::RaiseEpoch { target, least }]).await?.into_iter().next() {
             Some(Ok(Applied::Epoch(epoch))) => Ok(epoch),
             Some(Err(refusal)) => Err(refusal.into()),
             _ => Ok(self.read_chain(|chain| chain.epoch())),

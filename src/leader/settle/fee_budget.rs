@@ -152,11 +152,11 @@ fn shown(number: U256) -> String {
 /// The reason why nothing can be sent at all, as this node sees the chain.
 pub(super) fn block_reason(
     view: &View,
-    site: &SettlementTarget,
+    target: &SettlementTarget,
     known: Option<&SettlementTarget>,
 ) -> Option<(AlarmKind, String)> {
-    if let Some(known) = known.filter(|known| *known != site) {
-        return Some((AlarmKind::OtherChain, other_site(known, site)));
+    if let Some(known) = known.filter(|known| *known != target) {
+        return Some((AlarmKind::OtherChain, other_target(known, target)));
     }
     let told = || view.last_error.clone().unwrap_or_else(|| "it has not answered yet".to_owned());
     match view.state {
@@ -177,24 +177,24 @@ pub(super) fn block_reason(
         let text = format!(
             "nothing is sent: account {} is not a coordinator of contract {}. The contract's admin can add it \
              (set_coordinator)",
-            site.account, site.contract
+            target.account, target.contract
         );
         return Some((AlarmKind::Paused, text));
     }
     let account = view.account.as_ref()?;
     let text = match (account.nonce, account.key_fits) {
-        (None, _) => format!("nothing is sent: account {} is not deployed", site.account),
-        (_, Some(false)) => format!("nothing is sent: the keystore's key is not that of account {}", site.account),
+        (None, _) => format!("nothing is sent: account {} is not deployed", target.account),
+        (_, Some(false)) => format!("nothing is sent: the keystore's key is not that of account {}", target.account),
         (_, None) => "nothing is sent: this node has no key. Set blockchain.keystore and its password".to_owned(),
         _ => return None,
     };
     Some((AlarmKind::AccountUnusable, text))
 }
 
-fn other_site(known: &SettlementTarget, found: &SettlementTarget) -> String {
-    let show = |site: &SettlementTarget| {
-        let chain = String::from_utf8(site.chain_id.text().to_vec()).unwrap_or_else(|_| site.chain_id.to_string());
-        format!("contract {} by account {} on {chain}", site.contract, site.account)
+fn other_target(known: &SettlementTarget, found: &SettlementTarget) -> String {
+    let show = |target: &SettlementTarget| {
+        let chain = String::from_utf8(target.chain_id.text().to_vec()).unwrap_or_else(|_| target.chain_id.to_string());
+        format!("contract {} by account {} on {chain}", target.contract, target.account)
     };
     format!(
         "nothing is sent: the cluster has settled with {}, but this node is configured for {}. Restore the \

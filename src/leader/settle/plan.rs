@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::stage_calls::{SettlementContext, StageRequest, StageResult, is_disowned, is_unsuccessful};
+use super::stage_calls::{SettlementContext, StageRequest, StageResult, id_was_reused, is_unsuccessful};
 use crate::chain::{calls, gas};
 use crate::domain::chain::{Call, ChainState, ESCROW_LOW, Item, RetryItem, Stage};
 use crate::domain::journal::{Entry, Event, Sink};
@@ -313,7 +313,7 @@ fn retry_item(state: &State, context: &SettlementContext, retry: &RetryItem, tri
     // A job that has ended need not be reserved.
     let reserves =
         item.stage == Stage::Register && item.calls.first().is_some_and(|call| calls::payment(call).is_none());
-    if job.is_some_and(|job| is_disowned(chain, job)) || reserves && job.is_none_or(is_unsuccessful) {
+    if job.is_some_and(|job| id_was_reused(chain, job)) || reserves && job.is_none_or(is_unsuccessful) {
         return RetryResult::Idle(item);
     }
     if is_behind(chain, &item) {

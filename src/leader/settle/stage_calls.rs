@@ -68,7 +68,7 @@ impl SettlementContext {
     pub fn item(&self, state: &State, request: StageRequest) -> StageResult {
         let (job, chain) = (request.job, state.chain());
         let contract = self.contract;
-        if job.spec.settlement.is_none() || !self.takes(request.stage) || is_disowned(chain, job) {
+        if job.spec.settlement.is_none() || !self.takes(request.stage) || id_was_reused(chain, job) {
             return StageResult::Nothing;
         }
         match request.stage {
@@ -120,8 +120,8 @@ impl SettlementContext {
         self.with_payees(state, item)
     }
 
-    /// The item of a stage that was settled, and then lost by the chain. A payment also registers the addresses that the
-    /// contract had, since it may have lost them, too.
+    /// The item of a stage that was settled, and then lost by the chain. A payment also registers the addresses that
+    /// the contract had, since it may have lost them, too.
     pub fn item_again(&self, state: &State, request: StageRequest) -> Option<Item> {
         let (StageResult::Item(mut item) | StageResult::Unfit { mut item, .. }) = self.item(state, request) else {
             return None;
@@ -231,7 +231,7 @@ fn id_of(chain: &ChainState, job: &Job) -> U256 {
 }
 
 /// Whether the job came from the contract, and the contract now has another one with its id.
-pub(super) fn is_disowned(chain: &ChainState, job: &Job) -> bool {
+pub(super) fn id_was_reused(chain: &ChainState, job: &Job) -> bool {
     let is_known = chain.settlement(job.id).is_some_and(|settlement| settlement.chain_job.is_some());
     job.source == Source::Chain && !is_known
 }

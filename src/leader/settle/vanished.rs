@@ -1,14 +1,15 @@
 //! Settles stages again that a deep reorganisation removed after their transaction was closed.
 //!
 //! The newest transactions are tracked, and sent again if the chain loses them. Of a closed one the log keeps only its
-//! nonce, hash and jobs. If the chain loses it too, the account's next nonce is below those of all tracked transactions,
-//! and none of them can land. Then the stages of the closed ones are built anew from their jobs, before the tracked ones
-//! are given up. So they keep the order of the journal.
+//! nonce, hash and jobs. If the chain loses it too, the account's next nonce is below those of all tracked
+//! transactions, and none of them can land. Then the stages of the closed ones are built anew from their jobs, before
+//! the tracked ones are given up. So they keep the order of the journal.
 //!
 //! Registrations of payout addresses may be lost as well. So each payment that is built anew registers its workers, and
 //! the log forgets all addresses that the contract had.
 //!
-//! Deliberately absent: jobs that have left memory. Nothing is known of their price and result, so an alarm counts them.
+//! Deliberately absent: jobs that have left memory. Nothing is known of their price and result, so an alarm counts
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -150,7 +150,7 @@ impl WorkerDuties {
         let told = self.leases.renewals(input.state, input.at);
         let request = |(worker, renewals): (WorkerId, Vec<(Key, proto::Renewal)>)| {
             let (keys, renewals): (Vec<Key>, Vec<_>) = renewals.into_iter().unzip();
-            self.leases.untold.retain(|key| !keys.contains(key));
+            self.leases.unsent.retain(|key| !keys.contains(key));
             let body = proto::coordinator_request::Body::Renew(proto::Renew { renewals });
             WorkerRequest { worker, body, keys, doubtful: false }
         };
@@ -159,7 +159,7 @@ impl WorkerDuties {
 
     /// Notes that a renewal was not answered.
     pub fn renewal_failed(&mut self, keys: Vec<Key>) {
-        self.leases.untold.extend(keys);
+        self.leases.unsent.extend(keys);
     }
 
     /// Judges the status of workers. Also returns those to ping.
@@ -178,7 +178,7 @@ impl WorkerDuties {
 
     /// Notes that a ping was not answered.
     pub fn ping_failed(&mut self, worker: WorkerId) {
-        self.failure_detector.in_vain.insert(worker);
+        self.failure_detector.unanswered.insert(worker);
     }
 
     /// What each worker must stop.

@@ -10,7 +10,7 @@ use tracing::debug;
 use super::{EventLoop, Outgoing};
 use crate::clock;
 use crate::domain::PeerId;
-use crate::mesh::gossip::{Gossip, SHUNNED, ValidationResult};
+use crate::mesh::gossip::{GRAYLIST_SCORE, Gossip, ValidationResult};
 use crate::mesh::identity::from_libp2p;
 use crate::mesh::rate_limit::Admission;
 use crate::mesh::shared::count;
@@ -129,7 +129,7 @@ impl EventLoop {
         let score = self.swarm.behaviour().gossip.as_ref().and_then(|gossip| gossip.peer_score(from));
         let (Some(peer), Some(score)) = (from_libp2p(from), score) else { return };
         self.shared.update(peer, |record| record.gossip_score = score);
-        if score < SHUNNED && !self.shared.is_persistent(peer) {
+        if score < GRAYLIST_SCORE && !self.shared.is_persistent(peer) {
             self.block(peer);
         }
     }

@@ -18,7 +18,8 @@ use crate::domain::PeerId;
 use crate::mesh::identity::{from_libp2p, to_libp2p};
 
 /// Application-specific gossip score of an outsider. Gossipsub multiplies it by 10: the result is below its threshold
-/// for publishing (-50), and above the one under which it ignores a peer's requests ([`crate::mesh::gossip::SHUNNED`]).
+/// for publishing (-50), and above the one under which it ignores a peer's requests
+/// ([`crate::mesh::gossip::GRAYLIST_SCORE`]).
 const OUTSIDER_SCORE: f64 = -7.0;
 
 impl EventLoop {

@@ -82,6 +82,6 @@ async fn answers_with_a_wrong_length_or_kind_are_refused() {
     c.connected_to(w.id()).await;
     for _ in 0..3 {
         let missed = fetch::part(&c.handle, w.id(), &Digest::default(), 0, 10).await.unwrap_err();
-        assert_eq!(missed, Missed::Nonsense(w.id()));
+        assert_eq!(missed, Missed::Malformed(w.id()));
     }
 }

@@ -1,8 +1,8 @@
 //! Traces of jobs, sent by OTLP.
 //!
-//! A job's trace id is the job's id, and the id of each span is a hash of job, attempt and name. So every node knows the
-//! ids without asking, nothing is added to the log, and a span that is sent twice is the same span. The leader makes the
-//! spans when the job has ended. A client's own trace gets one span, which links to those of its jobs.
+//! A job's trace id is the job's id, and the id of each span is a hash of job, attempt and name. So every node knows
+//! the ids without asking, nothing is added to the log, and a span that is sent twice is the same span. The leader
+//! makes the spans when the job has ended. A client's own trace gets one span, which links to those of its jobs.
 //!
 //! Traces are best effort: spans that can not be sent in time are dropped and counted, and no job waits for them.
 

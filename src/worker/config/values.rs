@@ -46,7 +46,7 @@ fn model_of<'m>(model: &'m Value, key: &str) -> Option<&'m Value> {
 }
 
 /// A variable's value. Where a text is expected it is one, also if it reads like a number: `0x1f` is an address.
-pub(super) fn spoken(model: &Value, path: &[String], text: &str) -> Value {
+pub(super) fn from_variable(model: &Value, path: &[String], text: &str) -> Value {
     match path.iter().try_fold(model, |model, key| model_of(model, key)) {
         Some(Value::String(_)) => guess(text).as_str().unwrap_or(text).into(),
         Some(Value::Array(_)) => text_input::parse_list(text).map_or_else(|| text.into(), Value::Array),

@@ -136,7 +136,7 @@ async fn refused(status: StatusCode, mut response: Response) -> Failure {
     let detail = format!("the server answered {}\n{}", status.as_u16(), String::from_utf8_lossy(&body));
     let detail = detail.trim_end();
     match status.as_u16() {
-        401 | 402 | 407 => Failure::ill_type("http_status", detail),
+        401 | 402 | 407 => Failure::of_job_type("http_status", detail),
         // 403 and 404 can be caused by the operator's credentials or URL, or by a payload that names an unavailable
         // model. So other workers try the job, but this one does not pause: otherwise a client could pause every
         // worker.
@@ -157,7 +157,7 @@ fn lost(error: &reqwest::Error) -> Failure {
         reason.to_string()
     };
     if error.is_connect() {
-        Failure::ill_type("http_unreachable", detail)
+        Failure::of_job_type("http_unreachable", detail)
     } else {
         Failure::retryable("http_lost", detail)
     }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use crate::clock;
     use crate::domain::{Digest, JobId};
-    use crate::worker::executor::Unable;
+    use crate::worker::executor::FailureScope;
 
     const OUTPUT_MAX: u64 = 1_000;
 
@@ -259,8 +259,8 @@ mod tests {
         for (status, retryable) in cases {
             let failed = failure(whole(status, "the reason")).await;
             assert_eq!(
-                (failed.code, failed.retryable, failed.unable),
-                ("http_status", retryable, Unable::Nothing),
+                (failed.code, failed.retryable, failed.scope),
+                ("http_status", retryable, FailureScope::Job),
                 "{status}"
             );
             assert_eq!(failed.detail, format!("the server answered {}\nthe reason", &status[..3]));
@@ -272,8 +272,8 @@ mod tests {
         for status in ["401 Unauthorized", "402 Payment Required", "407 Proxy Authentication Required"] {
             let failed = failure(whole(status, "the key has expired")).await;
             assert_eq!(
-                (failed.code, failed.retryable, failed.unable),
-                ("http_status", true, Unable::JobType),
+                (failed.code, failed.retryable, failed.scope),
+                ("http_status", true, FailureScope::JobType),
                 "{status}"
             );
         }
@@ -301,7 +301,7 @@ mod tests {
     #[tokio::test]
     async fn an_incomplete_response_is_a_failure() {
         let failed = failure("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf".to_owned()).await;
-        assert_eq!((failed.code, failed.retryable, failed.unable), ("http_lost", true, Unable::Nothing));
+        assert_eq!((failed.code, failed.retryable, failed.scope), ("http_lost", true, FailureScope::Job));
         let failed = failure("this is no HTTP\r\n\r\n".to_owned()).await;
         assert_eq!((failed.code, failed.retryable), ("http_lost", true));
     }
@@ -315,7 +315,7 @@ mod tests {
         else {
             panic!("the server must not be reached")
         };
-        assert_eq!((failed.code, failed.retryable, failed.unable), ("http_unreachable", true, Unable::JobType));
+        assert_eq!((failed.code, failed.retryable, failed.scope), ("http_unreachable", true, FailureScope::JobType));
         assert!(!failed.detail.contains("http://"), "{}", failed.detail);
     }
 

@@ -139,15 +139,15 @@ pub struct Failure {
     /// Whether another attempt, here or on another worker, may succeed.
     pub retryable: bool,
     /// Which other jobs this worker could not run either.
-    pub unable: Unable,
+    pub scope: FailureScope,
 }
 
 /// What a failure means for other jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Unable {
-    /// Nothing: only this job is affected.
+pub enum FailureScope {
+    /// Only this job is affected.
     #[default]
-    Nothing,
+    Job,
     /// No other job of this type can be run either: its program is broken, or its server is down.
     JobType,
     /// No job at all can be run.
@@ -164,27 +164,27 @@ impl Failure {
     }
 
     /// The cause is this worker, which can run no other job either.
-    pub(super) fn ill(code: &'static str, detail: impl Into<String>) -> Self {
-        Self { unable: Unable::Worker, ..Self::retryable(code, detail) }
+    pub(super) fn of_worker(code: &'static str, detail: impl Into<String>) -> Self {
+        Self { scope: FailureScope::Worker, ..Self::retryable(code, detail) }
     }
 
     /// The cause is this worker, which can run no other job of this type either.
-    pub(super) fn ill_type(code: &'static str, detail: impl Into<String>) -> Self {
-        Self { unable: Unable::JobType, ..Self::retryable(code, detail) }
+    pub(super) fn of_job_type(code: &'static str, detail: impl Into<String>) -> Self {
+        Self { scope: FailureScope::JobType, ..Self::retryable(code, detail) }
     }
 }
 
 #[derive(Debug)]
 pub struct Executor {
-    recipes: BTreeMap<String, JobTypeConfig>,
+    job_type_configs: BTreeMap<String, JobTypeConfig>,
     workspace: Workspace,
     progress: progress::ProgressBoard,
     output_policy: Option<OutputPolicy>,
 }
 
 impl Executor {
-    pub fn new(recipes: BTreeMap<String, JobTypeConfig>, workspace: Workspace) -> Self {
-        Self { recipes, workspace, progress: progress::ProgressBoard::default(), output_policy: None }
+    pub fn new(job_type_configs: BTreeMap<String, JobTypeConfig>, workspace: Workspace) -> Self {
+        Self { job_type_configs, workspace, progress: progress::ProgressBoard::default(), output_policy: None }
     }
 
     /// The progress of running attempts.
@@ -200,18 +200,20 @@ impl Executor {
 
     /// Whether the type needs a fetched input in memory: see [`Action::loads_input`].
     pub fn loads_input(&self, kind: &str) -> bool {
-        self.recipes.get(kind).is_some_and(|recipe| recipe.action.loads_input())
+        self.job_type_configs.get(kind).is_some_and(|job_type_config| job_type_config.action.loads_input())
     }
 
     pub fn knows(&self, kind: &str) -> bool {
-        self.recipes.contains_key(kind)
+        self.job_type_configs.contains_key(kind)
     }
 
     /// Whether the module is available that `work` names by digest. Also true if an input by reference must be fetched
     /// first.
     pub fn has_module(&self, work: &Attempt) -> bool {
-        let recipe = self.recipes.get(&work.kind);
-        let Some(Action::Wasm(sandbox)) = recipe.map(|recipe| &recipe.action) else { return true };
+        let job_type_config = self.job_type_configs.get(&work.kind);
+        let Some(Action::Wasm(sandbox)) = job_type_config.map(|job_type_config| &job_type_config.action) else {
+            return true;
+        };
         named(&work.input).is_none_or(|digest| sandbox.modules.has(&digest))
     }
 
@@ -219,13 +221,13 @@ impl Executor {
     ///
     /// Not cancel-safe: the future must be polled to the end, since it cleans up.
     pub async fn run(&self, work: &Attempt, stop: oneshot::Receiver<Cause>) -> AttemptResult {
-        let Some(recipe) = self.recipes.get(&work.kind) else {
+        let Some(job_type_config) = self.job_type_configs.get(&work.kind) else {
             return AttemptResult::Failed(Failure::retryable("unknown_type", work.kind.clone()));
         };
-        if let Err(failure) = check_input(work, recipe) {
+        if let Err(failure) = check_input(work, job_type_config) {
             return AttemptResult::Failed(failure);
         }
-        match &recipe.action {
+        match &job_type_config.action {
             Action::Noop => AttemptResult::Output { bytes: Bytes::new(), exit_code: 0 },
             Action::Digest => {
                 // The digest was checked when the input was fetched.
@@ -233,24 +235,24 @@ impl Executor {
                 let digest = fetched.unwrap_or_else(|| Digest::of(&work.input));
                 AttemptResult::Output { bytes: Bytes::from(hex::encode(digest.0)), exit_code: 0 }
             }
-            Action::Http(server) => http::run(server, work, recipe.max_output_bytes, stop).await,
-            Action::Command(program) => self.run_process(work, recipe, &Process::Command(program), stop).await,
-            Action::Wasm(sandbox) => self.run_process(work, recipe, &Process::Module(sandbox), stop).await,
+            Action::Http(server) => http::run(server, work, job_type_config.max_output_bytes, stop).await,
+            Action::Command(program) => self.run_process(work, job_type_config, &Process::Command(program), stop).await,
+            Action::Wasm(sandbox) => self.run_process(work, job_type_config, &Process::Module(sandbox), stop).await,
         }
     }
 
     async fn run_process(
         &self,
         work: &Attempt,
-        recipe: &JobTypeConfig,
+        job_type_config: &JobTypeConfig,
         process: &Process<'_>,
         stop: oneshot::Receiver<Cause>,
     ) -> AttemptResult {
         let place = match self.workspace.enter(work.key).await {
             Ok(place) => place,
-            Err(error) => return AttemptResult::Failed(Failure::ill("workspace", error.to_string())),
+            Err(error) => return AttemptResult::Failed(Failure::of_worker("workspace", error.to_string())),
         };
-        let sink = Sink { max: recipe.max_output_bytes, output_policy: self.output_policy.as_ref() };
+        let sink = Sink { max: job_type_config.max_output_bytes, output_policy: self.output_policy.as_ref() };
         let run = async {
             match process {
                 Process::Command(program) => process::run(program, work, sink, &place, stop).await,
@@ -272,15 +274,16 @@ pub fn kill_everything(root: &Path) {
     orphans::kill_all(root);
 }
 
-fn check_input(work: &Attempt, recipe: &JobTypeConfig) -> Result<(), Failure> {
+fn check_input(work: &Attempt, job_type_config: &JobTypeConfig) -> Result<(), Failure> {
     if let Some(Reference { file, .. }) = &work.input_uri {
         // A fetched input was already checked.
         let detail = "this worker does not download inputs";
         return if file.is_some() { Ok(()) } else { Err(Failure::retryable("input_unavailable", detail)) };
     }
     let size = work.input.len() as u64;
-    if size > recipe.max_input_bytes {
-        let detail = format!("the input has {size} bytes, this worker accepts at most {}", recipe.max_input_bytes);
+    if size > job_type_config.max_input_bytes {
+        let detail =
+            format!("the input has {size} bytes, this worker accepts at most {}", job_type_config.max_input_bytes);
         return Err(Failure::retryable("input_too_large", detail));
     }
     match work.input_sha256 {

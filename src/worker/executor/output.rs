@@ -106,7 +106,9 @@ impl Sink<'_> {
             Taken::Large(draft) => kept(draft.keep().await, 0),
             Taken::TooLarge => AttemptResult::Failed(self.too_large()),
             Taken::NoPlace(error) => AttemptResult::Failed(no_place(&error)),
-            Taken::Unread(error) => AttemptResult::Failed(Failure::ill("workspace", format!("read output: {error}"))),
+            Taken::Unread(error) => {
+                AttemptResult::Failed(Failure::of_worker("workspace", format!("read output: {error}")))
+            }
         }
     }
 }
@@ -121,7 +123,7 @@ fn kept(stored: Result<(crate::domain::Digest, u64), blob_store::Error>, exit_co
 fn no_place(error: &blob_store::Error) -> Failure {
     match error {
         blob_store::Error::Full(_) => Failure::retryable("output_no_room", error.to_string()),
-        blob_store::Error::File(_) => Failure::ill("output_no_room", error.to_string()),
+        blob_store::Error::File(_) => Failure::of_worker("output_no_room", error.to_string()),
     }
 }
 
@@ -154,7 +156,7 @@ mod tests {
             for before in [&b""[..], b"a part", b"more than fits into a report"] {
                 let sink = Sink { max: 1_000, output_policy };
                 let ended = sink.end(sink.take(before.chain(Broken)).await).await;
-                assert_eq!(ended, AttemptResult::Failed(Failure::ill("workspace", "read output: broken")));
+                assert_eq!(ended, AttemptResult::Failed(Failure::of_worker("workspace", "read output: broken")));
             }
         }
     }

@@ -89,7 +89,7 @@ pub(super) async fn run(
             cause = &mut stopped => return AttemptResult::stopped(cause),
         };
         if let Err(error) = laid_out {
-            return AttemptResult::Failed(Failure::ill("workspace", format!("write input: {error}")));
+            return AttemptResult::Failed(Failure::of_worker("workspace", format!("write input: {error}")));
         }
     }
     let killed = cgroup::killed_for_memory();
@@ -97,7 +97,7 @@ pub(super) async fn run(
         Ok(child) => child,
         Err(error) => {
             let detail = exec_error::describe(&program.path, &error);
-            let failure = if exec_error::is_of_the_program(&error) { Failure::ill_type } else { Failure::ill };
+            let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
             return AttemptResult::Failed(failure("spawn", detail));
         }
     };
@@ -109,7 +109,7 @@ pub(super) async fn run(
     }
     let mut tail = Vec::new();
     let said = tokio::select! {
-        said = converse(&mut child, group, work, sink, &mut tail) => said,
+        said = exchange(&mut child, group, work, sink, &mut tail) => said,
         () = late => Said::TimedOut,
         cause = stopped => Said::Stopped(cause),
     };
@@ -175,7 +175,7 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
 }
 
 /// Writes the input, reads the output, and waits for the exit.
-async fn converse(child: &mut Child, group: Option<Group>, work: &Attempt, sink: Sink<'_>, tail: &mut Vec<u8>) -> Said {
+async fn exchange(child: &mut Child, group: Option<Group>, work: &Attempt, sink: Sink<'_>, tail: &mut Vec<u8>) -> Said {
     let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) else {
         return Said::Lost(std::io::ErrorKind::BrokenPipe.into());
     };
@@ -288,7 +288,7 @@ async fn judge(
         Said::Exited(status, _) => bad_exit(program, status, tail),
         Said::TooMuch(much) => return sink.end(much).await,
         Said::HeldOpen => Failure::permanent("output_held", "a background process of the job kept the output open"),
-        Said::Lost(error) => Failure::ill("wait", error.to_string()),
+        Said::Lost(error) => Failure::of_worker("wait", error.to_string()),
         Said::TimedOut => {
             let detail = format!("after {} s\n{}", work.timeout.as_secs(), pipes::tail_text(tail));
             Failure::retryable("timeout", detail.trim_end())
@@ -301,7 +301,7 @@ async fn judge(
 fn bad_exit(program: &Program, status: ExitStatus, tail: &[u8]) -> Failure {
     let detail = pipes::tail_text(tail);
     if let Some(reason) = rlimits::not_run(&program.arguments, &detail) {
-        return Failure::ill_type("spawn", reason);
+        return Failure::of_job_type("spawn", reason);
     }
     match (status.code(), status.signal()) {
         (Some(exit_code), _) => {

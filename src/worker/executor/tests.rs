@@ -38,8 +38,8 @@ fn bench_with(action: Action) -> Bench {
     let directory = tempfile::tempdir().unwrap();
     let (workspace, left) = Workspace::open(&directory.path().join("work")).unwrap();
     assert!(left.is_empty());
-    let recipe = JobTypeConfig { action, max_input_bytes: 1 << 20, max_output_bytes: 1_000 };
-    let executor = Executor::new(BTreeMap::from([("script".to_owned(), recipe)]), workspace);
+    let job_type_config = JobTypeConfig { action, max_input_bytes: 1 << 20, max_output_bytes: 1_000 };
+    let executor = Executor::new(BTreeMap::from([("script".to_owned(), job_type_config)]), workspace);
     Bench { executor, directory }
 }
 

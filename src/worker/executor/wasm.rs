@@ -15,7 +15,7 @@ use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::tasks::Tasks;
 use crate::wire::wasm::{Call, Module};
-use crate::worker::executor::Unable;
+use crate::worker::executor::FailureScope;
 use crate::worker::running_attempts::Cause;
 use crate::worker::wasm::module_cache::ModuleCache;
 use crate::worker::wasm::{Args, End};
@@ -49,7 +49,7 @@ pub(super) async fn run(
         Err(failure) => return AttemptResult::Failed(failure),
     };
     if let Err(error) = tokio::fs::write(place.scratch(MODULE), &module).await {
-        return AttemptResult::Failed(Failure::ill("workspace", format!("write module: {error}")));
+        return AttemptResult::Failed(Failure::of_worker("workspace", format!("write module: {error}")));
     }
     let program = program(sandbox, work, place);
     // Standard input gets the call's input, whether the payload was sent inline or fetched.
@@ -111,7 +111,7 @@ fn judge(ended: AttemptResult) -> AttemptResult {
         code: code.unwrap_or("exit_code"),
         exit_code: if code.is_some() { 0 } else { failure.exit_code },
         retryable: broken,
-        unable: if broken { Unable::JobType } else { Unable::Nothing },
+        scope: if broken { FailureScope::JobType } else { FailureScope::Job },
         ..failure
     })
 }

@@ -27,7 +27,8 @@ pub async fn read(policy: &Policy, url: &Url, sink: &mut Sink) -> Result<(), Fai
         _ => unreachable(format!("cannot open the file: {error}")),
     })?;
     let real = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    let real = real.map_err(|error| Failure::ill("workspace", format!("find the real path of a file: {error}")))?;
+    let real =
+        real.map_err(|error| Failure::of_worker("workspace", format!("find the real path of a file: {error}")))?;
     if !policy.roots.iter().any(|root| real.starts_with(root)) {
         return Err(outside());
     }

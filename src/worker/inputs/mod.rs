@@ -140,7 +140,7 @@ impl Inputs {
         let url = Url::parse(&reference.uri).map_err(|error| refused(format!("not a URI: {error}")))?;
         self.policy.allows(&url)?;
         let origin = (Digest::of(reference.uri.as_bytes()), wanted);
-        let size = told_size(reference, wanted);
+        let size = stated_size(reference, wanted);
         if let Some(pin) = self.cached(origin, size).await {
             debug!(sha256 = %wanted, "input found in the cache");
             return Ok(pin);
@@ -204,7 +204,7 @@ fn check_size(size: u64) -> Result<(), Failure> {
 
 /// The stated size of an input; `None` if it is unknown. References that come from the chain have size 0, which is true
 /// for the empty input only.
-fn told_size(reference: &Reference, wanted: Digest) -> Option<u64> {
+fn stated_size(reference: &Reference, wanted: Digest) -> Option<u64> {
     (reference.size > 0 || wanted == Digest::of(b"")).then_some(reference.size)
 }
 
@@ -214,9 +214,9 @@ fn told_size(reference: &Reference, wanted: Digest) -> Option<u64> {
 ///
 /// It cannot be read, or is too large and had no stated size.
 pub async fn load(pin: &Pin) -> Result<Bytes, Failure> {
-    let ill = |error: std::io::Error| Failure::ill("workspace", format!("read input: {error}"));
-    check_size(tokio::fs::metadata(pin.path()).await.map_err(ill)?.len())?;
-    tokio::fs::read(pin.path()).await.map(Bytes::from).map_err(ill)
+    let of_worker = |error: std::io::Error| Failure::of_worker("workspace", format!("read input: {error}"));
+    check_size(tokio::fs::metadata(pin.path()).await.map_err(of_worker)?.len())?;
+    tokio::fs::read(pin.path()).await.map(Bytes::from).map_err(of_worker)
 }
 
 async fn digest_of(pin: &Pin) -> std::io::Result<Digest> {
@@ -314,6 +314,6 @@ fn forbidden(detail: impl Into<String>) -> Failure {
 fn trouble(error: blob_store::Error) -> Failure {
     match error {
         blob_store::Error::Full(_) => Failure::retryable("input_no_room", error.to_string()),
-        blob_store::Error::File(_) => Failure::ill("workspace", format!("store input: {error}")),
+        blob_store::Error::File(_) => Failure::of_worker("workspace", format!("store input: {error}")),
     }
 }

@@ -107,9 +107,9 @@ struct Crowd {
 impl Crowd {
     fn gather(mut settings: Settings, plan: SimulationConfig, tasks: &Tasks) -> Result<Self, Error> {
         settings.tick = TICK;
-        settings.recipes.retain(|_, recipe| matches!(recipe.action, Action::Noop));
-        settings.terms.retain(|kind, _| settings.recipes.contains_key(kind));
-        settings.capabilities.job_types.retain(|kind| settings.recipes.contains_key(kind));
+        settings.job_type_configs.retain(|_, job_type_config| matches!(job_type_config.action, Action::Noop));
+        settings.terms.retain(|kind, _| settings.job_type_configs.contains_key(kind));
+        settings.capabilities.job_types.retain(|kind| settings.job_type_configs.contains_key(kind));
         let secret = match plan.seed {
             Some(seed) => Digest::of(&[b"ciro simulated workers ".as_slice(), &seed.to_be_bytes()].concat()),
             None => {
@@ -251,7 +251,7 @@ mod tests {
         let (_kept, crowd) = crowd(Some(1));
         let settings = crowd.settings_of(0);
         assert_eq!(settings.capabilities.job_types, ["noop"]);
-        assert_eq!(settings.recipes.keys().collect::<Vec<_>>(), ["noop"]);
+        assert_eq!(settings.job_type_configs.keys().collect::<Vec<_>>(), ["noop"]);
         let prices: std::collections::BTreeSet<u128> = (0..50).map(|number| crowd.extra(number)).collect();
         assert!(prices.len() > 20 && prices.iter().all(|price| *price <= 100), "{prices:?}");
     }

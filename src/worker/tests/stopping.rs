@@ -36,7 +36,7 @@ async fn a_job_whose_http_server_stops_with_the_worker_did_not_fail() {
     let url = format!("http://{}/", server.local_addr().unwrap());
     let mut settings = Settings { shutdown_grace: Duration::from_secs(20), ..settings(&story.directory, &[&leader]) };
     let action = Action::Http(Server::new(&url, "text/plain", &BTreeMap::new()).unwrap());
-    settings.recipes.get_mut(SCRIPT).unwrap().action = action;
+    settings.job_type_configs.get_mut(SCRIPT).unwrap().action = action;
     let worker = Worker::start_with(settings, &story.tasks);
     leader.await_connection(worker.id).await;
     assert!(leader.assign(worker.id, SCRIPT, attempt(1, 1), "a question", 60_000).await[0].accepted);

@@ -26,12 +26,12 @@ pub fn routes() -> Vec<Route> {
             .fresh()
             .answers::<AdmissionBody>(200, "The admission of workers"),
         Route::post(Need::AlwaysAdmin, "/admission", "Open or close the cluster for unknown workers", set)
-            .takes::<AdmissionWish>(true, BODY_MAX)
+            .takes::<AdmissionRequest>(true, BODY_MAX)
             .answers::<AdmissionBody>(200, "The new admission")
             .write()
             .problems(&[Code::AccessListFull]),
         Route::post(Need::AlwaysAdmin, "/admission/invitations", "Create an invitation for one worker", invite)
-            .takes::<InvitationWish>(false, BODY_MAX)
+            .takes::<InvitationRequest>(false, BODY_MAX)
             .answers::<Invited>(201, "The invitation, which is not shown again")
             .write()
             .problems(&[Code::AccessListFull]),
@@ -63,7 +63,7 @@ struct AdmissionBody {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = AdmissionChange)]
-struct AdmissionWish {
+struct AdmissionRequest {
     /// true: only admitted workers may take part. Those that are registered and not banned are admitted.
     closed: bool,
 }
@@ -71,13 +71,13 @@ struct AdmissionWish {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schema(as = WorkerInvitationRequest)]
-struct InvitationWish {
+struct InvitationRequest {
     /// Validity in seconds.
     #[schema(value_type = u32, default = 3600, minimum = 1, maximum = 2_592_000)]
     ttl_secs: Int,
 }
 
-impl Default for InvitationWish {
+impl Default for InvitationRequest {
     fn default() -> Self {
         Self { ttl_secs: Int(TTL_SECS.into()) }
     }
@@ -98,14 +98,15 @@ async fn status(api: Api, _: Request) -> Result<Response, Problem> {
 }
 
 async fn set(api: Api, request: Request) -> Result<Response, Problem> {
-    let wish: AdmissionWish = decode::json(&request.body)?;
+    let wish: AdmissionRequest = decode::json(&request.body)?;
     let act = if wish.closed { AccessCommand::CloseAdmission } else { AccessCommand::OpenAdmission };
     api.write(Command::Access(act)).await?;
     status(api, request).await
 }
 
 async fn invite(api: Api, request: Request) -> Result<Response, Problem> {
-    let wish: InvitationWish = if request.body.is_empty() { Default::default() } else { decode::json(&request.body)? };
+    let wish: InvitationRequest =
+        if request.body.is_empty() { Default::default() } else { decode::json(&request.body)? };
     let ttl_ms = within("ttl_secs", wish.ttl_secs, 1, TTL_MAX_SECS)? * 1_000;
     let invitation = WorkerInvitation(rand::random());
     api.write(Command::Access(AccessCommand::InviteWorker { id: invitation.id(), ttl_ms })).await?;
@@ -122,7 +123,7 @@ async fn dismiss(api: Api, request: Request) -> Result<Response, Problem> {
     api.write(Command::Access(AccessCommand::DismissWorker { worker })).await?;
     let known = api.client().read(|state| state.worker(worker).is_some());
     if known && api.client().read(|state| state.access().is_closed()) {
-        let commands = api.client().read(|state| state.dismissal(worker));
+        let commands = api.client().read(|state| state.removal_commands(worker));
         api.client().submit_many(commands, api.limits().write_deadline).await?;
     }
     Ok(respond::empty())

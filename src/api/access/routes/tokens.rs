@@ -39,7 +39,7 @@ pub fn routes() -> Vec<Route> {
             .fresh()
             .answers::<TokenList>(200, "All tokens; ended ones for another 30 days"),
         Route::post(Need::AlwaysAdmin, "/tokens", "Create a token", create)
-            .takes::<TokenWish>(true, BODY_MAX)
+            .takes::<TokenRequest>(true, BODY_MAX)
             .answers::<Created>(201, "The token with its secret, which is not shown again")
             .write()
             .problems(&[Code::AccessListFull]),
@@ -63,7 +63,7 @@ pub fn routes() -> Vec<Route> {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = NewToken, example = json!({"name": "ci", "rights": ["submit"], "client": "alice"}))]
-struct TokenWish {
+struct TokenRequest {
     /// 1 to 64 bytes, without control characters.
     #[schema(min_length = 1, max_length = 64)]
     name: String,
@@ -155,12 +155,12 @@ fn body(token: &Token, now: Timestamp) -> TokenBody {
 
 async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let secret = TokenSecret { id: TokenId(rand::random()), secret: rand::random() };
-    let new = decode::json::<TokenWish>(&request.body)?.check(&secret)?;
+    let new = decode::json::<TokenRequest>(&request.body)?.check(&secret)?;
     api.write(Command::Access(AccessCommand::Create(Box::new(new)))).await?;
     respond::with_status(StatusCode::CREATED, &created(&api, &secret)?)
 }
 
-impl TokenWish {
+impl TokenRequest {
     fn check(self, secret: &TokenSecret) -> Result<NewToken, Problem> {
         let ttl_secs = match self.ttl_secs {
             Some(ttl) => within("ttl_secs", ttl, 0, TTL_MAX_SECS)?,
@@ -231,7 +231,7 @@ mod tests {
     fn checked(fields: &str) -> Result<NewToken, Problem> {
         let body = format!(r#"{{"name":"ci","rights":["submit"]{fields}}}"#);
         let secret = TokenSecret { id: TokenId([1; 8]), secret: [2; 32] };
-        decode::json::<TokenWish>(body.as_bytes())?.check(&secret)
+        decode::json::<TokenRequest>(body.as_bytes())?.check(&secret)
     }
 
     #[test]

@@ -105,7 +105,7 @@ impl RoundBody {
 impl LostBody {
     fn of(job: &Job, bid: &LostBid) -> Self {
         let (why, detail) = match &bid.why {
-            Why::TooDear => ("too_dear", too_dear(job, bid)),
+            Why::TooExpensive => ("too_dear", too_dear(job, bid)),
             Why::Unfit(lack) => {
                 let detail = format!("{}: wanted {}, offered {}", lack.requirement, lack.wanted, lack.offered);
                 ("unfit", detail)

@@ -14,9 +14,9 @@ pub fn why(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> (&'
 }
 
 fn detail(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> String {
-    let books = state.chain();
-    let settlement = books.settlement(job.id).map(Arc::as_ref);
-    if let Some(parked) = settlement.and_then(|of| of.parked.iter().find_map(|seq| books.parked(*seq))) {
+    let ledger = state.chain();
+    let settlement = ledger.settlement(job.id).map(Arc::as_ref);
+    if let Some(parked) = settlement.and_then(|of| of.parked.iter().find_map(|seq| ledger.parked(*seq))) {
         let (code, reason, seq) = (&parked.code, &parked.reason, parked.item.seq);
         if &**code == ESCROW_LOW {
             return format!("the cluster's account needs funds first ({code}: {reason})");
@@ -27,7 +27,7 @@ fn detail(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> Stri
         );
     }
     let registration = |again: &&Arc<_>| is_registration(again, job);
-    if let Some(again) = books.retries().find(registration) {
+    if let Some(again) = ledger.retries().find(registration) {
         return format!("its transaction failed ({}) and is planned again{}", again.reason, chain_is(view));
     }
     match settlement.and_then(registration_link) {
@@ -77,7 +77,7 @@ fn chain_is(view: Option<&View>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::chain::tests::{act, apply, job, landed, own, picture, state};
+    use crate::api::chain::tests::{act, apply, job, landed, own, state, summary};
     use crate::domain::Command;
     use crate::domain::chain::{ChainCommand, Confirmation};
 
@@ -130,7 +130,7 @@ mod tests {
         assert!(!told.contains("dlq retry"), "the job continues without a retry: {told}");
         // An alarm also reports the missing funds, whatever a job usually costs.
         let alarm = |state: &State| {
-            let alarms = picture(Some(own.clone()), state).alarms();
+            let alarms = summary(Some(own.clone()), state).alarms();
             alarms.into_iter().find(|alarm| alarm.code == ESCROW_LOW).map(|alarm| alarm.detail)
         };
         assert!(alarm(&state).unwrap().starts_with("1 jobs need more escrow than account 0xacc can pay"));

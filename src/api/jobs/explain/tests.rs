@@ -66,7 +66,7 @@ fn heard(_: crate::domain::WorkerId) -> (CurrentLoad, Option<u32>) {
 #[test]
 fn a_glance_has_the_queue_position_and_the_workers_of_a_pending_job() {
     let state = crowded(30, 3);
-    let glance = |n| Glance::of(&state, None, job(n), Timestamp(0));
+    let glance = |n| JobView::of(&state, None, job(n), Timestamp(0));
     assert!(glance(30).is_none());
     // All jobs were submitted in the same minute and log entry, so they are ordered by priority from 10 to 1, then by
     // id.
@@ -85,7 +85,7 @@ fn a_glance_has_the_queue_position_and_the_workers_of_a_pending_job() {
 #[test]
 fn an_error_without_a_detail_is_explained_by_its_code() {
     let state = crowded(1, 1);
-    let mut failed = Job::clone(&Glance::of(&state, None, job(0), Timestamp(0)).unwrap().job);
+    let mut failed = Job::clone(&JobView::of(&state, None, job(0), Timestamp(0)).unwrap().job);
     (failed.state, failed.attempt) = (JobState::Failed, 1);
     for (detail, expected) in [
         ("", "the job failed after 1 attempt: worker_stopping"),
@@ -100,7 +100,7 @@ fn an_error_without_a_detail_is_explained_by_its_code() {
 fn the_workers_that_miss_the_fewest_requirements_are_shown() {
     let mut state = crowded(1, 150);
     apply(&mut state, vec![register_with(u16::MAX, 64)]);
-    let glance = Glance::of(&state, None, job(0), Timestamp(0)).unwrap();
+    let glance = JobView::of(&state, None, job(0), Timestamp(0)).unwrap();
     let crowd = Candidates::of(&glance.job, &glance.workers, heard);
     assert_eq!((crowd.known, crowd.fitting, crowd.told.len()), (151, 1, candidates::WORKERS_MAX));
     let told = serde_json::to_value(&crowd.told).unwrap();
@@ -115,7 +115,7 @@ fn a_worker_without_payout_address_is_unsuitable_for_a_settled_job() {
     let Command::Submit(mut submit) = submit(1) else { unreachable!() };
     (submit.spec.requirements, submit.spec.settlement) = (Requirements::default().into(), Some(settled));
     apply(&mut state, vec![register(1), Command::Submit(submit)]);
-    let glance = Glance::of(&state, None, job(1), Timestamp(0)).unwrap();
+    let glance = JobView::of(&state, None, job(1), Timestamp(0)).unwrap();
     let crowd = Candidates::of(&glance.job, &glance.workers, heard);
     assert_eq!((crowd.known, crowd.fitting), (1, 0));
     let told = serde_json::to_value(&crowd.told).unwrap();

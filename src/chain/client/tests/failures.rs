@@ -25,8 +25,8 @@ fn wide(bounds: Bounds) -> Bounds {
 #[ignore = "needs starknet-devnet"]
 async fn estimate_and_receipt_report_why_a_call_reverts() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let (handle, contract) = (&site.handle, site.deployed.contract);
+    let target = devnet.deploy().await;
+    let (handle, contract) = (&target.handle, target.deployed.contract);
     let nonce = handle.nonce().await.unwrap();
     let lead = vec![calls::assert_epoch(contract, 1)];
     let call = calls::assign_job_to_worker(contract, U256::of(id(9)), worker(1));
@@ -41,7 +41,7 @@ async fn estimate_and_receipt_report_why_a_call_reverts() {
     // An estimate accepts a nonce that is not the next.
     handle.estimate(nonce + 3, &lead, &[]).await.unwrap();
 
-    let transaction = handle.transaction(nonce, 1, lead, items, wide(site.bounds().await)).unwrap();
+    let transaction = handle.transaction(nonce, 1, lead, items, wide(target.bounds().await)).unwrap();
     handle.send(&transaction).await.unwrap();
     let landed = landed(handle, &transaction).await;
     let reason = landed.reverted.unwrap();
@@ -55,11 +55,11 @@ async fn estimate_and_receipt_report_why_a_call_reverts() {
 #[ignore = "needs starknet-devnet"]
 async fn a_transaction_with_a_stale_epoch_reverts() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    site.settle(7, vec![]).await;
-    let nonce = site.handle.nonce().await.unwrap();
-    let lead = vec![calls::assert_epoch(site.deployed.contract, 6)];
-    match site.handle.estimate(nonce, &lead, &[]).await {
+    let target = devnet.deploy().await;
+    target.settle(7, vec![]).await;
+    let nonce = target.handle.nonce().await.unwrap();
+    let lead = vec![calls::assert_epoch(target.deployed.contract, 6)];
+    match target.handle.estimate(nonce, &lead, &[]).await {
         Err(EstimateError::Reverted { code, .. }) => assert_eq!(code, "stale_epoch"),
         other => panic!("{other:?}"),
     }
@@ -69,10 +69,10 @@ async fn a_transaction_with_a_stale_epoch_reverts() {
 #[ignore = "needs starknet-devnet"]
 async fn refusals_of_the_node_are_classified() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let handle = &site.handle;
-    let lead = || vec![calls::assert_epoch(site.deployed.contract, 1)];
-    let estimated = site.bounds().await;
+    let target = devnet.deploy().await;
+    let handle = &target.handle;
+    let lead = || vec![calls::assert_epoch(target.deployed.contract, 1)];
+    let estimated = target.bounds().await;
     let bounds = wide(estimated);
     let nonce = handle.nonce().await.unwrap();
     let make = |nonce, bounds| handle.transaction(nonce, 1, lead(), vec![], bounds).unwrap();
@@ -122,12 +122,14 @@ async fn signatures_are_deterministic() {
 #[ignore = "needs starknet-devnet"]
 async fn a_transaction_with_unknown_outcome_is_resent_and_accepted_once() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let quick =
-        Options { timing: Timing { request: Duration::from_millis(700), ..Timing::default() }, ..site.options.clone() };
+    let target = devnet.deploy().await;
+    let quick = Options {
+        timing: Timing { request: Duration::from_millis(700), ..Timing::default() },
+        ..target.options.clone()
+    };
     let handle = devnet.handle(quick).await;
-    let (nonce, bounds) = (handle.nonce().await.unwrap(), wide(site.bounds().await));
-    let lead = vec![calls::assert_epoch(site.deployed.contract, 1)];
+    let (nonce, bounds) = (handle.nonce().await.unwrap(), wide(target.bounds().await));
+    let lead = vec![calls::assert_epoch(target.deployed.contract, 1)];
     let transaction = handle.transaction(nonce, 1, lead, vec![], bounds).unwrap();
     devnet.signal(Signal::SIGSTOP);
     let begun = crate::clock::instant();
@@ -139,13 +141,13 @@ async fn a_transaction_with_unknown_outcome_is_resent_and_accepted_once() {
     assert!(begun.elapsed() < Duration::from_secs(5));
     devnet.signal(Signal::SIGCONT);
     // The node may or may not have read the request before the timeout. Sending the same transaction again is harmless.
-    match site.handle.send(&transaction).await {
+    match target.handle.send(&transaction).await {
         Ok(()) => {}
         answer => assert_eq!(refused(answer), RejectionKind::Duplicate),
     }
-    let found = landed(&site.handle, &transaction).await;
+    let found = landed(&target.handle, &transaction).await;
     assert_eq!((found.hash, found.reverted), (transaction.hash, None));
-    assert_eq!(site.handle.nonce().await.unwrap(), nonce + 1, "once");
+    assert_eq!(target.handle.nonce().await.unwrap(), nonce + 1, "once");
 }
 
 #[tokio::test]
@@ -176,13 +178,13 @@ async fn an_account_without_balance_is_refused_until_it_has_some() {
 #[ignore = "needs starknet-devnet"]
 async fn calls_to_a_paused_contract_revert() {
     let devnet = Devnet::start(&[]).await;
-    let site: Site = devnet.deploy().await;
-    let contract = site.deployed.contract;
+    let target: Site = devnet.deploy().await;
+    let contract = target.deployed.contract;
     let pause = item(1, id(1), Stage::Assign, vec![calls::pause(contract, true)]);
-    assert_eq!(site.settle(1, vec![pause]).await.1.reverted, None);
-    let call = calls::submit_ai_job(contract, &fixtures::job(id(1)), 1, site.options.account);
-    let nonce = site.handle.nonce().await.unwrap();
-    match site.handle.estimate(nonce, &[], &[item(1, id(1), Stage::Register, vec![call])]).await {
+    assert_eq!(target.settle(1, vec![pause]).await.1.reverted, None);
+    let call = calls::submit_ai_job(contract, &fixtures::job(id(1)), 1, target.options.account);
+    let nonce = target.handle.nonce().await.unwrap();
+    match target.handle.estimate(nonce, &[], &[item(1, id(1), Stage::Register, vec![call])]).await {
         Err(EstimateError::Reverted { code, .. }) => assert_eq!(code, "paused"),
         other => panic!("{other:?}"),
     }

@@ -15,8 +15,8 @@ const PAYEE: u64 = 0xbeef;
 #[ignore = "needs starknet-devnet"]
 async fn a_job_is_registered_assigned_settled_and_read_back() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let (handle, contract, account) = (&site.handle, site.deployed.contract, site.options.account);
+    let target = devnet.deploy().await;
+    let (handle, contract, account) = (&target.handle, target.deployed.contract, target.options.account);
     let (job, chain_job) = (fixtures::job(id(1)), U256::of(id(1)));
     let outcome = Outcome { worker: worker(1), output: Digest([2; 32]), seconds: 3 };
     let items = vec![
@@ -32,8 +32,8 @@ async fn a_job_is_registered_assigned_settled_and_read_back() {
             ],
         ),
     ];
-    let before = handle.balance(site.deployed.token, account).await.unwrap();
-    let (first, landed) = site.settle(4, items.clone()).await;
+    let before = handle.balance(target.deployed.token, account).await.unwrap();
+    let (first, landed) = target.settle(4, items.clone()).await;
     assert_eq!((landed.hash, &landed.reverted, &landed.ids), (first.hash, &None, &vec![]));
     assert_eq!(landed.confirmation, Confirmation::AcceptedL2);
     let block = landed.block.expect("every transaction has a block");
@@ -43,12 +43,12 @@ async fn a_job_is_registered_assigned_settled_and_read_back() {
 
     // The same calls again, as after a fail-over, change nothing. A completed job cannot be assigned.
     let again = items.into_iter().filter(|item| item.stage != Stage::Assign).collect();
-    let (_, again) = site.settle(5, again).await;
+    let (_, again) = target.settle(5, again).await;
     assert_eq!(again.reverted, None);
     let low = |number: U256| number.low;
-    assert_eq!(low(handle.balance(site.deployed.token, Felt::from(PAYEE)).await.unwrap()), 594);
-    assert_eq!(low(handle.balance(site.deployed.token, Felt::from(0xfeeu64)).await.unwrap()), 6);
-    assert_eq!(low(before) - low(handle.balance(site.deployed.token, account).await.unwrap()), 600);
+    assert_eq!(low(handle.balance(target.deployed.token, Felt::from(PAYEE)).await.unwrap()), 594);
+    assert_eq!(low(handle.balance(target.deployed.token, Felt::from(0xfeeu64)).await.unwrap()), 6);
+    assert_eq!(low(before) - low(handle.balance(target.deployed.token, account).await.unwrap()), 600);
     assert_eq!(handle.escrow().await.unwrap(), U256::default());
     assert_eq!(handle.epoch().await.unwrap(), 5);
     assert_eq!(low(handle.paid(chain_job).await.unwrap()), 600);
@@ -84,36 +84,36 @@ async fn a_job_is_registered_assigned_settled_and_read_back() {
         "only events of that block are returned"
     );
     assert_eq!(handle.events_of(chain_job, 0).await.unwrap().len(), 4);
-    completed_and_paid_apart(&site).await;
+    completed_and_paid_apart(&target).await;
 }
 
 /// Uses the two calls that `settle_job` combines: the worker gets the whole payment.
-async fn completed_and_paid_apart(site: &Site) {
-    let (contract, job, chain_job) = (site.deployed.contract, fixtures::job(id(2)), U256::of(id(2)));
+async fn completed_and_paid_apart(target: &Site) {
+    let (contract, job, chain_job) = (target.deployed.contract, fixtures::job(id(2)), U256::of(id(2)));
     let outcome = Outcome { worker: worker(1), output: Digest([3; 32]), seconds: 4 };
     let life = vec![
-        calls::submit_ai_job(contract, &job, 1_000, site.options.account),
+        calls::submit_ai_job(contract, &job, 1_000, target.options.account),
         calls::assign_job_to_worker(contract, chain_job, worker(1)),
         calls::submit_job_result(contract, chain_job, &outcome),
         calls::distribute_rewards(contract, chain_job),
     ];
-    let (_, landed) = site.settle(6, vec![item(4, job.id, Stage::Settle, life)]).await;
+    let (_, landed) = target.settle(6, vec![item(4, job.id, Stage::Settle, life)]).await;
     assert_eq!(landed.reverted, None);
-    let details = site.handle.details(&[chain_job]).await.unwrap();
+    let details = target.handle.details(&[chain_job]).await.unwrap();
     assert_eq!((details[0].state, details[0].result_hash), (JobStatus::Completed, calls::cut(outcome.output)));
-    assert_eq!(site.handle.paid(chain_job).await.unwrap().low, 1_000);
+    assert_eq!(target.handle.paid(chain_job).await.unwrap().low, 1_000);
 }
 
 #[tokio::test]
 #[ignore = "needs starknet-devnet"]
 async fn deploying_twice_changes_nothing() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
+    let target = devnet.deploy().await;
     let mut steps = vec![];
-    let again = deploy(&site.handle, &plan(), &mut |step| steps.push(step.clone())).await.unwrap();
-    assert_eq!((again.contract, again.block), (site.deployed.contract, None));
+    let again = deploy(&target.handle, &plan(), &mut |step| steps.push(step.clone())).await.unwrap();
+    assert_eq!((again.contract, again.block), (target.deployed.contract, None));
     assert!(steps.iter().all(|step| step.transaction.is_none()), "{steps:?}");
-    let dear = crate::chain::Options { max_fee: Some(1), ..site.options.clone() };
+    let dear = crate::chain::Options { max_fee: Some(1), ..target.options.clone() };
     let other = crate::chain::deploy::Plan { salt: Felt::from(2u64), ..plan() };
     let refused = deploy(&devnet.handle(dear).await, &other, &mut |_| ()).await.unwrap_err().to_string();
     assert!(refused.contains("blockchain.max_fee is 1"), "{refused}");
@@ -123,19 +123,19 @@ async fn deploying_twice_changes_nothing() {
 #[ignore = "needs starknet-devnet"]
 async fn events_are_read_in_pages() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let contract = site.deployed.contract;
+    let target = devnet.deploy().await;
+    let contract = target.deployed.contract;
     for round in 0..4u128 {
         let register = |n| {
             let job = fixtures::job(id(round * 100 + n));
-            let call = calls::submit_ai_job(contract, &job, 1, site.options.account);
+            let call = calls::submit_ai_job(contract, &job, 1, target.options.account);
             item(u64::try_from(n).unwrap() + 1, job.id, Stage::Register, vec![call])
         };
-        let (_, landed) = site.settle(1, (0..100).map(register).collect()).await;
+        let (_, landed) = target.settle(1, (0..100).map(register).collect()).await;
         assert_eq!(landed.reverted, None);
     }
-    let head = site.handle.head().await.unwrap().number;
-    let events = site.handle.events(0, head).await.unwrap();
+    let head = target.handle.head().await.unwrap().number;
+    let events = target.handle.events(0, head).await.unwrap();
     let jobs: Vec<U256> = events.iter().filter_map(|event| event.what.job()).collect();
     assert_eq!(jobs, (0..400).map(|n| U256::of(id(n))).collect::<Vec<_>>());
 }
@@ -144,16 +144,16 @@ async fn events_are_read_in_pages() {
 #[ignore = "needs starknet-devnet"]
 async fn an_aborted_block_removes_its_transaction() {
     let devnet = Devnet::start(&["--state-archive-capacity", "full"]).await;
-    let site = devnet.deploy().await;
+    let target = devnet.deploy().await;
     let job = fixtures::job(id(1));
-    let call = calls::submit_ai_job(site.deployed.contract, &job, 1, site.options.account);
-    let (transaction, landed) = site.settle(1, vec![item(1, job.id, Stage::Register, vec![call])]).await;
+    let call = calls::submit_ai_job(target.deployed.contract, &job, 1, target.options.account);
+    let (transaction, landed) = target.settle(1, vec![item(1, job.id, Stage::Register, vec![call])]).await;
     let block = landed.block.unwrap();
     devnet.ask("devnet_abortBlocks", json!({ "starting_block_id": { "block_number": block.number } })).await;
-    assert_eq!(site.handle.status(&transaction).await.unwrap(), None);
-    assert_eq!(site.handle.nonce().await.unwrap(), transaction.nonce);
-    assert_ne!(site.handle.block_hash(block.number).await.unwrap(), Some(block.hash));
-    site.handle.send(&transaction).await.unwrap();
-    let landed = super::devnet::landed(&site.handle, &transaction).await;
+    assert_eq!(target.handle.status(&transaction).await.unwrap(), None);
+    assert_eq!(target.handle.nonce().await.unwrap(), transaction.nonce);
+    assert_ne!(target.handle.block_hash(block.number).await.unwrap(), Some(block.hash));
+    target.handle.send(&transaction).await.unwrap();
+    let landed = super::devnet::landed(&target.handle, &transaction).await;
     assert_eq!(landed.reverted, None);
 }

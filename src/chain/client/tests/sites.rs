@@ -40,27 +40,27 @@ fn trouble(view: &View) -> &str {
 #[ignore = "needs starknet-devnet"]
 async fn the_probe_reports_everything_about_this_projects_contract() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let probed = Handle::start(site.options.clone(), &devnet.tasks).unwrap();
+    let target = devnet.deploy().await;
+    let probed = Handle::start(target.options.clone(), &devnet.tasks).unwrap();
     let seen = view(&probed, |view| view.state == State::Connected).await;
     assert_eq!(seen.last_error, None);
     assert_eq!(seen.chain_id, Felt::short(b"SN_SEPOLIA"));
     assert_eq!(seen.rpc_url.as_deref(), Some(devnet.url.as_str()));
     let contract = seen.contract.unwrap();
-    assert_eq!((contract.class_hash, contract.generation), (site.deployed.class_hash, ContractVersion::Full));
+    assert_eq!((contract.class_hash, contract.generation), (target.deployed.class_hash, ContractVersion::Full));
     assert!(contract.capabilities.contains(&"settle_job"));
     assert_eq!((contract.paused, contract.fee_bps, contract.epoch), (Some(false), Some(100), Some(0)));
-    assert_eq!((contract.token, contract.coordinator), (Some(site.deployed.token), Some(true)));
+    assert_eq!((contract.token, contract.coordinator), (Some(target.deployed.token), Some(true)));
     let account = seen.account.unwrap();
     assert_eq!(account.key_fits, Some(true));
     assert_eq!(account.payment.unwrap().allowance, U256 { high: 0, low: 1_000_000_000 });
     assert!(account.balance > U256::default() && account.nonce > Some(0));
     assert!(seen.gas_prices.unwrap().l2 > 0);
 
-    invoke(&site.handle, vec![calls::pause(site.deployed.contract, true)]).await.unwrap();
+    invoke(&target.handle, vec![calls::pause(target.deployed.contract, true)]).await.unwrap();
     let paused = view(&probed, |view| view.state == State::Paused).await;
     assert_eq!(trouble(&paused), "the contract is paused");
-    invoke(&site.handle, vec![calls::pause(site.deployed.contract, false)]).await.unwrap();
+    invoke(&target.handle, vec![calls::pause(target.deployed.contract, false)]).await.unwrap();
     view(&probed, |view| view.state == State::Connected).await;
     let alarm = probed.alarm("settle");
     alarm.note(AlarmKind::FeeTooHigh, Some("waits for fees".to_owned()));
@@ -105,8 +105,8 @@ async fn the_widely_deployed_class_takes_submissions_only_and_assigns_ids() {
 #[ignore = "needs starknet-devnet"]
 async fn the_probe_reports_what_differs_from_the_configuration() {
     let devnet = Devnet::start(&[]).await;
-    let site = devnet.deploy().await;
-    let main = Options { chain_id: Felt::short(b"SN_MAIN"), ..site.options.clone() };
+    let target = devnet.deploy().await;
+    let main = Options { chain_id: Felt::short(b"SN_MAIN"), ..target.options.clone() };
     let view = seen(&devnet, main.clone()).await;
     assert_eq!((view.state, view.contract), (State::Down, None));
     assert_eq!(view.last_error.as_deref(), Some("the endpoint is on chain SN_SEPOLIA, not SN_MAIN"));
@@ -114,21 +114,21 @@ async fn the_probe_reports_what_differs_from_the_configuration() {
     assert!(matches!(handle.head().await, Err(Error::OtherChain { .. })));
 
     let stranger = Signer::Plain(Secret::new(devnet.accounts[1].1.clone()));
-    let view = seen(&devnet, Options { signer: stranger, ..site.options.clone() }).await;
+    let view = seen(&devnet, Options { signer: stranger, ..target.options.clone() }).await;
     assert_eq!(view.state, State::Paused);
     assert!(trouble(&view).contains("this node's key does not belong to account"), "{view:?}");
 
-    let view = seen(&devnet, Options { contract: site.options.contract, ..devnet.options(1) }).await;
+    let view = seen(&devnet, Options { contract: target.options.contract, ..devnet.options(1) }).await;
     assert!(trouble(&view).contains("is not a coordinator of the contract"), "{view:?}");
 
-    let view = seen(&devnet, Options { contract: site.deployed.token, ..site.options.clone() }).await;
+    let view = seen(&devnet, Options { contract: target.deployed.token, ..target.options.clone() }).await;
     assert_eq!(view.state, State::Paused);
     assert!(trouble(&view).contains("does not have this function"), "{view:?}");
 
-    let view = seen(&devnet, Options { contract: Felt::from(0x1234u64), ..site.options.clone() }).await;
+    let view = seen(&devnet, Options { contract: Felt::from(0x1234u64), ..target.options.clone() }).await;
     assert_eq!(trouble(&view), "there is no contract at 0x1234");
 
-    let view = seen(&devnet, Options { account: Felt::from(0x1234u64), ..site.options.clone() }).await;
+    let view = seen(&devnet, Options { account: Felt::from(0x1234u64), ..target.options.clone() }).await;
     assert_eq!(trouble(&view), "account 0x1234 is not deployed");
 }
 

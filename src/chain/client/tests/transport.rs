@@ -174,7 +174,7 @@ async fn an_endpoint_of_another_chain_is_not_used() {
     // Without a configured chain id, that of the first endpoint that answers is used from then on.
     let free = Options { chain_id: None, ..options(&[&ours, &other]) };
     let handle = Handle::for_one_use(free, &tasks).unwrap();
-    assert_eq!((handle.chain_id(), handle.site()), (None, None));
+    assert_eq!((handle.chain_id(), handle.target()), (None, None));
     handle.head().await.unwrap();
     assert_eq!(handle.chain_id().unwrap().to_string(), SEPOLIA);
 }

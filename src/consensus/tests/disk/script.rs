@@ -95,8 +95,8 @@ pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, OWNER).to_committed(), index)
 }
 
-/// Generates the steps. Two consecutive entries have `largest` bytes. With any seed, a snapshot late in the script covers enough
-/// jobs that some are archived.
+/// Generates the steps. Two consecutive entries have `largest` bytes. With any seed, a snapshot late in the script
+/// covers enough jobs that some are archived.
 pub fn script(seed: u64, steps: usize, largest: usize) -> Vec<Op> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut term, mut next, mut applied, mut ops) = (1, 0, 0, vec![Op::Vote { term: 1 }]);

@@ -43,8 +43,8 @@ impl Clock {
 }
 
 impl World {
-    /// The time that `node` stamps on an entry. Like `wall_clocks::confirm`: `None` if nothing confirms its clock, and no
-    /// other node answers.
+    /// The time that `node` stamps on an entry. Like `wall_clocks::confirm`: `None` if nothing confirms its clock, and
+    /// no other node answers.
     pub fn time_of(&self, node: usize) -> Option<Timestamp> {
         if !self.with(|it| it.clocks[node].known.is_confirmed()) {
             self.ask_each_other();

@@ -184,7 +184,7 @@ impl Machine {
             EntryPayload::Normal(proposal) => replies = self.state.apply(position, &proposal.record(FIRST)?),
             EntryPayload::Membership(membership) => {
                 let nodes = membership.nodes().map(|(node, address)| (*node, address.clone())).collect();
-                self.state.seat(position, membership.get_joint_config(), &nodes);
+                self.state.set_raft_members(position, membership.get_joint_config(), &nodes);
                 self.membership = Membership::new(Some(entry.log_id), membership);
             }
         }

@@ -123,25 +123,31 @@ struct Seen {
 struct Incarnation {
     world: World,
     /// The index of the node, or of its copy.
-    seat: usize,
+    current_role: usize,
     incarnation: u32,
 }
 
 impl Incarnation {
     /// Whether this process has crashed: then nobody sees what it does.
     fn is_over(&self) -> bool {
-        self.world.with(|it| it.crashes[self.seat] != self.incarnation)
+        self.world.with(|it| it.crashes[self.current_role] != self.incarnation)
     }
 
     /// The node that other nodes take it for.
     fn node(&self) -> usize {
-        self.seat % NODES
+        self.current_role % NODES
     }
 
     fn applied(&self, state: &State) {
         if !self.is_over() {
             let known = self.world.with(|it| *it.hashes.entry(state.applied()).or_insert(state.hash()));
-            assert_eq!(state.hash(), known, "the state of seat {} differs at index {}", self.seat, state.applied());
+            assert_eq!(
+                state.hash(),
+                known,
+                "the state of seat {} differs at index {}",
+                self.current_role,
+                state.applied()
+            );
             clocks::check(state.now());
         }
     }
@@ -195,21 +201,21 @@ impl World {
 
     /// The process that gets messages for `node`: the node or its copy.
     fn running(&self, node: usize) -> Option<(Raft, Incarnation)> {
-        self.seated(self.with(|it| it.seat_of(node)))
+        self.raft_members(self.with(|it| it.seat_of(node)))
     }
 
-    fn seated(&self, seat: usize) -> Option<(Raft, Incarnation)> {
-        let (raft, incarnation) = self.with(|it| (it.nodes[seat].clone(), it.crashes[seat]));
-        raft.map(|raft| (raft, Incarnation { world: self.clone(), seat, incarnation }))
+    fn raft_members(&self, current_role: usize) -> Option<(Raft, Incarnation)> {
+        let (raft, incarnation) = self.with(|it| (it.nodes[current_role].clone(), it.crashes[current_role]));
+        raft.map(|raft| (raft, Incarnation { world: self.clone(), current_role, incarnation }))
     }
 
-    async fn start(&self, seat: usize) {
-        let (disk, incarnation) = self.with(|it| (it.disks[seat].clone(), it.crashes[seat]));
+    async fn start(&self, current_role: usize) {
+        let (disk, incarnation) = self.with(|it| (it.disks[current_role].clone(), it.crashes[current_role]));
         if incarnation > 0 {
             // Like `startup::open` with lease reads enabled.
             Runtime::sleep(settings().lease()).await;
         }
-        let incarnation = Incarnation { world: self.clone(), seat, incarnation };
+        let incarnation = Incarnation { world: self.clone(), current_role, incarnation };
         // The component that requests snapshots is not part of this simulation.
         let snapshot_policy = SnapshotPolicy::LogsSinceLast(settings().snapshot_every);
         let config = Config { snapshot_policy, ..startup::config(&settings()).unwrap() };
@@ -218,19 +224,19 @@ impl World {
         let raft = Raft::new(id(incarnation.node()), Arc::new(config), Wires(incarnation.clone()), log, machine)
             .await
             .unwrap();
-        self.with(|it| (it.nodes[seat], it.voters[seat]) = (Some(raft.clone()), Voter::new()));
-        if seat < NODES {
-            self.forget_clocks(seat);
+        self.with(|it| (it.nodes[current_role], it.voters[current_role]) = (Some(raft.clone()), Voter::new()));
+        if current_role < NODES {
+            self.forget_clocks(current_role);
             Runtime::spawn(incarnation.stand(raft));
         }
     }
 
-    fn crash(&self, seat: usize) {
+    fn crash(&self, current_role: usize) {
         let gone = self.with(|it| {
             it.seen.crashes += 1;
-            it.crashes[seat] += 1;
-            it.disks[seat] = it.disks[seat].survivor();
-            it.nodes[seat].take()
+            it.crashes[current_role] += 1;
+            it.disks[current_role] = it.disks[current_role].survivor();
+            it.nodes[current_role].take()
         });
         if let Some(gone) = gone {
             Runtime::spawn(async move { drop(gone.shutdown().await) });
@@ -355,10 +361,10 @@ fn play(seed: u64, skip_quorum: bool) -> Seen {
         world.running(0).unwrap().0.initialize(members).await.unwrap();
         // A node that crashes before the membership is on its disk would form the cluster again; nobody does that here.
         world.come_together().await;
-        let troubles = (0..NODES).map(|node| Runtime::spawn(world.clone().inject_faults(node)));
+        let failures = (0..NODES).map(|node| Runtime::spawn(world.clone().inject_faults(node)));
         let clients = (0..CLIENTS).map(|_| Runtime::spawn(world.clone().client()));
         let others = [Runtime::spawn(world.clone().wake_a_copy()), Runtime::spawn(world.clone().turn_clocks())];
-        let tasks: Vec<_> = troubles.chain(clients).chain(others).collect();
+        let tasks: Vec<_> = failures.chain(clients).chain(others).collect();
         Runtime::sleep(TROUBLE).await;
         world.with(|it| (it.calm, it.loss, it.twice) = (true, 0, 0));
         for task in tasks {

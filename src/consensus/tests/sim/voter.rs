@@ -40,7 +40,7 @@ impl Incarnation {
             let metrics = raft.metrics().borrow_watched().clone();
             let votes = metrics.membership_config.membership().voter_ids().any(|voter| voter == id(self.node()));
             let due = self.world.with(|it| {
-                let voter = it.voters[self.seat];
+                let voter = it.voters[self.current_role];
                 voter.ballots.due(voter.heard, settings().lease(), wait, it.sync)
             });
             if votes && metrics.state != ServerState::Leader && due.is_some_and(|due| due <= Instant::now()) {
@@ -54,7 +54,7 @@ impl Incarnation {
     /// Records an event of an election, unless the node has crashed.
     pub fn vote(&self, note: impl FnOnce(&mut Voter)) {
         if !self.is_over() {
-            self.world.with(|it| note(&mut it.voters[self.seat]));
+            self.world.with(|it| note(&mut it.voters[self.current_role]));
         }
     }
 }

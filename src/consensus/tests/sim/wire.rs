@@ -81,7 +81,7 @@ impl Wire {
             self.pass().await;
             let world = self.from.world.clone();
             let votes = limit == VOTE;
-            let (raft, incarnation) = if votes { world.seated(self.to) } else { world.running(self.to) }?;
+            let (raft, incarnation) = if votes { world.raft_members(self.to) } else { world.running(self.to) }?;
             if world.with(|it| it.rng.random_range(0..1_000) < it.twice) {
                 let again = ask(raft.clone(), incarnation.clone());
                 Runtime::spawn(async move {

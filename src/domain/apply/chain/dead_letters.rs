@@ -64,8 +64,8 @@ impl Step<'_> {
         Ok(Applied::Letter { letter: seq })
     }
 
-    pub(super) fn reset_chain(&mut self, site: &SettlementTarget) -> Reply {
-        if self.state.chain.site() == Some(site) {
+    pub(super) fn reset_chain(&mut self, target: &SettlementTarget) -> Reply {
+        if self.state.chain.target() == Some(target) {
             return Ok(Applied::Unchanged);
         }
         let open = self.state.chain.pending().filter(|(_, slot)| !slot.given_back);
@@ -73,16 +73,17 @@ impl Step<'_> {
         for slot in &open {
             self.queue_retries(slot.items(), "another site was accepted");
         }
-        let is_there = |known: &SettlementTarget| (known.chain_id, known.contract) == (site.chain_id, site.contract);
-        if !self.state.chain.site().is_some_and(is_there) {
+        let is_there =
+            |known: &SettlementTarget| (known.chain_id, known.contract) == (target.chain_id, target.contract);
+        if !self.state.chain.target().is_some_and(is_there) {
             self.leave_contract();
         }
-        self.redirect(site.contract);
+        self.redirect(target.contract);
         let chain = &mut self.state.chain;
         chain.tracked.clear();
         chain.payees = Default::default();
-        chain.counters.switch_to(site);
-        Ok(Applied::Booked)
+        chain.counters.switch_to(target);
+        Ok(Applied::ChainUpdated)
     }
 
     /// Drops ids that the earlier contract assigned, since they mean other jobs in the next one. Ids that this
@@ -127,7 +128,7 @@ impl Step<'_> {
 
     /// Changes the contract in the calls of parked items and those to retry.
     fn redirect(&mut self, to: Felt) {
-        let Some(from) = self.state.chain.site().map(|site| site.contract) else { return };
+        let Some(from) = self.state.chain.target().map(|target| target.contract) else { return };
         let turn = |item: &Item| {
             let mut item = item.clone();
             item.calls.iter_mut().filter(|call| call.to == from).for_each(|call| call.to = to);

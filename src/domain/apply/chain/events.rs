@@ -25,7 +25,7 @@ impl Step<'_> {
         counters.tail.push(to);
         let surplus = counters.tail.len().saturating_sub(TAIL_MAX);
         counters.tail.drain(..surplus);
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     /// Whether there is room for all new jobs: none may be skipped.
@@ -89,6 +89,6 @@ impl Step<'_> {
         for job in hit {
             self.settlement(job, |settlement| settlement.payments.retain(|payment| payment.block < to));
         }
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 }

@@ -43,7 +43,7 @@ impl Step<'_> {
             Some(_) => {}
             None => self.succeeded(&transaction, landed)?,
         }
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     fn slot(&self, nonce: u64) -> Result<Arc<TrackedNonce>, Rejection> {
@@ -119,7 +119,7 @@ impl Step<'_> {
             for job in jobs.iter() {
                 self.mark_accepted_on_l1(*job, *block)?;
             }
-            reply = Applied::Booked;
+            reply = Applied::ChainUpdated;
         }
         Ok(reply)
     }
@@ -153,7 +153,7 @@ impl Step<'_> {
         let items = slot.items().to_vec();
         self.state.chain.tracked.insert(nonce, Arc::new(slot));
         self.unconfirm(&items, |link| link.nonce == nonce);
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     /// Removes the confirmations of these items where their transaction `is_lost`.
@@ -181,7 +181,7 @@ impl Step<'_> {
         }
         self.unconfirm(&lost, |link| link.hash == transaction);
         self.queue_retries(&lost, "a reorganization removed its transaction");
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     fn was_settled_by(&self, transaction: Felt, item: &Item) -> bool {
@@ -194,7 +194,7 @@ impl Step<'_> {
     pub(super) fn forget_payees(&mut self) -> Reply {
         self.check_access_level()?;
         self.state.chain.payees = Default::default();
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     pub(super) fn close(&mut self, nonce: u64) -> Reply {
@@ -203,7 +203,7 @@ impl Step<'_> {
             return Err(not_planned(format!("nonce {nonce} has not landed")));
         }
         self.state.chain.finish(nonce, &slot);
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 
     pub(super) fn abandon(&mut self, nonce: u64) -> Reply {
@@ -217,7 +217,7 @@ impl Step<'_> {
         self.state.chain.finish(nonce, &slot);
         let abandoned = &mut self.state.chain.counters.totals.abandoned;
         *abandoned = abandoned.saturating_add(1);
-        Ok(Applied::Booked)
+        Ok(Applied::ChainUpdated)
     }
 }
 

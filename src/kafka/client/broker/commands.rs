@@ -15,7 +15,7 @@ const ALL: i32 = -1;
 /// The maximum number of errors that one command may request.
 const ERRORS_MAX: usize = 10_000;
 
-pub(super) fn obey(cluster: &Cluster, line: &str) -> Result<(), String> {
+pub(super) fn execute(cluster: &Cluster, line: &str) -> Result<(), String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let done = match words.as_slice() {
         ["rtt", ms] => cluster.broker_round_trip_time(ALL, millis(ms)?),

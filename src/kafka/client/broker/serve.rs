@@ -83,7 +83,7 @@ async fn take_orders(mut stream: TcpStream, broker: &Broker) {
         if line.trim().is_empty() {
             continue;
         }
-        let answer = match broker.obey(&line) {
+        let answer = match broker.execute(&line) {
             Ok(()) => "ok\n".to_owned(),
             Err(why) => format!("error: {why}\n"),
         };

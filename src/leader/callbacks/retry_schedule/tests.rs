@@ -54,9 +54,9 @@ fn check(plan: &RetrySchedule) {
     }
     assert_eq!((plan.idle, plan.ready.iter().map(BTreeSet::len).sum::<usize>() <= plan.queues.len()), (idle, true));
     for health in [ReceiverHealth::Answers, ReceiverHealth::New, ReceiverHealth::Silent] {
-        let flying = plan.items.values().filter(|item| item.in_flight_as == Some(health)).count();
-        assert_eq!(flying, plan.flying[health as usize]);
-        assert!(flying <= AT_ONCE[health as usize]);
+        let in_flight = plan.items.values().filter(|item| item.in_flight_as == Some(health)).count();
+        assert_eq!(in_flight, plan.in_flight[health as usize]);
+        assert!(in_flight <= AT_ONCE[health as usize]);
     }
 }
 
@@ -151,7 +151,7 @@ fn receivers_that_answer_always_get_slots() {
     story.add("known", 100);
     let known = story.events - 99..=story.events;
     assert!(story.begun().into_iter().all(|event| known.contains(&event)));
-    assert_eq!(story.plan.flying, [8, 64, 0]);
+    assert_eq!(story.plan.in_flight, [8, 64, 0]);
     for event in story
         .plan
         .items
@@ -164,7 +164,7 @@ fn receivers_that_answer_always_get_slots() {
     }
     story.pass(SILENT_MAX);
     story.begun();
-    assert_eq!(story.plan.flying, [8, 64, 32], "silent receivers get the fewest slots");
+    assert_eq!(story.plan.in_flight, [8, 64, 32], "silent receivers get the fewest slots");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_silent_host_with_many_ports_does_not_use_the_slots_of_new_receivers() {
         story.add(&format!("new-{n}"), 1);
     }
     story.begun();
-    assert_eq!(story.plan.flying, [0, 50, 32]);
+    assert_eq!(story.plan.in_flight, [0, 50, 32]);
     assert_eq!([host("a.org"), host("a.org:81"), host("[::1]"), host("[::1]:9")], ["a.org", "a.org", "[::1]", "[::1]"]);
 }
 

@@ -27,7 +27,7 @@ async fn no_block_is_read_before_the_version_of_the_contract_is_known() {
     chain.head().await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (term, _raft) = test_leader::start(dir.path(), &tasks).await;
-    let claim = ChainCommand::RaiseEpoch { site: chain.site().unwrap(), least: 1 };
+    let claim = ChainCommand::RaiseEpoch { target: chain.target().unwrap(), least: 1 };
     term.record("test", vec![Command::Chain(claim)]).await.unwrap().remove(0).unwrap();
     let mut follower = ChainEvents::new(term, chain);
     for _ in 0..3 {

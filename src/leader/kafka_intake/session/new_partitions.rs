@@ -8,7 +8,7 @@ use tracing::{debug, info};
 use super::Session;
 use crate::domain::kafka::{Ingest, Intake, Partition};
 use crate::domain::{Command, State};
-use crate::kafka::{OffsetRange, Survey};
+use crate::kafka::{OffsetRange, TopicState};
 use crate::leader::COMMIT_LIMIT;
 use crate::leader::kafka_intake::error::IntakeError;
 use crate::leader::kafka_intake::start_offset::{StartOffset, out_of_range, start_offset, was_out_of_range};
@@ -64,7 +64,7 @@ impl Session<'_> {
     }
 
     /// Whether a broker seems to have fewer records than were read. One that has just become leader may, for a moment.
-    fn is_behind(&self, survey: &Survey) -> bool {
+    fn is_behind(&self, survey: &TopicState) -> bool {
         let beyond =
             |state: &State, marks: &OffsetRange| state.kafka().next_offset(&marks.partition) > Some(marks.high);
         let new = || survey.partitions.iter().filter(|marks| !self.buffers.knows(&marks.partition));

@@ -77,7 +77,7 @@ async fn the_next_leader_notices_replaced_records() {
     let (_, epoch) = noted().unwrap();
     stage.command(Command::SeekIntake { partition: partition(0), next: 10 }).await;
     stage.command(Command::NoteEpochs(vec![(partition(0), 10, epoch)])).await;
-    stage.broker.obey("leader jobs 0 1").unwrap();
+    stage.broker.execute("leader jobs 0 1").unwrap();
     stage.produce(jobs(24..36).step_by(PARTITIONS as usize)).await;
 
     let term = stage.lead(stage.term);

@@ -37,25 +37,25 @@ impl Bench {
     /// With further arguments for the chain node, and other options.
     pub async fn with(arguments: &[&str], set: impl FnOnce(&mut ChainOptions)) -> Self {
         let devnet = Devnet::start(arguments).await;
-        let mut site = devnet.deploy().await;
-        set(&mut site.options);
-        Self::at(devnet, site).await
+        let mut target = devnet.deploy().await;
+        set(&mut target.options);
+        Self::at(devnet, target).await
     }
 
     /// A chain where jobs are paid in the token of the fees, and the contract may take all of our account.
     pub async fn paid_in_the_fee_token() -> Self {
         let devnet = Devnet::start(&[]).await;
         let allowance = U256 { high: 0, low: u128::MAX };
-        let site = devnet.deploy_as(&Plan { token: Some(keys::fee_token()), allowance, ..plan() }).await;
-        Self::at(devnet, site).await
+        let target = devnet.deploy_as(&Plan { token: Some(keys::fee_token()), allowance, ..plan() }).await;
+        Self::at(devnet, target).await
     }
 
-    async fn at(devnet: Devnet, site: Site) -> Self {
-        let chain = Handle::start(site.options, &devnet.tasks).unwrap();
+    async fn at(devnet: Devnet, target: Site) -> Self {
+        let chain = Handle::start(target.options, &devnet.tasks).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let (mut term, raft) = test_leader::start(dir.path(), &devnet.tasks).await;
         term.context.chain = Some(chain.clone());
-        let token = site.deployed.token;
+        let token = target.deployed.token;
         Self { term, chain, devnet, token, _raft: raft, _dir: dir }
     }
 

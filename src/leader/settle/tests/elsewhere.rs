@@ -20,9 +20,9 @@ struct Elsewhere {
 impl Elsewhere {
     async fn of(bench: &Bench) -> Self {
         let devnet = Devnet::start(&[]).await;
-        let site = devnet.deploy_as(&Plan { salt: Felt::from(2u64), ..devnet::plan() }).await;
+        let target = devnet.deploy_as(&Plan { salt: Felt::from(2u64), ..devnet::plan() }).await;
         // The chosen version must not matter: it says nothing about the contract that the log belongs to.
-        let options = Options { generation: ContractVersion::SubmissionOnly, ..site.options };
+        let options = Options { generation: ContractVersion::SubmissionOnly, ..target.options };
         let chain = Handle::start(options, &devnet.tasks).unwrap();
         let mut term = bench.term.clone();
         term.context.chain = Some(chain.clone());
@@ -61,7 +61,7 @@ async fn what_was_paid_is_not_paid_again_at_another_contract() {
     bench.run_until_settled().await;
     let elsewhere = Elsewhere::of(&bench).await;
     elsewhere.lead(&bench).await;
-    bench.act(ChainCommand::Reset { site: elsewhere.chain.site().unwrap() }).await;
+    bench.act(ChainCommand::Reset { target: elsewhere.chain.target().unwrap() }).await;
     bench.lives(11..12).await;
     bench.run_as(&elsewhere.term, "the next job", async || bench.is_settled()).await;
     let head = elsewhere.chain.head().await.unwrap();

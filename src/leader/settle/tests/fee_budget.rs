@@ -135,7 +135,7 @@ fn view() -> View {
     View { state: Connection::Connected, contract: Some(contract), account: Some(account), ..View::disabled() }
 }
 
-fn site() -> SettlementTarget {
+fn target() -> SettlementTarget {
     SettlementTarget {
         chain_id: Felt::short(b"SN_TEST").unwrap(),
         contract: Felt::from(1u64),
@@ -148,7 +148,7 @@ fn what_is_shut() {
     let changed = |change: fn(&mut View)| {
         let mut view = view();
         change(&mut view);
-        block_reason(&view, &site(), Some(&site()))
+        block_reason(&view, &target(), Some(&target()))
     };
     assert_eq!(changed(|_| {}), None);
     let told = |change: fn(&mut View), alarm: AlarmKind, words: &str| {
@@ -180,12 +180,12 @@ fn what_is_shut() {
 }
 
 #[test]
-fn books_of_another_site_are_not_touched() {
-    let other = SettlementTarget { contract: Felt::from(9u64), ..site() };
-    let (alarm, text) = block_reason(&view(), &site(), Some(&other)).unwrap();
+fn the_ledger_of_another_target_is_not_touched() {
+    let other = SettlementTarget { contract: Felt::from(9u64), ..target() };
+    let (alarm, text) = block_reason(&view(), &target(), Some(&other)).unwrap();
     assert_eq!(alarm, AlarmKind::OtherChain);
     for words in ["0x9", "0x1", "SN_TEST", "blockchain reset"] {
         assert!(text.contains(words), "{text}");
     }
-    assert_eq!(block_reason(&view(), &site(), None), None, "the first leader ever");
+    assert_eq!(block_reason(&view(), &target(), None), None, "the first leader ever");
 }

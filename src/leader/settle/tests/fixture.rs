@@ -28,7 +28,7 @@ pub fn context() -> SettlementContext {
     }
 }
 
-pub fn site() -> SettlementTarget {
+pub fn target() -> SettlementTarget {
     SettlementTarget {
         chain_id: Felt::short(b"SN_TEST").unwrap(),
         contract: context().contract,
@@ -45,7 +45,7 @@ impl World {
     /// The state after the first leader raised the epoch.
     pub fn new() -> Self {
         let mut world = Self { state: State::default(), nonce: 0 };
-        world.act(ChainCommand::RaiseEpoch { site: site(), least: 1 });
+        world.act(ChainCommand::RaiseEpoch { target: target(), least: 1 });
         world
     }
 

@@ -140,7 +140,7 @@ async fn a_worker_is_paid_although_the_chain_gives_up_the_blocks_of_an_hour() {
 async fn events_are_read_again_from_before_the_oldest_block_that_is_kept() {
     let world = World::new().await;
     world.gateway.network().blocks = (100..1_100).collect();
-    let claim = ChainCommand::RaiseEpoch { site: world.chain.site().unwrap(), least: 1 };
+    let claim = ChainCommand::RaiseEpoch { target: world.chain.target().unwrap(), least: 1 };
     let read = (1_000 - 2 * TAIL_MAX as u64..1_000).map(|number| {
         let to = Block { number, hash: (100 + number).into() };
         ChainCommand::Followed { from: number, to, arrivals: vec![], payments: vec![] }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::fixture::{
-    ROOMY, World, address, assign, cancel, complete, context, fail, job, life, register, shown, site, spec, stages,
-    submit, submit_as, terms, unsettled, worker,
+    ROOMY, World, address, assign, cancel, complete, context, fail, job, life, register, shown, spec, stages, submit,
+    submit_as, target, terms, unsettled, worker,
 };
 use crate::chain::calls::{self, Outcome};
 use crate::chain::{ContractVersion, Share, gas};
@@ -163,9 +163,11 @@ fn a_job_from_another_contract_is_settled_no_more() {
     world.apply(assign(1, 1, 1));
     let nonce = world.prepare(&world.plan(ROOMY));
     world.apply(submit(2));
-    world.act(ChainCommand::Reset { site: SettlementTarget { contract: Felt::from(0xc1u64), ..site() } });
-    world
-        .act(ChainCommand::RaiseEpoch { site: SettlementTarget { contract: Felt::from(0xc1u64), ..site() }, least: 1 });
+    world.act(ChainCommand::Reset { target: SettlementTarget { contract: Felt::from(0xc1u64), ..target() } });
+    world.act(ChainCommand::RaiseEpoch {
+        target: SettlementTarget { contract: Felt::from(0xc1u64), ..target() },
+        least: 1,
+    });
     assert!(world.state.chain().slot(nonce).is_none());
     assert!(world.retry_plan().is_empty(), "its assignment was in flight");
     assert_eq!(

@@ -153,7 +153,7 @@ impl Environment for Simulated {
         self.request(|answer| Request::Record(commands, answer)).await
     }
 
-    fn site(&self) -> Option<SettlementTarget> {
+    fn target(&self) -> Option<SettlementTarget> {
         let Options { chain_id, contract, account, .. } = self.options;
         Some(SettlementTarget { chain_id: chain_id?, contract, account })
     }

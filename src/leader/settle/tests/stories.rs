@@ -43,8 +43,8 @@ impl Bench {
     }
 
     async fn raise_epoch(&self) {
-        until("a look at the chain", async || self.chain.site().is_some()).await;
-        self.act(ChainCommand::RaiseEpoch { site: self.chain.site().unwrap(), least: 1 }).await;
+        until("a look at the chain", async || self.chain.target().is_some()).await;
+        self.act(ChainCommand::RaiseEpoch { target: self.chain.target().unwrap(), least: 1 }).await;
     }
 
     /// Checks that each job was registered, assigned, completed and paid once, and that no escrow is left.
@@ -311,7 +311,7 @@ async fn a_job_that_waits_for_its_registration_waits_not_long() {
     first.max_price = Some(Price(100));
     bench
         .run_until("a first look", async || {
-            bench.read_chain(|chain| chain.site().is_some()) && !bench.alarms().contains("not")
+            bench.read_chain(|chain| chain.target().is_some()) && !bench.alarms().contains("not")
         })
         .await;
     let mut begun = None;

@@ -88,9 +88,9 @@ fn lead(world: &mut World, chain: &mut Chain, seconds: u64) {
 fn workers_are_paid_although_the_chain_lost_transactions_that_were_no_longer_tracked() {
     let options = endpoint::options(&[]);
     let (contract, account) = (options.contract, options.account);
-    let site = SettlementTarget { chain_id: options.chain_id.unwrap(), contract, account };
+    let target = SettlementTarget { chain_id: options.chain_id.unwrap(), contract, account };
     let mut world = World::new();
-    world.act(ChainCommand::RaiseEpoch { site, least: 1 });
+    world.act(ChainCommand::RaiseEpoch { target, least: 1 });
     world.act(ChainCommand::Followed { from: 0, to: Chain::block(0), arrivals: vec![], payments: vec![] });
     world.apply(Command::RaiseLevel { to: ACCESS });
     let (mut world, mut chain) = (settled(world), Chain::default());
