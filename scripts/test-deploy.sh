@@ -23,7 +23,7 @@ step_manifests() {
     { say 'deploy/kubernetes differs from the chart: UPDATE_GOLDENFILES=1 scripts/test.sh manifests'; return 1; }
   kustomize build deploy/kubernetes >"$LOG.yaml" && "$tools/kubernetes-validate" --strict "$LOG.yaml" || return
   for values in "$CHART/values.yaml" tests/deploy/values.yaml; do
-    helm template ciro "$CHART" --values "$values" >"$LOG.yaml" && "$tools/kubernetes-validate" --strict "$LOG.yaml" || return
+    render_chart --values "$values" >"$LOG.yaml" && "$tools/kubernetes-validate" --strict "$LOG.yaml" || return
   done
 }
 
@@ -36,9 +36,12 @@ go_tool() {
   GOBIN=$TOOLS/bin go install "$2"
 }
 
+# For the oldest Kubernetes that the chart allows. A helm that `go install` built would assume 1.20.
+render_chart() { helm template ciro "$CHART" --kube-version 1.25.0 "$@"; }
+
 plain_manifests() {
   say '# Made from the Helm chart by: UPDATE_GOLDENFILES=1 scripts/test.sh manifests'
-  helm template ciro "$CHART" --set existingSecret=ciro-secret | sed '/^# Source:/d; /^$/d'
+  render_chart --set existingSecret=ciro-secret | sed '/^# Source:/d; /^$/d'
 }
 
 # ------------------------------------------------------------------- packages
@@ -237,7 +240,7 @@ single_pod() {
 
 # render REPLICAS
 render() {
-  helm template ciro "$CHART" --values tests/deploy/values.yaml --set "node.replicas=$1" >"$SITE/manifests.yaml" &&
+  render_chart --values tests/deploy/values.yaml --set "node.replicas=$1" >"$SITE/manifests.yaml" &&
     printf -- '---\n{kind: Secret, metadata: {name: own}, data: {cluster.secret: %s}}\n' \
       "$(base64 <<<'the secret of the pods in this test')" >>"$SITE/manifests.yaml"
 }
