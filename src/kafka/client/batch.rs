@@ -15,7 +15,7 @@ use super::errors;
 use super::settings::MESSAGE_MAX;
 use crate::kafka::{Error, Message, RecordPosition};
 
-/// What librdkafka counts for each message beside its bytes.
+/// Bytes that librdkafka adds to the size of each message.
 const OVERHEAD: usize = 512;
 
 /// Messages that are sent together.

@@ -142,7 +142,7 @@ pub struct Failure {
     pub scope: FailureScope,
 }
 
-/// What a failure means for other jobs.
+/// The jobs that a failure affects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FailureScope {
     /// Only this job is affected.
