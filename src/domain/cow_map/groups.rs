@@ -3,88 +3,107 @@
 //! A clone costs one reference count per group. The first change to a shared group copies its bounds and the
 //! reference counts of its chunks, not the chunks.
 //!
+//! Both levels are sorted vectors. They are short and change only when a chunk is added or removed, and a `BTreeMap`
+//! for each of the state's thirty kinds of map would be most of this crate's machine code.
+//!
 //! Invariant: a group is never empty, and its key is the lowest of its bounds.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// Maximum chunks per group; beyond it a group is split. Small in tests, so that they cover splitting.
 const GROUP: usize = if cfg!(test) { 4 } else { 256 };
 
-type Group<K, C> = Arc<BTreeMap<K, C>>;
+type Group<K, C> = Arc<Vec<(K, C)>>;
 
 #[derive(Clone)]
 pub(super) struct Groups<K, C> {
-    groups: BTreeMap<K, Group<K, C>>,
+    groups: Vec<(K, Group<K, C>)>,
 }
 
 impl<K, C> Default for Groups<K, C> {
     fn default() -> Self {
-        Self { groups: BTreeMap::new() }
+        Self { groups: Vec::new() }
     }
 }
 
 impl<K: Ord + Clone, C: Clone> Groups<K, C> {
     /// The chunk with the highest bound that is not above `key`.
     pub fn floor(&self, key: &K) -> Option<(&K, &C)> {
-        let (_, group) = self.groups.range(..=key).next_back()?;
-        group.range(..=key).next_back()
+        let (group, chunk) = self.position(key)?;
+        let (bound, chunk) = &self.groups[group].1[chunk];
+        Some((bound, chunk))
     }
 
     /// Like [`Self::floor`], mutable.
     pub fn floor_mut(&mut self, key: &K) -> Option<&mut C> {
-        let (_, group) = self.groups.range_mut(..=key).next_back()?;
-        Arc::make_mut(group).range_mut(..=key).next_back().map(|(_, chunk)| chunk)
+        let (group, chunk) = self.position(key)?;
+        Some(&mut Arc::make_mut(&mut self.groups[group].1)[chunk].1)
     }
 
     pub fn first(&self) -> Option<(&K, &C)> {
-        self.groups.first_key_value()?.1.first_key_value()
+        let (bound, chunk) = self.groups.first()?.1.first()?;
+        Some((bound, chunk))
     }
 
     /// Chunks in order, from the one with this bound on, or all.
     pub fn since(&self, bound: Option<K>) -> impl Iterator<Item = (&K, &C)> {
-        let start = bound.map_or(Bound::Unbounded, Bound::Included);
-        let group = match &start {
-            Bound::Included(bound) => self.groups.range(..=bound).next_back().map(|(key, _)| key.clone()),
-            _ => None,
-        };
-        let groups = self.groups.range((group.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded));
-        groups.flat_map(move |(_, group)| group.range((start.clone(), Bound::Unbounded)))
+        let (mut group, mut chunk) = bound.and_then(|bound| self.position(&bound)).unwrap_or_default();
+        std::iter::from_fn(move || {
+            let (_, chunks) = self.groups.get(group)?;
+            let (bound, found) = &chunks[chunk];
+            (group, chunk) = if chunk + 1 < chunks.len() { (group, chunk + 1) } else { (group + 1, 0) };
+            Some((bound, found))
+        })
     }
 
     /// Chunks in reverse order, from the one that would have `key`.
     pub fn until(&self, key: K) -> impl Iterator<Item = &C> {
-        let groups = self.groups.range(..=key.clone()).rev();
-        groups.flat_map(move |(_, group)| group.range(..=key.clone()).rev()).map(|(_, chunk)| chunk)
+        let previous = |&(group, chunk): &(usize, usize)| match chunk {
+            0 => group.checked_sub(1).map(|group| (group, self.groups[group].1.len() - 1)),
+            _ => Some((group, chunk - 1)),
+        };
+        std::iter::successors(self.position(&key), previous).map(|(group, chunk)| &self.groups[group].1[chunk].1)
     }
 
+    /// Adds a chunk, or replaces the one with this bound.
     pub fn insert(&mut self, bound: K, chunk: C) {
-        let below = self.groups.range(..=&bound).next_back();
-        let key = below.or_else(|| self.groups.first_key_value()).map(|(key, _)| key.clone());
-        let mut group = key.and_then(|key| self.groups.remove(&key)).unwrap_or_default();
-        let chunks = Arc::make_mut(&mut group);
-        chunks.insert(bound, chunk);
-        if chunks.len() > GROUP
-            && let Some(middle) = chunks.keys().nth(GROUP / 2).cloned()
-        {
-            let upper = chunks.split_off(&middle);
-            self.put(Arc::new(upper));
+        if self.groups.is_empty() {
+            self.groups.push((bound.clone(), Arc::default()));
         }
-        self.put(group);
+        let group = floor_index(&self.groups, &bound).unwrap_or(0);
+        let (key, chunks) = &mut self.groups[group];
+        let chunks = Arc::make_mut(chunks);
+        match floor_index(chunks, &bound) {
+            Some(at) if chunks[at].0 == bound => chunks[at].1 = chunk,
+            below => chunks.insert(below.map_or(0, |at| at + 1), (bound, chunk)),
+        }
+        *key = chunks[0].0.clone();
+        if chunks.len() > GROUP {
+            let upper = chunks.split_off(GROUP / 2);
+            chunks.shrink_to_fit();
+            self.groups.insert(group + 1, (upper[0].0.clone(), Arc::new(upper)));
+        }
     }
 
     pub fn remove(&mut self, bound: &K) -> Option<C> {
-        let key = self.groups.range(..=bound).next_back()?.0.clone();
-        let mut group = self.groups.remove(&key)?;
-        let chunk = Arc::make_mut(&mut group).remove(bound);
-        self.put(group);
-        chunk
+        let (group, at) = self.position(bound).filter(|&(group, at)| self.groups[group].1[at].0 == *bound)?;
+        let (key, chunks) = &mut self.groups[group];
+        let (_, chunk) = Arc::make_mut(chunks).remove(at);
+        match chunks.first() {
+            Some((lowest, _)) => *key = lowest.clone(),
+            None => drop(self.groups.remove(group)),
+        }
+        Some(chunk)
     }
 
-    fn put(&mut self, group: Group<K, C>) {
-        if let Some((first, _)) = group.first_key_value() {
-            self.groups.insert(first.clone(), group);
-        }
+    /// The indexes of the group and the chunk with the highest bound that is not above `key`.
+    fn position(&self, key: &K) -> Option<(usize, usize)> {
+        let group = floor_index(&self.groups, key)?;
+        Some((group, floor_index(&self.groups[group].1, key)?))
     }
+}
+
+/// The index of the last entry whose key is not above `key`.
+fn floor_index<K: Ord, T>(sorted: &[(K, T)], key: &K) -> Option<usize> {
+    sorted.partition_point(|(probe, _)| probe <= key).checked_sub(1)
 }
