@@ -3,9 +3,6 @@
 //! All decoded data is untrusted. Lengths are checked and nothing panics. Malformed messages decode to `None`; the
 //! caller counts them and lowers the sender's score. Size limits are those of the lane or topic.
 
-#[cfg(test)]
-#[path = "tests/compat_tests.rs"]
-mod compat_tests;
 mod convert;
 mod mesh;
 pub mod wasm;
@@ -19,7 +16,7 @@ pub use mesh::{
     signed_bids, signed_result,
 };
 
-/// Generated from `proto/` by a test in `compat_tests`, so building the programs needs no protobuf compiler.
+/// Generated from `proto/` by `proto/generator`, so building the programs needs no protobuf compiler.
 #[allow(clippy::all, clippy::pedantic, missing_docs)]
 pub mod proto {
     pub mod job {
@@ -48,3 +45,21 @@ pub const RUNNING_MAX: usize = 1_024;
 
 /// Items in one request on a worker stream.
 pub const ITEMS_MAX: usize = 512;
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use sha2::{Digest as _, Sha256};
+
+    #[test]
+    fn schemas_and_their_code_are_those_that_the_generator_checked() {
+        let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
+        let digests = std::fs::read_to_string(proto.join("generated/SHA256SUMS")).unwrap();
+        assert_eq!(digests.lines().count(), 9, "three files for each schema");
+        for (digest, file) in digests.lines().map(|line| line.split_once("  ").unwrap()) {
+            let found = hex::encode(Sha256::digest(std::fs::read(proto.join(file)).unwrap()));
+            assert_eq!(found, digest, "proto/{file} has changed: UPDATE_GOLDENFILES=1 scripts/test.sh proto");
+        }
+    }
+}

@@ -1,8 +1,11 @@
 //! Tests that released messages stay compatible, and that the generated code matches the schemas.
 //!
 //! `proto/*.fields` list every released field and enum value; all of them must remain in the schema unchanged. After a
-//! change of a schema, `UPDATE_GOLDENFILES=1 cargo test compat_tests` appends new fields to these lists and generates
+//! change of a schema, `UPDATE_GOLDENFILES=1 scripts/test.sh proto` appends new fields to these lists and generates
 //! `proto/generated` again. It needs no `protoc`.
+//!
+//! `proto/generated/SHA256SUMS` has the digests of the files that passed. A quick test of the workspace compares them,
+//! so a change that did not come through here is found without this package's libraries.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,11 +14,12 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use protox::prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
+use sha2::{Digest as _, Sha256};
 
 const SCHEMAS: [&str; 3] = ["job", "kafka", "mesh"];
 
 fn proto() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("proto")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 fn compiled() -> FileDescriptorSet {
@@ -57,7 +61,25 @@ fn differences<'a>(released: &'a str, declared: &'a str) -> (Vec<&'a str>, Vec<&
     (released.difference(&declared).copied().collect(), declared.difference(&released).copied().collect())
 }
 
+/// One test, so that the digests are only written when both checks have passed.
 #[test]
+fn the_schemas_are_compatible_and_their_code_is_up_to_date() {
+    no_released_field_changes_its_number_type_or_name();
+    what_is_compiled_in_is_what_the_schemas_give();
+    let path = proto().join("generated/SHA256SUMS");
+    if updates() {
+        fs::write(&path, digests()).unwrap();
+    }
+    assert_eq!(fs::read_to_string(path).unwrap(), digests(), "UPDATE_GOLDENFILES=1 scripts/test.sh proto");
+}
+
+/// In the format of `sha256sum`, with paths below `proto/`.
+fn digests() -> String {
+    let files = |name| [format!("{name}.proto"), format!("{name}.fields"), format!("generated/ciro.{name}.v1.rs")];
+    let line = |file| format!("{}  {file}\n", hex::encode(Sha256::digest(fs::read(proto().join(&file)).unwrap())));
+    SCHEMAS.into_iter().flat_map(files).map(line).collect()
+}
+
 fn what_is_compiled_in_is_what_the_schemas_give() {
     let dir = tempfile::tempdir().unwrap();
     prost_build::Config::new().bytes(["."]).out_dir(dir.path()).compile_fds(compiled()).unwrap();
@@ -67,11 +89,10 @@ fn what_is_compiled_in_is_what_the_schemas_give() {
             fs::copy(&made, &kept).unwrap();
         }
         let same = fs::read_to_string(made).unwrap() == fs::read_to_string(kept).unwrap();
-        assert!(same, "proto/generated/{name} is not of this schema: UPDATE_GOLDENFILES=1 cargo test compat_tests");
+        assert!(same, "proto/generated/{name} is not of this schema: UPDATE_GOLDENFILES=1 scripts/test.sh proto");
     }
 }
 
-#[test]
 fn no_released_field_changes_its_number_type_or_name() {
     for file in compiled().file {
         let (name, declared) = (file.name().trim_end_matches(".proto"), declared(&file));
