@@ -17,8 +17,8 @@ pub(crate) mod tests;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use starknet::core::types::{BlockId, BlockTag};
-use starknet::providers::jsonrpc::JsonRpcClient;
+use starknet_core::types::{BlockId, BlockTag};
+use starknet_providers::jsonrpc::JsonRpcClient;
 
 use super::{Error, Handle, Options, Shared, State, View};
 use crate::domain::chain::{Felt, SettlementTarget};

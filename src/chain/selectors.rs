@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn every_selector_matches_its_name() {
         for (name, selector) in ALL {
-            let expected = starknet::core::utils::get_selector_from_name(name).unwrap();
+            let expected = starknet_core::utils::get_selector_from_name(name).unwrap();
             assert_eq!(selector.felt().to_bytes(), expected.to_bytes_be(), "{name}");
         }
     }

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use starknet::accounts::{Account as _, ConnectedAccount as _, ExecutionEncoding, SingleOwnerAccount};
-use starknet::contract::{ContractFactory, UdcSelector};
-use starknet::core::types::contract::SierraClass;
-use starknet::core::types::{Call, ExecutionResult, Felt, TransactionStatus};
-use starknet::core::utils::get_selector_from_name;
-use starknet::providers::jsonrpc::HttpTransport;
-use starknet::providers::{JsonRpcClient, Provider as _};
-use starknet::signers::{LocalWallet, SigningKey};
+use starknet_accounts::{Account as _, ConnectedAccount as _, ExecutionEncoding, SingleOwnerAccount};
+use starknet_contract::{ContractFactory, UdcSelector};
+use starknet_core::types::contract::SierraClass;
+use starknet_core::types::{Call, ExecutionResult, Felt, TransactionStatus};
+use starknet_core::utils::get_selector_from_name;
+use starknet_providers::jsonrpc::HttpTransport;
+use starknet_providers::{JsonRpcClient, Provider as _};
+use starknet_signers::{LocalWallet, SigningKey};
 use tokio::sync::Mutex;
 
 use crate::chain_devnet::{Account, Devnet, felt, hex};

@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use starknet::core::types::Felt;
-use starknet::core::utils::get_selector_from_name;
+use starknet_core::types::Felt;
+use starknet_core::utils::get_selector_from_name;
 
 use crate::chain_account::view;
 use crate::chain_devnet::{felt, hex, number, u128_of};

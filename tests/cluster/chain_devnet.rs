@@ -14,8 +14,8 @@ use std::sync::Mutex;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use starknet::core::types::Felt;
-use starknet::core::utils::get_storage_var_address;
+use starknet_core::types::Felt;
+use starknet_core::utils::get_storage_var_address;
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use ciro::tasks::Tasks;
 use futures::stream::{self, StreamExt as _};
 use serde_json::{Value, json};
-use starknet::core::types::Felt;
-use starknet::core::utils::cairo_short_string_to_felt;
+use starknet_core::types::Felt;
+use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::{AccountClient, call, u256, view};
 use crate::chain_devnet::{Account, Devnet, hex, u128_of};
@@ -170,12 +170,12 @@ async fn deploy_token(admin: &AccountClient) -> Felt {
     admin.deploy(class, arguments).await
 }
 
-pub fn transfer(token: Felt, whom: Felt, what: u128) -> starknet::core::types::Call {
+pub fn transfer(token: Felt, whom: Felt, what: u128) -> starknet_core::types::Call {
     call(token, "transfer", [vec![whom], u256(what).to_vec()].concat())
 }
 
 /// A call that settles a job with the result of `worker`, which gets [`PRICE`] less the fee.
-pub fn settle_job(contract: Felt, job: u128, worker: Felt) -> starknet::core::types::Call {
+pub fn settle_job(contract: Felt, job: u128, worker: Felt) -> starknet_core::types::Call {
     let job = [Felt::from(job), Felt::ZERO];
     let result = [&job[..], &job[..], &[worker, Felt::from(77_u8), Felt::ZERO], &u256(0), &[Felt::ZERO]].concat();
     let shares = [&[Felt::ONE, worker][..], &u256(PRICE)].concat();

@@ -7,8 +7,8 @@ use std::time::Duration;
 use ciro::clock;
 use ciro::tasks::Tasks;
 use serde_json::{Value, json};
-use starknet::core::types::{Call, Felt};
-use starknet::core::utils::cairo_short_string_to_felt;
+use starknet_core::types::{Call, Felt};
+use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::{AccountClient, call, u256};
 use crate::chain_checks;

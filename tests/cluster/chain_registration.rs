@@ -5,8 +5,8 @@ use ciro::submission::json_format;
 use ciro::tasks::Tasks;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use starknet::core::types::Felt;
-use starknet::core::utils::cairo_short_string_to_felt;
+use starknet_core::types::Felt;
+use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::{AccountClient, call, u256};
 use crate::chain_checks;

@@ -4,8 +4,8 @@
 
 use ciro::tasks::Tasks;
 use serde_json::{Value, json};
-use starknet::core::types::Felt;
-use starknet::core::utils::cairo_short_string_to_felt;
+use starknet_core::types::Felt;
+use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::call;
 use crate::chain_checks;

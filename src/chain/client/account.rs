@@ -5,10 +5,10 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use starknet::accounts::{Account, ExecutionEncoding, PreparedExecutionV3, SingleOwnerAccount};
-use starknet::core::crypto::{EcdsaSignError, Signature};
-use starknet::core::types::Felt as Theirs;
-use starknet::signers::{Signer, SignerInteractivityContext, SigningKey, VerifyingKey};
+use starknet_accounts::{Account, ExecutionEncoding, PreparedExecutionV3, SingleOwnerAccount};
+use starknet_core::crypto::{EcdsaSignError, Signature};
+use starknet_core::types::Felt as Theirs;
+use starknet_signers::{Signer, SignerInteractivityContext, SigningKey, VerifyingKey};
 
 use super::Provider;
 use super::convert::{call, from_starknet, to_starknet};

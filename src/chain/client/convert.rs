@@ -1,6 +1,6 @@
 //! Conversion between our types and those of the `starknet` crate.
 
-use starknet::core::types::{Call as StarknetCall, Felt as StarknetFelt};
+use starknet_core::types::{Call as StarknetCall, Felt as StarknetFelt};
 
 use crate::domain::chain::{Call, Felt};
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use starknet::accounts::{Account as _, AccountError, AccountFactory, AccountFactoryError, OpenZeppelinAccountFactory};
-use starknet::core::types::contract::SierraClass;
-use starknet::core::types::{
+use starknet_accounts::{Account as _, AccountError, AccountFactory, AccountFactoryError, OpenZeppelinAccountFactory};
+use starknet_core::types::contract::SierraClass;
+use starknet_core::types::{
     ExecutionResult, FlattenedSierraClass, ReceiptBlock, StarknetError, TransactionReceipt, TransactionStatus,
 };
-use starknet::core::utils::{UdcUniqueness, get_udc_deployed_address};
-use starknet::providers::{Provider as _, ProviderError};
+use starknet_core::utils::{UdcUniqueness, get_udc_deployed_address};
+use starknet_providers::{Provider as _, ProviderError};
 
 use super::convert::{from_starknet, to_starknet};
 use super::{NOW, errors, keys};

@@ -1,8 +1,8 @@
 //! Converts errors of the `starknet` crate and of nodes into [`Error`].
 
-use starknet::core::types::{ContractExecutionError, StarknetError};
-use starknet::providers::ProviderError;
-use starknet::providers::jsonrpc::{JsonRpcClientError, JsonRpcError};
+use starknet_core::types::{ContractExecutionError, StarknetError};
+use starknet_providers::ProviderError;
+use starknet_providers::jsonrpc::{JsonRpcClientError, JsonRpcError};
 
 use super::transport::Fault;
 use crate::chain::{Error, EstimateError, RejectedTransaction, RejectionKind, SendError};

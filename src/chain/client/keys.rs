@@ -9,8 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use starknet::core::utils::get_contract_address;
-use starknet::signers::SigningKey;
+use starknet_core::utils::get_contract_address;
+use starknet_signers::SigningKey;
 
 pub use super::account::Key;
 use super::convert::{from_starknet, to_starknet};

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use starknet::core::types::{BlockId, StarknetError};
-use starknet::providers::{Provider as _, ProviderError};
+use starknet_core::types::{BlockId, StarknetError};
+use starknet_providers::{Provider as _, ProviderError};
 use tracing::{info, warn};
 
 use super::convert::{from_starknet, to_starknet};
@@ -251,7 +251,7 @@ impl Handle {
     }
 
     async fn gas_prices(&self, head: Block) -> Result<Option<GasPrices>, Error> {
-        use starknet::core::types::MaybePreConfirmedBlockWithTxHashes as Found;
+        use starknet_core::types::MaybePreConfirmedBlockWithTxHashes as Found;
         match self.provider().get_block_with_tx_hashes(BlockId::Number(head.number)).await {
             Ok(Found::Block(block)) => Ok(Some(GasPrices {
                 l1: from_starknet(block.l1_gas_price.price_in_fri).to_u128().unwrap_or(u128::MAX),

@@ -1,7 +1,7 @@
 //! Read requests to the contract and its payment token.
 
-use starknet::core::types::{FunctionCall, StarknetError};
-use starknet::providers::{Provider as _, ProviderError};
+use starknet_core::types::{FunctionCall, StarknetError};
+use starknet_providers::{Provider as _, ProviderError};
 
 use super::NOW;
 use super::convert::{all_from_starknet, from_starknet, to_starknet};

@@ -1,10 +1,10 @@
 //! The outcome of transactions, and the contract's events.
 
-use starknet::core::types::{
+use starknet_core::types::{
     BlockId, BlockTag, EmittedEvent, EventFilter, ExecutionResult, Felt as Theirs, InvokeTransactionReceipt,
     ReceiptBlock, StarknetError, TransactionFinalityStatus, TransactionReceipt, TransactionReceiptWithBlockInfo,
 };
-use starknet::providers::{Provider as _, ProviderError};
+use starknet_providers::{Provider as _, ProviderError};
 
 use super::convert::{all_from_starknet, from_starknet, to_starknet};
 use super::errors;
@@ -103,7 +103,7 @@ impl Handle {
     }
 
     async fn closed_block(&self, id: BlockId) -> Result<Option<Block>, Error> {
-        use starknet::core::types::MaybePreConfirmedBlockWithTxHashes as Found;
+        use starknet_core::types::MaybePreConfirmedBlockWithTxHashes as Found;
         match self.provider().get_block_with_tx_hashes(id).await {
             Ok(Found::Block(block)) => {
                 Ok(Some(Block { number: block.block_number, hash: from_starknet(block.block_hash) }))

@@ -1,7 +1,7 @@
 //! Creates, estimates and sends transactions.
 
-use starknet::core::types::{BroadcastedInvokeTransactionV3, BroadcastedTransaction, FeeEstimate};
-use starknet::providers::Provider as _;
+use starknet_core::types::{BroadcastedInvokeTransactionV3, BroadcastedTransaction, FeeEstimate};
+use starknet_providers::Provider as _;
 
 use super::account::prepared;
 use super::convert::{from_starknet, to_starknet};

@@ -20,8 +20,8 @@ use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use starknet::providers::ProviderRequestData;
-use starknet::providers::jsonrpc::{JsonRpcMethod, JsonRpcResponse, JsonRpcTransport};
+use starknet_providers::ProviderRequestData;
+use starknet_providers::jsonrpc::{JsonRpcMethod, JsonRpcResponse, JsonRpcTransport};
 use tokio_util::sync::CancellationToken;
 
 use crate::chain::{Error, Options, Secret};
