@@ -1,6 +1,6 @@
-//! The build script: sets `CIRO_LONG_VERSION`, the version with its commit, for `--version`.
+//! The build script of `ciro-cli` and `ciro-worker`: sets `CIRO_LONG_VERSION`, the version with its commit, for `--version`.
 //!
-//! Only release builds ask git, because every new commit makes cargo compile the whole package again. `CIRO_COMMIT`
+//! Only release builds ask git, because every new commit makes cargo compile these crates again. `CIRO_COMMIT`
 //! names the commit where the sources come without their history.
 #![allow(clippy::print_stdout, reason = "cargo reads the standard output")]
 
@@ -22,7 +22,7 @@ fn main() {
 
 /// `None` if the sources are no checkout of their own.
 fn head() -> Option<String> {
-    if !Path::new(".git").exists() {
+    if !Path::new("../../.git").exists() {
         return None;
     }
     for name in ["HEAD", "logs/HEAD"] {

@@ -1,4 +1,4 @@
-//! The program `ciro-coordinator`. All of it is in `ciro::cli`.
+//! The program `ciro-coordinator`. All of it is in `ciro_cli`.
 //!
 //! A copy or hard link with the name `ciro-worker` is the worker. The two programs share most of their code, so the
 //! image has one file with both names.
@@ -11,7 +11,7 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    if is_named_worker() { ciro::cli::worker_program::main() } else { ciro::cli::main() }
+    if is_named_worker() { ciro_cli::worker_program::main() } else { ciro_cli::main() }
 }
 
 /// Reads the name of the file, not the first argument: the worker starts itself as `/proc/self/exe`. Linux appends

@@ -32,16 +32,17 @@ pub use payer::Payer;
 pub use routes::routes;
 pub use transport::PlainHttp;
 
+use ciro_base::clock;
+use ciro_consensus::Client;
+use ciro_domain::State;
+use ciro_domain::access::{AccessError, Caller, Identity, Right, Token, TokenSecret};
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::job::Source;
+
 use self::need::decide;
 use self::rates::{Key, Rates};
 use super::Api;
 use super::problem::{Code, Problem};
-use crate::clock;
-use crate::consensus::Client;
-use crate::domain::State;
-use crate::domain::access::{AccessError, Caller, Identity, Right, Token, TokenSecret};
-use crate::domain::feature_level::ACCESS;
-use crate::domain::job::Source;
 
 /// Reads of the newest state for tokens that this node does not know, per second.
 const UNKNOWN_TOKEN_READS: u32 = 10;

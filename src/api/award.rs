@@ -3,14 +3,14 @@
 //! An award is shown with everything that is needed to repeat the comparison. `ciro-coordinator job verify-award` does
 //! that from these fields.
 
+use ciro_domain::auction::{Evidence, ScoredBid};
+use ciro_domain::bid_proof::Proof;
+use ciro_domain::run::Run;
+use ciro_domain::score::Weights;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::json_format;
-use crate::domain::auction::{Evidence, ScoredBid};
-use crate::domain::bid_proof::Proof;
-use crate::domain::run::Run;
-use crate::domain::score::Weights;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Weights)]

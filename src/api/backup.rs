@@ -9,6 +9,11 @@
 use std::io;
 
 use bytes::Bytes;
+use ciro_backup::header::Header;
+use ciro_backup::write::{self, WriteLimits};
+use ciro_backup::{TOGETHER, format};
+use ciro_base::clock;
+use ciro_domain::access::Right;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warp::Reply;
@@ -19,11 +24,6 @@ use super::Api;
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
-use crate::backup::header::Header;
-use crate::backup::write::{self, WriteLimits};
-use crate::backup::{TOGETHER, format};
-use crate::clock;
-use crate::domain::access::Right;
 
 /// Parts that are buffered for the client.
 const WAITING: usize = 4;

@@ -14,14 +14,15 @@ mod metrics;
 mod status;
 mod summary;
 #[cfg(test)]
-pub(in crate::api) mod tests;
+pub(crate) mod tests;
 mod transactions;
 
 pub use self::summary::Summary;
 
+use ciro_domain::chain::{Felt, U256};
+
 use super::problem::{Code, Problem};
 use super::route::Route;
-use crate::domain::chain::{Felt, U256};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = status::routes();

@@ -1,5 +1,9 @@
 //! The cluster's membership and log, and the transfer of leadership.
 
+use ciro_consensus as consensus;
+use ciro_domain::NodeId;
+use ciro_domain::access::Right;
+use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -10,10 +14,6 @@ use super::request::Request;
 use super::route::Route;
 use super::status::{MemberBody, dead_voters, members};
 use super::{Api, decode, json_format, respond};
-use crate::consensus;
-use crate::domain::NodeId;
-use crate::domain::access::Right;
-use crate::submission::invalid;
 
 const BODY_MAX: usize = 64 << 10;
 

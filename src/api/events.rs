@@ -21,6 +21,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::JobId;
+use ciro_domain::journal::{Entry, Event};
+use ciro_domain::worker::WorkerState;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::MissedTickBehavior;
@@ -38,10 +41,7 @@ use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::{Header, Route};
 use super::{Api, json_format};
-use crate::api::access::{Need, Scope};
-use crate::domain::JobId;
-use crate::domain::journal::{Entry, Event};
-use crate::domain::worker::WorkerState;
+use crate::access::{Need, Scope};
 
 /// Events read from the journal at once, and buffered for a slow client.
 const AHEAD: usize = 256;
@@ -92,7 +92,7 @@ struct Data<'a> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum What<'a> {
-    Job { job_id: String, state: &'a str, attempt: u32, cause: crate::domain::job::Cause, worker_id: Option<String> },
+    Job { job_id: String, state: &'a str, attempt: u32, cause: ciro_domain::job::Cause, worker_id: Option<String> },
     Worker { worker_id: String, state: &'a str },
     Letter { letter: String, state: &'a str },
 }
@@ -323,8 +323,9 @@ fn event(entry: &Entry) -> Option<Sent> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::Timestamp;
+
     use super::*;
-    use crate::domain::Timestamp;
 
     #[tokio::test]
     async fn events_that_are_left_out_advance_the_position() {

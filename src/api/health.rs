@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_chain as chain;
+use ciro_consensus as consensus;
+use ciro_domain::State;
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::http::StatusCode;
@@ -18,10 +21,7 @@ use super::respond;
 use super::route::Route;
 use super::status::{dead_voters, worker_counts};
 use super::{Api, separate_cluster};
-use crate::api::access::Need;
-use crate::chain;
-use crate::consensus;
-use crate::domain::State;
+use crate::access::Need;
 
 /// Silence of the leader beyond which the node is unhealthy. An ordinary election is much shorter.
 const STALE: Duration = Duration::from_secs(10);

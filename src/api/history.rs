@@ -16,9 +16,9 @@ use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
 use super::{Api, decode, json_format, respond};
-use crate::database::{self, Cluster, Lease, Source};
-use crate::domain::Timestamp;
-use crate::domain::access::Right;
+use ciro_database::{self as database, Cluster, Lease, Source};
+use ciro_domain::Timestamp;
+use ciro_domain::access::Right;
 
 const PROBLEMS: &[Code] = &[Code::NoHistory, Code::HistoryUnavailable];
 

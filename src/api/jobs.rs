@@ -3,14 +3,14 @@
 mod archived;
 mod body;
 mod callback;
-pub(in crate::api) mod ended;
+pub(crate) mod ended;
 mod error_body;
 mod explain;
 mod filter;
 mod newest;
 mod output;
-pub(in crate::api) mod progress;
-pub(in crate::api) mod read;
+pub(crate) mod progress;
+pub(crate) mod read;
 pub mod receipt;
 mod runs;
 mod submit;
@@ -18,6 +18,8 @@ mod submit;
 pub use callback::QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX;
 pub use explain::ExplainService;
 
+use ciro_domain::access::Right;
+use ciro_submission::Submission;
 use warp::http::Method;
 
 use super::Limits;
@@ -25,9 +27,7 @@ use super::pagination;
 use super::params::{Kind, Param};
 use super::problem::Code;
 use super::route::{Header, Route};
-use crate::api::access::Need;
-use crate::domain::access::Right;
-use crate::submission::Submission;
+use crate::access::Need;
 
 const IDEMPOTENCY_KEY: Header = Header {
     name: "Idempotency-Key",

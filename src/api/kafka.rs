@@ -21,12 +21,12 @@ use super::problem::Problem;
 use super::request::Request;
 use super::route::Route;
 use super::{Api, json_format, respond};
-use crate::clock;
-use crate::domain::access::Right;
-use crate::domain::kafka::OutputTopic;
-use crate::domain::state::LIMITS;
-use crate::telemetry::topic_rates::{self, Rate};
 use alarms::Alarm;
+use ciro_base::clock;
+use ciro_base::telemetry::topic_rates::{self, Rate};
+use ciro_domain::access::Right;
+use ciro_domain::kafka::OutputTopic;
+use ciro_domain::state::LIMITS;
 use summary::Reading;
 
 pub fn routes() -> Vec<Route> {

@@ -5,6 +5,11 @@
 
 use std::time::Duration;
 
+use ciro_consensus::{Change, Changed};
+use ciro_domain::access::Right;
+use ciro_domain::membership::{ADDRESS_MAX, Invitation, MembershipError};
+use ciro_domain::{Digest, NodeId, Timestamp};
+use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::http::{Method, StatusCode};
@@ -15,11 +20,6 @@ use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
 use super::{Api, decode, json_format, respond};
-use crate::consensus::{Change, Changed};
-use crate::domain::access::Right;
-use crate::domain::membership::{ADDRESS_MAX, Invitation, MembershipError};
-use crate::domain::{Digest, NodeId, Timestamp};
-use crate::submission::invalid;
 
 const BODY_MAX: usize = 4 << 10;
 

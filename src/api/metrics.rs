@@ -2,6 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use ciro_base::telemetry::gauges::{Follower, Gauges, Retained};
+use ciro_base::telemetry::{gauges, metrics};
+use ciro_base::{clock, telemetry};
+use ciro_consensus::{Member, Role, Status};
+use ciro_domain::access::Right;
+use ciro_domain::archive::FINAL;
 use warp::reply::Response;
 
 use super::chain;
@@ -12,13 +18,6 @@ use super::request::Request;
 use super::route::Route;
 use super::status::{dead_voters, job_counts, worker_counts};
 use super::{Api, Context, json_format, respond};
-use crate::clock;
-use crate::consensus::{Member, Role, Status};
-use crate::domain::access::Right;
-use crate::domain::archive::FINAL;
-use crate::telemetry;
-use crate::telemetry::gauges::{Follower, Gauges, Retained};
-use crate::telemetry::{gauges, metrics};
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Prometheus' older text format. Browsers display it, but download OpenMetrics.

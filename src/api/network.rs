@@ -1,5 +1,8 @@
 //! The mesh as this node sees it.
 
+use ciro_domain::PeerId;
+use ciro_domain::access::Right;
+use ciro_mesh::{LaneStats, PeerView, TopicStats};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -10,9 +13,6 @@ use super::request::Request;
 use super::route::Route;
 use super::workers::regions::{self, RegionBody};
 use super::{Api, json_format, respond};
-use crate::domain::PeerId;
-use crate::domain::access::Right;
-use crate::mesh::{LaneStats, PeerView, TopicStats};
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ciro_base::clock;
 use serde_json::{Value, json};
 use warp::reply::Response;
 
@@ -13,8 +14,7 @@ use super::problem::{self, Code, Problem};
 use super::request::{BodySpec, Request};
 use super::route::{Answer, Route};
 use super::{Api, Limits, json_format, respond};
-use crate::api::access::Need;
-use crate::clock;
+use crate::access::Need;
 
 mod fields;
 mod html;
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     fn document() -> Value {
-        document_of(&crate::api::routes(&Limits::default()), "1.2.3", &Limits::default())
+        document_of(&crate::routes(&Limits::default()), "1.2.3", &Limits::default())
     }
 
     fn references(value: &Value, found: &mut BTreeSet<String>) {
@@ -348,14 +348,14 @@ mod tests {
     fn the_page_shows_the_fields_of_a_job_and_an_example_that_is_valid() {
         let document = document();
         let schemas = &document["components"]["schemas"];
-        let page = html::of(&crate::api::routes(&Limits::default()), "1.2.3", schemas);
+        let page = html::of(&crate::routes(&Limits::default()), "1.2.3", schemas);
         for field in ["timeout_secs", "requirements.min_ram_gb", "retry.max_attempts"] {
             assert!(page.contains(&format!("<code>{field}</code> in the body")), "{field}");
         }
         let example = schemas["Submission"]["example"].to_string();
         let command = format!("$API/jobs -H 'content-type: application/json' -d '{}'", example.replace('"', "&quot;"));
         assert!(page.contains(&command), "{command}");
-        let job = crate::submission::Submission::from_json(example.as_bytes()).unwrap();
+        let job = ciro_submission::Submission::from_json(example.as_bytes()).unwrap();
         assert!(job.check(100).is_ok());
     }
 
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn schemas_with_the_same_name_are_equal() {
         let mut seen: BTreeMap<String, Value> = BTreeMap::new();
-        for route in crate::api::routes(&Limits::default()) {
+        for route in crate::routes(&Limits::default()) {
             for (name, schema) in route.components {
                 let schema = json!(schema);
                 if let Some(other) = seen.insert(name.clone(), schema.clone()) {
@@ -439,7 +439,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_route_with_its_right() {
         let page = include_str!("../../docs/reference/http.md");
-        for route in crate::api::routes(&Limits::default()) {
+        for route in crate::routes(&Limits::default()) {
             let (method, path) = (route.method.as_str(), route.path);
             let (full, short) = (format!("`{method} {path}`"), format!("`{path}`"));
             // If several routes share a line, it starts with the method of the first.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ciro_submission::{NAME, NAME_RULE, is_name};
 use serde_json::{Value, json};
 
 use super::json_format;
 use super::problem::{Code, Problem};
-use crate::submission::{NAME, NAME_RULE, is_name};
 
 /// One query parameter of a route.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl Param {
             Kind::Text(max) => ((1..=*max).contains(&value.chars().count()), format!("text of 1 to {max} characters")),
             Kind::Name => (is_name(value), NAME_RULE.to_owned()),
             Kind::Time => (json_format::parse_time(value).is_some(), json_format::TIME_RULE.to_owned()),
-            Kind::JobId => (value.parse::<crate::domain::JobId>().is_ok(), "a UUID".to_owned()),
+            Kind::JobId => (value.parse::<ciro_domain::JobId>().is_ok(), "a UUID".to_owned()),
             Kind::PeerId => (looks_like_peer_id(value), "a peer id (12D3KooW…)".to_owned()),
             Kind::Cursor(lengths) => {
                 let hex = value.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn invalid_values_are_refused_with_the_parameters_name() {
-        let peer = crate::domain::PeerId([7; 32]).to_string();
+        let peer = ciro_domain::PeerId([7; 32]).to_string();
         let cases: [(Kind, &[&str], &[&str]); 8] = [
             (Kind::Integer { min: 1, max: 9 }, &["1", "9", "09"], &["0", "10", "-1", "+1", "1.0", "", "x", "1e0"]),
             (Kind::Choice(vec!["a", "b"]), &["a"], &["", "c", "A"]),

@@ -3,16 +3,15 @@
 //! Every problem has a stable [`Code`]. Its title, status and usual hint follow from the code, its detail from the
 //! request. `docs/reference/errors.md` and `/docs` of every node list all codes; a test checks the former.
 
+use ciro_consensus as consensus;
+use ciro_domain::Rejection;
+use ciro_domain::journal::Sink;
+use ciro_domain::membership::MembershipError;
+use ciro_submission::{ErrorKind, FieldError, decode};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;
-
-use crate::consensus;
-use crate::domain::Rejection;
-use crate::domain::journal::Sink;
-use crate::domain::membership::MembershipError;
-use crate::submission::{ErrorKind, FieldError, decode};
 
 macro_rules! codes {
     ($($name:ident $status:literal $code:literal $title:literal $hint:literal)*) => {
@@ -349,9 +348,10 @@ impl From<FieldError> for Problem {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::sink_backlog::{Backlog, Limit};
+    use ciro_submission::Submission;
+
     use super::*;
-    use crate::domain::sink_backlog::{Backlog, Limit};
-    use crate::submission::Submission;
 
     #[test]
     fn every_code_is_documented_once() {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use ciro_base::clock;
+use ciro_domain::{JobId, NodeId, WorkerId};
 use futures::{Stream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warp::http::{HeaderMap, header};
@@ -14,8 +16,6 @@ use super::Limits;
 use super::access::Authorized;
 use super::params::looks_like_peer_id;
 use super::problem::{Code, Problem};
-use crate::clock;
-use crate::domain::{JobId, NodeId, WorkerId};
 
 /// Maximum length of request ids and idempotency keys, in bytes.
 const REQUEST_ID_MAX: usize = 128;

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::{caller, clock, telemetry};
+use ciro_consensus::NodeSummary;
+use ciro_domain::{NodeId, State};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
 use tracing::Instrument;
@@ -16,12 +20,6 @@ use super::problem::{Code, Problem};
 use super::request::{BodyMemory, Request, UnreadBody, request_id};
 use super::route::Route;
 use super::{Api, Context, consistency, params, respond, session};
-use crate::caller;
-use crate::clock;
-use crate::consensus::NodeSummary;
-use crate::domain::{NodeId, State};
-use crate::tasks::Tasks;
-use crate::telemetry;
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -355,10 +353,10 @@ fn without_body(mut response: Response) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Limits;
+    use crate::Limits;
 
     fn found(method: &str, path: &str) -> String {
-        let routes = crate::api::routes(&Limits::default());
+        let routes = crate::routes(&Limits::default());
         match find(&routes, &method.parse().unwrap(), path) {
             Found::Route(route, values) => format!("{} {} {values:?}", route.method, route.path),
             Found::Methods(pattern, allow) => format!("405 {pattern}: {allow}"),
@@ -418,7 +416,7 @@ mod tests {
 
     #[test]
     fn no_route_is_declared_twice() {
-        let routes = crate::api::routes(&Limits::default());
+        let routes = crate::routes(&Limits::default());
         for (index, route) in routes.iter().enumerate() {
             let twins = routes[..index].iter().filter(|other| other.path == route.path && other.method == route.method);
             assert_eq!(twins.count(), 0, "{} {}", route.method, route.path);

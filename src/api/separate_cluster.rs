@@ -5,14 +5,14 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::PeerView;
 use parking_lot::Mutex;
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
 use super::Context;
-use crate::clock;
-use crate::domain::NodeId;
-use crate::mesh::PeerView;
 
 pub const HEADER: &str = "x-ciro-warning";
 

@@ -14,6 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -27,7 +28,6 @@ use warp::reply::Response;
 use super::access::Connection;
 use super::router::{self, Router};
 use super::{Certificates, Context, Limits};
-use crate::tasks::Tasks;
 
 /// Pause after a failed accept, for example because of too many open files, which does not pass at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -238,12 +238,12 @@ fn builder(limits: &Limits) -> http1::Builder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::access::{Need, transport};
-    use crate::api::{AccessOptions, CertificateFiles};
-    use crate::domain::PeerId;
-    use crate::egress::test_server::Authority;
-    use crate::mesh::Identity;
-    use crate::{clock, egress};
+    use crate::access::{Need, transport};
+    use crate::{AccessOptions, CertificateFiles};
+    use ciro_base::egress::test_server::Authority;
+    use ciro_base::{clock, egress};
+    use ciro_domain::PeerId;
+    use ciro_mesh::Identity;
     use std::fs::{rename, write};
     use std::os::unix::fs::symlink;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,7 +5,7 @@
 //! in time, also across nodes and fail-overs, at the cost of an ordinary stale read.
 //!
 //! A token is opaque to clients. It contains a version, the id of the cluster's history
-//! ([`crate::domain::State::history`]) and an index of its log. Acknowledged writes are never lost, so an index is
+//! ([`ciro_domain::State::history`]) and an index of its log. Acknowledged writes are never lost, so an index is
 //! valid as long as the history exists. A token from another history is refused.
 //!
 //! Invariants

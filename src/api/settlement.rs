@@ -3,12 +3,11 @@
 //! Everything here is replicated, so all nodes give the same answer at the same index. A stage counts as reached when
 //! its transaction has the confirmation that the job requires.
 
+use ciro_domain::chain::{Block, Confirmation, Settlement, SettlementTerms, Stage, StageTransaction};
+use ciro_domain::{Job, State};
+use ciro_submission::settlement::{confirmation_name, policy_name};
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::domain::chain::{Block, Confirmation, Settlement, SettlementTerms, Stage, StageTransaction};
-use crate::domain::{Job, State};
-use crate::submission::settlement::{confirmation_name, policy_name};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Settlement)]

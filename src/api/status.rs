@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_consensus as consensus;
+use ciro_domain::worker::WorkerState;
+use ciro_domain::{JobState, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -12,11 +16,7 @@ use super::problem::Problem;
 use super::request::Request;
 use super::respond;
 use super::route::Route;
-use crate::api::access::Need;
-use crate::clock;
-use crate::consensus;
-use crate::domain::worker::WorkerState;
-use crate::domain::{JobState, State};
+use crate::access::Need;
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -28,13 +28,14 @@ use tokio_rustls::server::TlsStream;
 pub use own::Error;
 pub use pair::Files;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::Timestamp;
+use ciro_mesh::Identity;
+use ciro_submission::json_format::time;
+
 use self::clients::ClientAuthorities;
 use self::pair::{Pair, PairError};
-use crate::clock;
-use crate::domain::Timestamp;
-use crate::mesh::Identity;
-use crate::submission::json_format::time;
-use crate::tasks::Tasks;
 
 /// How often the operator's files are read.
 const CHECK_EVERY: Duration = Duration::from_secs(30);

@@ -3,6 +3,13 @@
 pub mod regions;
 mod registration;
 
+use ciro_base::clock;
+use ciro_base::soft_state::LastHeartbeat;
+use ciro_domain::access::Right;
+use ciro_domain::reputation::{Change, Fact, Rules};
+use ciro_domain::worker::{Capabilities, Liveness, Location, REPUTATION_START, Tee, WorkerState};
+use ciro_domain::worker_health::HealthProblem;
+use ciro_domain::{Command, State, Worker, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::http::Method;
@@ -16,13 +23,6 @@ use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
 use super::{Api, json_format, respond};
-use crate::clock;
-use crate::domain::access::Right;
-use crate::domain::reputation::{Change, Fact, Rules};
-use crate::domain::worker::{Capabilities, Liveness, Location, REPUTATION_START, Tee, WorkerState};
-use crate::domain::worker_health::HealthProblem;
-use crate::domain::{Command, State, Worker, WorkerId};
-use crate::soft_state::LastHeartbeat;
 
 /// Maximum size of a registration in bytes.
 const BODY_MAX: usize = 256 << 10;

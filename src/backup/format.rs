@@ -13,13 +13,13 @@
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Take, Write};
 
+use ciro_domain::Digest;
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use sha2::{Digest as _, Sha256};
 
 use super::Error;
-use crate::domain::Digest;
 
 pub const MAGIC: [u8; 8] = *b"ciro-bak";
 /// Raised when older builds cannot read the file any more.

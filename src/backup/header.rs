@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ciro_consensus::Status;
+use ciro_domain::{State, Timestamp};
 use serde::{Deserialize, Serialize};
-
-use crate::consensus::Status;
-use crate::domain::{State, Timestamp};
 
 /// Stored as JSON. Fields that a build does not know are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +51,7 @@ pub struct Member {
 impl Header {
     /// The header for `state`, a frozen view of the node with this status.
     pub fn of(state: &State, status: &Status, network: &str, now: Timestamp) -> Self {
-        let member = |member: &crate::consensus::Member| Member {
+        let member = |member: &ciro_consensus::Member| Member {
             id: member.id.to_string(),
             address: member.address.clone(),
             voter: member.voter,

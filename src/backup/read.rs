@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
+use ciro_domain::archive::Segment;
+use ciro_domain::{Digest, State, snapshot};
+
 use super::format::{self, Section, Written};
 use super::header::Header;
 use super::{ARCHIVE, Error, HEADER, STATE};
-use crate::domain::archive::Segment;
-use crate::domain::{Digest, State, snapshot};
 
 /// Longest header that is accepted, in bytes.
 const HEADER_MAX: u64 = 4 << 20;

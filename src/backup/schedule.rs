@@ -14,17 +14,16 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::{clock, files};
+use ciro_consensus::Client;
+use ciro_domain::Timestamp;
 use tracing::{debug, info, warn};
 
 use super::format::Written;
 use super::header::Header;
 use super::write::{self, WriteLimits};
 use super::{BackupService, Done, Schedule};
-use crate::clock;
-use crate::consensus::Client;
-use crate::domain::Timestamp;
-use crate::files;
-use crate::tasks::Tasks;
 
 /// Pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);

@@ -9,6 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_consensus::testing::cluster::{self, Cluster, LIMIT, job, submission, submission_of, wait_until};
+use ciro_domain::apply::Position;
+use ciro_domain::archive::{Retain, Segment};
+use ciro_domain::{Command, Record, State, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::format::{self, Codec, Writer, check};
@@ -16,11 +21,6 @@ use super::header::Header;
 use super::read::read;
 use super::write::{self, WriteLimits};
 use super::{ARCHIVE, BackupService, Done, Error, HEADER, Options, STATE, Schedule};
-use crate::clock;
-use crate::consensus::tests::cluster::{self, Cluster, LIMIT, job, submission, submission_of, wait_until};
-use crate::domain::apply::Position;
-use crate::domain::archive::{Retain, Segment};
-use crate::domain::{Command, Record, State, Timestamp};
 
 fn state() -> State {
     let mut state = State::default();
@@ -65,7 +65,7 @@ fn a_backup_contains_the_exact_state_and_a_summary() {
     assert_eq!(header.state_hash, hex::encode(state.hash().0));
     let section = backup.written.sections.iter().find(|section| section.name == STATE).unwrap();
     assert_eq!(section.raw, bytes_of(&state).len() as u64);
-    assert_eq!(section.sha256, crate::domain::Digest::of(&bytes_of(&state)));
+    assert_eq!(section.sha256, ciro_domain::Digest::of(&bytes_of(&state)));
     assert!(section.packed < section.raw / 4, "{section:?}");
     assert_eq!(written(&state), bytes, "the same view gives the same file");
 }
@@ -122,7 +122,7 @@ fn other_files_and_newer_formats_have_their_own_errors() {
 /// Updates the digest at the end of a changed file.
 fn seal(bytes: &mut [u8]) {
     let end = bytes.len() - 32;
-    let digest = crate::domain::Digest::of(&bytes[..end]);
+    let digest = ciro_domain::Digest::of(&bytes[..end]);
     bytes[end..].copy_from_slice(&digest.0);
 }
 
@@ -181,7 +181,7 @@ fn the_rate_is_limited_and_a_backup_can_be_cancelled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_ends_when_its_reader_disconnects() {
-    let tasks = crate::tasks::Tasks::new();
+    let tasks = ciro_base::tasks::Tasks::new();
     let state = std::sync::Arc::new(state());
     let header = Header::of_state(&state, "ciro-test", Timestamp(1));
     let (out, parts) = tokio::sync::mpsc::channel(1);
@@ -228,7 +228,7 @@ fn scheduled(dir: &Path, every: Duration) -> BackupService {
 async fn only_the_owner_can_read_backups() {
     let cluster = Cluster::new(1).await;
     let (leader, _) = cluster.leader().await;
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), crate::tasks::Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), ciro_base::tasks::Tasks::new());
     let directory = dir.path().join("backups");
     let service = scheduled(&directory, Duration::from_secs(1));
     super::schedule::take(&service, &cluster.client(leader), "ciro-test", "n-", &tasks).await.unwrap();
@@ -247,7 +247,7 @@ async fn a_damaged_archive_does_not_replace_good_backups() {
     cluster.client(leader).submit_many(end_two, LIMIT).await.unwrap();
     cluster.converge().await;
 
-    let (dir, id, tasks) = (tempfile::tempdir().unwrap(), cluster.follower().await, crate::tasks::Tasks::new());
+    let (dir, id, tasks) = (tempfile::tempdir().unwrap(), cluster.follower().await, ciro_base::tasks::Tasks::new());
     let service = scheduled(dir.path(), Duration::from_secs(1));
     let client = cluster.client(id);
     let take = || super::schedule::take(&service, &client, "ciro-test", "n-", &tasks);
@@ -293,7 +293,7 @@ async fn lost_segments_are_listed_and_do_not_prevent_a_backup() {
     }
     client.submit(submission(3), LIMIT).await.unwrap().1.unwrap();
 
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), crate::tasks::Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), ciro_base::tasks::Tasks::new());
     let service = scheduled(dir.path(), Duration::from_secs(1));
     let take = || super::schedule::take(&service, &client, "ciro-test", "n-", &tasks);
     assert_eq!(take().await.unwrap().lost_segments, 0);
@@ -370,7 +370,7 @@ async fn the_archive_is_written_without_the_view_and_without_a_time_limit() {
 async fn backups_of_a_new_cluster_with_an_old_key_are_kept() {
     let cluster = Cluster::new(1).await;
     let (leader, _) = cluster.leader().await;
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), crate::tasks::Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), ciro_base::tasks::Tasks::new());
     // Files of an old cluster with a higher index, one of them from a time when its clock was wrong.
     for at in [1, u64::MAX] {
         fs::write(dir.path().join(format!("n-{:020}-{at}.ciro-backup", 1_000_000)), b"old").unwrap();
@@ -386,7 +386,7 @@ async fn backups_of_a_new_cluster_with_an_old_key_are_kept() {
 async fn a_file_that_can_not_be_removed_does_not_fail_a_backup() {
     let cluster = Cluster::new(1).await;
     let (leader, _) = cluster.leader().await;
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), crate::tasks::Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), ciro_base::tasks::Tasks::new());
     fs::create_dir(dir.path().join(format!("n-{:020}-1.ciro-backup", 1))).unwrap();
     let (service, client) = (scheduled(dir.path(), Duration::from_secs(1)), cluster.client(leader));
     for _ in 0..3 {
@@ -400,7 +400,7 @@ async fn a_file_that_can_not_be_removed_does_not_fail_a_backup() {
 async fn slow_readers_do_not_delay_the_schedule() {
     let cluster = Cluster::new(1).await;
     let (leader, _) = cluster.leader().await;
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), crate::tasks::Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), ciro_base::tasks::Tasks::new());
     let service = scheduled(dir.path(), Duration::from_millis(300));
     let _readers = (service.try_place().unwrap(), service.try_place().unwrap());
     let client = cluster.client(leader);
@@ -420,7 +420,7 @@ async fn a_backup_that_can_not_start_or_does_not_end_has_failed() {
     let mut cluster = Cluster::stopped(3, cluster::options());
     let id = cluster.ids[0];
     cluster.start(id).await.unwrap();
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), crate::tasks::Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), ciro_base::tasks::Tasks::new());
     let service = scheduled(dir.path(), Duration::from_millis(300));
     let run = super::schedule::run(service.clone(), cluster.client(id), "ciro-test".to_owned(), tasks.clone());
     tasks.spawn_until_stopped("backup", run);

@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_consensus::SegmentFile;
+use ciro_domain::{State, snapshot};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -17,9 +20,6 @@ use tokio_util::sync::CancellationToken;
 use super::format::{Codec, Writer, Written};
 use super::header::Header;
 use super::{ARCHIVE, HEADER, STATE};
-use crate::clock;
-use crate::consensus::SegmentFile;
-use crate::domain::{State, snapshot};
 
 /// Longest time for writing the state. The view costs more memory the more the state changes meanwhile.
 pub const LONGEST: Duration = Duration::from_secs(1_800);

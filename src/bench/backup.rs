@@ -8,6 +8,8 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
 use super::cluster::{Cluster, submission};
@@ -15,8 +17,6 @@ use super::histogram::Histogram;
 use super::report::Report;
 use super::writers::Writers;
 use super::{BackupArgs, EndToEndArgs, e2e};
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// A type that no worker runs.
 const KIND: &str = "bench";

@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
 use super::cluster::{Cluster, submission};
@@ -13,8 +15,6 @@ use super::devnet::Devnet;
 use super::report::Report;
 use super::scrape::{self, Scrape, whole};
 use super::{EndToEndArgs, MillionArgs, closed_loop, e2e};
-use crate::clock;
-use crate::tasks::Tasks;
 
 const RESTART_LIMIT: Duration = Duration::from_secs(300);
 

@@ -17,6 +17,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,8 +29,6 @@ use super::e2e;
 use super::histogram::{Histogram, Summary};
 use super::report::Report;
 use super::{ChainArgs, EndToEndArgs};
-use crate::clock;
-use crate::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -11,6 +11,8 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use ciro_base::clock;
+use ciro_domain::clearing::{Edge, Slots, clear};
 use rand::rngs::StdRng;
 use rand::seq::index;
 use rand::{Rng as _, SeedableRng as _};
@@ -19,8 +21,6 @@ use serde_json::{Value, json};
 use super::ClearingArgs;
 use super::histogram::Histogram;
 use super::report::Report;
-use crate::clock;
-use crate::domain::clearing::{Edge, Slots, clear};
 
 /// Jobs, workers and bids per job of the rounds that are timed.
 const TIMED: [(&str, usize, usize, usize); 4] = [

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use parking_lot::Mutex;
 
 use super::histogram::{Histogram, Summary};
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// Pause after a failed request, so that a dead node is not flooded.
 const RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
@@ -15,7 +16,6 @@ use tokio::process::Command;
 
 use super::DevnetArgs;
 use super::cluster::Cluster;
-use crate::clock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::state::LIMITS;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -18,9 +21,6 @@ use super::closed_loop;
 use super::cluster::{Cluster, Job, Submitted, submission};
 use super::histogram::Histogram;
 use super::report::Report;
-use crate::clock;
-use crate::domain::state::LIMITS;
-use crate::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -6,13 +6,13 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_mesh::{Identity, verify};
 use serde::Serialize;
 
 use super::cluster::Cluster;
 use super::histogram::{Histogram, Summary};
-use crate::clock;
-use crate::mesh::{Identity, verify};
-use crate::tasks::Tasks;
 
 /// Appends of the disk probe.
 const APPENDS: usize = 300;

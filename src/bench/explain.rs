@@ -6,14 +6,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_submission::json_format;
 
 use super::cluster::{Cluster, submission};
 use super::histogram::{Histogram, Summary};
 use super::raw_http::Reader;
 use super::{EndToEndArgs, MarketArgs, e2e, open_loop};
-use crate::clock;
-use crate::submission::json_format;
-use crate::tasks::Tasks;
 
 /// A type that no worker runs.
 const KIND: &str = "bench";

@@ -8,6 +8,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use futures::FutureExt as _;
 use futures::future::select_all;
 use serde_json::{Value, json};
@@ -18,8 +20,6 @@ use super::devnet::Devnet;
 use super::histogram::Histogram;
 use super::report::Report;
 use super::writers::Writers;
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// Time limit for an election, and for a restarted node to be ready.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,7 +20,6 @@ use super::histogram::Histogram;
 use super::open_loop;
 use super::report::Report;
 use super::scrape::{self, whole};
-use crate::clock;
 
 /// Time limit for a verdict, for an election, and for a restarted node to be ready.
 const STEP_LIMIT: Duration = Duration::from_secs(60);

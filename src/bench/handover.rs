@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
 use super::HandoverArgs;
@@ -14,8 +16,6 @@ use super::cluster::Cluster;
 use super::histogram::Histogram;
 use super::report::Report;
 use super::writers::Writers;
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// Time after a hand-over that still counts for the gap, and length of the measurement before it.
 const AFTER: Duration = Duration::from_millis(400);

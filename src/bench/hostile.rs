@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::tasks::Tasks;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
@@ -19,7 +20,6 @@ use super::market::Watch;
 use super::open_loop;
 use super::report::Report;
 use super::scrape::{self, Scrape, growth, whole};
-use crate::tasks::Tasks;
 
 const DRAIN_LIMIT: Duration = Duration::from_secs(300);
 

@@ -14,6 +14,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::kafka::v1::Job;
+use ciro_domain::kafka::Header;
+use ciro_kafka::{Delivery, Handle, Intake, Message, Mode, Options, Security, Start, Timing, Topics, Writer};
 use prost::Message as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,11 +28,6 @@ use super::closed_loop::per_sec;
 use super::cluster::Cluster;
 use super::devnet::{Devnet, Paused};
 use super::report::Report;
-use crate::clock;
-use crate::domain::kafka::Header;
-use crate::kafka::{Delivery, Handle, Intake, Message, Mode, Options, Security, Start, Timing, Topics, Writer};
-use crate::tasks::Tasks;
-use crate::wire::proto::kafka::v1::Job;
 
 /// A type that no worker runs.
 const KIND: &str = "bench";

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use ciro_base::tasks::Tasks;
 
 use super::MarketArgs;
 use super::closed_loop::per_sec;
@@ -16,7 +17,6 @@ use super::cluster::Cluster;
 use super::report::Report;
 use super::scrape::{self, COPIES, DISTINCT, Scrape, growth, observed, whole};
 use super::{explain, open_loop};
-use crate::tasks::Tasks;
 
 /// Interval between two readings of the nodes' memory.
 const WATCH: Duration = Duration::from_secs(2);

@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
 use super::MembersArgs;
@@ -16,8 +18,6 @@ use super::histogram::Histogram;
 use super::nodes::{Node, Running, TempDir};
 use super::report::Report;
 use super::writers::Writers;
-use crate::clock;
-use crate::tasks::Tasks;
 
 const NEWCOMERS: usize = 2;
 

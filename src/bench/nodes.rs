@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
-
-use crate::clock;
+use ciro_base::clock;
 
 /// A directory that is removed with its contents when this is dropped.
 pub(super) struct TempDir(pub PathBuf);

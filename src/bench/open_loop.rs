@@ -6,11 +6,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use ciro_base::clock;
 use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 
 use super::cluster::{Cluster, Submitted, submission};
-use crate::clock;
 
 const BATCH_EVERY: Duration = Duration::from_millis(100);
 

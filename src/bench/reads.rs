@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
@@ -12,8 +14,6 @@ use super::closed_loop::{self, Answer, LoadProfile, Outcome};
 use super::cluster::{Cluster, Submitted, submission};
 use super::raw_http::Reader;
 use super::report::Report;
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// Time limit for the job to reach every node.
 const ARRIVAL: Duration = Duration::from_secs(10);

@@ -259,7 +259,7 @@ fn rounded(value: f64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::environment::Node;
+    use crate::environment::Node;
 
     fn setup() -> Setup {
         Setup {

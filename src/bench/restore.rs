@@ -8,21 +8,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
+use ciro_backup::header::Header;
+use ciro_backup::write::{self, WriteLimits};
+use ciro_base::clock;
+use ciro_domain::apply::Position;
+use ciro_domain::command::{Complete, Submit};
+use ciro_domain::job::{Input, JobSpec, Requirements, Retry, Source};
+use ciro_domain::score::Policy;
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, JobId, PeerId, Price, Record, State, Timestamp};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::RestoreArgs;
 use super::nodes::{Node, Running, TempDir, program, run_to_end};
 use super::report::Report;
-use crate::backup::header::Header;
-use crate::backup::write::{self, WriteLimits};
-use crate::clock;
-use crate::domain::apply::Position;
-use crate::domain::command::{Complete, Submit};
-use crate::domain::job::{Input, JobSpec, Requirements, Retry, Source};
-use crate::domain::score::Policy;
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Command, Digest, JobId, PeerId, Price, Record, State, Timestamp};
 
 const NODES: usize = 3;
 

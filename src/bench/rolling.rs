@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
 use super::RollingArgs;
@@ -15,8 +17,6 @@ use super::devnet::{Devnet, Member};
 use super::histogram::Histogram;
 use super::report::Report;
 use super::writers::Writers;
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// Time limit for a node to stop, and to come back.
 const RESTART_LIMIT: Duration = Duration::from_secs(60);

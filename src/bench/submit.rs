@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
 use super::SubmitArgs;
 use super::closed_loop::{self, Answer, LoadProfile, RequestSlot};
 use super::cluster::{Cluster, Submitted, submission};
 use super::report::Report;
-use crate::tasks::Tasks;
 
 /// A type that no worker runs, so that only the submit is measured.
 const KIND: &str = "bench";

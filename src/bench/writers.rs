@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::cluster::{Cluster, Submitted, submission};
 use super::histogram::{Histogram, Summary};
 use super::report::Report;
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// A job that is not accepted for this long has failed.
 const ACCEPT_LIMIT: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! The program `ciro-worker`, which runs jobs. All of it is in `ciro::cli::worker_program`.
+//! The program `ciro-worker`, which runs jobs. All of it is in `ciro_cli::worker_program`.
 //!
 //! The allocator is jemalloc, as in the node: a thousand simulated workers in one process allocate all the time.
 
@@ -7,5 +7,5 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    ciro::cli::worker_program::main()
+    ciro_cli::worker_program::main()
 }

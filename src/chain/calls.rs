@@ -6,8 +6,8 @@
 //! Every call depends only on properties of a job that never change, so that every leader makes the same call. The
 //! contract accepts a repeated call only if it is identical in every felt.
 
-use crate::domain::chain::{Call, Felt, U256};
-use crate::domain::{Digest, Job, JobId, WorkerId};
+use ciro_domain::chain::{Call, Felt, U256};
+use ciro_domain::{Digest, Job, JobId, WorkerId};
 
 use super::selectors::{self, Name};
 

@@ -12,7 +12,7 @@ mod send;
 mod transport;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use starknet_core::types::{BlockId, BlockTag};
 use starknet_providers::jsonrpc::JsonRpcClient;
 
 use super::{Error, Handle, Options, Shared, State, View};
-use crate::domain::chain::{Felt, SettlementTarget};
-use crate::tasks::Tasks;
-use crate::telemetry::alarms::Alarms;
 use account::Key;
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::alarms::Alarms;
+use ciro_domain::chain::{Felt, SettlementTarget};
 use transport::Transport;
 
 /// Reads use the preconfirmed state.
@@ -42,7 +42,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    fn made(&self) -> Felt {
+    pub(crate) fn made(&self) -> Felt {
         *self.made.lock()
     }
 

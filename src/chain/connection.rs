@@ -1,9 +1,10 @@
 //! What this node knows about the chain. Other nodes may see something else.
 
+use ciro_base::telemetry::alarms::DutyAlarm;
+use ciro_domain::Timestamp;
+use ciro_domain::chain::{Block, Felt, U256};
+
 use super::options::ContractVersion;
-use crate::domain::Timestamp;
-use crate::domain::chain::{Block, Felt, U256};
-use crate::telemetry::alarms::DutyAlarm;
 
 /// The connection as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! Decodes the contract's events. Their keys contain the ids.
 
+use ciro_domain::chain::{Block, Felt, U256};
+
 use super::decode::Reader;
 use super::selectors::{self, Name};
-use crate::domain::chain::{Block, Felt, U256};
 
 /// An event of the contract. Events are in the order of the chain.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //!
 //! [contracts/README.md]: ../../../contracts/README.md
 
-use crate::domain::chain::{Bounds, Call};
+use ciro_domain::chain::{Bounds, Call};
 
 use super::selectors;
 
@@ -57,11 +57,12 @@ pub fn capped(bounds: Bounds) -> Bounds {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::chain::{Felt, U256};
+    use ciro_domain::{Digest, JobId, PeerId};
+
     use super::*;
-    use crate::chain::calls::{self, Outcome, Share};
-    use crate::chain::sample_job;
-    use crate::domain::chain::{Felt, U256};
-    use crate::domain::{Digest, JobId, PeerId};
+    use crate::calls::{self, Outcome, Share};
+    use crate::testing::sample_job;
 
     const README: &str = include_str!("../../contracts/README.md");
 

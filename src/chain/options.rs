@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ciro_base::secret::Secret;
+use ciro_domain::Price;
+use ciro_domain::chain::{Confirmation, Felt, Policy};
 use serde::Deserialize;
-
-use crate::domain::Price;
-use crate::domain::chain::{Confirmation, Felt, Policy};
-use crate::secret::Secret;
 
 /// The version of the contract, which determines what it can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

@@ -6,20 +6,20 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_api::award::score;
+use ciro_domain::auction::{self, Evidence, Fate, ScoredBid};
+use ciro_domain::bid_proof::{Head, Leaf, Proof};
+use ciro_domain::job::{Cause, HISTORY_MAX};
+use ciro_domain::price_limit::Escalation;
+use ciro_domain::score::{BidTerms, Nearness, Policy, Scale, Weights};
+use ciro_domain::state::LIMITS;
+use ciro_domain::{JobId, Price, WorkerId};
+use ciro_mesh as mesh;
 use serde_json::{Value, json};
 
 use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind};
 use super::{Remote, output};
-use crate::api::award::score;
-use crate::domain::auction::{self, Evidence, Fate, ScoredBid};
-use crate::domain::bid_proof::{Head, Leaf, Proof};
-use crate::domain::job::{Cause, HISTORY_MAX};
-use crate::domain::price_limit::Escalation;
-use crate::domain::score::{BidTerms, Nearness, Policy, Scale, Weights};
-use crate::domain::state::LIMITS;
-use crate::domain::{JobId, Price, WorkerId};
-use crate::mesh;
 
 const COLUMNS: &[(&str, &str)] = &[
     ("worker", "worker_id"),
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     fn worker(n: u8) -> WorkerId {
-        crate::domain::PeerId([n; 32])
+        ciro_domain::PeerId([n; 32])
     }
 
     /// Worker 1 won with a cost of 500, although the others had lower costs.

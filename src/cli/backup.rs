@@ -4,6 +4,9 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ciro_backup::read::{Backup, read};
+use ciro_backup::{Error, format};
+use ciro_submission::json_format::time;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
@@ -12,9 +15,6 @@ use super::client::Client;
 use super::error::{Failure, Kind, cannot};
 use super::output::say;
 use super::{Remote, output};
-use crate::backup::read::{Backup, read};
-use crate::backup::{Error, format};
-use crate::submission::json_format::time;
 
 /// Time without data after which the backup is aborted.
 const IDLE: Duration = Duration::from_secs(60);
@@ -144,8 +144,8 @@ fn summary_of(backup: &Backup) -> Value {
         "node_id": header.node_id,
         "index": header.index,
         "term": header.term,
-        "at": time(crate::domain::Timestamp(header.at_ms)),
-        "taken_at": time(crate::domain::Timestamp(header.taken_at_ms)),
+        "at": time(ciro_domain::Timestamp(header.at_ms)),
+        "taken_at": time(ciro_domain::Timestamp(header.taken_at_ms)),
         "state_hash": header.state_hash,
         "jobs": header.jobs,
         "workers": header.workers,

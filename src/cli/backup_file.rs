@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::clock;
+use ciro_base::clock;
 
 /// A backup under the name that the user gave it.
 pub struct BackupFile {
@@ -46,7 +46,7 @@ impl BackupFile {
 
     pub fn publish(&self) -> io::Result<()> {
         if !is_stream(&self.name) {
-            return std::fs::rename(self.path(), &self.name).and_then(|()| crate::files::sync_parent(&self.name));
+            return std::fs::rename(self.path(), &self.name).and_then(|()| ciro_base::files::sync_parent(&self.name));
         }
         let mut out: Box<dyn Write> = if self.name == Path::new("-") {
             Box::new(io::stdout().lock())

@@ -20,8 +20,8 @@ use super::error::{Failure, Kind, chain};
 use super::local;
 use super::node_url::{parse, without_credentials};
 use super::tls;
-use crate::api::is_older_session;
-use crate::{clock, egress};
+use ciro_api::is_older_session;
+use ciro_base::{clock, egress};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -446,8 +446,9 @@ pub(super) fn fresh(path: &str) -> Call {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::egress::test_server::Https;
+
     use super::*;
-    use crate::egress::test_server::Https;
 
     #[tokio::test]
     async fn a_private_authority_is_trusted_only_if_it_is_named() {

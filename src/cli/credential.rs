@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use ciro_base::operator_files::{check_path, mode_open_to_all};
+use ciro_base::text_input::{bare, decode, without_line_end};
 use parking_lot::Mutex;
 use reqwest::Url;
 use reqwest::header::HeaderValue;
@@ -16,8 +18,6 @@ use super::error::Failure;
 use super::login_file::Login;
 use super::output::say;
 use super::{node_url, tls};
-use crate::operator_files::{check_path, mode_open_to_all};
-use crate::text_input::{bare, decode, without_line_end};
 
 /// Number of bytes that are read of a token's file. A token has about 70.
 const FILE_MAX: u64 = 4_096;
@@ -160,8 +160,9 @@ fn bearer(text: &str) -> Option<HeaderValue> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::secret::Secret;
+
     use super::*;
-    use crate::secret::Secret;
 
     fn shown(credential: &Credential, node: &str) -> Option<String> {
         let header = credential.header_for(&node_url::parse(node).unwrap())?;

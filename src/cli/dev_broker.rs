@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use ciro_base::telemetry;
+use ciro_kafka::broker::{self, Setup};
+
 use super::error::{self, Failure, Kind};
-use crate::kafka::broker::{self, Setup};
-use crate::telemetry;
 
 /// The topics of the default configuration.
 const DEFAULT_TOPICS: &str = "ciro.jobs:4,ciro.workers:4,ciro.results:4,ciro.jobs.dlq:1";

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_base::clock;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -15,7 +16,6 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind};
 use super::{Remote, output};
-use crate::clock;
 
 /// Time without data after which the download continues on another node.
 const IDLE: Duration = Duration::from_secs(30);

@@ -171,7 +171,7 @@ mod tests {
         let path = dir.path().join("pipe");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
         let writer = path.clone();
-        let writing = crate::tasks::Tasks::thread("writer", move || fs::write(writer, "piped").unwrap());
+        let writing = ciro_base::tasks::Tasks::thread("writer", move || fs::write(writer, "piped").unwrap());
         assert_eq!(sources(&[path], None).unwrap()[0].read().unwrap(), b"piped");
         drop(writing);
         assert!(sources(&["/dev/null".into()], None).unwrap()[0].read().unwrap().is_empty());

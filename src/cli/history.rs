@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_database as database;
 use serde_json::{Value, json};
 
 use super::client::{Call, Client, fresh};
@@ -9,7 +11,6 @@ use super::error::{Failure, Kind};
 use super::output::say;
 use super::suggested::Suggested;
 use super::{Remote, idle, output};
-use crate::{clock, database};
 
 /// Ids of differing jobs that are shown.
 const SHOWN_MAX: usize = 20;
@@ -139,7 +140,7 @@ async fn check(client: &Client, remote: &Remote) -> Result<(), Failure> {
 
 /// Waits until the database has the jobs that had ended when this began. Returns how many it lacks after `limit`.
 async fn wait_for_writer(client: &Client, limit: Duration) -> Result<u64, Failure> {
-    let (begun, now) = (clock::instant(), crate::submission::json_format::time(clock::now()));
+    let (begun, now) = (clock::instant(), ciro_submission::json_format::time(clock::now()));
     loop {
         let status: Value = client.call(&Call::get("/history/status")).await?.body;
         let unwritten = status["unwritten"].as_u64().unwrap_or(0);

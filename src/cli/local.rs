@@ -4,14 +4,14 @@
 
 use std::path::{Path, PathBuf};
 
+use ciro_api::admin_socket;
+use ciro_base::{files, operator_files};
+use ciro_config::{Config, Sources};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, eaccess};
 
 use super::error::{Failure, Kind};
 use super::start::{refused, variables};
-use crate::api::admin_socket;
-use crate::config::{Config, Sources};
-use crate::{files, operator_files};
 
 /// How to name another node, for messages about a missing socket.
 pub const OTHERS: &str = "check that the node is running, and name its data directory: --local=DIRECTORY";

@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use ciro_base::files;
+use ciro_base::secret::Secret;
+use ciro_domain::access::TokenSecret;
+
 use super::client::Call;
 use super::credential::{Credential, tidy};
 use super::error::{Failure, Kind, cannot};
 use super::login_file::{Login, own_file};
 use super::output::say;
 use super::{DEFAULT_NODE, Remote, node_url, output, typed};
-use crate::domain::access::TokenSecret;
-use crate::files;
-use crate::secret::Secret;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -5,12 +5,12 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use ciro_base::files;
+use ciro_base::secret::Secret;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::error::{Failure, cannot};
-use crate::files;
-use crate::secret::Secret;
 
 /// The file, below the user's directory for configurations.
 const FILE: &str = "ciro-coordinator/login";

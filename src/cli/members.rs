@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::text_input::parse_duration;
+use ciro_domain::membership::tolerated_failures;
 use serde_json::{Value, json};
 
 use super::client::{Answer, Call, Client, segment};
 use super::error::{Failure, Kind};
 use super::output::{milliseconds, say};
 use super::{Remote, output};
-use crate::clock;
-use crate::domain::membership::tolerated_failures;
-use crate::text_input::parse_duration;
 
 const MEMBERS: &[(&str, &str)] =
     &[("id", "id"), ("role", "role"), ("log", "log"), ("state", "state"), ("address", "address")];

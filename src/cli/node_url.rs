@@ -1,9 +1,9 @@
 //! URLs of nodes as people type them.
 
+use ciro_domain::PeerId;
 use reqwest::Url;
 
 use super::error::Failure;
-use crate::domain::PeerId;
 
 /// The URL of a node, with `http://` unless a scheme was typed, and a slash at the end.
 pub fn parse(node: &str) -> Result<Url, Failure> {

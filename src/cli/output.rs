@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn wide_rows_are_shortened_but_not_their_first_column() {
-        let peer = crate::domain::PeerId([7; 32]).to_string();
+        let peer = ciro_domain::PeerId([7; 32]).to_string();
         let row = || vec![vec![peer.clone(), peer.clone(), "2030-01-31T12:00:00.000Z".to_owned()]];
         assert_eq!(fit(row(), None), row());
         assert_eq!(fit(row(), Some(200)), row());

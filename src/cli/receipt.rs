@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_api::receipt;
+use ciro_base::text_input::decode;
+use ciro_base::{operator_files, wire};
+use ciro_domain::{Digest, JobId, PeerId, Price, WorkerId, auction};
+use ciro_mesh as mesh;
 use serde_json::{Value, json};
 
 use super::award::{self, AwardTerms, number, read};
 use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind, printable};
 use super::{Remote, output};
-use crate::api::receipt;
-use crate::domain::auction;
-use crate::domain::{Digest, JobId, PeerId, Price, WorkerId};
-use crate::text_input::decode;
-use crate::{mesh, operator_files, wire};
 
 /// Maximum size of a receipt in bytes. Real ones have a few thousand.
 const RECEIPT_MAX: u64 = 1 << 20;

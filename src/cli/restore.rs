@@ -6,6 +6,17 @@ use std::io;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use ciro_backup::read::Backup;
+use ciro_base::files;
+use ciro_config::Config;
+use ciro_consensus::{self as consensus, Findings};
+use ciro_domain::archive::Segment;
+use ciro_domain::journal::Sink;
+use ciro_domain::restore::{Sinks, Through};
+use ciro_domain::{Digest, NodeId};
+use ciro_mesh::Identity;
+use ciro_storage::{self as storage, OpenOptions};
+use ciro_submission::json_format::time;
 use serde_json::json;
 
 use super::backup::{given, open, refused as not_usable};
@@ -13,17 +24,6 @@ use super::error::{Failure, Kind, cannot};
 use super::output::say;
 use super::start::{NodeArgs, refused, variables};
 use super::{Remote, output};
-use crate::backup::read::Backup;
-use crate::config::Config;
-use crate::consensus::{self, Findings};
-use crate::domain::archive::Segment;
-use crate::domain::journal::Sink;
-use crate::domain::restore::{Sinks, Through};
-use crate::domain::{Digest, NodeId};
-use crate::files;
-use crate::mesh::Identity;
-use crate::storage::{self, OpenOptions};
-use crate::submission::json_format::time;
 
 /// The node's store, in its data directory.
 const STORE: &str = "store";
@@ -189,7 +189,7 @@ async fn create_store(
     data: &Path,
     own: NodeId,
     members: &[String],
-    state: &crate::domain::State,
+    state: &ciro_domain::State,
     (backup, file): (&Backup, &Path),
 ) -> Result<(), Failure> {
     let making = data.join(PARTIAL_STORE);

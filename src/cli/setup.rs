@@ -4,15 +4,15 @@ use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use ciro_base::operator_files;
+use ciro_config::{self as config, Environment};
+use ciro_mesh::Identity;
 use clap::CommandFactory;
 use serde_json::json;
 
 use super::error::{Failure, Kind};
 use super::suggested::environment;
 use super::{Cli, output};
-use crate::config::{self, Environment};
-use crate::mesh::Identity;
-use crate::operator_files;
 
 #[derive(Debug, clap::Args)]
 pub struct GenerateArgs {
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn every_state_of_the_completions_for_bash_exists() {
-        for command in [Cli::command(), crate::worker::args::Args::command()] {
+        for command in [Cli::command(), ciro_worker::args::Args::command()] {
             let script = String::from_utf8(completion_script(clap_complete::Shell::Bash, command)).unwrap();
             let entered = script.lines().filter_map(|line| line.trim().strip_prefix("cmd=\"")?.strip_suffix('"'));
             let entered: Vec<&str> = entered.filter(|state| !state.is_empty()).collect();

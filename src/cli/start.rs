@@ -2,11 +2,15 @@
 
 use std::path::PathBuf;
 
+use ciro_base::{operator_files, telemetry};
+use ciro_config::{Config, Environment, LogFormat, Sources};
+use ciro_kafka as kafka;
+use ciro_node as node;
+use ciro_storage as storage;
+
 use super::error::{self, Failure, Kind};
 use super::output;
 use super::suggested::environment;
-use crate::config::{Config, Environment, LogFormat, Sources};
-use crate::{kafka, node, operator_files, storage, telemetry};
 
 const AFTER_HELP: &str = "\
 Every key of the configuration can be set by a variable CIRO__SECTION__KEY. Flags win over variables, \
@@ -159,7 +163,7 @@ pub(super) fn variables() -> Vec<(String, String)> {
     operator_files::variables().collect()
 }
 
-pub(super) fn refused(error: &crate::config::Error) -> Failure {
+pub(super) fn refused(error: &ciro_config::Error) -> Failure {
     let count = error.0.len();
     let heading = if count == 1 {
         "the configuration is not valid"

@@ -3,6 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use ciro_base::clock;
+use ciro_domain::Digest;
 use futures::future::select_all;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
@@ -10,8 +12,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::error::{Failure, Kind};
 use super::output;
 use super::output::say;
-use crate::clock;
-use crate::domain::Digest;
 
 /// Maximum number of accepted jobs that are listed after an interruption. A repetition finds all of them.
 const NAMED_MAX: usize = 1_000;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_base::clock;
+use ciro_base::wire::wasm::Module;
+use ciro_submission::spec_file;
 use futures::{StreamExt, stream};
 use serde_json::{Map, Value, json};
 
@@ -18,9 +21,6 @@ use super::submission_log::{self, SubmissionLog};
 use super::suggested::Suggested;
 use super::unfinished::Unfinished;
 use super::{Remote, input_uri, output, wait, wasm};
-use crate::clock;
-use crate::submission::spec_file;
-use crate::wire::wasm::Module;
 
 /// Number of parallel submissions and waits.
 const AT_ONCE: usize = 32;

@@ -2,9 +2,8 @@
 
 use std::ffi::OsStr;
 
+use ciro_config::Environment;
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
-
-use crate::config::Environment;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Suggested(pub &'static [&'static str]);

@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
 use clap::{CommandFactory, Parser};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 use super::client::{Call, Client, segment};
 use super::pages::pages;
 use super::{Cli, Command, Remote, block_on, job, kafka, members, submit};
-use crate::tasks::Tasks;
 
 mod access;
 
@@ -175,7 +175,7 @@ fn no_example_is_wider_than_a_terminal() {
         command.get_subcommands().for_each(check);
     }
     check(&Cli::command());
-    check(&crate::worker::args::Args::command());
+    check(&ciro_worker::args::Args::command());
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn an_empty_page_does_not_end_a_list() {
 fn the_time_limit_is_shared_by_all_jobs() {
     let server = cluster("running");
     let client = client(&[&server.url], 1_000);
-    let started = crate::clock::instant();
+    let started = ciro_base::clock::instant();
     block_on(async {
         let limit = super::wait::Limit::new(Duration::from_secs(1));
         let jobs = (0..200).map(|number| (format!("j{number}"), None)).collect();
@@ -289,7 +289,7 @@ fn a_refusal_is_final_and_shows_the_nodes_message() {
 
 #[test]
 fn after_the_patience_the_error_names_the_node() {
-    let (a, started) = (nobody(), crate::clock::instant());
+    let (a, started) = (nobody(), ciro_base::clock::instant());
     let failure = block_on(async { client(&[&a], 300).call(&Call::get("/status")).await.map(drop) }).unwrap_err();
     assert_eq!(failure.code(), 3);
     assert!(failure.message.starts_with(&format!("{a} is not reachable")), "{failure}");

@@ -6,14 +6,14 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 
+use ciro_base::egress;
+use ciro_base::operator_files::{check_path, mode_open_to_all};
+use ciro_base::text_input::without_line_end;
+use ciro_domain::PeerId;
 use reqwest::{ClientBuilder, Identity, Url};
 
 use super::error::Failure;
 use super::output::say;
-use crate::domain::PeerId;
-use crate::egress;
-use crate::operator_files::{check_path, mode_open_to_all};
-use crate::text_input::without_line_end;
 
 /// Number of bytes that are read of a certificate's file.
 const FILE_MAX: u64 = 1 << 20;
@@ -93,12 +93,12 @@ pub fn read_certificate(file: Option<&str>) -> Result<Option<Vec<u8>>, Failure> 
 
 #[cfg(test)]
 mod tests {
+    use ciro_api::{CertificateFiles, Certificates};
+    use ciro_base::egress::test_server::Authority;
+    use ciro_mesh::Identity as NodeIdentity;
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::api::{CertificateFiles, Certificates};
-    use crate::egress::test_server::Authority;
-    use crate::mesh::Identity as NodeIdentity;
 
     /// Here the node's certificate is of an authority. `api/server.rs` tests the same with nodes' peer ids.
     #[tokio::test]

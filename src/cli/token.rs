@@ -1,5 +1,6 @@
 //! `token …`: create, list, rotate and revoke tokens.
 
+use ciro_base::text_input::parse_duration;
 use serde_json::{Value, json};
 
 use super::client::{Call, Client, fresh, segment};
@@ -8,7 +9,6 @@ use super::members::{rows, seconds};
 use super::output::say;
 use super::suggested::Suggested;
 use super::{Remote, output};
-use crate::text_input::parse_duration;
 
 const RIGHTS: &[&str] = &["metrics", "read", "operate", "admin", "submit", "spend"];
 
@@ -150,8 +150,9 @@ async fn show(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure>
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::access::Right;
+
     use super::*;
-    use crate::domain::access::Right;
 
     #[test]
     fn every_right_is_suggested() {

@@ -9,10 +9,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use ciro_base::files;
+use ciro_domain::{Digest, Timestamp};
+
 use super::files::Source;
 use super::login_file::user_file;
-use crate::domain::{Digest, Timestamp};
-use crate::files;
 
 /// The file, below the user's directory for the state of programs.
 const FILE: &str = "ciro-coordinator/interrupted";

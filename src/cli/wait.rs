@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
 use serde_json::Value;
 
 use super::client::{Call, Client, fresh, job_path};
 use super::error::{Failure, Kind, printable};
 use super::output;
 use super::output::say;
-use crate::clock;
 
 /// How long one request waits for a job to end. Then it is repeated.
 const WAIT_PER_REQUEST: Duration = Duration::from_secs(25);

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use ciro_base::wire::wasm::{Call, Module};
+use ciro_domain::Digest;
 
 use super::error::Failure;
-use crate::domain::Digest;
-use crate::wire::wasm::{Call, Module};
 
 /// The first bytes of every module in binary form.
 const MAGIC: &[u8] = b"\0asm";

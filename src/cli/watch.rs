@@ -5,12 +5,12 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
 use serde_json::Value;
 
 use super::client::{Call, Client, fresh, job_path, segment};
 use super::error::{Failure, printable};
 use super::{output, wait};
-use crate::clock;
 
 /// The history is read at least this often, even without events.
 const REREAD_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,21 +1,20 @@
-//! The program `ciro-worker`: its arguments, signals and exit codes. The work is done in [`crate::worker`].
+//! The program `ciro-worker`: its arguments, signals and exit codes. The work is done in [`ciro_worker`].
 
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
+use ciro_base::{operator_files, telemetry};
+use ciro_worker::args::{Args, Command};
+use ciro_worker::config::{EXAMPLE, File, Layered, LogFormat};
+use ciro_worker::simulate::{self, SimulationConfig};
+use ciro_worker::{self as worker, Settings};
 use clap::{CommandFactory, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::setup::{completion_script, write_manual};
-use crate::operator_files;
-use crate::telemetry;
-use crate::worker::args::{Args, Command};
-use crate::worker::config::{EXAMPLE, File, Layered, LogFormat};
-use crate::worker::simulate::{self, SimulationConfig};
-use crate::worker::{self, Settings};
 
 const FAILED: u8 = 1;
 const WRONG_USAGE: u8 = 2;

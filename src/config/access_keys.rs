@@ -84,8 +84,9 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
 
 #[cfg(test)]
 mod tests {
-    use crate::api::PlainHttp;
-    use crate::config::{Config, Environment, Sources};
+    use ciro_api::PlainHttp;
+
+    use crate::{Config, Environment, Sources};
 
     #[test]
     fn a_certificate_needs_its_key() {

@@ -28,7 +28,7 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Environment, Sources};
+    use crate::{Config, Environment, Sources};
 
     #[test]
     fn backups_need_a_directory_outside_of_the_data_directory() {

@@ -42,7 +42,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Environment, Sources};
+    use crate::{Config, Environment, Sources};
 
     const SECRET: &str = "hunter2 and some more words";
 

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use ciro_chain::ContractVersion;
+use ciro_domain::Price;
+use ciro_domain::chain::{Confirmation, Felt, Policy};
 use serde::{Deserialize, Deserializer, de};
 
 use super::{Config, Environment, Secret, unless_empty};
-use crate::chain::ContractVersion;
-use crate::domain::Price;
-use crate::domain::chain::{Confirmation, Felt, Policy};
 
 /// Maximum number of endpoints, including the first one.
 const RPC_MAX: usize = 8;
@@ -198,7 +198,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Sources;
+    use crate::Sources;
 
     fn load(pairs: &[(&str, &str)]) -> Result<Config, String> {
         let flags = pairs.iter().map(|(key, value)| (format!("blockchain.{key}"), (*value).to_owned()));
@@ -305,7 +305,7 @@ mod tests {
     fn the_default_fee_limit_is_enough_for_a_full_transaction() {
         let max_fee = Config::defaults(Environment::Production).blockchain.max_fee.unwrap();
         // Bounds allow twice the price of an estimate. The network's lowest price is 8 gfri.
-        let full = u128::from(crate::chain::gas::TRANSACTION_MAX) * 2 * 8_000_000_000;
+        let full = u128::from(ciro_chain::gas::TRANSACTION_MAX) * 2 * 8_000_000_000;
         assert!(max_fee > full, "{max_fee} for {full}");
     }
 

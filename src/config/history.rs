@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use ciro_base::secret::Secret;
 use serde::Deserialize;
 
 use super::key::{Const, EMPTY, Key, always, hidden, integer, list, word};
 use super::{rule, unless_empty};
-use crate::secret::Secret;
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]

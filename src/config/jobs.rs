@@ -34,7 +34,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Environment, Sources};
+    use crate::{Config, Environment, Sources};
 
     #[test]
     fn the_archive_is_bounded_by_default() {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use ciro_kafka::{Delivery, Mode, Protocol, Start, Topics};
 use serde::Deserialize;
 
 use super::{Config, Secret, unless_empty};
-use crate::kafka::{Delivery, Mode, Protocol, Start, Topics};
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -153,7 +153,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Environment, Sources};
+    use crate::{Config, Environment, Sources};
 
     fn load(pairs: &[(&str, &str)]) -> Result<Config, String> {
         let flags = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use ciro_base::operator_files;
+use ciro_base::secret::redacted;
+use ciro_base::text_input::{self, line_of};
 use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
 use super::key::{Key, Kind, Rule};
 use super::schema::{self, SECTIONS, keys};
 use super::{Environment, Error, rule};
-use crate::operator_files;
-use crate::secret::redacted;
-use crate::text_input::{self, line_of};
 
 /// The sources of the configuration. Later ones win.
 #[derive(Clone, Debug, Default)]

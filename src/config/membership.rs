@@ -1,9 +1,10 @@
 //! The keys about membership: forming a cluster, joining one, elections, and the replacement of dead voters.
 
+use ciro_domain::membership::MEMBERS_MAX;
+use ciro_mesh::Host;
+
 use super::key::{EMPTY, Key, OFF, flag, hidden, integer, list, word};
 use super::{Config, rule};
-use crate::domain::membership::MEMBERS_MAX;
-use crate::mesh::Host;
 
 /// Shortest `cluster.secret`. Whoever answers at a peer's address can try to guess the secret offline.
 pub const SECRET_MIN: usize = 24;

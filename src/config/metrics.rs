@@ -55,7 +55,7 @@ pub(super) const GRAPHITE_TAGS: Key =
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Environment, Sources};
+    use crate::{Config, Environment, Sources};
 
     fn load(key: &str, value: &str) -> Result<Config, String> {
         let flags = vec![(key.to_owned(), value.to_owned())];

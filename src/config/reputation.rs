@@ -1,7 +1,8 @@
 //! The section `[reputation]`: how much each event changes a worker's reputation.
 
+use ciro_domain::reputation::RULES;
+
 use super::key::{Key, integer};
-use crate::domain::reputation::RULES;
 
 /// The largest possible change: from one end of the scale to the other.
 const MOST: i64 = 1_000;

@@ -4,11 +4,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use ciro_base::operator_files;
+use ciro_domain::PeerId;
+use ciro_domain::chain::Felt;
+use ciro_domain::membership::Token;
+
 use super::Environment;
-use crate::domain::PeerId;
-use crate::domain::chain::Felt;
-use crate::domain::membership::Token;
-use crate::operator_files;
 
 type Checked = Result<(), &'static str>;
 

@@ -1,12 +1,12 @@
 //! The section `[traces]`: its keys and values.
 
+use ciro_base::secret::Secret;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 
 use super::key::{EMPTY, Key, hidden, integer, word};
 use super::{rule, unless_empty};
-use crate::secret::Secret;
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -72,7 +72,7 @@ fn parse_headers(text: &str) -> Option<HeaderMap> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Sources};
+    use crate::{Config, Sources};
 
     #[test]
     fn endpoint_and_headers_are_written_as_for_other_exporters() {

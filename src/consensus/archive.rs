@@ -31,12 +31,11 @@ use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::archive::{Archived, SealedSegment, Segment};
+use ciro_domain::{Digest, JobId, JobState, State};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
-
-use crate::domain::archive::{Archived, SealedSegment, Segment};
-use crate::domain::{Digest, JobId, JobState, State};
-use crate::tasks::Tasks;
 
 use super::Error;
 use backup_copy::Hold;

@@ -5,17 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use ciro_base::{caller, clock};
+use ciro_domain::access::Caller;
+use ciro_domain::archive::Archived;
+use ciro_domain::chain::ChainCommand;
+use ciro_domain::command::Reply;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::{Command, JobId, JobState, NodeId, State, Timestamp};
+use ciro_storage as storage;
 use tokio::sync::watch;
-
-use crate::caller;
-use crate::clock;
-use crate::domain::access::Caller;
-use crate::domain::archive::Archived;
-use crate::domain::chain::ChainCommand;
-use crate::domain::command::Reply;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::{Command, JobId, JobState, NodeId, State, Timestamp};
-use crate::storage;
 
 use super::codec::{Blob, Encoded, encode};
 use super::context::NodeContext;

@@ -5,17 +5,16 @@
 //! joined into an encoded [`Record`] without decoding them.
 //!
 //! The first byte of a record is its layout, so that a build can reject a layout that it does not know; see
-//! [`crate::domain::feature_level`].
+//! [`ciro_domain::feature_level`].
 
 use std::fmt;
 use std::io;
 
 use bytes::Bytes;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::{Command, Record, Timestamp};
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::domain::feature_level::ACCESS;
-use crate::domain::{Command, Record, Timestamp};
 
 /// Limit for the memory that decoding one value may allocate, whatever lengths the bytes claim.
 const DECODE_MAX: usize = 64 << 20;
@@ -157,9 +156,10 @@ pub(super) fn way_out(newest: u32) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::feature_level::FIRST;
+    use ciro_domain::{JobId, PeerId};
+
     use super::*;
-    use crate::domain::feature_level::FIRST;
-    use crate::domain::{JobId, PeerId};
 
     fn commands() -> Vec<Command> {
         let drain = |n| Command::Drain { worker: PeerId([n; 32]) };

@@ -7,17 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::{NodeId, Timestamp};
+use ciro_storage::Store;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
-
-use crate::clock;
-use crate::domain::{NodeId, Timestamp};
-use crate::storage::Store;
-use crate::tasks::Tasks;
 
 use super::archive::Archive;
 use super::handshake::{Peers, fail};

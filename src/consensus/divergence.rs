@@ -18,12 +18,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ciro_domain::{Digest, NodeId};
+use ciro_mesh::Lane;
+use ciro_storage as storage;
 use futures::future::join_all;
 use tokio::time::sleep;
-
-use crate::domain::{Digest, NodeId};
-use crate::mesh::Lane;
-use crate::storage;
 
 use super::Error;
 use super::context::NodeContext;

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::command::Applied;
+use ciro_domain::{Command, NodeId};
 use tokio::time::sleep;
-
-use crate::clock;
-use crate::domain::command::Applied;
-use crate::domain::{Command, NodeId};
 
 use super::client::Client;
 use super::membership::ALIVE;

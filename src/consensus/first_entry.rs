@@ -6,14 +6,14 @@
 
 use std::io;
 
+use ciro_domain::access::AccessCommand;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::{Command, NodeId, State};
 use openraft::EntryPayload;
 
 use super::codec::{Blob, Encoded, encode};
 use super::context::NodeContext;
 use super::log_store::LogStore;
-use crate::domain::access::AccessCommand;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::{Command, NodeId, State};
 
 /// The commands that the next log entry must begin with, and its feature level.
 pub(super) fn commands(context: &NodeContext) -> io::Result<(Option<Encoded>, u32)> {
@@ -65,9 +65,10 @@ fn requires_tokens(command: &Command) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::{PeerId, Record, Timestamp};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::{PeerId, Record, Timestamp};
 
     #[test]
     fn a_joining_node_replays_the_log_up_to_its_admission() {

@@ -13,12 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
+use ciro_storage::{Store, Tree};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-
-use crate::domain::NodeId;
-use crate::mesh::Lane;
-use crate::storage::{Store, Tree};
 
 use super::Error;
 use super::messages::{self, Hello, VERSION};
@@ -76,7 +75,7 @@ impl Peers {
         for pair in tree.range(&[], None) {
             let (key, value) = pair?;
             if let (Ok(id), Ok(incarnation)) = (<[u8; 32]>::try_from(&*key), <[u8; 16]>::try_from(&*value)) {
-                session.known.insert(crate::domain::PeerId(id), u128::from_be_bytes(incarnation));
+                session.known.insert(ciro_domain::PeerId(id), u128::from_be_bytes(incarnation));
             }
         }
         Ok(Self {

@@ -12,12 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{sleep, timeout};
-
-use crate::clock;
-use crate::domain::NodeId;
 
 use super::context::NodeContext;
 use super::membership::initial_members;

@@ -13,12 +13,11 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::telemetry::request;
+use ciro_mesh::Lane;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::time::{sleep, timeout};
-
-use crate::clock;
-use crate::mesh::Lane;
-use crate::telemetry::request;
 
 use super::Error;
 use super::context::{NodeContext, Route};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use crate::clock;
-use crate::domain::NodeId;
-use crate::mesh::{self, Lane};
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::{self as mesh, Lane};
 
 use super::handshake::Peers;
 use super::messages::{self, Frame};

@@ -7,10 +7,9 @@
 
 use std::time::Instant;
 
+use ciro_base::clock;
+use ciro_domain::Timestamp;
 use parking_lot::Mutex;
-
-use crate::clock;
-use crate::domain::Timestamp;
 
 #[derive(Default)]
 pub(super) struct LogClock {
@@ -29,7 +28,7 @@ impl LogClock {
 }
 
 /// One step of the clock: `outside` is the time known at the instant `at`.
-pub(crate) fn advance(anchor: &mut Option<(Timestamp, Instant)>, outside: Timestamp, at: Instant) -> Timestamp {
+pub fn advance(anchor: &mut Option<(Timestamp, Instant)>, outside: Timestamp, at: Instant) -> Timestamp {
     let going_on = anchor.map(|(time, since)| {
         let elapsed = at.saturating_duration_since(since).as_millis();
         time.after_ms(u64::try_from(elapsed * 9 / 10).unwrap_or(u64::MAX))

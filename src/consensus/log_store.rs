@@ -18,12 +18,11 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use ciro_base::tasks::Tasks;
+use ciro_storage::{self as storage, Batch, Store, Tree};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-
-use crate::storage::{self, Batch, Store, Tree};
-use crate::tasks::Tasks;
 
 use super::codec::{decode, encode};
 use super::trackers::elections::Elections;

@@ -17,16 +17,15 @@ pub(super) mod join_request;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
-
-use crate::clock;
-use crate::domain::command::{Command, Rejection};
-use crate::domain::membership::{
+use ciro_base::clock;
+use ciro_base::telemetry::request;
+use ciro_domain::command::{Command, Rejection};
+use ciro_domain::membership::{
     CurrentRole, Members, MembershipCommand, MembershipError, Secret, Token, tolerated_failures,
 };
-use crate::domain::{Digest, NodeId, Timestamp};
-use crate::mesh::Lane;
-use crate::telemetry::request;
+use ciro_domain::{Digest, NodeId, Timestamp};
+use ciro_mesh::Lane;
+use tokio::time::{sleep, timeout};
 
 use self::change::{Change, Changed};
 use super::Error;

@@ -8,19 +8,18 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use ciro_domain::command::Reply;
+#[cfg(doc)]
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::membership::MembershipError;
+use ciro_domain::{Digest, NodeId, Timestamp};
+use ciro_storage as storage;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::domain::command::Reply;
-#[cfg(doc)]
-use crate::domain::feature_level::ACCESS;
-use crate::domain::membership::MembershipError;
-use crate::domain::{Digest, NodeId, Timestamp};
-use crate::storage;
 
 use super::Error;
 use super::codec::{Blob, Encoded, decode, encode};

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -16,10 +19,6 @@ use openraft::raft::{
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tracing::warn;
-
-use crate::clock;
-use crate::domain::NodeId;
-use crate::mesh::Lane;
 
 use super::link::{FRAME_LIMIT, Link};
 use super::messages::{Append, Ballot, Frame, PreBallot, Transfer};

@@ -5,9 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::clock;
 use tokio::time::sleep;
-
-use crate::clock;
 
 use super::context::NodeContext;
 use super::linearizable_read;

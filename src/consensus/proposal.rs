@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
+use ciro_domain::feature_level::ACCESS;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-
-use crate::domain::feature_level::ACCESS;
 
 use super::codec::Encoded;
 use super::context::Route;

@@ -15,12 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::request;
 use tokio::sync::{AcquireError, Semaphore, mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
-
-use crate::clock;
-use crate::tasks::Tasks;
-use crate::telemetry::request;
 
 use super::codec::Encoded;
 use super::context::NodeContext;
@@ -209,7 +208,7 @@ mod tests {
     use std::task::{Context, Wake, Waker};
 
     use super::*;
-    use crate::consensus::proposal::SENT;
+    use crate::proposal::SENT;
 
     /// Records how many permits were free when it was woken.
     struct Client {

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use ciro_base::clock;
+use ciro_base::telemetry::metrics;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::{NodeId, State};
+use ciro_mesh::Lane;
+use ciro_storage as storage;
 use openraft::impls::ProgressResponder;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 use tokio::time::{sleep, timeout};
-
-use crate::clock;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::{NodeId, State};
-use crate::mesh::Lane;
-use crate::storage;
-use crate::telemetry::metrics;
 
 use super::codec::{Blob, Encoded, Proposal, record};
 use super::context::{NodeContext, Route};

@@ -4,9 +4,8 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
 use parking_lot::Mutex;
-
-use crate::clock;
 
 /// How far transfers may run ahead of the rate after a pause.
 const BURST: Duration = Duration::from_millis(50);

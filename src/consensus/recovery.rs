@@ -24,15 +24,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::archive::Segment;
+use ciro_domain::feature_level::NEWEST;
+use ciro_domain::restore::Sinks;
+use ciro_domain::{Digest, NodeId, State, Timestamp};
+use ciro_storage::{Batch, Store};
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
-
-use crate::clock;
-use crate::domain::archive::Segment;
-use crate::domain::feature_level::NEWEST;
-use crate::domain::restore::Sinks;
-use crate::domain::{Digest, NodeId, State, Timestamp};
-use crate::storage::{Batch, Store};
-use crate::tasks::Tasks;
 
 use super::archive::{self, Files};
 use super::codec::encode;

@@ -6,13 +6,12 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::telemetry::request;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::{NodeId, State};
+use ciro_mesh::Lane;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-
-use crate::clock;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::{NodeId, State};
-use crate::mesh::Lane;
-use crate::telemetry::request;
 
 use super::archive::fetch;
 use super::client::{Client, is_submit};

@@ -17,8 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blake3::Hasher;
-
-use crate::domain::State;
+use ciro_domain::State;
 
 use super::codec::{decode, encode};
 use super::types::{LogId, SnapshotMeta, TypeConfig};

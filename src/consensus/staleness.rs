@@ -44,8 +44,9 @@ impl Freshness {
 mod tests {
     use std::time::Duration;
 
+    use ciro_base::clock;
+
     use super::Freshness;
-    use crate::clock;
 
     #[test]
     fn a_message_counts_after_its_commit_index_is_applied() {

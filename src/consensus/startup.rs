@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::{NodeId, State};
+use ciro_storage::Store;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
-
-use crate::clock;
-use crate::domain::{NodeId, State};
-use crate::storage::Store;
-use crate::tasks::Tasks;
 
 use super::archive::fetch;
 use super::context::NodeContext;

@@ -11,19 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::metrics;
+use ciro_domain::apply::Position;
+use ciro_domain::command::Reply;
+use ciro_domain::{State, Timestamp};
+use ciro_storage::Store;
 use futures::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
-
-use crate::clock;
-use crate::domain::apply::Position;
-use crate::domain::command::Reply;
-use crate::domain::{State, Timestamp};
-use crate::storage::Store;
-use crate::tasks::Tasks;
-use crate::telemetry::metrics;
 
 use super::archive::{self, Archive};
 use super::codec::way_out;

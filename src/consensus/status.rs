@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use ciro_domain::{NodeId, State};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-
-use crate::domain::{NodeId, State};
 
 use super::context::NodeContext;
 use super::leadership::election;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::storage::{self, Store};
-use crate::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_storage::{self as storage, Store};
 
 use super::Error;
 use super::log_store::LogStore;

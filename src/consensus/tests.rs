@@ -1,14 +1,12 @@
-//! Clusters in one process: real stores, real Raft, and a mesh with fault injection.
+//! Tests of whole clusters in one process, on [`crate::testing`].
 
 mod archive;
-pub(crate) mod cluster;
 mod compare;
 mod conformance;
 mod disk;
 mod faults;
 mod formats;
 mod growth;
-mod hub;
 mod levels;
 mod membership;
 mod mesh;

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_domain::NodeId;
+use ciro_mesh::{self as mesh, Lane};
 use futures::future::BoxFuture;
-
-use crate::domain::NodeId;
-use crate::mesh::{self, Lane};
 
 pub(super) trait Transport: Send + Sync + 'static {
     fn id(&self) -> NodeId;

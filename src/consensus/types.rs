@@ -2,10 +2,9 @@
 //!
 //! Terms are standard Raft: at most one leader per term, so a term identifies a leadership everywhere in the system.
 
+use ciro_domain::NodeId;
+use ciro_domain::command::Reply;
 use openraft::alias;
-
-use crate::domain::NodeId;
-use crate::domain::command::Reply;
 
 use super::codec::Proposal;
 

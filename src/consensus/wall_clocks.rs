@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::{NodeId, Timestamp};
+use ciro_mesh::{self as mesh, Lane};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::sleep;
-
-use crate::clock;
-use crate::domain::{NodeId, Timestamp};
-use crate::mesh::{self, Lane};
 
 use super::context::NodeContext;
 use super::messages::{self, ClockRequest};

@@ -5,13 +5,13 @@
 use std::error::Error;
 
 use bytes::BytesMut;
+use ciro_domain::JobState;
+use ciro_domain::job::Source as Submitted;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use uuid::Uuid;
 
 use super::connection::{Parameter, bigint, time};
 use super::row::{self, Row};
-use crate::domain::JobState;
-use crate::domain::job::Source as Submitted;
 
 /// Rows, encoded for the database.
 pub struct Columns(Vec<Column>);

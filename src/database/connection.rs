@@ -5,6 +5,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use ciro_base::secret::Secret;
+use ciro_base::tasks::Tasks;
+use ciro_domain::Timestamp;
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
@@ -15,9 +18,6 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::error::{Error, Kind};
 use super::url::{self, Target, TlsMode};
 use super::{Options, tls};
-use crate::domain::Timestamp;
-use crate::secret::Secret;
-use crate::tasks::Tasks;
 
 /// Time limit for connecting to one host, and for all hosts of the URL with the login.
 const HOST_LIMIT: Duration = Duration::from_secs(3);

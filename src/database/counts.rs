@@ -6,11 +6,11 @@
 use std::ops::Range;
 use std::time::SystemTime;
 
+use ciro_domain::Timestamp;
 use tokio_postgres::types::Type;
 
 use super::connection::{Connection, Parameter, bigint, get, get_count, get_time, time, timestamp};
 use super::error::Error;
-use crate::domain::Timestamp;
 
 /// Which counts to read.
 pub struct CountQuery<'a> {

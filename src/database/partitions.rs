@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use ciro_domain::Timestamp;
 use time::macros::format_description;
 use time::{Date, OffsetDateTime};
 use tokio_postgres::types::Type;
@@ -13,7 +14,6 @@ use tokio_postgres::types::Type;
 use super::connection::{Connection, get, get_count, get_time, time};
 use super::error::{Error, Kind};
 use super::schema::EXCLUSIVE;
-use crate::domain::Timestamp;
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use ciro_domain::access::ClientId;
+use ciro_domain::archive::Archived;
+use ciro_domain::ends::EndKey;
+use ciro_domain::job::Source;
+use ciro_domain::{Job, JobId, Timestamp};
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::connection::{Connection, Parameter, bigint, get, get_count, get_time, time};
 use super::error::Error;
 use super::row;
-use crate::domain::access::ClientId;
-use crate::domain::archive::Archived;
-use crate::domain::ends::EndKey;
-use crate::domain::job::Source;
-use crate::domain::{Job, JobId, Timestamp};
 
 const JOB: &str = "select ended_at, job_id, record, error_text, input_uri from ciro.job_ends";
 

@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
+use ciro_domain::archive::Archived;
+use ciro_domain::ends::{AttemptTimes, EndKey};
+use ciro_domain::job::{Cause, Source, Transition};
+use ciro_domain::{Job, JobState};
 use serde_json::json;
-
-use crate::domain::archive::Archived;
-use crate::domain::ends::{AttemptTimes, EndKey};
-use crate::domain::job::{Cause, Source, Transition};
-use crate::domain::{Job, JobState};
 
 /// Stands in an old job for a text that the history does not have.
 const NOT_KEPT: &str = "(not kept in the history)";
@@ -131,7 +130,7 @@ fn without_texts(archived: &Archived) -> Archived {
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {
         run.award.evidence = None;
-        if let Some(crate::domain::run::Vote::Failure(error)) = run.ballot.as_mut().and_then(|it| it.vote.as_mut()) {
+        if let Some(ciro_domain::run::Vote::Failure(error)) = run.ballot.as_mut().and_then(|it| it.vote.as_mut()) {
             error.detail.clear();
         }
     }
@@ -166,9 +165,10 @@ fn array(items: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::job::JobError;
+    use ciro_domain::{Command, JobId, PeerId, fixtures};
+
     use super::*;
-    use crate::domain::job::JobError;
-    use crate::domain::{Command, JobId, PeerId, fixtures};
 
     /// A cancelled job with a secret in every text.
     fn with_secrets() -> Archived {

@@ -5,11 +5,11 @@
 
 use std::time::SystemTime;
 
+use ciro_domain::{State, Timestamp};
 use tokio_postgres::types::Type;
 
 use super::connection::{Connection, Parameter, bigint, get, get_count, get_time, time, timestamp};
 use super::error::{Error, Kind};
-use crate::domain::{State, Timestamp};
 
 /// The columns are described in the first migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

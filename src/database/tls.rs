@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ciro_base::egress;
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -17,7 +18,6 @@ use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertSt
 
 use super::error::{Error, Kind};
 use super::url::TlsMode;
-use crate::egress;
 
 /// Reads the authorities. Blocking.
 pub fn connector(mode: TlsMode, ca_file: Option<&Path>) -> Result<MakeRustlsConnect, Error> {

@@ -3,6 +3,8 @@
 //! The statement has an effect only if `source` is as its writer last saw it. So a deposed leader, a lost answer and a
 //! database that was set back all end the same way: the writer reads `source`, and continues from there.
 
+use ciro_domain::ends::EndKey;
+use ciro_domain::{JobId, Timestamp};
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
@@ -11,8 +13,6 @@ use super::connection::{Connection, Parameter, bigint, get, get_time, time};
 use super::error::Error;
 use super::row::Row;
 use super::source::Source;
-use crate::domain::ends::EndKey;
-use crate::domain::{JobId, Timestamp};
 
 /// Rows, and the cursor after them.
 pub struct Batch<'a> {

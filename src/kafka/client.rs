@@ -16,15 +16,18 @@ mod transactional_writer;
 mod truncation;
 mod writer;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 pub use reader::Reader;
 pub use transactional_writer::TransactionalWriter;
 pub use writer::Writer;
 
+use ciro_base::tasks::Tasks;
+
 use super::{Error, Handle, Options, WatermarkStatus};
-use crate::tasks::Tasks;
 
 impl Handle {
     /// Starts probing the brokers, reachable or not.

@@ -1,8 +1,8 @@
 //! What this node knows about Kafka. Other nodes may see something else.
 
-use crate::domain::Timestamp;
-use crate::domain::kafka::Partition;
-use crate::telemetry::alarms::DutyAlarm;
+use ciro_base::telemetry::alarms::DutyAlarm;
+use ciro_domain::Timestamp;
+use ciro_domain::kafka::Partition;
 
 /// The connection as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

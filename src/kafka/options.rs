@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ciro_base::secret::Secret;
 use serde::Deserialize;
-
-use crate::secret::Secret;
 
 /// The kind of brokers. Shown to users; [`Mode::Embedded`] brokers also have no transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

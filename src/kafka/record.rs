@@ -1,7 +1,8 @@
 //! Records that are read from or written to Kafka, byte for byte.
 
+use ciro_domain::kafka::{Header, Partition};
+
 use super::OffsetRange;
-use crate::domain::kafka::{Header, Partition};
 
 /// The maximum number of headers per record. If a record has more, none is read. An empty header takes 2 bytes in Kafka
 /// and 40 in memory.

@@ -1,7 +1,7 @@
 //! Callbacks: HTTP requests that tell clients that their jobs have ended.
 //!
 //! When a job with a callback URL ends, the same `apply` stores a notice in the replicated state
-//! ([`crate::domain::callback`]). This duty posts the notices and records the outcomes. A notice is
+//! ([`ciro_domain::callback`]). This duty posts the notices and records the outcomes. A notice is
 //! removed when its receiver accepts it (2xx), or when it is given up: it is too old and was tried
 //! in vain, the receiver is gone (410), its address is forbidden, or too many notices wait.
 //!
@@ -21,6 +21,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::telemetry::metrics;
+use ciro_domain::callback::{CallbackOutcome, PendingCallback};
+use ciro_domain::{Command, Timestamp};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -28,13 +32,9 @@ use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
 use super::{RETRY_DELAY, TermContext};
-use crate::clock;
-use crate::domain::callback::{CallbackOutcome, PendingCallback};
-use crate::domain::{Command, Timestamp};
-use crate::telemetry::metrics;
 
-pub use crate::egress::{Authority, AuthorityError, further_authorities};
 pub use body::Key;
+pub use ciro_base::egress::{Authority, AuthorityError, further_authorities};
 pub use post::{Callbacks, Settings};
 use retry_schedule::{Answer, RetrySchedule};
 

@@ -1,8 +1,8 @@
 //! Why a step of a duty that works with the chain failed.
 
-use crate::chain;
-use crate::consensus;
-use crate::domain::command::Rejection;
+use ciro_chain as chain;
+use ciro_consensus as consensus;
+use ciro_domain::command::Rejection;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {

@@ -17,17 +17,17 @@ mod submitted_jobs;
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock::{self, Backoff};
+use ciro_base::telemetry::alarms::{Alarm, AlarmKind};
+use ciro_chain::{self as chain, ContractVersion, Event, EventKind, Handle};
+use ciro_consensus as consensus;
+use ciro_domain::chain::{Block, ChainCommand, ChainState, Payment, SubmittedJob, TAIL_MAX, U256};
+use ciro_domain::command::Rejection;
+use ciro_domain::{Command, JobId, State};
 use tracing::{debug, info, warn};
 
 use super::chain_error::Error;
 use super::{RETRY_DELAY, TermContext};
-use crate::chain::{self, ContractVersion, Event, EventKind, Handle};
-use crate::clock::{self, Backoff};
-use crate::consensus;
-use crate::domain::chain::{Block, ChainCommand, ChainState, Payment, SubmittedJob, TAIL_MAX, U256};
-use crate::domain::command::Rejection;
-use crate::domain::{Command, JobId, State};
-use crate::telemetry::alarms::{Alarm, AlarmKind};
 
 /// How often the chain is polled. The first interval applies until the log has the first block: settlement waits for
 /// it.

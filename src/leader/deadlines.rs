@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use ciro_consensus as consensus;
+use ciro_domain::{Command, JobId};
+
 use super::{Duty, Options, TermContext};
-use crate::consensus;
-use crate::domain::{Command, JobId};
 
 /// Most jobs ended in one step; the others follow in the next.
 const BATCH: usize = 1_000;

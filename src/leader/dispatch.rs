@@ -13,6 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::telemetry::{metrics, traces};
+use ciro_base::wire::proto::job::v1 as job_proto;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_domain::run::Run;
+use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -20,13 +26,6 @@ use tracing::{debug, info};
 
 use super::TermContext;
 use super::market::pauses;
-use crate::clock;
-use crate::domain::run::Run;
-use crate::domain::{Command, Job, JobId, State, Timestamp, WorkerId};
-use crate::telemetry::{metrics, traces};
-use crate::wire;
-use crate::wire::proto::job::v1 as job_proto;
-use crate::wire::proto::mesh::v1 as proto;
 
 /// Pause before an assignment that was not answered is sent again.
 const RESEND_AFTER: Duration = Duration::from_millis(500);
@@ -294,8 +293,9 @@ impl DeliveryLog {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::domain::PeerId;
 
     const WORKER: WorkerId = PeerId([1; 32]);
     const OTHER: WorkerId = PeerId([2; 32]);

@@ -19,18 +19,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_base::soft_state::Heartbeats;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_consensus as consensus;
+use ciro_domain::worker::Liveness;
+use ciro_domain::worker_health::HealthReport;
+use ciro_domain::{Command, WorkerId};
 use tracing::info;
 
 use super::pending_requests::PendingRequests;
 use super::{Duty, Options, TermContext};
-use crate::clock;
-use crate::consensus;
-use crate::domain::worker::Liveness;
-use crate::domain::worker_health::HealthReport;
-use crate::domain::{Command, WorkerId};
-use crate::soft_state::Heartbeats;
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
 
 /// Factor on the limit for a worker that this process has never heard.
 const NEVER_HEARD: u32 = 3;
@@ -213,9 +212,10 @@ fn is_gone(silence: Duration, asked: bool, limit: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::soft_state::LastHeartbeat;
+    use ciro_domain::{PeerId, Timestamp};
+
     use super::*;
-    use crate::domain::{PeerId, Timestamp};
-    use crate::soft_state::LastHeartbeat;
 
     const LIMIT: Duration = Duration::from_secs(4);
     const WORKER: WorkerId = PeerId([1; 32]);

@@ -17,13 +17,13 @@ mod writer;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ciro_base::clock::Backoff;
+use ciro_database::{DutyView, Error, Handle};
 use tracing::{info, warn};
 
 use self::overlap::Overlap;
 use self::writer::Writer;
 use super::TermContext;
-use crate::clock::Backoff;
-use crate::database::{DutyView, Error, Handle};
 
 /// Pauses after failures.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ async fn connect_and_write(
         loop {
             writer.step().await?;
             let needed_from =
-                overlap.needed_from(writer.through(), crate::clock::instant(), database.options().overlap);
+                overlap.needed_from(writer.through(), ciro_base::clock::instant(), database.options().overlap);
             if backoff.failures() > 0 {
                 info!("finished jobs are written to the database again");
             }

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::telemetry::{metrics, traces};
+use ciro_consensus as consensus;
+use ciro_domain::journal::{Entry, Event};
+use ciro_domain::{Job, State};
+
 use super::{Duty, Options, TermContext};
-use crate::consensus;
-use crate::domain::journal::{Entry, Event};
-use crate::domain::{Job, State};
-use crate::telemetry::{metrics, traces};
 
 /// Events that are read while the state is locked.
 const AT_ONCE: usize = 256;

@@ -18,20 +18,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+use ciro_base::telemetry::metrics;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_consensus as consensus;
+use ciro_domain::command::Fail;
+use ciro_domain::job::Award;
+use ciro_domain::run::Run;
+use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
 
 use super::pending_requests::PendingRequests;
 use super::{Duty, Options, TermContext};
-use crate::clock;
-use crate::consensus;
-use crate::domain::command::Fail;
-use crate::domain::job::Award;
-use crate::domain::run::Run;
-use crate::domain::{Command, Job, JobId, State, Timestamp, WorkerId};
-use crate::soft_state::{Heartbeats, LastHeartbeat};
-use crate::telemetry::metrics;
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
 
 /// Most renewals in one message to a worker.
 const RENEWALS_MAX: usize = wire::ITEMS_MAX;
@@ -298,8 +297,9 @@ pub(super) fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::{PeerId, Price, fixtures};
+
     use super::*;
-    use crate::domain::{PeerId, Price, fixtures};
 
     const JOB: JobId = JobId([1; 16]);
     const WORKER: WorkerId = PeerId([2; 32]);

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
+use ciro_consensus as consensus;
+
 use super::{COMMIT_LIMIT, Duty, Options, TermContext};
-use crate::consensus;
 
 pub(super) struct LogTick;
 

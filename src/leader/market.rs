@@ -32,13 +32,12 @@ use tokio::sync::mpsc;
 use tracing::{debug, info};
 
 use super::{BidMessage, TermContext};
-use crate::clock;
-use crate::domain::auction::Win;
-use crate::domain::{JobId, State};
-use crate::mesh::{Audience, KEEP_MAX, Topic};
-use crate::telemetry::metrics;
-use crate::wire;
 use auctioneer::{Auctioneer, OpenRound};
+use ciro_base::telemetry::metrics;
+use ciro_base::{clock, wire};
+use ciro_domain::auction::Win;
+use ciro_domain::{JobId, State};
+use ciro_mesh::{Audience, KEEP_MAX, Topic};
 use fanout::TimeToAward;
 use pauses::{Gathering, Idle};
 use pending_awards::{Commits, CompletedCommit};
@@ -163,7 +162,7 @@ impl Market {
     }
 
     /// Announces the round, and removes the jobs that do not fit into the message.
-    fn announce(&self, round: &mut Round) -> Result<(), crate::mesh::Error> {
+    fn announce(&self, round: &mut Round) -> Result<(), ciro_mesh::Error> {
         let modules = self.term.context.client.read(|state| round.modules(state));
         let message = self.auctioneer.announcement(round, modules, self.coordinators());
         let (mesh, body) = (&self.term.context.mesh, wire::encode(&message));

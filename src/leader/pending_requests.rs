@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ciro_domain::WorkerId;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
-
-use crate::domain::WorkerId;
 
 /// A request that has ended, with or without an answer.
 pub(super) struct CompletedRequest<T> {
@@ -66,8 +65,9 @@ impl<T: Send + 'static> PendingRequests<T> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::domain::PeerId;
 
     const SILENT: WorkerId = PeerId([1; 32]);
     const WELL: WorkerId = PeerId([2; 32]);

@@ -60,18 +60,18 @@ use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ciro_base::clock::{self, Backoff};
+use ciro_base::telemetry::metrics;
+use ciro_consensus::Leadership;
+use ciro_domain::State;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::OutputTopic;
+use ciro_kafka::{Delivery, Error, Handle, Message, Watermark, WatermarkStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::{COMMIT_LIMIT, TermContext};
-use crate::clock::{self, Backoff};
-use crate::consensus::Leadership;
-use crate::domain::State;
-use crate::domain::journal::Sink;
-use crate::domain::kafka::OutputTopic;
-use crate::kafka::{Delivery, Error, Handle, Message, Watermark, WatermarkStatus};
-use crate::telemetry::metrics;
 
 use self::alarms::{AlarmKind, Alarms};
 use self::batch::Batch;

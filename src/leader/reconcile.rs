@@ -13,16 +13,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_base::soft_state::LastHeartbeat;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_consensus as consensus;
+use ciro_domain::{Job, JobId, State, WorkerId};
 use tracing::debug;
 
 use super::pending_requests::PendingRequests;
 use super::{Duty, Options, TermContext};
-use crate::clock;
-use crate::consensus;
-use crate::domain::{Job, JobId, State, WorkerId};
-use crate::soft_state::LastHeartbeat;
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
 
 /// Shortest pause between two stops to the same worker.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
@@ -102,9 +101,10 @@ pub(super) fn unwanted(state: &State, worker: WorkerId, heard: &LastHeartbeat) -
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::command::Complete;
+    use ciro_domain::{Command, Digest, PeerId, Price, Timestamp, fixtures};
+
     use super::*;
-    use crate::domain::command::Complete;
-    use crate::domain::{Command, Digest, PeerId, Price, Timestamp, fixtures};
 
     const WORKER: WorkerId = PeerId([2; 32]);
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use ciro_consensus as consensus;
+use ciro_domain::reputation::Rules;
+use ciro_domain::{Command, State};
 use tracing::info;
 
 use super::{Duty, Options, TermContext};
-use crate::consensus;
-use crate::domain::reputation::Rules;
-use crate::domain::{Command, State};
 
 pub(super) struct ReputationRules;
 
@@ -37,9 +37,10 @@ fn correction(configured: &Rules, state: &State) -> Option<Command> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::{Record, Timestamp};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::{Record, Timestamp};
 
     #[test]
     fn what_is_configured_is_said_once() {

@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
+use ciro_consensus as consensus;
+use ciro_domain::archive::Retain;
+use ciro_domain::{Applied, Command, State, Timestamp};
 use tracing::info;
 
 use super::{Duty, Options, TermContext};
-use crate::consensus;
-use crate::domain::archive::Retain;
-use crate::domain::{Applied, Command, State, Timestamp};
 
 /// Jobs leave memory in batches: a fraction of those that stay, within bounds. Smaller batches would make many small
 /// files.
@@ -129,11 +129,12 @@ impl Duty for RetentionDuty {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::command::Submit;
+    use ciro_domain::job::Source;
+    use ciro_domain::{Digest, JobId, Record, fixtures};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::command::Submit;
-    use crate::domain::job::Source;
-    use crate::domain::{Digest, JobId, Record, fixtures};
 
     fn apply(state: &mut State, at: Timestamp, commands: Vec<Command>) {
         let position = Position { index: state.applied() + 1, term: 1 };

@@ -34,7 +34,7 @@
 //! While the chain is down or slow, or money is short, the duty retries with growing pauses. Journal entries with
 //! nothing to settle are skipped meanwhile, so that the journal can drop them.
 //!
-//! Deliberately absent: the encoding of calls, keys and the connection. They belong to [`crate::chain`].
+//! Deliberately absent: the encoding of calls, keys and the connection. They belong to [`ciro_chain`].
 
 mod alarms;
 mod bisect;
@@ -63,16 +63,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock::Backoff;
+use ciro_base::telemetry::alarms::Alarm;
+use ciro_chain::{self as chain, ContractVersion, Options, gas};
+use ciro_domain::State;
+use ciro_domain::chain::{Call, ChainCommand, ChainState};
+use ciro_domain::journal::Sink;
 use tracing::debug;
 
 use super::chain_error::Error;
 use super::{RETRY_DELAY, TermContext};
-use crate::chain::{self, ContractVersion, Options, gas};
-use crate::clock::Backoff;
-use crate::domain::State;
-use crate::domain::chain::{Call, ChainCommand, ChainState};
-use crate::domain::journal::Sink;
-use crate::telemetry::alarms::Alarm;
 
 use self::alarms::{AlarmKind, Alarms};
 use self::confirmations::Watched;

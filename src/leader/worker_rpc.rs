@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ciro_domain::WorkerId;
+use ciro_mesh::{Error, Lane};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::TermContext;
-use crate::domain::WorkerId;
-use crate::mesh::{Error, Lane};
 
 impl TermContext {
     /// Sends a request to `worker` and returns its answer. `limit` applies to each of the two ways.

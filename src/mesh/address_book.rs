@@ -6,12 +6,12 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use ciro_domain::PeerId;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
 use super::Error;
 use super::identity::{from_libp2p, to_libp2p};
-use crate::domain::PeerId;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
 
@@ -300,8 +300,9 @@ pub(super) fn plausible(address: &Multiaddr, from: &Multiaddr) -> bool {
 mod tests {
     use std::slice::from_ref;
 
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     fn address(port: u16) -> Multiaddr {
         format!("/ip4/127.0.0.1/tcp/{port}").parse().unwrap()

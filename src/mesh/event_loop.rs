@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_domain::PeerId;
 use futures::StreamExt as _;
 use libp2p::Multiaddr;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
@@ -30,8 +32,6 @@ use super::rate_limit::GossipLimiter;
 use super::shared::{Shared, count};
 use super::streams::{Open, OpenError};
 use super::{Audience, Options, Role, Topic};
-use crate::clock;
-use crate::domain::PeerId;
 
 /// Interval of redials, retries and the snapshot of statistics.
 const TICK: Duration = Duration::from_millis(50);

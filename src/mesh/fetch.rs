@@ -10,11 +10,11 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use ciro_domain::{Digest, WorkerId};
 
 use super::{Error, Handle, Lane};
-use crate::domain::{Digest, WorkerId};
-use crate::wire;
-use crate::wire::proto::mesh::v1::{FetchRange, FetchReply};
 
 /// Largest part, in bytes.
 pub const PART_MAX: u32 = 256 * 1024;
@@ -107,7 +107,7 @@ fn is_busy(error: &Error) -> bool {
 ///
 /// The reason for the refusal: [`super::BUSY`] if the worker is busy.
 pub async fn relay(mesh: &Handle, mut errand: Bytes) -> Result<Bytes, String> {
-    let worker = crate::domain::PeerId(*errand.first_chunk().ok_or("the request names no worker")?);
+    let worker = ciro_domain::PeerId(*errand.first_chunk().ok_or("the request names no worker")?);
     let question = errand.split_off(worker.0.len());
     if !mesh.is_connected(worker) {
         return Err(format!("worker {worker} is not connected to this node either"));

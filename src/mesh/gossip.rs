@@ -14,6 +14,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::wire;
+use ciro_domain::PeerId;
 use libp2p::gossipsub::{
     self, ConfigBuilder, IdentTopic, IdentityTransform, MaxCountSubscriptionFilter, Message, MessageAcceptance,
     MessageAuthenticity, MessageId, PeerScoreParams, PeerScoreThresholds, TopicHash, TopicScoreParams,
@@ -23,8 +25,6 @@ use libp2p::identity::Keypair;
 use tokio::sync::mpsc;
 
 use super::{Audience, Error, Footprint, Options, Role, Topic};
-use crate::domain::PeerId;
-use crate::wire;
 
 /// Largest body we publish, in bytes.
 pub(super) const BODY_MAX: usize = 64 * 1024;

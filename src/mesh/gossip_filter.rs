@@ -9,6 +9,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use ciro_base::clock;
 use libp2p::core::Endpoint;
 use libp2p::core::transport::PortUse;
 use libp2p::gossipsub::{self, TopicHash};
@@ -20,7 +21,6 @@ use libp2p::{Multiaddr, PeerId};
 use super::identity::from_libp2p;
 use super::shared::Shared;
 use super::{gossip, rate_limit};
-use crate::clock;
 
 /// An event of a connection. Gossipsub does not export its name.
 type Report = THandlerOutEvent<gossip::Behaviour>;

@@ -6,6 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+#[cfg(feature = "metrics")]
+use ciro_base::telemetry::metrics;
+use ciro_domain::{NodeId, PeerId};
 use futures::StreamExt as _;
 use libp2p::Multiaddr;
 use libp2p::core::transport::ListenerId;
@@ -26,11 +31,6 @@ use super::inbound::{Acceptor, INBOX_QUEUE, Request, queues};
 use super::outbound::Lanes;
 use super::shared::Shared;
 use super::{Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, process_probe};
-use crate::clock;
-use crate::domain::{NodeId, PeerId};
-use crate::tasks::Tasks;
-#[cfg(feature = "metrics")]
-use crate::telemetry::metrics;
 
 /// Commands to the event loop. When the queue is full, opening a stream waits.
 const COMMANDS: usize = 1_024;

@@ -10,6 +10,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+use ciro_domain::PeerId;
 use futures::future::join_all;
 use libp2p::core::upgrade::OutboundConnectionUpgrade as _;
 use libp2p::identity::Keypair;
@@ -23,7 +24,6 @@ use tokio_util::compat::TokioAsyncReadCompatExt as _;
 use super::KEEP_MAX;
 use super::address_book::with_peer;
 use super::identity::from_libp2p;
-use crate::domain::PeerId;
 
 const DEFAULT_PORT: u16 = 4001;
 

@@ -11,12 +11,11 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use ciro_base::{files, operator_files};
+use ciro_domain::PeerId;
 use libp2p::identity::{Keypair, PublicKey, ed25519};
 
 use super::Error;
-use crate::domain::PeerId;
-use crate::files;
-use crate::operator_files;
 
 /// Longest key file that is read, in bytes. The protobuf encoding has 68.
 const KEY_FILE_MAX: u64 = 4_096;

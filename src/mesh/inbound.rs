@@ -11,6 +11,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::PeerId;
 use futures::future::{Either, select};
 use libp2p::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
@@ -25,9 +28,6 @@ use super::frame::{self, Head, Kind};
 use super::shared::{Shared, count};
 use super::streams::Inbound;
 use super::token_bucket::Bucket;
-use crate::clock;
-use crate::domain::PeerId;
-use crate::tasks::Tasks;
 
 /// Requests of one lane that wait for the reader of the inbox.
 const LANE_QUEUE: usize = 256;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
 use futures::StreamExt as _;
 use libp2p::identify;
 use libp2p::swarm::SwarmEvent;
@@ -10,7 +11,6 @@ use tokio::time::interval;
 use super::behaviour::{BehaviourEvent, network_name};
 use super::handle::event_loop_of;
 use super::{Error, Identity, Options};
-use crate::clock;
 
 /// No network has this name: node and worker would refuse it.
 const UNNAMED: &str = "_";

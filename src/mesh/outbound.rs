@@ -14,6 +14,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::PeerId;
 use futures::FutureExt as _;
 use futures::future::{Either, select};
 use libp2p::Stream;
@@ -29,9 +32,6 @@ use super::frame::{self, Kind};
 use super::shared::{Shared, count};
 use super::streams::{Open, OpenError};
 use super::{Error, Lane};
-use crate::clock;
-use crate::domain::PeerId;
-use crate::tasks::Tasks;
 
 /// Requests that wait on one lane to one peer. When the queue is full, the caller waits.
 const QUEUE: usize = 256;

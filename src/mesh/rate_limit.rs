@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use ciro_domain::PeerId;
+
 use super::shared::Shared;
 use super::token_bucket::Bucket;
 use super::{Role, Topic};
-use crate::domain::PeerId;
 
 /// Publishers with a token bucket. Beyond this idle ones are removed.
 const SOURCES_MAX: usize = 40_000;
@@ -117,8 +118,9 @@ impl GossipLimiter {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     #[test]
     fn the_rate_limit_allows_the_shortest_auction_rounds() {

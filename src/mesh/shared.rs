@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::soft_state::ProcessHistory;
+use ciro_base::telemetry::metrics;
+use ciro_domain::{PeerId, Timestamp};
 use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::token_bucket::Bucket;
 use super::{Lane, LaneStats, PeerView, Role, Stats, Topic, TopicStats};
-use crate::clock;
-use crate::domain::{PeerId, Timestamp};
-use crate::soft_state::ProcessHistory;
-use crate::telemetry::metrics;
 
 /// Peers with a record. Beyond this those without a connection are forgotten.
 const RECORDS_MAX: usize = 20_000;

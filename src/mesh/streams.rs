@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ciro_domain::PeerId;
 use libp2p::core::transport::PortUse;
 use libp2p::core::upgrade::{InboundUpgrade, OutboundUpgrade, UpgradeInfo};
 use libp2p::core::{Endpoint, Multiaddr};
@@ -27,7 +28,6 @@ use tracing::debug;
 
 use super::Lane;
 use super::identity::{from_libp2p, to_libp2p};
-use crate::domain::PeerId;
 
 /// Negotiating a stream takes one round trip. A connection that needs longer than this is unusable.
 const NEGOTIATION: Duration = Duration::from_secs(3);

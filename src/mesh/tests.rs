@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::PeerId;
 
 use super::{Error, Handle, Identity, Inbox, Lane, Options, Role, start};
-use crate::clock;
-use crate::domain::PeerId;
-use crate::tasks::Tasks;
 
 /// Longer than any step should take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);

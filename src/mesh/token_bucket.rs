@@ -41,8 +41,9 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     #[test]
     fn a_token_bucket_allows_its_burst_and_then_its_rate() {

@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::Config;
-use crate::{api, leader, operator_files};
+use ciro_api as api;
+use ciro_base::operator_files;
+use ciro_config::Config;
+use ciro_leader as leader;
 
 /// Shortest secret, in bytes.
 const SECRET_MIN: usize = 16;

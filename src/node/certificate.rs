@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::IpAddr;
 
+use ciro_api as api;
+use ciro_base::operator_files;
+use ciro_config::Config;
+use ciro_mesh::Identity;
 use nix::ifaddrs::getifaddrs;
-
-use crate::config::Config;
-use crate::mesh::Identity;
-use crate::{api, operator_files};
 
 /// Most addresses of this machine in a certificate. Hosts of containers can have hundreds.
 const ADDRESSES_MAX: usize = 32;
@@ -53,8 +53,9 @@ fn addresses() -> BTreeSet<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_config::Sources;
+
     use super::*;
-    use crate::config::Sources;
 
     #[test]
     fn the_certificate_has_the_names_of_this_machine() {

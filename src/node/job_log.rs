@@ -4,12 +4,11 @@
 //! followed by its id through the logs of all nodes. The id of the client's request is logged where the request
 //! arrived. The task runs only if this target is enabled at the start.
 
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry;
+use ciro_consensus::Client;
+use ciro_domain::journal::{Entry, Event};
 use tracing::{Level, debug};
-
-use crate::consensus::Client;
-use crate::domain::journal::{Entry, Event};
-use crate::tasks::Tasks;
-use crate::telemetry;
 
 /// Events that are read from the journal at a time.
 const AT_ONCE: usize = 256;

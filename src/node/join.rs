@@ -2,22 +2,14 @@
 
 use std::path::PathBuf;
 
+use ciro_base::operator_files;
+use ciro_config::{Config, JoinTargets};
+use ciro_consensus::Joining;
+use ciro_domain::membership::Token;
 use tracing::warn;
-
-use crate::config::Config;
-use crate::consensus::Joining;
-use crate::domain::membership::Token;
-use crate::operator_files;
 
 /// Number of bytes that are read of an invitation. One with the addresses of many members has a few thousand.
 const TOKEN_MAX: u64 = 1 << 16;
-
-/// Nodes to ask for admission, and their addresses.
-#[derive(Debug)]
-pub(super) struct JoinTargets {
-    pub addresses: Vec<String>,
-    pub joining: Joining,
-}
 
 /// Why there is no node to ask. A node that was told to join must not form a cluster of its own instead.
 #[derive(Debug, thiserror::Error)]
@@ -88,10 +80,11 @@ fn token(config: &Config) -> Result<Option<Token>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_config::Sources;
+    use ciro_domain::PeerId;
+    use ciro_domain::membership::Secret;
+
     use super::*;
-    use crate::config::Sources;
-    use crate::domain::PeerId;
-    use crate::domain::membership::Secret;
 
     fn config(set: &[(&str, &str)]) -> Config {
         let flags = set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

@@ -1,11 +1,10 @@
 //! Starts a [`LeaderTerm`] when this node is elected, and stops it when the node no longer leads or leads in another
 //! term.
 
+use ciro_base::tasks::Tasks;
+use ciro_consensus::Leadership;
+use ciro_leader::{BidMessage, Context, LeaderTerm};
 use tokio::sync::{mpsc, watch};
-
-use crate::consensus::Leadership;
-use crate::leader::{BidMessage, Context, LeaderTerm};
-use crate::tasks::Tasks;
 
 /// Passes bids to the auctions of the current term, if this node leads.
 #[derive(Clone)]

@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ciro_api as api;
+use ciro_base::{clock, telemetry};
+use ciro_consensus::{Client, Status};
+use ciro_domain::NodeId;
 use serde::Serialize;
 use tracing::{info, warn};
-
-use crate::consensus::{Client, Status};
-use crate::domain::NodeId;
-use crate::{api, clock, telemetry};
 
 const FILE: &str = "node.json";
 

@@ -7,15 +7,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ciro_base::operator_files;
+use ciro_base::tasks::Tasks;
+use ciro_config::{CLUSTER_SECRET_MIN, Config};
+use ciro_consensus::Formation;
+use ciro_domain::NodeId;
+use ciro_domain::membership::Secret;
+use ciro_mesh::{self as mesh, Host, PeerView};
 use tokio::sync::watch;
-
-use crate::config::{CLUSTER_SECRET_MIN, Config};
-use crate::consensus::Formation;
-use crate::domain::NodeId;
-use crate::domain::membership::Secret;
-use crate::mesh::{self, Host, PeerView};
-use crate::operator_files;
-use crate::tasks::Tasks;
 
 /// Interval of lookups.
 const INTERVAL: Duration = Duration::from_secs(1);

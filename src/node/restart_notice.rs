@@ -13,13 +13,11 @@
 
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1::Announcement;
+use ciro_base::{clock, wire};
+use ciro_mesh::{Handle, Topic};
 use tracing::debug;
-
-use crate::clock;
-use crate::mesh::{Handle, Topic};
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::mesh::v1::Announcement;
 
 /// Pauses before the notices, in milliseconds.
 const PAUSES_MS: [u64; 6] = [100, 200, 400, 800, 1_500, 3_000];

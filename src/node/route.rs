@@ -5,21 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_api::ExplainService;
+use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_consensus::Raft;
+use ciro_domain::{NodeId, PeerId, Timestamp, WorkerId};
+use ciro_leader::BidMessage;
+use ciro_mesh::{self as mesh, Gossip, Handle, Inbox, Lane, Request, Topic};
+use ciro_worker_reports as worker_reports;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
 use super::leadership::BidInbox;
-use crate::api::ExplainService;
-use crate::clock;
-use crate::consensus::Raft;
-use crate::domain::{NodeId, PeerId, Timestamp, WorkerId};
-use crate::leader::BidMessage;
-use crate::mesh::{self, Gossip, Handle, Inbox, Lane, Request, Topic};
-use crate::soft_state::{Heartbeats, LastHeartbeat};
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
-use crate::worker_reports;
 
 /// Time limit for a relayed request. After that, the leader asks the worker again.
 const RELAY_LIMIT: Duration = Duration::from_secs(2);

@@ -178,7 +178,7 @@ mod tests {
         let db = sled::Config::new().path(dir.path()).open().unwrap();
         let cut_off = Seal { number: 5, before: 0, after: 77 };
         db.open_tree(TREE).unwrap().insert(KEY, encode(cut_off).as_slice()).unwrap();
-        let ledger = ChecksumLedger::open(&db, 4, dir.path(), crate::storage::tree::sum_of).unwrap();
+        let ledger = ChecksumLedger::open(&db, 4, dir.path(), crate::tree::sum_of).unwrap();
         assert_eq!(ledger.taken().load(Ordering::Acquire), 4, "else the next start finds less than was promised");
     }
 }

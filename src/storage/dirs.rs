@@ -5,8 +5,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
 
+use ciro_base::files;
+
 use super::Error;
-use crate::files;
 
 /// sled's own directory. Its log is the file `db` in it.
 pub(super) const DB: &str = "db";

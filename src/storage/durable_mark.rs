@@ -24,8 +24,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+
 use super::{Error, dirs};
-use crate::clock;
 
 pub(super) const NAME: &str = "mark";
 

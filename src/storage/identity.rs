@@ -9,9 +9,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use ciro_base::files;
+use ciro_domain::NodeId;
+
 use super::Error;
-use crate::domain::NodeId;
-use crate::files;
 
 /// Version of the directory layout, of keys and values in sled, and of the log entries.
 pub(super) const FORMAT: i64 = 3;

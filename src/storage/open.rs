@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use parking_lot::Mutex;
@@ -25,8 +27,6 @@ use super::durable_mark::{self, Mark};
 use super::identity::Identity;
 use super::sync::{Syncer, Thread};
 use super::{Error, Inner, Store, WAY_OUT, dirs, interrupted, segments, tree};
-use crate::clock;
-use crate::domain::NodeId;
 
 /// Size of the ballast of a node in production.
 pub const BALLAST_DEFAULT: u64 = 64 << 20;
@@ -79,7 +79,7 @@ pub struct OpenOptions {
     ballast_bytes: u64,
     #[cfg(test)]
     syncer: Option<Syncer>,
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     late: Option<Box<dyn Fn() -> std::time::Duration + Send>>,
 }
 
@@ -96,7 +96,7 @@ impl OpenOptions {
             ballast_bytes: BALLAST_DEFAULT,
             #[cfg(test)]
             syncer: None,
-            #[cfg(test)]
+            #[cfg(any(test, feature = "testing"))]
             late: None,
         }
     }
@@ -114,7 +114,7 @@ impl OpenOptions {
     }
 
     /// Makes each sync slower by `more()`, as on a slow disk.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn late(mut self, more: impl Fn() -> std::time::Duration + Send + 'static) -> Self {
         self.late = Some(Box::new(more));
         self
@@ -157,7 +157,7 @@ impl OpenOptions {
             return Ok(syncer);
         }
         let file = open_log(dir)?;
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         if let Some(late) = self.late {
             return Ok(Box::new(move || {
                 std::thread::sleep(late());

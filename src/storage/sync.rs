@@ -18,14 +18,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tracing::error;
 
 use super::durable_mark::Mark;
 use super::{Error, SyncStats, dirs, segments};
-use crate::clock;
-use crate::tasks::Tasks;
 
 /// Limit of waiting callbacks. Beyond it, submitting blocks.
 const QUEUE_MAX: usize = 16_384;

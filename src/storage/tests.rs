@@ -2,18 +2,18 @@
 //! which uses the store as Raft does. The tests here verify with a trace of system calls that every barrier is a
 //! successful `fdatasync` of sled's log, see [`durability`].
 
-pub(crate) mod bare;
 mod cost;
-pub(crate) mod durability;
+mod durability;
 mod model;
 mod opening;
 
 use std::path::Path;
 
-use super::{OpenOptions, Store};
-use crate::domain::NodeId;
+use ciro_domain::NodeId;
 
-const OWNER: NodeId = crate::domain::PeerId([7; 32]);
+use super::{OpenOptions, Store};
+
+const OWNER: NodeId = ciro_domain::PeerId([7; 32]);
 
 fn open(dir: &Path) -> Store {
     OpenOptions::new().ballast_bytes(0).open(dir, OWNER).unwrap()

@@ -1,9 +1,9 @@
 //! Validation of a job's callback URL.
 
+use ciro_base::egress;
 use reqwest::Url;
 
 use super::{FieldError, invalid, unavailable};
-use crate::egress;
 
 /// Longest URL, in characters.
 const URL_MAX: usize = 2_000;

@@ -5,12 +5,11 @@
 
 use std::marker::PhantomData;
 
+use ciro_base::text_input::misplaced_character;
 use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, Visitor};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
-
-use crate::text_input::misplaced_character;
 
 /// The end of the message about a repeated field.
 pub const TWICE: &str = "is given twice";

@@ -1,12 +1,12 @@
 //! Price escalation in submissions and in answers.
 
+use ciro_domain::Price;
+use ciro_domain::price_limit::{EVERY_MAX_SECS, Escalation};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::{ErrorKind, FieldError, integer, invalid, price, small};
-use crate::domain::Price;
-use crate::domain::price_limit::{EVERY_MAX_SECS, Escalation};
 
 /// The job offers less than `max_price` at first, and more the longer it waits. Requires `max_price`.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]

@@ -1,13 +1,13 @@
 //! Validation of an input that is given by reference.
 
+use ciro_domain::Digest;
+use ciro_domain::job::Input;
 use reqwest::Url;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::{ErrorKind, FieldError, integer, invalid};
-use crate::domain::Digest;
-use crate::domain::job::Input;
 
 /// Longest URI, in characters.
 const URI_MAX: usize = 2_000;

@@ -3,11 +3,10 @@
 use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use ciro_domain::Timestamp;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
-
-use crate::domain::Timestamp;
 
 /// The standard alphabet with padding. Unused bits of the last digit are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

@@ -2,10 +2,11 @@
 //!
 //! The cluster's account pays, unless the job names another account as its client and the cluster charges clients.
 
+use ciro_domain::JobSpec;
+use ciro_domain::access::Accounts;
+use ciro_domain::chain::Felt;
+
 use super::{ErrorKind, FieldError};
-use crate::domain::JobSpec;
-use crate::domain::access::Accounts;
-use crate::domain::chain::Felt;
 
 /// Checks a job of somebody who may spend the cluster's money if `spend`, and charge these accounts. `cluster` is the
 /// cluster's own account; without it, the cluster counts as the payer.
@@ -41,9 +42,10 @@ fn charged(spec: &JobSpec, cluster: Option<Felt>) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::chain::{Confirmation, Policy, SettlementTerms};
+    use ciro_domain::fixtures;
+
     use super::*;
-    use crate::domain::chain::{Confirmation, Policy, SettlementTerms};
-    use crate::domain::fixtures;
 
     #[test]
     fn a_settled_job_spends_only_money_that_its_submitter_may_spend() {

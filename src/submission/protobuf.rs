@@ -3,13 +3,14 @@
 //! Unknown fields are ignored, as usual in protobuf. A field that changes the meaning of others therefore needs a new
 //! version of the package.
 
+use ciro_base::wire::proto::kafka::v1 as proto;
+
 use super::decode::Int;
 use super::escalation::EscalationDto;
 use super::settlement::from_fields;
 use super::{
     FieldError, InputDto, RequirementsDto, RetryDto, Submission, SubmissionLimits, ValidSubmission, WeightsDto,
 };
-use crate::wire::proto::kafka::v1 as proto;
 
 /// Validates a job by the common rules for submissions.
 pub(super) fn check(job: proto::Job, limits: SubmissionLimits) -> Result<ValidSubmission, FieldError> {

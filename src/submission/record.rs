@@ -11,13 +11,13 @@
 //!
 //! Deliberately absent: a check whether the deadline has passed, like for all submissions.
 
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::JobId;
+use ciro_domain::kafka::Header;
 use prost::Message as _;
 
 use super::rejected::code;
 use super::{Rejected, Submission, SubmissionLimits, ValidSubmission, decode, protobuf, serialized};
-use crate::domain::JobId;
-use crate::domain::kafka::Header;
-use crate::wire::proto::kafka::v1 as proto;
 
 /// The supported version of the schema and its package.
 const VERSION: &str = "1";

@@ -82,12 +82,12 @@ fn is_text(value: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::wire::proto::kafka::v1 as proto;
+    use ciro_domain::kafka::Header;
     use prost::Message as _;
 
     use super::super::record::{Parts, from_record};
     use super::*;
-    use crate::domain::kafka::Header;
-    use crate::wire::proto::kafka::v1 as proto;
 
     const JSON: &[u8] = br#"{"type":"sha256","payload":"aGk="}"#;
 

@@ -5,14 +5,13 @@
 
 use std::fmt;
 
+use ciro_domain::chain::{Confirmation, Felt, Policy, SettlementTerms};
+use ciro_domain::{JobSpec, Price};
 use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, OneOfBuilder, Schema, SchemaType, Type};
 
 use super::{ErrorKind, FieldError, invalid, unavailable};
-use crate::domain::JobSpec;
-use crate::domain::Price;
-use crate::domain::chain::{Confirmation, Felt, Policy, SettlementTerms};
 
 /// The name of the policy for jobs that are not settled.
 pub const NONE: &str = "none";

@@ -3,10 +3,10 @@
 //! The file is JSON in UTF-8 or UTF-16, and may have comments and a comma after the last item. The node validates the
 //! values, because it may know more fields than this program.
 
+use ciro_base::text_input;
 use serde_json::{Map, Value};
 
 use super::{Submission, decode};
-use crate::text_input;
 
 /// # Errors
 ///

@@ -1,7 +1,8 @@
 //! Which submissions are accepted, and the messages for refused ones.
 
+use ciro_domain::score::{Policy, Weights};
+
 use super::*;
-use crate::domain::score::{Policy, Weights};
 
 fn check(body: &str) -> Result<ValidSubmission, Rejected> {
     Ok(Submission::from_json(body.as_bytes())?.check(16)?)

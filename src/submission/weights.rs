@@ -1,11 +1,11 @@
 //! The weights for comparing bids, as clients write them.
 
+use ciro_domain::score::{Policy, WEIGHT_MAX, Weights};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::{FieldError, integer, invalid, small};
-use crate::domain::score::{Policy, WEIGHT_MAX, Weights};
 
 /// Weights that replace those of the policy. Missing weights are 0, and at least one must be positive.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]

@@ -9,6 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, CoordinatorReply, SharedKey};
+use ciro_base::{clock, wire};
+use ciro_domain::PeerId;
+use ciro_mesh::{Audience, Gossip, Handle, Inbox, Lane, Request, Topic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
@@ -25,12 +30,6 @@ use super::machine::Gauge;
 use super::output_server::OutputServer;
 use super::registrar::Registration;
 use super::running_attempts::{Cause, Key, RunningAttempts};
-use crate::clock;
-use crate::domain::PeerId;
-use crate::mesh::{Audience, Gossip, Handle, Inbox, Lane, Request, Topic};
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::mesh::v1::{Announcement, Bids, CoordinatorReply, SharedKey};
 
 /// Time after the grace period to kill the remaining jobs, deliver reports and unregister.
 const STOP_LIMIT: Duration = Duration::from_secs(5);

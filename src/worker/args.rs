@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use ciro_base::operator_files;
+use ciro_domain::access::WorkerInvitation;
 use clap::{Parser, Subcommand};
 use toml::Value;
 
 use super::config::{Flag, LogFormat};
 use super::{rlimits, wasm};
-use crate::domain::access::WorkerInvitation;
-use crate::operator_files;
 
 /// Number of bytes that are read of an invitation. One has about 60.
 const TEXT_MAX: u64 = 4_096;

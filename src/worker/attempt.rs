@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::wire::proto::mesh::v1::{self as proto, Report, report};
+use ciro_base::{clock, wire};
+use ciro_domain::Digest;
+use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -12,11 +16,6 @@ use super::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, O
 use super::inputs::{self, Inputs};
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
-use crate::clock;
-use crate::domain::Digest;
-use crate::mesh::Identity;
-use crate::wire;
-use crate::wire::proto::mesh::v1::{self as proto, Report, report};
 
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
 const DETAIL_MAX: usize = 3 * 1024;

@@ -10,6 +10,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -19,8 +21,6 @@ use tokio::sync::Semaphore;
 use tracing::{debug, warn};
 
 use super::config::Amount;
-use crate::wire;
-use crate::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
 
 /// Largest answer, in bytes.
 const ANSWER_MAX: u64 = 256 * 1024;
@@ -199,10 +199,10 @@ fn kept(asked: Vec<Bid>, jobs: &BTreeMap<&[u8], &OpenJob>, answer: Answer) -> Ve
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use ciro_base::clock;
+    use ciro_domain::{JobId, Price};
 
     use super::*;
-    use crate::clock;
-    use crate::domain::{JobId, Price};
 
     fn bid_hook(script: &str, limit: u64) -> BidHook {
         BidHook::new(Rule {

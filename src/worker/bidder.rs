@@ -13,16 +13,16 @@
 
 use std::collections::BTreeMap;
 
+use ciro_base::wire;
+use ciro_base::wire::proto::job::v1::Requirements;
+use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
+use ciro_domain::worker::Capabilities;
+use ciro_domain::{Price, WorkerId};
 use prost::Message;
 
 use super::inputs::LOADED_MAX;
 use super::pricing::Rates;
 use super::wasm::module_cache::ModuleCache;
-use crate::domain::worker::Capabilities;
-use crate::domain::{Price, WorkerId};
-use crate::wire;
-use crate::wire::proto::job::v1::Requirements;
-use crate::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
 
 /// Largest encoded answer; gossip allows 64 KiB including its envelope.
 const MESSAGE_MAX: usize = 60 * 1024;
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn the_leader_does_not_wait_for_workers_that_are_not_asked_or_cannot_win() {
         let shop = shop();
-        let worker = crate::domain::PeerId([5; 32]);
+        let worker = ciro_domain::PeerId([5; 32]);
         let known = shop.terms.keys().next().unwrap().clone();
         let mut announcement = announce(vec![OpenJob { r#type: known, ..OpenJob::default() }]);
         assert!(is_due(&announcement, worker, &shop.capacity(1)));
@@ -325,7 +325,7 @@ mod tests {
         let modules = ModuleCache::new(directory.path().to_owned(), 1 << 20);
         modules.put(b"known").unwrap();
         let naming = |module: &[u8]| {
-            let digest = crate::domain::Digest::of(module);
+            let digest = ciro_domain::Digest::of(module);
             OpenJob { module: Bytes::copy_from_slice(&digest.0), ..job(1) }
         };
         let mut shop = shop();

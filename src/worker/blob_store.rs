@@ -25,14 +25,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::{Digest, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
-
-use crate::clock;
-use crate::domain::{Digest, Timestamp};
-use crate::tasks::Tasks;
 
 /// Bytes of a block. Each block has its own digest.
 const BLOCK: u64 = 256 * 1024;
@@ -135,7 +134,7 @@ impl BlobStore {
     ///
     /// The directory cannot be created, listed or cleaned up.
     pub fn open(directory: &Path, max_bytes: u64, max_age: Duration) -> io::Result<Self> {
-        crate::files::make_directory(directory)?;
+        ciro_base::files::make_directory(directory)?;
         let mut index = Index::default();
         for entry in std::fs::read_dir(directory)? {
             let entry = entry?;
@@ -250,7 +249,7 @@ impl BlobStore {
         for digest in gone {
             let path = self.path(digest);
             for path in [path.with_extension(BLOCKS), path] {
-                if let Err(error) = crate::files::remove(&path) {
+                if let Err(error) = ciro_base::files::remove(&path) {
                     tracing::warn!(path = %path.display(), %error, "cannot remove file");
                 }
             }
@@ -393,7 +392,7 @@ impl Drop for BlobWriter {
         }
         // These paths do not exist any more if the file was kept.
         for path in [&self.path, &self.path.with_extension(BLOCKS)] {
-            if let Err(error) = crate::files::remove(path) {
+            if let Err(error) = ciro_base::files::remove(path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file");
             }
         }

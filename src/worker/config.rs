@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use crate::domain::Price;
-use crate::domain::worker::Tee;
-use crate::{operator_files, text_input};
+use ciro_base::{operator_files, text_input};
+use ciro_domain::Price;
+use ciro_domain::worker::Tee;
 use values::{from_variable, in_words, model, optional_word, typed, word};
 
 mod values;

@@ -4,16 +4,16 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::clock::{self, Backoff};
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::worker_request::Body;
+use ciro_base::wire::proto::mesh::v1::{ItemReply, WorkerReply, WorkerRequest};
+use ciro_domain::PeerId;
+use ciro_mesh::{self as mesh, Error as MeshError, Handle, Lane};
 use tokio::time::timeout;
 
 use super::coordinators::Coordinators;
-use crate::clock::{self, Backoff};
-use crate::domain::PeerId;
-use crate::mesh::{self, Error as MeshError, Handle, Lane};
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::mesh::v1::worker_request::Body;
-use crate::wire::proto::mesh::v1::{ItemReply, WorkerReply, WorkerRequest};
 
 /// Longer than a coordinator may take to commit a log entry.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(5);

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::files;
+use ciro_base::tasks::Tasks;
+use ciro_domain::PeerId;
+use ciro_mesh::{self as mesh, Host};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::settings;
-use crate::domain::PeerId;
-use crate::files;
-use crate::mesh::{self, Host};
-use crate::tasks::Tasks;
 
 /// Most addresses taken from one announcement, and the longest allowed one in bytes.
 const ADDRESSES_MAX: usize = 64;
@@ -196,8 +196,9 @@ fn remembered(path: &Path) -> BTreeMap<PeerId, BTreeSet<String>> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     fn peer(n: u8) -> PeerId {
         PeerId([n; 32])

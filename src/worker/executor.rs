@@ -32,14 +32,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::telemetry::traces::Parent;
+use ciro_base::wire::wasm::named;
+use ciro_domain::Digest;
 use tokio::sync::oneshot;
 
 use self::output::Sink;
 use super::blob_store::Pin;
 use super::running_attempts::{Cause, Key};
-use crate::domain::Digest;
-use crate::telemetry::traces::Parent;
-use crate::wire::wasm::named;
 
 /// One attempt to run.
 #[derive(Clone, Debug)]

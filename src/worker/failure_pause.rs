@@ -48,8 +48,9 @@ impl FailurePauses {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     #[test]
     fn one_job_type_is_paused_while_others_continue() {

@@ -10,13 +10,13 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tracing::warn;
 
 use super::machine::Gauge;
-use crate::clock;
-use crate::tasks::Tasks;
 
 const TOOL: &str = "nvidia-smi";
 

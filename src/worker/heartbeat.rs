@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::Progress;
+use ciro_base::wire::proto::mesh::v1::{AttemptProgress, Heartbeat};
+use ciro_base::{clock, wire};
 use rand::Rng;
 
 use super::machine::Gauge;
 use super::running_attempts::Key;
-use crate::clock;
-use crate::soft_state::Progress;
-use crate::wire;
-use crate::wire::proto::mesh::v1::{AttemptProgress, Heartbeat};
 
 /// Least interval between heartbeats that a change triggers, and their delay after the change. Changes that are undone
 /// by then need no heartbeat. Every coordinator checks every heartbeat, so a worker with many short jobs must not send
@@ -151,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_of_a_full_worker_fits_into_one_message() {
-        let keys = (0..wire::RUNNING_MAX).map(|n| (crate::domain::JobId((n as u128).to_be_bytes()), u32::MAX));
+        let keys = (0..wire::RUNNING_MAX).map(|n| (ciro_domain::JobId((n as u128).to_be_bytes()), u32::MAX));
         let keys: Vec<Key> = keys.collect();
         let said = Progress::new(Some(1_000), &"x".repeat(1_000)).unwrap();
         let progress: Vec<_> = keys.iter().map(|key| (*key, said.clone())).collect();

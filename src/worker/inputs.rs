@@ -23,6 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_base::egress::Authority;
+use ciro_domain::Digest;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 use tokio::io::AsyncReadExt as _;
@@ -32,9 +35,6 @@ use tracing::{debug, info};
 use super::blob_store::{self, BlobStore, BlobWriter, Pin};
 use super::executor::{Attempt, AttemptResult, Failure, Reference};
 use super::running_attempts::Cause;
-use crate::clock;
-use crate::domain::Digest;
-use crate::egress::Authority;
 
 /// Most URIs that are remembered. Inputs from others are fetched again.
 const ORIGINS_MAX: usize = 1_024;

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_last_gpu_load_is_reported_until_it_changes() {
-        let (gauge, now) = (Gauge::new("/".into()), crate::clock::instant());
+        let (gauge, now) = (Gauge::new("/".into()), ciro_base::clock::instant());
         assert_eq!(gauge.read(now).gpu, None);
         gauge.note_gpu(Some(370));
         assert_eq!(gauge.read(now + MEASURE_EVERY).gpu, Some(370));

@@ -15,16 +15,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1::Report;
+use ciro_base::{files, wire};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::outbox_log::{Entry, Log};
 use super::running_attempts::Key;
-use crate::files;
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::mesh::v1::Report;
 
 /// Undelivered bytes and reports at which the worker takes no more jobs.
 const BYTES_MAX: usize = 64 << 20;
@@ -251,10 +250,10 @@ mod tests {
     use std::io::Write as _;
 
     use bytes::Bytes;
+    use ciro_base::wire::proto::mesh::v1::{Output, report};
+    use ciro_domain::JobId;
 
     use super::*;
-    use crate::domain::JobId;
-    use crate::wire::proto::mesh::v1::{Output, report};
 
     fn report(job: u32, output: &[u8]) -> Report {
         let mut id = [0; 16];

@@ -10,13 +10,12 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use ciro_base::wire::proto::mesh::v1::{AttemptRef, Report};
+use ciro_base::{files, wire};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use super::running_attempts::Key;
-use crate::files;
-use crate::wire;
-use crate::wire::proto::mesh::v1::{AttemptRef, Report};
 
 /// A log smaller than this is not rewritten.
 const REWRITE_MIN: u64 = 4 << 20;
@@ -210,9 +209,10 @@ fn check(kind: u8, body: &[u8]) -> [u8; 8] {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::wire::proto::mesh::v1::{Output, report};
+    use ciro_domain::JobId;
+
     use super::*;
-    use crate::domain::JobId;
-    use crate::wire::proto::mesh::v1::{Output, report};
 
     fn report(job: u8, bytes: usize) -> Entry {
         let output = Output { inline: Bytes::from(vec![7; bytes]), ..Output::default() };

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use ciro_domain::Digest;
+use ciro_mesh::{BUSY, Reply, fetch};
 use tokio::sync::Semaphore;
 use tracing::{error, warn};
 
 use super::blob_store::{BlobStore, Missing};
-use crate::domain::Digest;
-use crate::mesh::{BUSY, Reply, fetch};
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::mesh::v1::{FetchRange, FetchReply};
 
 /// Parts read at once.
 const READS_MAX: usize = 16;

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::domain::Price;
-use crate::wire::proto::mesh::v1::OpenJob;
+use ciro_base::wire::proto::mesh::v1::OpenJob;
+use ciro_domain::Price;
 
 const GB: u128 = 1_000_000_000;
 

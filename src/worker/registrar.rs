@@ -10,18 +10,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1::worker_request::Body;
+use ciro_base::wire::proto::mesh::v1::{Redeem, Register};
+use ciro_base::{clock, files};
+use ciro_domain::WorkerId;
+use ciro_domain::access::WorkerInvitation;
 use serde::Serialize;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use super::coordinator_client::{CoordinatorClient, backoff};
-use crate::clock;
-use crate::domain::WorkerId;
-use crate::domain::access::WorkerInvitation;
-use crate::files;
-use crate::tasks::Tasks;
-use crate::wire::proto::mesh::v1::worker_request::Body;
-use crate::wire::proto::mesh::v1::{Redeem, Register};
 
 /// Time without a coordinator after which the worker registers again.
 const ALONE_MAX: Duration = Duration::from_secs(3);

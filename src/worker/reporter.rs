@@ -7,6 +7,9 @@
 
 use std::time::Duration;
 
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::worker_request::Body;
+use ciro_base::wire::proto::mesh::v1::{Finished, ItemReply, Report};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
@@ -14,9 +17,6 @@ use super::coordinator_client::{CoordinatorClient, NoAnswer, backoff};
 use super::outbox::Outbox;
 use super::registrar::Registration;
 use super::running_attempts::Key;
-use crate::wire;
-use crate::wire::proto::mesh::v1::worker_request::Body;
-use crate::wire::proto::mesh::v1::{Finished, ItemReply, Report};
 
 /// Reports and bytes in one request.
 const BATCH_REPORTS: usize = 256;

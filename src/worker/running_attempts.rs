@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use ciro_domain::JobId;
 use tokio::sync::oneshot;
-
-use crate::domain::JobId;
 
 /// A job and the number of its attempt.
 pub type Key = (JobId, u32);
@@ -190,8 +189,9 @@ impl RunningAttempts {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     const LEASE: Duration = Duration::from_secs(10);
 

@@ -8,6 +8,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ciro_base::text_input::{bare, spellings};
+use ciro_base::{operator_files, wire};
+use ciro_domain::PeerId;
+use ciro_domain::access::WorkerInvitation;
+use ciro_domain::chain::Felt;
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_mesh::Host;
+
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat};
@@ -16,13 +24,6 @@ use super::gpu::Gpus;
 use super::transfer_settings::TransferSettings;
 use super::wasm::module_cache::ModuleCache;
 use super::{gpu, machine, wasm};
-use crate::domain::PeerId;
-use crate::domain::access::WorkerInvitation;
-use crate::domain::chain::Felt;
-use crate::domain::worker::{Capabilities, Location};
-use crate::mesh::Host;
-use crate::text_input::{bare, spellings};
-use crate::{operator_files, wire};
 
 /// Interval of checking leases and heartbeats.
 const TICK: Duration = Duration::from_millis(50);
@@ -345,7 +346,7 @@ mod tests {
     use toml::Value;
 
     use super::*;
-    use crate::worker::config::Flag;
+    use crate::config::Flag;
 
     const PEER: &str = "12D3KooWAbcLAWuXmArdBZJkAMBKhsKPv8LbgmJd7Ey7a5yyf3pc";
 

@@ -13,6 +13,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::Digest;
+use ciro_mesh::{self as mesh, Identity};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
@@ -28,9 +31,6 @@ use super::outbox::Outbox;
 use super::running_attempts::RunningAttempts;
 use super::start::{Resources, lock, mesh_options, open_stores, with_network, work_directory};
 use super::{Error, Settings};
-use crate::domain::Digest;
-use crate::mesh::{self, Identity};
-use crate::tasks::Tasks;
 
 pub use args::Dishonest;
 
@@ -215,18 +215,18 @@ mod tests {
 
     fn crowd(seed: Option<u64>) -> (tempfile::TempDir, Crowd) {
         let directory = tempfile::tempdir().unwrap();
-        let layered = crate::worker::config::Layered::read(
+        let layered = crate::config::Layered::read(
             None,
             [],
             vec![
-                crate::worker::config::Flag {
+                crate::config::Flag {
                     name: "--coordinator",
                     key: "network.coordinators",
                     value: toml::Value::Array(vec![
                         format!("/ip4/127.0.0.1/tcp/1/p2p/{}", Identity::from_secret([1; 32]).id()).into(),
                     ]),
                 },
-                crate::worker::config::Flag { name: "--noop", key: "jobs.noop.builtin", value: "noop".into() },
+                crate::config::Flag { name: "--noop", key: "jobs.noop.builtin", value: "noop".into() },
             ],
         );
         let settings = Settings::check(&layered.unwrap()).unwrap();

@@ -5,6 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1::worker_request::Body;
+use ciro_base::wire::proto::mesh::v1::{Leave, Register, Report, report};
+use ciro_base::{clock, files, telemetry, wire};
+use ciro_domain::{Digest, WorkerId};
+use ciro_mesh::{self as mesh, Handle, Identity, Inbox, Role};
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::{AccessFlags, access};
 use tokio::sync::{mpsc, watch};
@@ -25,14 +31,6 @@ use super::registrar::{Registrar, Registration};
 use super::reporter::Reporter;
 use super::running_attempts::{Key, RunningAttempts};
 use super::{Error, Settings, gpu};
-use crate::clock;
-use crate::domain::{Digest, WorkerId};
-use crate::files;
-use crate::mesh::{self, Handle, Identity, Inbox, Role};
-use crate::tasks::Tasks;
-use crate::wire::proto::mesh::v1::worker_request::Body;
-use crate::wire::proto::mesh::v1::{Leave, Register, Report, report};
-use crate::{telemetry, wire};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
 const DONE_MAX: usize = 1_024;

@@ -9,6 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Digest, PeerId, Price};
+use ciro_mesh as mesh;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
@@ -20,11 +25,6 @@ use super::inputs::Policy;
 use super::simulate::{self, Dishonest, SimulationConfig};
 use super::transfer_settings::TransferSettings;
 use super::{Error, Settings, run};
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Digest, PeerId, Price};
-use crate::mesh;
-use crate::tasks::Tasks;
-use crate::wire;
 
 /// A job type that runs its payload as a shell script.
 const SCRIPT: &str = "script";
@@ -210,7 +210,7 @@ async fn a_hanging_coordinator_does_not_delay_a_result() {
     assert!(hangs.assign(worker.id, SCRIPT, attempt(1, 1), "echo soon", 60_000).await[0].accepted);
     hangs.hear_report(attempt(1, 1)).await;
     other.set_temper(Temper::Accepting);
-    let asked = crate::clock::instant();
+    let asked = ciro_base::clock::instant();
     other.hear_report(attempt(1, 1)).await;
     assert!(asked.elapsed() < super::coordinator_client::ANSWER_LIMIT, "the worker waited for the hanging coordinator");
     other.await_accepted(attempt(1, 1)).await;

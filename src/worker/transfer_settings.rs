@@ -4,9 +4,10 @@ use std::error::Error as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ciro_base::egress::{self, Authority};
+
 use super::config::{self, Inputs, Layered};
 use super::inputs::Policy;
-use crate::egress::{self, Authority};
 
 /// URI schemes of inputs that the worker supports.
 pub const SCHEMES: [&str; 3] = ["file", "http", "https"];

@@ -7,22 +7,22 @@
 //! Outputs that a worker stores are still fetched after its dismissal: clients were promised these results, and every
 //! whole output is compared with its signed digest.
 //!
-//! [`Access::admits`]: crate::domain::access::Access::admits
+//! [`Access::admits`]: ciro_domain::access::Access::admits
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_consensus::{self as consensus, Client, Leadership};
+use ciro_domain::access::{Access, AccessCommand, AccessError, WorkerInvitation};
+use ciro_domain::command::{Applied, Rejection, Reply};
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::reputation::is_banned;
+use ciro_domain::{Command, State, WorkerId};
+use ciro_mesh::Handle;
 use tracing::info;
 
 use super::{COMMIT_LIMIT, item, submit, undecided};
-use crate::consensus::{self, Client, Leadership};
-use crate::domain::access::{Access, AccessCommand, AccessError, WorkerInvitation};
-use crate::domain::command::{Applied, Rejection, Reply};
-use crate::domain::feature_level::ACCESS;
-use crate::domain::reputation::is_banned;
-use crate::domain::{Command, State, WorkerId};
-use crate::mesh::Handle;
-use crate::wire::proto::mesh::v1 as proto;
 
 /// Interval of comparing the mesh's list with the state.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -129,11 +129,12 @@ fn removals(state: &State) -> Vec<Command> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::command::Record;
+    use ciro_domain::{JobId, PeerId, Price, fixtures};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::command::Record;
-    use crate::domain::{JobId, PeerId, Price, fixtures};
-    use crate::worker_reports::refuse_stranger;
+    use crate::refuse_stranger;
 
     const WORKER: WorkerId = PeerId([2; 32]);
     const OTHER: WorkerId = PeerId([3; 32]);

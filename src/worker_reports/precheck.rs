@@ -11,9 +11,9 @@
 //! decides whether it still counts. A run accepts only one report, so this can not be used to fill the log with
 //! refusals.
 
-use crate::domain::command::{Applied, Complete, Fail, Reply};
-use crate::domain::job::Cause;
-use crate::domain::{Command, Job, JobId, Rejection, State, WorkerId};
+use ciro_domain::command::{Applied, Complete, Fail, Reply};
+use ciro_domain::job::Cause;
+use ciro_domain::{Command, Job, JobId, Rejection, State, WorkerId};
 
 /// The result of the check.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,12 +97,13 @@ fn holder(job: &Job, attempt: u32) -> Option<WorkerId> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::command::{Record, Submit};
+    use ciro_domain::job::Source;
+    use ciro_domain::worker::{Capabilities, Liveness};
+    use ciro_domain::{Digest, JobState, PeerId, Price, Timestamp, fixtures};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::command::{Record, Submit};
-    use crate::domain::job::Source;
-    use crate::domain::worker::{Capabilities, Liveness};
-    use crate::domain::{Digest, JobState, PeerId, Price, Timestamp, fixtures};
 
     const JOB: JobId = JobId([7; 16]);
     const ANN: WorkerId = PeerId([1; 32]);
@@ -125,7 +126,7 @@ mod tests {
                 let (capabilities, version) = (Box::new(capabilities), String::new());
                 log.apply(Command::RegisterWorker { worker, capabilities, location: Default::default(), version });
             }
-            let spec = crate::domain::JobSpec { redundancy, ..fixtures::spec() };
+            let spec = ciro_domain::JobSpec { redundancy, ..fixtures::spec() };
             let (payload, fingerprint) = (Some(fixtures::INPUT.to_vec()), Digest::default());
             log.apply(Command::Submit(Box::new(Submit { id: JOB, spec, payload, fingerprint, source: Source::Api })));
             log.assign(1, ANN);

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use ciro::clock;
-use ciro::submission::json_format;
+use ciro_base::clock;
+use ciro_submission::json_format;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! A client of the chain with an account of its own: declares classes, deploys contracts and calls them.
 //!
-//! Deliberately shares no code with `ciro::chain`, so that tests compare the nodes with an independent implementation.
+//! Deliberately shares no code with `ciro_chain`, so that tests compare the nodes with an independent implementation.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -125,7 +125,7 @@ pub async fn reported_jobs(client: &Client) -> BTreeMap<String, Value> {
 pub async fn settled(fixture: &Fixture<'_>, reported: &BTreeMap<String, Value>) {
     let ids: Vec<u128> = reported.keys().map(|id| number_of(id)).collect();
     let mut open = 0;
-    let start = ciro::clock::instant();
+    let start = ciro_base::clock::instant();
     loop {
         let found = details(fixture, &ids).await;
         let ended = |it: &&Details| it.created_at > 0 && (it.state == COMPLETED || it.state == CANCELLED);

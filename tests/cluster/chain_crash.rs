@@ -8,16 +8,15 @@
 //! | dies after inclusion | the answer to the status request is held | included: it records that |
 //! | is paused before the broadcast | the request is held until another one leads | included: the copy has no effect |
 
-use ciro::clock;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
-use crate::chain_checks;
 use crate::chain_devnet::Devnet;
 use crate::chain_fixture::{Fixture, Jobs};
 use crate::chain_proxy::{Rule, SEND, STATUS};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 const JOBS: usize = 20;
 /// The most blocks from the start of a new leader until its predecessor's transaction is recorded and its own epoch is

@@ -19,10 +19,8 @@ use starknet_core::utils::get_storage_var_address;
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
+use crate::programs::run;
 use crate::{ports, secs, until};
-
-/// The version that `scripts/starknet.sh` installs.
-const VERSION: &str = "0.10.1";
 
 /// Accounts with funds that exist from the first block on. Every test takes some.
 const ACCOUNTS: usize = 64;
@@ -257,19 +255,10 @@ impl Drop for Kept {
     }
 }
 
-/// `CIRO_STARKNET_DEVNET`, or the path to which `scripts/starknet.sh` installs it.
+/// `CIRO_STARKNET_DEVNET`, or the program that `scripts/starknet.sh` starts.
 fn binary() -> PathBuf {
-    let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache");
-    let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(home, PathBuf::from);
-    let cached = cache.join(format!("ciro/starknet-devnet-{VERSION}/bin/starknet-devnet"));
-    let path = std::env::var_os("CIRO_STARKNET_DEVNET").map_or(cached, PathBuf::from);
-    assert!(
-        path.is_file(),
-        "there is no starknet-devnet at {}: scripts/starknet.sh fetch builds it (half an hour, once), \
-         or CIRO_STARKNET_DEVNET names another",
-        path.display()
-    );
-    path
+    let of_script = || run(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/starknet.sh")).arg("program"));
+    std::env::var_os("CIRO_STARKNET_DEVNET").map_or_else(|| of_script().trim().into(), PathBuf::from)
 }
 
 // --------------------------------------------------------------------- felts

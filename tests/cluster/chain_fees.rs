@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
-use crate::chain_checks;
 use crate::chain_devnet::{Devnet, Kind, felt, u128_of};
 use crate::chain_fixture::{Fixture, Jobs};
 use crate::chain_proxy::{Rule, SEND};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 /// The devnet's first price of a unit of L2 gas, in fri.
 const USUAL: u64 = 1_000_000_000;

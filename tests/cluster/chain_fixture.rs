@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use futures::stream::{self, StreamExt as _};
 use serde_json::{Value, json};
 use starknet_core::types::Felt;
@@ -235,7 +235,7 @@ fn submission(name: &str, more: &Value) -> Value {
 /// Tries one node after the other, with the same idempotency key, until the job is accepted.
 async fn accept(client: &Client, name: String, more: &Value) -> (String, String) {
     let body = submission(&name, more);
-    let start = ciro::clock::instant();
+    let start = ciro_base::clock::instant();
     for turn in 0.. {
         // A paused node accepts the connection and never answers.
         if let Some(answer) = client.post_within(turn % client.nodes(), "/jobs", &name, &body, secs(2)).await {

@@ -1,14 +1,13 @@
 //! The account can not pay fees, fees are above their limit, or the escrow needs more tokens than there are. Settlement
 //! waits and reports the reason.
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
-use crate::chain_checks;
 use crate::chain_devnet::{Devnet, Kind};
 use crate::chain_fixture::{FUNDS, Fixture, Jobs, transfer};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 /// 1 000 STRK, the account's first balance.
 const PLENTY: u128 = 1_000_000_000_000_000_000_000;

@@ -4,18 +4,17 @@
 
 use std::time::Duration;
 
-use ciro::clock;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 use starknet_core::types::{Call, Felt};
 use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::{AccountClient, call, u256};
-use crate::chain_checks;
 use crate::chain_devnet::{Devnet, Kind};
 use crate::chain_fixture::{FUNDS, Fixture, Jobs, PRICE, PRICE_MAX, payout, settle_job};
 use crate::chain_proxy::{Fault, Proxy, Rule};
-use crate::secs;
+use crate::{chain_checks, secs};
 
 const HEAD: &[&str] = &["starknet_blockNumber"];
 

@@ -3,18 +3,17 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ciro::clock;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use rand::Rng as _;
 use serde_json::json;
 
-use crate::chain_checks;
 use crate::chain_devnet::Devnet;
 use crate::chain_fixture::{Fixture, Jobs};
 use crate::chain_proxy::{Fault, Proxy, Rule, SEND, STATUS};
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 const JOBS: usize = 1_000;
 const KILLS: usize = 20;

@@ -1,14 +1,13 @@
 //! Nodes that are configured with the wrong chain or contract send nothing. While the contract is paused, they wait.
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
 use crate::chain_account::call;
-use crate::chain_checks;
 use crate::chain_devnet::{Devnet, hex};
 use crate::chain_fixture::{Fixture, Jobs};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs starknet-devnet"]

@@ -3,16 +3,15 @@
 
 use std::time::Duration;
 
-use ciro::clock;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
-use crate::chain_checks;
 use crate::chain_devnet::{Devnet, Kind};
 use crate::chain_fixture::{Fixture, Jobs};
 use crate::chain_proxy::{Fault, Rule};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 const OUTAGE: Duration = secs(60);
 const JOBS: usize = 200;

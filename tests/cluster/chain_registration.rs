@@ -1,20 +1,19 @@
 //! Jobs that must be registered on chain before they are distributed, and jobs that others submit on chain.
 
-use ciro::clock;
-use ciro::submission::json_format;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_submission::json_format;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use starknet_core::types::Felt;
 use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::{AccountClient, call, u256};
-use crate::chain_checks;
 use crate::chain_devnet::Devnet;
 use crate::chain_fixture::{FUNDS, Fixture, Jobs, PRICE, PRICE_MAX, payout, settle_job, transfer};
 use crate::chain_proxy::{Fault, Gate, Rule, SEND};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 /// A job type that no worker of these tests runs.
 const IDLE: &str = "nobody_runs_it";

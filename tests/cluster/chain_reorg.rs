@@ -1,12 +1,11 @@
 //! The devnet is killed and restarted with its state, or aborts blocks that it had closed.
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
-use crate::chain_checks;
 use crate::chain_devnet::{Devnet, Kind};
 use crate::chain_fixture::{Fixture, Jobs};
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs starknet-devnet"]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
 use crate::chain_checks;

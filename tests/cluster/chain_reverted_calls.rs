@@ -2,18 +2,17 @@
 //! the contract would certainly refuse are refused at submission. Parked calls that an operator drops never reach the
 //! chain.
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 use starknet_core::types::Felt;
 use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain_account::call;
-use crate::chain_checks;
 use crate::chain_devnet::Devnet;
 use crate::chain_fixture::{FUNDS, Fixture, Jobs, PAYMENT_MIN, PRICE};
 use crate::chain_proxy::{Fault, Rule};
 use crate::cluster::Cluster;
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 /// Enough for a worker, below the contract's minimum.
 const CHEAP: u128 = PAYMENT_MIN - 1;

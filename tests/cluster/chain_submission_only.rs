@@ -3,13 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 
-use crate::chain_checks;
 use crate::chain_devnet::Devnet;
 use crate::chain_fixture::{Fixture, Jobs};
-use crate::{secs, until};
+use crate::{chain_checks, secs, until};
 
 /// The published contract's minimum payment.
 const STAKE: u128 = 1_000_000_000_000_000_000;

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use futures::future::join_all;
 use serde_json::json;
 

@@ -10,10 +10,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ciro_base::clock;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-
-use ciro::clock;
 
 use crate::client::{Client, Ticket};
 use crate::observer::Observer;

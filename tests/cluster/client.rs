@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ciro::clock;
+use ciro_base::clock;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 

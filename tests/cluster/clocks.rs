@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ciro::clock;
-use ciro::domain::Timestamp;
-use ciro::submission::json_format;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::Timestamp;
+use ciro_submission::json_format;
 use serde_json::json;
 
 use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};

@@ -8,12 +8,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use nix::sys::signal::Signal;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tempfile::TempDir;
-use tokio::sync::SemaphorePermit;
 
 use crate::client::Client;
 use crate::links::{Links, Party};
@@ -79,7 +78,7 @@ pub struct Cluster {
     /// The directory of the programs that are started, if they are not of this build.
     older_build: Option<PathBuf>,
     dir: TempDir,
-    _permit: SemaphorePermit<'static>,
+    _permit: parallelism::Permit,
 }
 
 impl Cluster {

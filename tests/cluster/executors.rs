@@ -55,7 +55,7 @@ async fn a_wasm_module_from_a_client_runs_and_hostile_ones_fail() {
     agree(&cluster, &good).await;
 
     // The worker has stored the module, so its digest is enough now.
-    let digest = ciro::domain::Digest::of(&fs::read(&echo).unwrap());
+    let digest = ciro_domain::Digest::of(&fs::read(&echo).unwrap());
     let named = submit(&cluster, 2, &["--wasm-sha256", &hex::encode(digest.0), "--input", &input]);
     assert_eq!(cluster.client.ended(1, &named, secs(30)).await["state"], "completed");
 
@@ -79,7 +79,7 @@ async fn a_job_that_names_a_wasm_module_waits_for_a_worker_that_has_it() {
     let has_it = cluster.worker_by_id(first["worker_id"].as_str().expect("a worker ran it"));
     cluster.kill_worker(has_it);
 
-    let digest = ciro::domain::Digest::of(&module);
+    let digest = ciro_domain::Digest::of(&module);
     let named = submit(&cluster, 1, &["--wasm-sha256", &hex::encode(digest.0), "--input", &input]);
     let reported = until(secs(30), "the other worker answers without a bid", async || {
         let reported = cluster.client.get(2, &format!("/jobs/{named}/explain")).await?.body;

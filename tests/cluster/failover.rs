@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use serde_json::json;
 
 use crate::client::Ticket;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use ciro::domain::{JobId, PeerId};
-use ciro::mesh::{Lane, Topic};
-use ciro::wire;
-use ciro::wire::proto::mesh::v1 as proto;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::{JobId, PeerId};
+use ciro_mesh::{Lane, Topic};
 use rand::{Rng as _, RngCore as _};
 use serde_json::Value;
 

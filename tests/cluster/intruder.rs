@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ciro::domain::{Digest, JobId, PeerId};
-use ciro::mesh::{self, Gossip, Handle, Identity, Inbox, Lane, Request, Topic};
-use ciro::tasks::Tasks;
-use ciro::wire;
-use ciro::wire::proto::job::v1 as job_proto;
-use ciro::wire::proto::mesh::v1 as proto;
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_base::wire::proto::job::v1 as job_proto;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::{Digest, JobId, PeerId};
+use ciro_mesh::{self as mesh, Gossip, Handle, Identity, Inbox, Lane, Request, Topic};
 use proto::report::Outcome;
 use proto::worker_request::Body;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Stdio;
 
-use ciro::clock;
-use ciro::submission::json_format;
+use ciro_base::clock;
+use ciro_submission::json_format;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, WITH_TOKENS};

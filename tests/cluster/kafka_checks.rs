@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro::kafka::{Delivery, Record};
+use ciro_kafka::{Delivery, Record};
 use serde_json::Value;
 
 use crate::client::Client;

@@ -17,8 +17,8 @@
 
 use std::time::Duration;
 
-use ciro::kafka::Delivery;
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::Delivery;
 use serde_json::json;
 
 use crate::cluster::Cluster;

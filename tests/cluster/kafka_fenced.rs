@@ -1,7 +1,7 @@
 //! A leader that is paused while it sends a transaction, and continues when another node leads.
 
-use ciro::kafka::Delivery;
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::Delivery;
 use serde_json::json;
 
 use crate::cluster::Cluster;

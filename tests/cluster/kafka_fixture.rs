@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ciro::domain::kafka::{Header, Partition};
-use ciro::kafka::{
+use ciro_base::tasks::Tasks;
+use ciro_domain::kafka::{Header, Partition};
+use ciro_kafka::{
     Delivery, Error, Handle, Intake, Message, Mode, Options, Reader, Record, Security, Start, Timing, Topics, Writer,
 };
-use ciro::tasks::Tasks;
 
 use crate::{secs, until};
 
@@ -110,7 +110,7 @@ pub struct Follow {
 impl Follow {
     /// Reads until `enough` accepts the records.
     pub async fn until(&mut self, limit: Duration, what: &str, mut enough: impl FnMut(&[Record]) -> bool) {
-        let start = ciro::clock::instant();
+        let start = ciro_base::clock::instant();
         while !enough(&self.records) {
             assert!(start.elapsed() < limit, "not within {limit:?}: {what} ({} records)", self.records.len());
             self.more(Duration::from_millis(200)).await;
@@ -119,10 +119,10 @@ impl Follow {
 
     /// Reads everything that was there at the beginning, and further records until none come any more.
     pub async fn drain(&mut self) {
-        let mut last = ciro::clock::instant();
+        let mut last = ciro_base::clock::instant();
         loop {
             if self.more(QUIET).await > 0 {
-                last = ciro::clock::instant();
+                last = ciro_base::clock::instant();
             } else if self.has_all() || last.elapsed() > SILENT {
                 return;
             }

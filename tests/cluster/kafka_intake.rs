@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ciro::kafka::{Delivery, Message};
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::{Delivery, Message};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

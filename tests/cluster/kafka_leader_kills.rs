@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ciro::kafka::{Delivery, Message};
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::{Delivery, Message};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -72,7 +72,7 @@ async fn run(plan: Plan) {
     let ((), killed) = tokio::join!(producing, break_leaders(&mut cluster, plan.kills, &produced_all));
     println!("{}: {killed} leaders were killed", plan.name);
     cluster.heal().await;
-    let started = ciro::clock::instant();
+    let started = ciro_base::clock::instant();
     let repeats = kafka_checks::check_all(&cluster.client, &fixture, &produced).await;
     println!("{}: {repeats:?}, judged in {:?}", plan.name, started.elapsed());
     cluster.finish().await;

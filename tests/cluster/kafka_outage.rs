@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ciro::kafka::Delivery;
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::Delivery;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -103,7 +103,7 @@ async fn kafka_broker_that_is_paused_causes_no_loss() {
     setup.produce(200).await;
     let _resume = apache.resume_on_drop();
     apache.pause();
-    let began = ciro::clock::instant();
+    let began = ciro_base::clock::instant();
     setup.health("degraded").await;
     setup.submit(60).await;
     until(secs(20), "jobs by REST end meanwhile", async || (setup.completed(0).await >= 60).then_some(())).await;

@@ -5,8 +5,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ciro::domain::kafka::Header;
-use ciro::kafka::Message;
+use ciro_domain::kafka::Header;
+use ciro_kafka::Message;
 use prost::Message as _;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! A cluster that delivers to Kafka is lost, and a cluster that was restored from its backup takes over.
 
-use ciro::kafka::Delivery;
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::Delivery;
 
 use crate::kafka_broker::Apache;
 use crate::kafka_checks::{self, Repeats};

@@ -1,7 +1,7 @@
 //! A broker that requires a login: nodes authenticate with name and password, and report when these are wrong.
 
-use ciro::kafka::Delivery;
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_kafka::Delivery;
 use serde_json::json;
 
 use crate::cluster::Cluster;
@@ -115,9 +115,9 @@ fn settings(
 }
 
 /// A job with a client address.
-fn of_a_client(fixture: &Fixture) -> ciro::kafka::Message {
+fn of_a_client(fixture: &Fixture) -> ciro_kafka::Message {
     let body = json!({"type": "noop", "payload": "", "tags": ["job-of-a-client"], "client_address": CLIENT});
     let plain = job(fixture, "job-of-a-client", 2);
     let value = Some(body.to_string().into_bytes());
-    with_headers(ciro::kafka::Message { value, ..plain }, &[("content-type", "application/json")])
+    with_headers(ciro_kafka::Message { value, ..plain }, &[("content-type", "application/json")])
 }

@@ -5,8 +5,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ciro::clock;
-use ciro::tasks::Tasks;
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;

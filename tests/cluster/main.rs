@@ -129,7 +129,7 @@ mod workers;
 
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 
 /// Calls `probe` until it returns a value.
 ///

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Node};

@@ -100,7 +100,7 @@ impl Cluster {
     /// Ends all faults, repeats the refused write with its key, and finishes.
     async fn finish_after_a_write(mut self) {
         self.heal().await;
-        let start = ciro::clock::instant();
+        let start = ciro_base::clock::instant();
         // Names are numbered: the refused write was the second one. With its key it is the same job.
         let mut refused = self.client.mark(0.1);
         refused.name = "job-00001".to_owned();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 

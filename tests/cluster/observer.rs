@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
 use crate::client::Client;

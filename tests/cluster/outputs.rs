@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ciro::domain::Digest;
+use ciro_domain::Digest;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

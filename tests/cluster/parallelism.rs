@@ -1,44 +1,43 @@
-//! Limits how many tests run at the same time: three, because a test mostly waits.
+//! Limits how many scenarios run at the same time: three, because a scenario mostly waits. Records how long each ran.
 
+use std::fs::File;
+use std::io::Write as _;
+use std::time::Instant;
+
+use ciro_base::clock;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 const SLOTS: u32 = 3;
 
 static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
 
-/// Modules and tests that run alone, because they cause constant load, check short time limits, or stop a broker that
-/// tests share.
-const ALONE: &[&str] = &[
-    "access::streams_waits_and_downloads_end_within_a_second_of_their_token",
-    "backup",
-    "chain_crash",
-    "chain_leader_kills",
-    "handover",
-    "job_history::a_hundred_thousand_ends_are_written_once",
-    "kafka_crash",
-    "kafka_fenced",
-    "kafka_outage",
-    "kafka_leader_kills",
-    "members",
-    "paused",
-    "reads",
-    "known_bugs::a_node_with_one_way_links_disturbs_no_other",
-    "slow_disks",
-    "node_kills",
-    "upgrade",
-    "workers::a_cancelled_job_is_stopped_on_its_worker",
-    "workers::a_job_is_reassigned_when_worker_and_leader_die_together",
-    "workers::the_job_of_a_killed_worker_is_reassigned_within_five_seconds",
-];
+const ALONE: &str = include_str!("alone.txt");
 
-/// Waits until this test may run.
-pub async fn enter() -> SemaphorePermit<'static> {
-    FREE.acquire_many(if alone() { SLOTS } else { 1 }).await.expect("the semaphore is never closed")
+/// A scenario's right to run. When it is dropped, the seconds since it was granted are appended to the file that
+/// `CIRO_TEST_TIMES` names.
+pub struct Permit {
+    scenario: String,
+    granted: Instant,
+    _slots: SemaphorePermit<'static>,
 }
 
-/// The test runner names each thread after its test: `module::test`.
-fn alone() -> bool {
-    let thread = std::thread::current();
-    let listed = |name: &str| ALONE.contains(&name) || name.split("::").next().is_some_and(|it| ALONE.contains(&it));
-    thread.name().is_none_or(listed)
+/// Waits until this scenario may run.
+pub async fn enter() -> Permit {
+    // The test runner names each thread after its test: `module::test`.
+    let scenario = std::thread::current().name().expect("a test's thread has a name").to_owned();
+    let is_alone = ALONE.lines().any(|line| line == scenario || scenario.split("::").next() == Some(line));
+    let slots = FREE.acquire_many(if is_alone { SLOTS } else { 1 }).await.expect("the semaphore is never closed");
+    Permit { scenario, granted: clock::instant(), _slots: slots }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let Some(path) = std::env::var_os("CIRO_TEST_TIMES") else { return };
+        let line = format!("{:.1} {}\n", self.granted.elapsed().as_secs_f64(), self.scenario);
+        let written =
+            File::options().create(true).append(true).open(path).and_then(|mut it| it.write_all(line.as_bytes()));
+        if let Err(error) = written {
+            eprintln!("CIRO_TEST_TIMES: {error}");
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use rand::Rng as _;
 use serde_json::json;
 use time::OffsetDateTime;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -1,6 +1,6 @@
 //! How fresh reads are: in sessions, by their headers, and after a node was paused.
 
-use ciro::clock;
+use ciro_base::clock;
 use futures::future::join_all;
 
 use crate::client::{Answer, Client};

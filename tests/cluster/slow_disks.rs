@@ -15,7 +15,7 @@ async fn slow_disks_delay_answers_and_revoke_no_lease() {
     let leader = cluster.leader().await;
     cluster.slow_disks(SYNC);
     let before = cluster.client.get(leader, "/status").await.expect("the node answers").body["term"].clone();
-    let start = ciro::clock::instant();
+    let start = ciro_base::clock::instant();
     let mut tickets = Vec::new();
     for node in 0..6 {
         tickets.push(cluster.client.submit(node % 3, &cluster.client.mark(3.0)).await);

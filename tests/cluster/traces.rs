@@ -1,6 +1,6 @@
 //! Traces by OTLP: from a client's request through the attempts and the command to the callback.
 
-use ciro::tasks::Tasks;
+use ciro_base::tasks::Tasks;
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ciro::backup::format;
-use ciro::clock;
-use ciro::domain::JobId;
-use ciro::domain::access::{ClientId, TokenId, TokenSecret, WorkerInvitation};
+use ciro_backup::format;
+use ciro_base::clock;
+use ciro_domain::JobId;
+use ciro_domain::access::{ClientId, TokenId, TokenSecret, WorkerInvitation};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join, join_all};
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use serde_json::{Value, json};
 
 use crate::node::Node;

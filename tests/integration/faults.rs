@@ -99,7 +99,7 @@ async fn bodies_over_the_limit_are_refused() {
 #[tokio::test]
 async fn paths_methods_and_parameters_are_checked() {
     let node = Node::start().await;
-    let worker = ciro::domain::PeerId([7; 32]);
+    let worker = ciro_domain::PeerId([7; 32]);
     let never = format!("12D3KooW{}", "z".repeat(44));
     let cases = [
         ("GET", "/nothing".to_owned(), 404, "unknown_route"),
@@ -166,7 +166,7 @@ async fn paths_methods_and_parameters_are_checked() {
 #[tokio::test]
 async fn invalid_changes_of_members_are_refused() {
     let node = Node::start().await;
-    let worker = ciro::domain::PeerId([7; 32]).to_string();
+    let worker = ciro_domain::PeerId([7; 32]).to_string();
     for (body, code, field) in [
         (json!({"address": "x"}), "invalid_field", "address"),
         (json!({}), "invalid_field", "node_id"),
@@ -203,7 +203,7 @@ async fn headers_are_checked_and_echoed() {
 #[tokio::test]
 async fn reads_at_a_future_index_are_refused_soon() {
     let node = Node::start().await;
-    let start = ciro::clock::instant();
+    let start = ciro_base::clock::instant();
     let answer = node.get("/jobs?min_index=999999999").await;
     assert_eq!((answer.status, answer.code()), (409, "index_ahead"), "{}", answer.text);
     assert!(start.elapsed() < std::time::Duration::from_secs(4), "the node waited for an index that does not exist");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use serde_json::{Value, json};
 
 use crate::node::Node;
@@ -204,7 +204,7 @@ async fn lists_are_filtered_and_paged() {
     for offset in ["%2B02:00", "+02:00"] {
         assert_eq!(count(&format!("since=2020-01-01T00:00:00{offset}&state=all")).await, 50, "{offset}");
     }
-    let nobody = ciro::domain::PeerId([7; 32]);
+    let nobody = ciro_domain::PeerId([7; 32]);
     assert_eq!(count(&format!("state=all&worker={nobody}")).await, 0);
 }
 

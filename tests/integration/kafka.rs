@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use serde_json::{Value, json};
 
 use crate::node::Node;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use reqwest::Method;
 use serde_json::Value;
 

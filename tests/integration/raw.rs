@@ -17,7 +17,7 @@ struct RawAnswer {
 
 /// Sends all parts, and reads until the node closes the connection or `limit` is over.
 async fn talk(node: &Node, parts: &[&[u8]], limit: Duration) -> RawAnswer {
-    let begun = ciro::clock::instant();
+    let begun = ciro_base::clock::instant();
     let mut stream = connect(node).await;
     for part in parts {
         if stream.write_all(part).await.is_err() {

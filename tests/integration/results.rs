@@ -5,8 +5,9 @@ use std::process::{Child, Command, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro::domain::{Digest, JobId, WorkerId};
-use ciro::{mesh, wire};
+use ciro_base::wire;
+use ciro_domain::{Digest, JobId, WorkerId};
+use ciro_mesh as mesh;
 use serde_json::json;
 
 use crate::node::Node;
@@ -84,7 +85,7 @@ async fn an_input_by_reference_waits_for_a_worker_that_fetches_it() {
     let made = node.post("/jobs", &json!({"type": "sha256", "input": input})).await;
     assert_eq!((made.status, &made.body["input"]["uri"]), (201, &json!(uri)), "{}", made.text);
     let id = made.body["id"].as_str().unwrap().to_owned();
-    let start = ciro::clock::instant();
+    let start = ciro_base::clock::instant();
     loop {
         let why = node.get(&format!("/jobs/{id}/explain")).await.body;
         if why["reason"] == "no_worker_fits" {

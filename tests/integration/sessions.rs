@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro::api::is_older_session;
+use ciro_api::is_older_session;
 use serde_json::json;
 
 use crate::node::{Answer, Node};

@@ -76,7 +76,7 @@ impl Things {
         Some(match pattern {
             "/jobs" => json!({"type": "nobody", "payload": ""}),
             "/jobs/batch" => json!([{"type": "nobody", "payload": ""}]),
-            "/workers" => json!({"id": ciro::domain::PeerId([7; 32]).to_string(), "capabilities": capabilities}),
+            "/workers" => json!({"id": ciro_domain::PeerId([7; 32]).to_string(), "capabilities": capabilities}),
             "/cluster/members" => json!({"node_id": self.node}),
             "/history/rewind" => json!({}),
             "/kafka/intake/seek" => json!({"topic": "ciro.jobs", "partition": 0, "offset": 0}),

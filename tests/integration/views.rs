@@ -96,7 +96,7 @@ async fn the_mesh_and_the_cluster_are_shown() {
     let raised = node.ask("POST", "/cluster/feature-level").send().await;
     assert_eq!((raised.status, &raised.body), (200, &json!({"feature_level": 2, "raised": true})), "{}", raised.text);
 
-    let stranger = ciro::domain::PeerId([7; 32]).to_string();
+    let stranger = ciro_domain::PeerId([7; 32]).to_string();
     let refused = node.post("/cluster/transfer-leadership", &json!({"to": stranger})).await;
     assert_eq!((refused.status, refused.code()), (409, "conflict"), "{}", refused.text);
     let refused = node.post("/cluster/transfer-leadership", &json!({"to": "me"})).await;

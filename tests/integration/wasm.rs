@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ciro::clock;
-use ciro::domain::{Digest, JobId};
-use ciro::wire::wasm::{Call, Module};
-use ciro::worker::blob_store::BlobStore;
-use ciro::worker::executor::{
+use ciro_base::clock;
+use ciro_base::wire::wasm::{Call, Module};
+use ciro_domain::{Digest, JobId};
+use ciro_worker::blob_store::BlobStore;
+use ciro_worker::executor::{
     Action, Attempt, AttemptResult, Executor, Failure, JobTypeConfig, Program, Reference, Sandbox, Workspace,
 };
-use ciro::worker::rlimits::Args;
-use ciro::worker::wasm::module_cache::ModuleCache;
+use ciro_worker::rlimits::Args;
+use ciro_worker::wasm::module_cache::ModuleCache;
 use tokio::sync::oneshot;
 
 const MEMORY: u64 = 16 << 20;

@@ -1,6 +1,6 @@
 //! Workers over HTTP: registered, listed, drained, resumed, unregistered.
 
-use ciro::domain::PeerId;
+use ciro_domain::PeerId;
 use serde_json::{Value, json};
 
 use crate::node::Node;

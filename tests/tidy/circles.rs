@@ -1,4 +1,4 @@
-//! Circles of imports between the files of one module.
+//! Circles of imports between the files of one crate.
 //!
 //! Only `use` counts. Re-exports, tests, and imports from a file's own parents do not.
 
@@ -8,10 +8,10 @@ use super::tokens::{Token, text, tokens};
 
 type ModulePath = Vec<String>;
 
-/// The files that import themselves through other files. `root`: the path that `crate` stands for.
-pub fn in_circles(root: &[String], sources: &BTreeMap<ModulePath, String>) -> Vec<String> {
+/// The files that import themselves through other files.
+pub fn in_circles(sources: &BTreeMap<ModulePath, String>) -> Vec<String> {
     let imports_of = |file: &ModulePath| -> BTreeSet<&ModulePath> {
-        let named = used_paths(&tokens(&sources[file])).into_iter().map(|path| absolute(root, file, &path));
+        let named = used_paths(&tokens(&sources[file])).into_iter().map(|path| absolute(file, &path));
         let files = named.filter_map(|path| sources.keys().filter(|known| path.starts_with(known)).max());
         files.filter(|other| !file.starts_with(other)).collect()
     };
@@ -52,9 +52,9 @@ fn used_paths(tokens: &[Token]) -> Vec<ModulePath> {
     paths
 }
 
-fn absolute(root: &[String], file: &[String], path: &[String]) -> ModulePath {
+fn absolute(file: &[String], path: &[String]) -> ModulePath {
     if path.first().is_some_and(|first| first == "crate") {
-        return [root, &path[1..]].concat();
+        return path[1..].to_vec();
     }
     let ups = path.iter().take_while(|part| *part == "super").count();
     [&file[..file.len().saturating_sub(ups)], &path[ups..]].concat()
@@ -65,7 +65,7 @@ fn a_circle_is_found_however_it_is_written() {
     let circles = |last: &str| {
         let files = [("m a", "use super::b::B;"), ("m b", "use crate::m::{c::{self, C}, Error};"), ("m c", last)];
         let files = files.map(|(path, source)| (path.split(' ').map(str::to_owned).collect(), source.to_owned()));
-        in_circles(&[], &files.into())
+        in_circles(&files.into())
     };
     for closing in ["use super::a;", "use super::{Error, a::A};", "fn f() { use crate::m::a::A; }"] {
         assert_eq!(circles(closing), ["m::a", "m::b", "m::c"], "{closing}");

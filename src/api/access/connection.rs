@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ciro_consensus::Client;
+use ciro_domain::Digest;
+use ciro_domain::access::{Caller, ClientId, Identity, Token, TokenId};
 use parking_lot::Mutex;
 use warp::http::HeaderValue;
 
 use super::need::{Need, Scope, decide};
 use super::{Options, parse_token};
-use crate::consensus::Client;
-use crate::domain::Digest;
-use crate::domain::access::{Caller, ClientId, Identity, Token, TokenId};
 
 /// How often open connections are compared with the state.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -96,8 +96,9 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::access::TokenSecret;
+
     use super::*;
-    use crate::domain::access::TokenSecret;
 
     #[test]
     fn every_request_of_a_connection_counts_with_its_own_token() {

@@ -1,8 +1,8 @@
 //! The rights that routes need, and the one decision whether a caller has them.
 
-use crate::domain::Timestamp;
-use crate::domain::access::{Access, AccessError, ClientId, Identity, Right, Rights};
-use crate::domain::job::Source;
+use ciro_domain::Timestamp;
+use ciro_domain::access::{Access, AccessError, ClientId, Identity, Right, Rights};
+use ciro_domain::job::Source;
 
 /// The right that a route needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use ciro_domain::access::{Accounts, Right, Token};
+use ciro_domain::chain::Felt;
+use ciro_domain::job::Source;
+use ciro_domain::{Job, JobSpec, State};
+use ciro_submission::{FieldError, payment};
+
 use super::Authorized;
-use crate::api::Api;
-use crate::domain::access::{Accounts, Right, Token};
-use crate::domain::chain::Felt;
-use crate::domain::job::Source;
-use crate::domain::{Job, JobSpec, State};
-use crate::submission::{FieldError, payment};
+use crate::Api;
 
 /// A caller whose token says whose money its jobs may spend.
 #[derive(Clone)]

@@ -7,9 +7,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ciro_domain::access::TokenId;
 use parking_lot::Mutex;
-
-use crate::domain::access::TokenId;
 
 /// Callers remembered. Beyond this, all are forgotten, so that memory stays limited.
 const CALLERS_MAX: usize = 100_000;
@@ -57,8 +56,9 @@ impl Rates {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     #[test]
     fn a_caller_gets_its_rate_and_one_second_in_advance() {

@@ -7,19 +7,19 @@ mod audit;
 mod fields;
 mod tokens;
 
+use ciro_domain::access::{AccessCommand, Accounts, Identity, KafkaRights, Right, Rights};
+use ciro_domain::{Command, State};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use self::fields::{DAY_SECS, account_names, accounts, accounts_schema, right_names, within};
 use super::Need;
-use crate::api::decode::{self, Int};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::domain::access::{AccessCommand, Accounts, Identity, KafkaRights, Right, Rights};
-use crate::domain::{Command, State};
+use crate::decode::{self, Int};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 const BODY_MAX: usize = 8 << 10;
 

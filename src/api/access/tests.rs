@@ -1,13 +1,14 @@
 //! Which caller may use which route: all routes with all rights.
 
+use ciro_domain::access::{AccessCommand, AccessError, Caller, ClientId, Identity, Right, TokenId};
+use ciro_domain::apply::Position;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::job::Source;
+use ciro_domain::{Command, PeerId, Record, State, Timestamp, fixtures};
+
 use super::need::{Need, Scope, decide};
 use super::{Authorized, Connection};
-use crate::api::{Limits, routes};
-use crate::domain::access::{AccessCommand, AccessError, Caller, ClientId, Identity, Right, TokenId};
-use crate::domain::apply::Position;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::job::Source;
-use crate::domain::{Command, PeerId, Record, State, Timestamp, fixtures};
+use crate::{Limits, routes};
 
 const LOCAL: Identity = Identity::Local { node: PeerId([1; 32]), user: 0 };
 

@@ -8,7 +8,7 @@ use warp::http::HeaderMap;
 use warp::http::header::AUTHORIZATION;
 
 use super::{Connection, Need, Options};
-use crate::api::problem::{Code, Problem};
+use crate::problem::{Code, Problem};
 
 /// The requests that are served over plain HTTP, beside those from this machine and those that need no right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -79,8 +79,9 @@ fn parse(text: &str) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::access::{Right, TokenId, TokenSecret};
+
     use super::*;
-    use crate::domain::access::{Right, TokenId, TokenSecret};
 
     const READ: Need = Need::Right(Right::Read);
 

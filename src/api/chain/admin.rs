@@ -3,6 +3,10 @@
 //! A change is refused if this node can see that it is a mistake: the node is configured for another contract, or has
 //! not seen the chain yet, or the chain is enabled here and needs its events.
 
+use ciro_domain::Command;
+use ciro_domain::access::Right;
+use ciro_domain::chain::{ChainCommand, Felt, SettlementTarget};
+use ciro_domain::journal::Sink;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -11,15 +15,10 @@ use super::alarms::shown;
 use super::disabled;
 use super::status::TargetBody;
 use super::summary::Summary;
-use crate::api::decode;
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, respond};
-use crate::domain::Command;
-use crate::domain::access::Right;
-use crate::domain::chain::{ChainCommand, Felt, SettlementTarget};
-use crate::domain::journal::Sink;
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, decode, respond};
 
 const BODY_MAX: usize = 4 << 10;
 

@@ -3,14 +3,15 @@
 //! `duty` is shown on the leader alone; every other alarm is shown on all nodes that can see its cause.
 //! The codes are labels in `/metrics`, and `docs/operations/monitoring.md` has a line for each (a test checks that).
 
+use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
+use ciro_chain::State;
+use ciro_domain::chain::{SettlementTarget, U256};
+use ciro_domain::sink_backlog::NEAR_PERCENT;
+use ciro_domain::state::LIMITS;
+
 use super::summary::Summary;
 use super::{amount, chain_name};
-use crate::api::json_format;
-use crate::chain::State;
-use crate::domain::chain::{SettlementTarget, U256};
-use crate::domain::sink_backlog::NEAR_PERCENT;
-use crate::domain::state::LIMITS;
-use crate::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
+use crate::json_format;
 
 pub type Alarm = SystemAlarm<Summary>;
 

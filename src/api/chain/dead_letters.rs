@@ -1,17 +1,17 @@
 //! The chain's dead letters, the parked stages of jobs that can not be settled: list, show, retry and drop them.
 
+use ciro_domain::access::Right;
+use ciro_domain::chain::{Call, ChainCommand, DeadLetter};
+use ciro_domain::{Command, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::api::pagination::{self, Page, after};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::domain::access::Right;
-use crate::domain::chain::{Call, ChainCommand, DeadLetter};
-use crate::domain::{Command, State};
+use crate::pagination::{self, Page, after};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 pub fn routes() -> Vec<Route> {
     let known = &[Code::UnknownDeadLetter];

@@ -5,20 +5,20 @@
 
 use std::collections::BTreeMap;
 
+use ciro_chain::{Event, EventKind, worker_felt};
+use ciro_domain::access::Right;
+use ciro_domain::chain::{Felt, U256};
+use ciro_domain::{JobId, State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::{amount, disabled};
-use crate::api::Api;
-use crate::api::params::{Kind, Param};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::chain::{Event, EventKind, worker_felt};
-use crate::domain::access::Right;
-use crate::domain::chain::{Felt, U256};
-use crate::domain::{JobId, State, WorkerId};
+use crate::Api;
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
 
 /// Most blocks of one answer. A request for more is refused with 400.
 pub const BLOCKS_MAX: u64 = 1_000;
@@ -158,14 +158,14 @@ fn unreachable(why: String) -> Problem {
 }
 
 #[cfg(not(feature = "chain"))]
-async fn read(_: &Api, _: &crate::chain::Handle, _: u64, _: u64, _: Option<u64>) -> Result<Response, Problem> {
+async fn read(_: &Api, _: &ciro_chain::Handle, _: u64, _: u64, _: Option<u64>) -> Result<Response, Problem> {
     Err(disabled("it can not read the contract's events"))
 }
 
 #[cfg(feature = "chain")]
 async fn read(
     api: &Api,
-    chain: &crate::chain::Handle,
+    chain: &ciro_chain::Handle,
     from: u64,
     to: u64,
     block_number: Option<u64>,
@@ -176,12 +176,12 @@ async fn read(
     let view = api.client().view();
     let names = Names::of(&view);
     let events = read.iter().map(|event| EventBody::of(event, &names)).collect();
-    crate::api::respond::json(&EventList { from, to, block_number, events })
+    crate::respond::json(&EventList { from, to, block_number, events })
 }
 
 #[cfg(feature = "chain")]
-fn problem(error: crate::chain::Error) -> Problem {
-    use crate::chain::Error;
+fn problem(error: ciro_chain::Error) -> Problem {
+    use ciro_chain::Error;
     match error {
         Error::TooMany { limit, .. } => {
             let detail = format!("there are more than {limit} events in these blocks: ask for fewer");

@@ -1,9 +1,10 @@
 //! The summary of the chain as metrics.
 
+use ciro_base::telemetry::{alarms, gauges};
+use ciro_chain as chain;
+use ciro_domain::chain::Totals;
+
 use super::summary::Summary;
-use crate::chain;
-use crate::domain::chain::Totals;
-use crate::telemetry::{alarms, gauges};
 
 impl Summary {
     pub fn gauges(&self) -> gauges::Chain {

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
+use ciro_domain::chain::{Payment, RetryItem, U256};
+use ciro_domain::{Job, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::dead_letters::ParkedBody;
-use crate::api::access::Need;
-use crate::api::jobs::read::{unknown, with_job};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::settlement::{SettlementBody, StageBody};
-use crate::api::{Api, respond};
-use crate::domain::chain::{Payment, RetryItem, U256};
-use crate::domain::{Job, State};
+use crate::access::Need;
+use crate::jobs::read::{unknown, with_job};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::settlement::{SettlementBody, StageBody};
+use crate::{Api, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -101,12 +101,12 @@ pub fn job_of(state: &State, job: &Job) -> JobOnChain {
     let ledger = state.chain();
     let settlement = ledger.settlement(job.id).map(Arc::as_ref);
     let parked = settlement.map(|settlement| settlement.parked.as_slice()).unwrap_or_default();
-    let deposit = |price: crate::domain::Price| price.0.saturating_mul(u128::from(job.spec.redundancy));
+    let deposit = |price: ciro_domain::Price| price.0.saturating_mul(u128::from(job.spec.redundancy));
     JobOnChain {
         job_id: job.id.to_string(),
         state: job.state.as_str(),
         settlement: SettlementBody::of(state, job),
-        awaits_chain: job.state == crate::domain::JobState::Pending && job.awaits_chain,
+        awaits_chain: job.state == ciro_domain::JobState::Pending && job.awaits_chain,
         id_in_contract: settlement.and_then(|settlement| settlement.chain_job).unwrap_or(U256::of(job.id)).to_string(),
         escrow: job.spec.settlement.and(job.spec.max_price).map(|price| deposit(price).to_string()),
         price: job.price().map(|price| price.to_string()),

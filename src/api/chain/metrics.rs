@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::State;
+use ciro_domain::access::Right;
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::summary::Summary;
 use super::transactions::known;
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, respond};
-use crate::domain::State;
-use crate::domain::access::Right;
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -1,5 +1,10 @@
 //! `GET /blockchain/status`: this node's connection to the chain, and the replicated state of settlement.
 
+use ciro_chain as chain;
+use ciro_domain::access::Right;
+use ciro_domain::chain::SettlementTarget;
+use ciro_domain::state::LIMITS;
+use ciro_submission::settlement::{NONE, POLICIES, confirmation_name};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -7,15 +12,10 @@ use warp::reply::Response;
 use super::alarms::Alarm;
 use super::summary::{LocalView, Summary};
 use super::{amount, chain_name};
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::chain;
-use crate::domain::access::Right;
-use crate::domain::chain::SettlementTarget;
-use crate::domain::state::LIMITS;
-use crate::submission::settlement::{NONE, POLICIES, confirmation_name};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -7,13 +7,14 @@
 //! Status, health, alarms and metrics are all made from one [`Summary`], so that they can not disagree. Unknown values
 //! are `None`, never 0.
 
-use crate::api::Context;
-use crate::chain;
-use crate::clock;
-use crate::domain::chain::{DeadLetter, ESCROW_LOW, SettlementTarget, Totals};
-use crate::domain::journal::Sink;
-use crate::domain::sink_backlog::Backlog;
-use crate::domain::{JobState, State, Timestamp};
+use ciro_base::clock;
+use ciro_chain as chain;
+use ciro_domain::chain::{DeadLetter, ESCROW_LOW, SettlementTarget, Totals};
+use ciro_domain::journal::Sink;
+use ciro_domain::sink_backlog::Backlog;
+use ciro_domain::{JobState, State, Timestamp};
+
+use crate::Context;
 
 /// This node's configuration for the chain, and its view of it.
 #[derive(Clone, Debug)]

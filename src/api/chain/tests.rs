@@ -2,6 +2,18 @@
 
 use std::time::Duration;
 
+use ciro_chain::{self as chain, ContractVersion, Event, EventKind, Options, Signer, Timing, View, worker_felt};
+use ciro_domain::apply::Position;
+use ciro_domain::chain::{
+    Block, Bounds, Call, ChainCommand, Confirmation, Felt, Item, Landed, Payment, Policy, SettlementTarget,
+    SettlementTerms, Stage, Transaction, U256,
+};
+use ciro_domain::command::{Reply, Submit};
+use ciro_domain::job::Source;
+use ciro_domain::sink_backlog::{Backlog, Limit};
+use ciro_domain::worker::Capabilities;
+use ciro_domain::{Command, Digest, JobId, PeerId, Price, Record, State, Timestamp};
+use ciro_submission::Submission;
 use serde_json::{Value, json};
 
 use super::admin::{Reset, may_reset};
@@ -11,21 +23,9 @@ use super::metrics::metrics_of;
 use super::status::status_of;
 use super::summary::{LocalView, Summary};
 use super::{amount, chain_name, dead_letters, transactions};
-use crate::api::decode;
-use crate::api::problem::Code;
-use crate::api::request::Request;
-use crate::chain::{self, ContractVersion, Event, EventKind, Options, Signer, Timing, View, worker_felt};
-use crate::domain::apply::Position;
-use crate::domain::chain::{
-    Block, Bounds, Call, ChainCommand, Confirmation, Felt, Item, Landed, Payment, Policy, SettlementTarget,
-    SettlementTerms, Stage, Transaction, U256,
-};
-use crate::domain::command::{Reply, Submit};
-use crate::domain::job::Source;
-use crate::domain::sink_backlog::{Backlog, Limit};
-use crate::domain::worker::Capabilities;
-use crate::domain::{Command, Digest, JobId, PeerId, Price, Record, State, Timestamp};
-use crate::submission::Submission;
+use crate::decode;
+use crate::problem::Code;
+use crate::request::Request;
 
 const CONTRACT: u64 = 0xc0;
 const ACCOUNT: u64 = 0xacc;
@@ -34,7 +34,7 @@ fn felt(number: u64) -> Felt {
     Felt::from(number)
 }
 
-pub(in crate::api) fn job(n: u8) -> JobId {
+pub(crate) fn job(n: u8) -> JobId {
     JobId([n; 16])
 }
 
@@ -42,13 +42,13 @@ fn target() -> SettlementTarget {
     SettlementTarget { chain_id: Felt::short(b"SN_SEPOLIA").unwrap(), contract: felt(CONTRACT), account: felt(ACCOUNT) }
 }
 
-pub(in crate::api) fn apply(state: &mut State, command: Command) -> Reply {
+pub(crate) fn apply(state: &mut State, command: Command) -> Reply {
     let position = Position { index: state.applied() + 1, term: 1 };
     let at = Timestamp(1_764_000_000_000 + position.index * 1_000);
     state.apply(position, &Record { at, commands: vec![command] }).remove(0)
 }
 
-pub(in crate::api) fn act(state: &mut State, act: ChainCommand) {
+pub(crate) fn act(state: &mut State, act: ChainCommand) {
     let reply = apply(state, Command::Chain(act));
     assert!(reply.is_ok(), "{reply:?}");
 }
@@ -74,7 +74,7 @@ fn transaction(nonce: u64, hash: u64, items: Vec<Item>) -> Box<Transaction> {
     Box::new(Transaction { nonce, hash: felt(hash), epoch: 1, lead, items, bounds })
 }
 
-pub(in crate::api) fn landed(hash: u64, confirmation: Confirmation, reverted: Option<&str>) -> Box<Landed> {
+pub(crate) fn landed(hash: u64, confirmation: Confirmation, reverted: Option<&str>) -> Box<Landed> {
     let block = (confirmation > Confirmation::Preconfirmed).then_some(Block { number: 9, hash: felt(0xb10c) });
     let reverted = reverted.map(Into::into);
     Box::new(Landed { hash: felt(hash), block, confirmation, fee: 100, reverted, ids: vec![] })
@@ -82,7 +82,7 @@ pub(in crate::api) fn landed(hash: u64, confirmation: Confirmation, reverted: Op
 
 /// Four jobs: 1 is registered (nonce 5), 2 reverted (nonce 6) and is planned again, 3 waits to be run (nonce 7, twice
 /// tried), 4 is parked.
-pub(in crate::api) fn state() -> State {
+pub(crate) fn state() -> State {
     let mut state = State::default();
     act(&mut state, ChainCommand::RaiseEpoch { target: target(), least: 1 });
     for n in 1..=4 {
@@ -133,7 +133,7 @@ fn small(number: u128) -> U256 {
     U256 { high: 0, low: number }
 }
 
-pub(in crate::api) fn own() -> LocalView {
+pub(crate) fn own() -> LocalView {
     let contract = chain::Contract {
         address: felt(CONTRACT),
         class_hash: felt(0xc1a55),
@@ -171,7 +171,7 @@ pub(in crate::api) fn own() -> LocalView {
     LocalView { view, options: options() }
 }
 
-pub(in crate::api) fn summary(own: Option<LocalView>, state: &State) -> Summary {
+pub(crate) fn summary(own: Option<LocalView>, state: &State) -> Summary {
     Summary::from_parts(own, state, state.now())
 }
 
@@ -353,7 +353,7 @@ fn what_is_parked_is_listed_shown_retried_and_dropped() {
     let again = json!(job_of(&state, state.job(job(4)).unwrap()));
     assert_eq!((&again["settlement"]["state"], &again["again"][0]["id"]), (&json!("waiting"), &json!("4")));
     let refused = apply(&mut state, Command::Chain(ChainCommand::Drop { seq: 4 })).unwrap_err();
-    assert_eq!(crate::api::Problem::from(refused).code, Code::UnknownDeadLetter);
+    assert_eq!(crate::Problem::from(refused).code, Code::UnknownDeadLetter);
 }
 
 #[test]
@@ -383,7 +383,7 @@ fn each_alarm_is_raised_by_its_cause_alone() {
         poor(&mut own, balance, allowance);
         assert_eq!(codes(&summary(Some(own), &state)), ["escrow_low"], "{balance} {allowance}");
     }
-    assert_eq!(of(|own| own.view.alarms = vec![crate::telemetry::alarms::example()]), ["duty"]);
+    assert_eq!(of(|own| own.view.alarms = vec![ciro_base::telemetry::alarms::example()]), ["duty"]);
     let with = |change: fn(&mut Summary)| {
         let mut summary = summary(Some(own()), &state);
         change(&mut summary);
@@ -405,7 +405,7 @@ fn each_alarm_is_raised_by_its_cause_alone() {
 #[test]
 fn every_alarm_is_documented_and_a_label() {
     let (_, chain) = include_str!("../../../docs/operations/monitoring.md").split_once("### Settlement").unwrap();
-    for (code, _) in <Summary as crate::telemetry::alarms::Monitored>::ALARMS {
+    for (code, _) in <Summary as ciro_base::telemetry::alarms::Monitored>::ALARMS {
         assert!(chain.contains(&format!("\n| `{code}` |")), "{code} in docs/operations/monitoring.md");
     }
     let gauges = summary(Some(own()), &state()).gauges();

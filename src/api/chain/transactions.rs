@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
+use ciro_domain::access::Right;
+use ciro_domain::chain::{ChainState, FinishedTransaction, Landed, TrackedNonce};
+use ciro_domain::{JobId, State, Timestamp};
+use ciro_submission::settlement::confirmation_name;
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::api::pagination::{self, Page, after};
-use crate::api::params::{Kind, Param};
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::domain::access::Right;
-use crate::domain::chain::{ChainState, FinishedTransaction, Landed, TrackedNonce};
-use crate::domain::{JobId, State, Timestamp};
-use crate::submission::settlement::confirmation_name;
+use crate::pagination::{self, Page, after};
+use crate::params::{Kind, Param};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 const STATES: [&str; 6] = ["prepared", "preconfirmed", "accepted_l2", "accepted_l1", "reverted", "abandoned"];
 

@@ -1,19 +1,19 @@
 //! `GET /history/check`: compares the finished jobs of this node with their rows, a part at a time.
 
+use ciro_consensus::Ends;
+use ciro_domain::Job;
+use ciro_domain::access::Right;
+use ciro_domain::ends::{EndKey, Order};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::api::jobs::ended::{CURSOR_BYTES, cursor_of, position};
-use crate::api::params::{Kind, Param};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::consensus::Ends;
-use crate::domain::Job;
-use crate::domain::access::Right;
-use crate::domain::ends::{EndKey, Order};
+use crate::jobs::ended::{CURSOR_BYTES, cursor_of, position};
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 /// Jobs that one request compares.
 const JOBS_MAX: usize = 4_000;

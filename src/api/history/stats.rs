@@ -1,19 +1,19 @@
 //! `GET /history/stats`: how many jobs ended, how long they took, and what they cost.
 
+use ciro_database::{Count, CountQuery};
+use ciro_domain::Timestamp;
+use ciro_domain::access::Right;
+use ciro_domain::ends::EndKey;
+use ciro_submission::address;
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::api::params::{Kind, Param};
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::database::{Count, CountQuery};
-use crate::domain::Timestamp;
-use crate::domain::access::Right;
-use crate::domain::ends::EndKey;
-use crate::submission::address;
+use crate::params::{Kind, Param};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 const ROWS_MAX: usize = 10_000;
 

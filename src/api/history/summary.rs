@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use crate::api::Context;
-use crate::database::{self, Cluster, Error, ErrorKind, Source, View};
-use crate::domain::sink_backlog::NEAR_PERCENT;
-use crate::domain::{State, Timestamp};
-use crate::telemetry::alarms::{self, Check, DutyAlarm, Monitored, SystemAlarm};
-use crate::telemetry::database::Gauges;
+use ciro_base::telemetry::alarms::{self, Check, DutyAlarm, Monitored, SystemAlarm};
+use ciro_base::telemetry::database::Gauges;
+use ciro_database::{self as database, Cluster, Error, ErrorKind, Source, View};
+use ciro_domain::sink_backlog::NEAR_PERCENT;
+use ciro_domain::{State, Timestamp};
+
+use crate::Context;
 
 /// Age of the oldest unwritten end from which an alarm is raised.
 const LAG_MAX_MS: u64 = 300_000;

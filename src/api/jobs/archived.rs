@@ -5,12 +5,13 @@
 //! them are read for one page. With a filter that accepts few jobs, pages are therefore short, and the cursor says
 //! where to continue.
 
+use ciro_consensus::Client;
+use ciro_domain::{JobId, JobState, State};
+
 use super::body::JobBody;
 use super::filter::Filter;
-use crate::api::pagination::Page;
-use crate::api::problem::Problem;
-use crate::consensus::Client;
-use crate::domain::{JobId, JobState, State};
+use crate::pagination::Page;
+use crate::problem::Problem;
 
 /// Archived jobs read for one page.
 const READS_MAX: usize = 2_000;

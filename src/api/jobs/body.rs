@@ -1,20 +1,19 @@
 //! Jobs as clients see them.
 
+use ciro_base::soft_state::Progress;
+use ciro_domain::archive::Archived;
+use ciro_domain::job::{Cause, Job, Outcome, Requirements, Retry, Source, Transition};
+use ciro_domain::{State, WorkerId};
+use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::callback::CallbackBody;
 use super::error_body::ErrorBody;
 use super::runs::RunBody;
-use crate::api::award::WeightsBody;
-use crate::api::json_format;
-use crate::api::problem;
-use crate::api::settlement::SettlementBody;
-use crate::domain::archive::Archived;
-use crate::domain::job::{Cause, Job, Outcome, Requirements, Retry, Source, Transition};
-use crate::domain::{State, WorkerId};
-use crate::soft_state::Progress;
-use crate::submission::escalation::EscalationBody;
+use crate::award::WeightsBody;
+use crate::settlement::SettlementBody;
+use crate::{json_format, problem};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Job)]
@@ -170,7 +169,7 @@ pub fn worker_of(job: &Job) -> Option<WorkerId> {
 impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
         let run = Run::of(job);
-        let pending = job.state == crate::domain::JobState::Pending;
+        let pending = job.state == ciro_domain::JobState::Pending;
         Self {
             id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
@@ -292,7 +291,7 @@ pub struct JobStatus {
 
 impl JobStatus {
     pub fn of(state: &State, job: &Job, said: Option<Progress>) -> Self {
-        use crate::domain::JobState::{Assigned, Completed, Pending, Running};
+        use ciro_domain::JobState::{Assigned, Completed, Pending, Running};
         let body = JobBody::of(state, job);
         Self {
             id: body.id,

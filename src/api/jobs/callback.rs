@@ -12,9 +12,10 @@ use utoipa::ToSchema;
 
 pub use ask_leader::{QUESTIONS_MAX, answer};
 
-use crate::api::{Api, json_format};
-use crate::domain::Job;
-use crate::domain::callback::CallbackOutcome;
+use ciro_domain::Job;
+use ciro_domain::callback::CallbackOutcome;
+
+use crate::{Api, json_format};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Callback)]

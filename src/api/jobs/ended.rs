@@ -7,17 +7,18 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use ciro_consensus::{Client, Ends};
+use ciro_database::{Connection, JobQuery};
+use ciro_domain::archive::Archived;
+use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::{JobId, State, Timestamp};
+
 use super::body::{JobBody, JobList};
 use super::filter::Filter;
-use crate::api::pagination::{Page, after};
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::{Api, history};
-use crate::consensus::{Client, Ends};
-use crate::database::{Connection, JobQuery};
-use crate::domain::archive::Archived;
-use crate::domain::ends::{EndKey, Order};
-use crate::domain::{JobId, State, Timestamp};
+use crate::pagination::{Page, after};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::{Api, history};
 
 pub const CURSOR_BYTES: usize = 24;
 

@@ -11,7 +11,7 @@ pub struct ErrorBody {
 }
 
 impl ErrorBody {
-    pub fn of(error: &crate::domain::job::JobError) -> Self {
+    pub fn of(error: &ciro_domain::job::JobError) -> Self {
         Self { code: error.code.clone(), detail: error.detail.clone() }
     }
 }

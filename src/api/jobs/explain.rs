@@ -6,7 +6,7 @@
 //! does not know.
 //!
 //! The work is bounded. At most [`WORKERS_MAX`](candidates::WORKERS_MAX) workers are described one by one. The position
-//! in the queue is exact up to [`EXACT`](crate::domain::queue_position::EXACT), and a lower bound beyond it. The answer
+//! in the queue is exact up to [`EXACT`](ciro_domain::queue_position::EXACT), and a lower bound beyond it. The answer
 //! says what it left out. Only a [`JobView`] is taken under the state's lock, so the state is not copied for an answer.
 
 mod ask_leader;
@@ -29,20 +29,20 @@ pub use ask_leader::{ExplainService, other_leader};
 use attempts::AttemptBody;
 use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};
+use ciro_base::clock;
+use ciro_domain::queue_position::QueuePosition;
+use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
+use ciro_submission::named_module;
 use relaxations::ChangeBody;
 
 use super::body::TransitionBody;
 use super::error_body::ErrorBody;
 use super::read::unknown;
 use super::runs::{RunBody, progress};
-use crate::api::award::AwardBody;
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::{Api, Context, json_format, respond};
-use crate::clock;
-use crate::domain::queue_position::QueuePosition;
-use crate::domain::{Digest, Job, JobId, JobState, State, Timestamp};
-use crate::submission::named_module;
+use crate::award::AwardBody;
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::{Api, Context, json_format, respond};
 
 #[derive(Serialize, ToSchema)]
 pub struct Explanation {
@@ -111,7 +111,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 
 /// The explanation as this node knows it.
 fn here(context: &Context, id: JobId) -> Result<Explanation, Problem> {
-    let chain = context.chain.as_ref().map(crate::chain::Handle::view);
+    let chain = context.chain.as_ref().map(ciro_chain::Handle::view);
     let now = clock::now();
     let look = |state: &State| JobView::of(state, chain.as_ref(), id, now);
     let glance = match context.client.read(look) {
@@ -140,7 +140,7 @@ struct JobView {
 
 impl JobView {
     /// `now` is this node's clock, because the state's time stands still while nothing is written.
-    fn of(state: &State, chain: Option<&crate::chain::View>, id: JobId, now: Timestamp) -> Option<Self> {
+    fn of(state: &State, chain: Option<&ciro_chain::View>, id: JobId, now: Timestamp) -> Option<Self> {
         let job = Arc::clone(state.job(id)?);
         let now = now.max(state.now());
         let pending = job.state == JobState::Pending;

@@ -2,18 +2,19 @@
 
 use std::ops::Range;
 
+use ciro_base::clock;
+use ciro_database::JobQuery;
+use ciro_domain::access::ClientId;
+use ciro_domain::archive::FINAL;
+use ciro_domain::ends::EndKey;
+use ciro_domain::job::Source;
+use ciro_domain::{Job, JobState, Timestamp, WorkerId};
+use ciro_submission::address;
+
 use super::body::worker_of;
-use crate::api::access::Scope;
-use crate::api::json_format;
-use crate::api::request::Request;
-use crate::clock;
-use crate::database::JobQuery;
-use crate::domain::access::ClientId;
-use crate::domain::archive::FINAL;
-use crate::domain::ends::EndKey;
-use crate::domain::job::Source;
-use crate::domain::{Job, JobState, Timestamp, WorkerId};
-use crate::submission::address;
+use crate::access::Scope;
+use crate::json_format;
+use crate::request::Request;
 
 pub(super) struct Filter {
     /// The jobs that the caller may see.
@@ -109,9 +110,10 @@ fn runs_on(job: &Job, worker: WorkerId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::access::ClientId;
+    use ciro_domain::{JobId, PeerId, fixtures};
+
     use super::*;
-    use crate::domain::access::ClientId;
-    use crate::domain::{JobId, PeerId, fixtures};
 
     #[test]
     fn a_list_has_only_the_jobs_of_the_caller() {

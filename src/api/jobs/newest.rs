@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use ciro_domain::{Job, State};
+
 use super::body::JobBody;
 use super::filter::Filter;
-use crate::api::pagination::Page;
-use crate::domain::{Job, State};
+use crate::pagination::Page;
 
 /// A job's position in the list. Jobs of the same log entry have the same index and differ in the last bytes of their
 /// ids.

@@ -11,6 +11,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ciro_domain::job::Outcome;
+use ciro_domain::run::Run;
+use ciro_domain::{Digest, Job, WorkerId};
+use ciro_mesh::{self as mesh, fetch};
 use futures::{StreamExt, stream};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -20,13 +24,9 @@ use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;
 
 use super::read::{final_outcome, read_job};
-use crate::api::Api;
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::domain::job::Outcome;
-use crate::domain::run::Run;
-use crate::domain::{Digest, Job, WorkerId};
-use crate::mesh::{self, fetch};
+use crate::Api;
+use crate::problem::{Code, Problem};
+use crate::request::Request;
 
 /// Parts that are requested ahead of the next one.
 const AHEAD: usize = 2;

@@ -3,13 +3,13 @@
 //! Progress is not replicated: every node receives it with the worker's heartbeats and does not store it. Only the
 //! progress of the current attempt is shown.
 
+use ciro_base::soft_state::{Heartbeats, Progress};
+use ciro_domain::run::Run;
+use ciro_domain::{Job, JobId};
 use serde::Serialize;
 
-use crate::api::access::Scope;
-use crate::api::{Api, json_format};
-use crate::domain::run::Run;
-use crate::domain::{Job, JobId};
-use crate::soft_state::{Heartbeats, Progress};
+use crate::access::Scope;
+use crate::{Api, json_format};
 
 /// The latest report of the worker that has the current attempt. With several runs, the newest report that contains any
 /// progress.

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_consensus as consensus;
+use ciro_domain::job::{Outcome, Source};
+use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
 use super::body::{JobBody, JobEvents, JobList, JobStatus, ResultBody, TransitionBody};
 use super::filter::Filter;
 use super::{archived, ended, newest, progress};
-use crate::api::consistency::{self, ReadAt};
-use crate::api::pagination::{Page, after};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::{Api, history, respond};
-use crate::consensus;
-use crate::domain::job::{Outcome, Source};
-use crate::domain::{Job, JobId, State};
+use crate::consistency::{self, ReadAt};
+use crate::pagination::{Page, after};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::{Api, history, respond};
 
 /// How long `wait=terminal` waits by default, in seconds.
 const WAIT_DEFAULT: u64 = 30;

@@ -7,22 +7,22 @@
 //!
 //! Deliberately absent: a proof that the log contains the job. Only a node can confirm that.
 
+use ciro_domain::job::Outcome;
+use ciro_domain::run::Run;
+use ciro_domain::{Job, State};
+use ciro_mesh::Identity;
+use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::read::{final_outcome, read_job};
-use crate::api::award::{AwardBody, WeightsBody};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::settlement::ReceiptSettlement;
-use crate::api::{Api, json_format, respond};
-use crate::domain::job::Outcome;
-use crate::domain::run::Run;
-use crate::domain::{Job, State};
-use crate::mesh::Identity;
-use crate::submission::escalation::EscalationBody;
+use crate::award::{AwardBody, WeightsBody};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::settlement::ReceiptSettlement;
+use crate::{Api, json_format, respond};
 
 /// Incremented with every change of a receipt's contents.
 pub const FORMAT: u32 = 3;

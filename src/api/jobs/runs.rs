@@ -1,12 +1,12 @@
 //! The parallel runs of one job, as clients see them.
 
+use ciro_domain::Job;
+use ciro_domain::run::{Run, Vote};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::error_body::ErrorBody;
-use crate::api::json_format;
-use crate::domain::Job;
-use crate::domain::run::{Run, Vote};
+use crate::json_format;
 
 /// One of the runs of a job with redundancy.
 #[derive(Serialize, ToSchema)]

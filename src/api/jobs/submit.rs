@@ -1,23 +1,22 @@
 //! Writes to jobs.
 
 use bytes::Bytes;
+use ciro_base::{clock, telemetry};
+use ciro_consensus::Client;
+use ciro_domain::access::{ClientId, Identity, Right};
+use ciro_domain::command::{Rejection, Reply, Submit};
+use ciro_domain::job::Source;
+use ciro_domain::{Applied, Command, JobId, State, Timestamp};
+use ciro_submission::{FieldError, Submission, SubmissionLimits, ValidSubmission};
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
 use super::body::{BatchBody, ItemBody, JobBody};
 use super::read::{newest_source_of, read_job, unknown};
-use crate::api::access::{Authorized, Payer};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::{Request, media_type};
-use crate::api::{Api, Limits, decode, respond};
-use crate::clock;
-use crate::consensus::Client;
-use crate::domain::access::{ClientId, Identity, Right};
-use crate::domain::command::{Rejection, Reply, Submit};
-use crate::domain::job::Source;
-use crate::domain::{Applied, Command, JobId, State, Timestamp};
-use crate::submission::{FieldError, Submission, SubmissionLimits, ValidSubmission};
-use crate::telemetry;
+use crate::access::{Authorized, Payer};
+use crate::problem::{Code, Problem};
+use crate::request::{Request, media_type};
+use crate::{Api, Limits, decode, respond};
 
 /// Larger bodies are parsed on a blocking thread, so that they do not delay other requests.
 const PARSE_INLINE: usize = 64 << 10;
@@ -85,7 +84,7 @@ struct Conditions {
 
 impl Conditions {
     fn of(api: &Api, caller: &Authorized) -> Self {
-        let min_payment = api.context.chain.as_ref().and_then(crate::chain::Handle::min_payment);
+        let min_payment = api.context.chain.as_ref().and_then(ciro_chain::Handle::min_payment);
         let (now, log_lead_ms) = api.client().real_time();
         Self { now, log_lead_ms, min_payment, payer: Payer::of(api, caller) }
     }

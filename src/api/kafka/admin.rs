@@ -3,20 +3,20 @@
 //! A change is refused if this node can see that it is a mistake: the offset does not exist, the node is not connected
 //! to that cluster, or Kafka is enabled here.
 
+use ciro_domain::Command;
+use ciro_domain::access::Right;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::Partition;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::summary::Summary;
-use crate::api::decode::{self, Int};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, respond};
-use crate::domain::Command;
-use crate::domain::access::Right;
-use crate::domain::journal::Sink;
-use crate::domain::kafka::Partition;
+use crate::decode::{self, Int};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, respond};
 
 const BODY_MAX: usize = 4 << 10;
 

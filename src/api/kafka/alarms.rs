@@ -3,10 +3,11 @@
 //! `duty` is shown on the leader alone; every other alarm is shown on all nodes that can see its cause.
 //! The codes are labels in `/metrics`, and `docs/operations/monitoring.md` has a line for each (a test checks that).
 
+use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
+use ciro_domain::sink_backlog::NEAR_PERCENT;
+use ciro_domain::state::LIMITS;
+
 use super::summary::Summary;
-use crate::domain::sink_backlog::NEAR_PERCENT;
-use crate::domain::state::LIMITS;
-use crate::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
 
 /// Age of the oldest undelivered event from which an alarm is raised. A change of leader, a broker's restart and
 /// differing clocks delay events by seconds.

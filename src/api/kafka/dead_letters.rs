@@ -1,19 +1,19 @@
 //! Kafka's dead letters, the records that could not become jobs: list, show, replay and drop them.
 
+use ciro_domain::access::Right;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::{Header, QueuedDeadLetter};
+use ciro_domain::{Command, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::api::pagination::{self, Page, after};
-use crate::api::params::{Kind, Param};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::domain::access::Right;
-use crate::domain::journal::Sink;
-use crate::domain::kafka::{Header, QueuedDeadLetter};
-use crate::domain::{Command, State};
+use crate::pagination::{self, Page, after};
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 /// Longest code and topic that a filter takes. No code in the log is longer, and no topic of Kafka.
 const CODE_MAX: usize = 256;
@@ -162,7 +162,7 @@ impl DeadLetter {
             attempts: letter.attempts,
             replaying: dead.replay.is_some(),
             published,
-            timestamp: letter.timestamp_ms.map(|ms| json_format::time(crate::domain::Timestamp(ms))),
+            timestamp: letter.timestamp_ms.map(|ms| json_format::time(ciro_domain::Timestamp(ms))),
             key_size: letter.key.as_ref().map(|key| size(key)),
             value_size: value_size.or((letter.left_out > 0).then_some(letter.left_out)),
             header_count: letter.headers.len() as u64,

@@ -1,8 +1,8 @@
 //! The summary of Kafka as metrics.
 
-use crate::domain::state::LIMITS;
-use crate::telemetry::alarms::{self};
-use crate::telemetry::gauges;
+use ciro_base::telemetry::alarms::{self};
+use ciro_base::telemetry::gauges;
+use ciro_domain::state::LIMITS;
 
 use super::summary::{Reading, Summary};
 

@@ -8,15 +8,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::journal::Sink;
-use crate::domain::kafka::{Intake, OutputTopic, Partition};
-use crate::domain::sink_backlog::Backlog;
-use crate::domain::{State, Timestamp};
-use crate::kafka::{self, Topics};
-use crate::telemetry::alarms::DutyAlarm;
-use crate::telemetry::topic_rates::Traffic;
+use ciro_base::telemetry::alarms::DutyAlarm;
+use ciro_base::telemetry::topic_rates::Traffic;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::{Intake, OutputTopic, Partition};
+use ciro_domain::sink_backlog::Backlog;
+use ciro_domain::{State, Timestamp};
+use ciro_kafka::{self as kafka, Topics};
 
-use crate::api::Context;
+use crate::Context;
 
 /// This node's connection to Kafka, and how it is configured.
 #[derive(Clone, Debug)]

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use ciro_base::telemetry::alarms::{AlarmKind, Monitored as _, example};
+use ciro_domain::apply::Position;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::{DeadLetter, Header, Ingest, IntakeItem, Item, Partition};
+use ciro_domain::sink_backlog::{Backlog, Limit};
+use ciro_domain::{Command, Record, State, Timestamp};
+use ciro_kafka::{Start, Topics};
 use serde_json::{Value, json};
 use utoipa::PartialSchema as _;
 
 use super::summary::{LocalView, Summary};
 use super::{admin, dead_letters, stats_of, status_of};
-use crate::api::problem::Code;
-use crate::api::request::Request;
-use crate::domain::apply::Position;
-use crate::domain::journal::Sink;
-use crate::domain::kafka::{DeadLetter, Header, Ingest, IntakeItem, Item, Partition};
-use crate::domain::sink_backlog::{Backlog, Limit};
-use crate::domain::{Command, Record, State, Timestamp};
-use crate::kafka::{Start, Topics};
-use crate::telemetry::alarms::{AlarmKind, Monitored as _, example};
+use crate::problem::Code;
+use crate::request::Request;
 
 fn partition(number: u32) -> Partition {
     Partition { topic: "ciro.jobs".into(), number }
@@ -277,7 +277,7 @@ fn every_alarm_and_every_reason_of_a_letter_is_documented() {
     }
     let errors = include_str!("../../../docs/reference/errors.md");
     let (_, letters) = errors.split_once("## Kafka dead letters").unwrap();
-    for code in crate::submission::code::ALL {
+    for code in ciro_submission::code::ALL {
         assert!(letters.contains(&format!("`{code}`")), "{code} in docs/reference/errors.md");
     }
 }

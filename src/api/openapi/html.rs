@@ -8,7 +8,7 @@ use super::super::problem::Code;
 use super::super::request::BodySpec;
 use super::super::route::Route;
 use super::{codes, fields, tag};
-use crate::api::access::Need;
+use crate::access::Need;
 
 /// Explains the rights at the ends of the lines.
 const RIGHTS: &str = "<p>A cluster can require tokens, in the header <code>Authorization: Bearer …</code>. The end of \

@@ -3,11 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use ciro_domain::Digest;
 use warp::http::{HeaderValue, header};
 use warp::reply::Response;
 
-use crate::api::respond;
-use crate::domain::Digest;
+use crate::respond;
 
 pub const HTML: &str = "text/html; charset=utf-8";
 

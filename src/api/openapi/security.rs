@@ -1,10 +1,10 @@
 //! Tokens and rights in the specification.
 
+use ciro_domain::access::Right;
 use serde_json::{Value, json};
 
-use crate::api::access::Need;
-use crate::api::problem::Code;
-use crate::domain::access::Right;
+use crate::access::Need;
+use crate::problem::Code;
 
 /// The one way to show a token.
 pub fn schemes() -> Value {
@@ -42,12 +42,12 @@ pub fn codes(need: Need) -> Vec<Code> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Limits;
-    use crate::api::openapi::document_of;
+    use crate::Limits;
+    use crate::openapi::document_of;
 
     #[test]
     fn operations_name_their_right_and_its_problems() {
-        let document = document_of(&crate::api::routes(&Limits::default()), "1.2.3", &Limits::default());
+        let document = document_of(&crate::routes(&Limits::default()), "1.2.3", &Limits::default());
         let (optional, required) = (json!([{}, {"token": []}]), json!([{"token": []}]));
         for (method, path, right, security) in [
             ("get", "/health", "open", json!([])),

@@ -96,8 +96,9 @@ fn read(file: &Path) -> Result<Arc<dyn ClientCertVerifier>, PairError> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::egress::test_server::Authority;
+
     use super::*;
-    use crate::egress::test_server::Authority;
 
     #[test]
     fn a_file_that_can_not_be_used_is_reported_and_changes_nothing() {

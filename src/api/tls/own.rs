@@ -6,12 +6,12 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use ciro_base::{egress, files};
+use ciro_domain::Timestamp;
+use ciro_mesh::Identity;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use super::pair::{Files, Pair, PairError};
-use crate::domain::Timestamp;
-use crate::mesh::Identity;
-use crate::{egress, files};
 
 /// Names of the files in the data directory.
 const CERTIFICATE_FILE: &str = "tls.crt";

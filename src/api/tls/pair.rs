@@ -5,14 +5,13 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ciro_domain::Timestamp;
+use ciro_submission::json_format::time;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{self, ServerConfig};
 use x509_parser::time::ASN1Time;
-
-use crate::domain::Timestamp;
-use crate::submission::json_format::time;
 
 /// Largest part of a file that is read, in bytes.
 const FILE_MAX: u64 = 1 << 20;

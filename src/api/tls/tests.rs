@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use ciro_base::egress;
 use rcgen::{CertificateParams, KeyPair};
 
 use super::*;
-use crate::egress;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 

@@ -3,11 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ciro_domain::worker::WorkerState;
+use ciro_domain::{Digest, State, Worker};
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::domain::worker::WorkerState;
-use crate::domain::{Digest, State, Worker};
 
 /// Maximum number of regions in an answer. Those with most workers are kept.
 const REGIONS_MAX: usize = 1_000;
@@ -75,10 +74,11 @@ pub fn sort_key(worker: &Worker, by_region: bool) -> [u8; SORT_KEY_BYTES] {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::worker::{Capabilities, Liveness, Location};
+    use ciro_domain::{Command, PeerId, Record, Timestamp};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::worker::{Capabilities, Liveness, Location};
-    use crate::domain::{Command, PeerId, Record, Timestamp};
 
     fn crowd(regions: &[&str]) -> State {
         let register = |(key, region): (u8, &&str)| Command::RegisterWorker {

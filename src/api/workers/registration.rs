@@ -1,14 +1,14 @@
 //! What a worker declares about itself, and its validation.
 
+use ciro_domain::worker::{Capabilities, Location, Tee};
+use ciro_domain::{Command, WorkerId};
+use ciro_submission::{ErrorKind, FieldError, NAME, integer, invalid, names, names_schema, number, small};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use crate::api::decode::{self, Int};
-use crate::api::json_format;
-use crate::api::params::{Kind, PEER_ID, Param};
-use crate::domain::worker::{Capabilities, Location, Tee};
-use crate::domain::{Command, WorkerId};
-use crate::submission::{ErrorKind, FieldError, NAME, integer, invalid, names, names_schema, number, small};
+use crate::decode::{self, Int};
+use crate::json_format;
+use crate::params::{Kind, PEER_ID, Param};
 
 /// The properties that a worker declares.
 #[derive(Deserialize, ToSchema)]
@@ -187,15 +187,16 @@ fn job_types_schema() -> utoipa::openapi::schema::Array {
 
 fn peer_id_schema() -> utoipa::openapi::schema::Object {
     use utoipa::openapi::schema::{ObjectBuilder, Type};
-    let example = crate::domain::PeerId([7; 32]).to_string();
+    let example = ciro_domain::PeerId([7; 32]).to_string();
     ObjectBuilder::new().schema_type(Type::String).pattern(Some(PEER_ID)).examples([example]).build()
 }
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::api::problem::Problem;
-    use crate::domain::PeerId;
+    use crate::problem::Problem;
 
     fn check(fields: &str) -> Result<Command, Problem> {
         let id = PeerId([7; 32]);

@@ -1,21 +1,21 @@
 //! A stored backup of the first feature level, which must remain readable for ever.
 //!
 //! `formats/level1.ciro-backup` has a pending job, a finished job, and an archived job. `UPDATE_GOLDENFILES=1 cargo
-//! test formats` writes it again; see [`crate::domain::feature_level`] for when to do so.
+//! test formats` writes it again; see [`ciro_domain::feature_level`] for when to do so.
 
 use std::path::Path;
 
+use ciro_consensus::testing::cluster::{Cluster, LIMIT, job, submission};
+use ciro_domain::archive::Retain;
+use ciro_domain::feature_level::FIRST;
+use ciro_domain::{Command, JobState, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::header::Header;
-use crate::backup::read::read;
-use crate::backup::write::{self, WriteLimits};
-use crate::consensus::tests::cluster::{Cluster, LIMIT, job, submission};
-use crate::domain::archive::Retain;
-use crate::domain::feature_level::FIRST;
-use crate::domain::{Command, JobState, Timestamp};
+use crate::header::Header;
+use crate::read::read;
+use crate::write::{self, WriteLimits};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/formats/level1.ciro-backup");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/formats/level1.ciro-backup");
 
 /// Writes the sample if requested. Only a running node has archive segments.
 async fn update() {

@@ -1,10 +1,11 @@
 //! Compares the calldata of every function with the contract's interface, felt by felt.
 
+use ciro_domain::PeerId;
+use ciro_domain::job::JobState;
+use ciro_domain::time::Timestamp;
+
 use super::*;
-use crate::chain::fixtures;
-use crate::domain::PeerId;
-use crate::domain::job::JobState;
-use crate::domain::time::Timestamp;
+use crate::testing::sample_job;
 
 const CONTRACT: u64 = 0xc0;
 
@@ -22,7 +23,7 @@ fn id() -> JobId {
 const ID: &str = "0x18f00000000700080000000000000ff";
 
 fn job() -> Job {
-    fixtures::job(id())
+    sample_job(id())
 }
 
 fn felts(call: &Call) -> Vec<String> {

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ciro_domain::chain::{Bounds, Call, Felt};
 use starknet_accounts::{Account, ExecutionEncoding, PreparedExecutionV3, SingleOwnerAccount};
 use starknet_core::crypto::{EcdsaSignError, Signature};
 use starknet_core::types::Felt as Theirs;
@@ -12,9 +13,8 @@ use starknet_signers::{Signer, SignerInteractivityContext, SigningKey, Verifying
 
 use super::Provider;
 use super::convert::{call, from_starknet, to_starknet};
-use crate::chain::calls::combined;
-use crate::chain::{Error, Handle};
-use crate::domain::chain::{Bounds, Call, Felt};
+use crate::calls::combined;
+use crate::{Error, Handle};
 
 /// The order of the curve, big-endian. A private key is smaller.
 const ORDER: [u8; 32] = {

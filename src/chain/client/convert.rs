@@ -1,8 +1,7 @@
 //! Conversion between our types and those of the `starknet` crate.
 
+use ciro_domain::chain::{Call, Felt};
 use starknet_core::types::{Call as StarknetCall, Felt as StarknetFelt};
-
-use crate::domain::chain::{Call, Felt};
 
 pub(super) fn to_starknet(felt: Felt) -> StarknetFelt {
     StarknetFelt::from_bytes_be(&felt.to_bytes())

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::chain::{Call, Felt, U256};
 use serde_json::Value;
 use starknet_accounts::{Account as _, AccountError, AccountFactory, AccountFactoryError, OpenZeppelinAccountFactory};
 use starknet_core::types::contract::SierraClass;
@@ -17,10 +19,7 @@ use starknet_providers::{Provider as _, ProviderError};
 
 use super::convert::{from_starknet, to_starknet};
 use super::{NOW, errors, keys};
-use crate::chain::selectors;
-use crate::chain::{Error, EstimateError, Handle, SendError, calls, fees};
-use crate::clock;
-use crate::domain::chain::{Call, Felt, U256};
+use crate::{Error, EstimateError, Handle, SendError, calls, fees, selectors};
 
 /// Class hashes of the artifacts, by name.
 const CLASSES: &str = include_str!("../../../contracts/artifacts/classes.json");

@@ -1,12 +1,12 @@
 //! Converts errors of the `starknet` crate and of nodes into [`Error`].
 
+use ciro_domain::chain::REASON_MAX;
 use starknet_core::types::{ContractExecutionError, StarknetError};
 use starknet_providers::ProviderError;
 use starknet_providers::jsonrpc::{JsonRpcClientError, JsonRpcError};
 
 use super::transport::Fault;
-use crate::chain::{Error, EstimateError, RejectedTransaction, RejectionKind, SendError};
-use crate::domain::chain::REASON_MAX;
+use crate::{Error, EstimateError, RejectedTransaction, RejectionKind, SendError};
 
 /// The maximum length of a word that serves as an error code.
 const WORD_MAX: usize = 40;
@@ -191,7 +191,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 
 /// The contract's own message in a node's answer, in lower case: the last quoted part that is not in [`FRAMES`].
 /// Numbers are no message: some nodes repeat the message as a list of felts.
-pub(crate) fn revert_code(text: &str) -> String {
+pub fn revert_code(text: &str) -> String {
     let is_number =
         |word: &str| word.strip_prefix("0x").is_some_and(|hex| hex.bytes().all(|it| it.is_ascii_hexdigit()));
     let last = || quoted(text).filter(|word| !FRAMES.contains(word) && !is_number(word)).last().map(str::to_owned);

@@ -14,9 +14,9 @@ use starknet_signers::SigningKey;
 
 pub use super::account::Key;
 use super::convert::{from_starknet, to_starknet};
-use crate::chain::{Error, Password, Signer};
-use crate::domain::chain::Felt;
-use crate::operator_files;
+use crate::{Error, Password, Signer};
+use ciro_base::operator_files;
+use ciro_domain::chain::Felt;
 
 /// The maximum size of a keystore, in bytes.
 const KEYSTORE_MAX: u64 = 64 << 10;
@@ -252,7 +252,7 @@ fn read_small(path: &Path, most: u64, what: &str) -> Result<String, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chain::Secret;
+    use crate::Secret;
 
     const SECRET: &str = "0x139fe4d6f02e666e86a6f58e65060f115cd3c185bd9e98bd829636931458f79";
     const PUBLIC: &str = "0x2c5dbad71c92a45cc4b40573ae661f8147869a91d57b8d9b8f48c8af7f83159";

@@ -5,15 +5,15 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::chain::{Block, Felt};
 use starknet_core::types::{BlockId, StarknetError};
 use starknet_providers::{Provider as _, ProviderError};
 use tracing::{info, warn};
 
 use super::convert::{from_starknet, to_starknet};
 use super::errors;
-use crate::chain::{Account, Contract, ContractVersion, Error, GasPrices, Handle, State, View};
-use crate::clock;
-use crate::domain::chain::{Block, Felt};
+use crate::{Account, Contract, ContractVersion, Error, GasPrices, Handle, State, View};
 
 /// The minimum interval between checks of contract and account. They are also skipped while there is no new block.
 const DETAILS_EVERY: Duration = Duration::from_secs(2);

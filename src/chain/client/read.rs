@@ -1,16 +1,16 @@
 //! Read requests to the contract and its payment token.
 
+use ciro_domain::WorkerId;
+use ciro_domain::chain::{Felt, U256};
 use starknet_core::types::{FunctionCall, StarknetError};
 use starknet_providers::{Provider as _, ProviderError};
 
 use super::NOW;
 use super::convert::{all_from_starknet, from_starknet, to_starknet};
 use super::errors;
-use crate::chain::decode::{Details, Reader, Spec};
-use crate::chain::selectors::{self, Name};
-use crate::chain::{ContractVersion, Error, Handle, Token};
-use crate::domain::WorkerId;
-use crate::domain::chain::{Felt, U256};
+use crate::decode::{Details, Reader, Spec};
+use crate::selectors::{self, Name};
+use crate::{ContractVersion, Error, Handle, Token};
 
 /// The maximum number of jobs in one request.
 const DETAILS_MAX: usize = 100;
@@ -86,7 +86,7 @@ impl Handle {
     ///
     /// [`Error::Down`] and the like.
     pub async fn payee_of(&self, worker: WorkerId) -> Result<Felt, Error> {
-        self.ask(selectors::GET_WORKER_ADDRESS, &[crate::chain::worker_felt(worker)], |felts| felts.felt()).await
+        self.ask(selectors::GET_WORKER_ADDRESS, &[crate::worker_felt(worker)], |felts| felts.felt()).await
     }
 
     /// The amount that coordinators may still charge a client.

@@ -1,5 +1,7 @@
 //! The outcome of transactions, and the contract's events.
 
+use ciro_domain::JobId;
+use ciro_domain::chain::{Block, Confirmation, Felt, Landed, Stage, Transaction, U256};
 use starknet_core::types::{
     BlockId, BlockTag, EmittedEvent, EventFilter, ExecutionResult, Felt as Theirs, InvokeTransactionReceipt,
     ReceiptBlock, StarknetError, TransactionFinalityStatus, TransactionReceipt, TransactionReceiptWithBlockInfo,
@@ -8,10 +10,8 @@ use starknet_providers::{Provider as _, ProviderError};
 
 use super::convert::{all_from_starknet, from_starknet, to_starknet};
 use super::errors;
-use crate::chain::events::{self, Event, EventKind};
-use crate::chain::{Error, Handle};
-use crate::domain::JobId;
-use crate::domain::chain::{Block, Confirmation, Felt, Landed, Stage, Transaction, U256};
+use crate::events::{self, Event, EventKind};
+use crate::{Error, Handle};
 
 /// Events per page. Constant for all pages of a request, because nodes count pages and not events.
 const PAGE: u64 = 256;

@@ -1,13 +1,13 @@
 //! Creates, estimates and sends transactions.
 
+use ciro_domain::chain::{Bounds, Call, Item, Transaction};
 use starknet_core::types::{BroadcastedInvokeTransactionV3, BroadcastedTransaction, FeeEstimate};
 use starknet_providers::Provider as _;
 
 use super::account::prepared;
 use super::convert::{from_starknet, to_starknet};
 use super::{NOW, errors};
-use crate::chain::{Error, Estimate, EstimateError, Handle, RejectionKind, SendError, fees};
-use crate::domain::chain::{Bounds, Call, Item, Transaction};
+use crate::{Error, Estimate, EstimateError, Handle, RejectionKind, SendError, fees};
 
 impl Handle {
     /// Creates a transaction. Its hash is computed here from what is signed, without a request.

@@ -3,10 +3,7 @@
 //! The node is starknet-devnet: `CIRO_TEST_DEVNET=PATH_OF_ITS_BINARY cargo test --lib chain:: -- --ignored`. Each test
 //! starts its own.
 
-pub(crate) mod devnet;
-pub(crate) mod endpoint;
 mod failures;
-pub(crate) mod gateway;
 mod settling;
 mod sites;
 mod transport;

@@ -14,6 +14,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use ciro_base::{clock, egress};
+use ciro_domain::chain::Felt;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -24,10 +26,7 @@ use starknet_providers::ProviderRequestData;
 use starknet_providers::jsonrpc::{JsonRpcMethod, JsonRpcResponse, JsonRpcTransport};
 use tokio_util::sync::CancellationToken;
 
-use crate::chain::{Error, Options, Secret};
-use crate::clock;
-use crate::domain::chain::Felt;
-use crate::egress;
+use crate::{Error, Options, Secret};
 
 /// The maximum size of an answer, in bytes. Larger ones are refused.
 const ANSWER_MAX: usize = 16 << 20;
@@ -121,11 +120,8 @@ impl Transport {
             || reqwest::Client::builder().connect_timeout(request / 2).redirect(reqwest::redirect::Policy::none());
         let http = egress::operators_client(builder, |name| std::env::var_os(name))
             .map_err(|error| Error::Refused(format!("make an HTTP client: {}", error.without_url())))?;
-        let endpoint = |rpc: &crate::chain::Rpc| Endpoint {
-            url: rpc.url.clone(),
-            shown: rpc.shown.clone(),
-            condition: Mutex::default(),
-        };
+        let endpoint =
+            |rpc: &crate::Rpc| Endpoint { url: rpc.url.clone(), shown: rpc.shown.clone(), condition: Mutex::default() };
         let chain = OnceLock::new();
         if let Some(expected) = options.chain_id {
             chain.get_or_init(|| expected);

@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
+use ciro_chain::keys::{self, ACCOUNT_CLASS, Key};
+use ciro_chain::{Error, Handle};
+use ciro_domain::chain::{Felt, U256};
 use serde_json::{Map, Value, json};
 
 use super::args::{Account, Import, Make, Origin, Show};
 use super::deploy::chain_name;
 use super::session::{Session, failed, type_secret};
-use crate::chain::keys::{self, ACCOUNT_CLASS, Key};
-use crate::chain::{Error, Handle};
-use crate::cli::error::Failure;
-use crate::cli::{Remote, output};
-use crate::domain::chain::{Felt, U256};
+use crate::error::Failure;
+use crate::{Remote, output};
 
 pub async fn run(command: Account, remote: &Remote) -> Result<(), Failure> {
     match command {

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use crate::cli::start::assignment;
-use crate::cli::suggested::environment;
-use crate::config::Environment;
-use crate::domain::chain::Felt;
+use ciro_config::Environment;
+use ciro_domain::chain::Felt;
+
+use crate::start::assignment;
+use crate::suggested::environment;
 
 /// Which chain, and which account: the keys of the configuration, as a node has them.
 #[derive(Clone, Debug, Default, clap::Args)]

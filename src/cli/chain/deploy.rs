@@ -1,15 +1,15 @@
 //! `blockchain deploy`: deploys the contract, and prints the configuration that belongs to it.
 
+use ciro_chain::deploy::{Deployed, Plan, Step, deploy};
+use ciro_chain::keys::ACCOUNT_CLASS;
+use ciro_domain::chain::{Felt, U256};
 use serde_json::{Value, json};
 
 use super::args;
 use super::session::{Session, failed};
-use crate::chain::deploy::{Deployed, Plan, Step, deploy};
-use crate::chain::keys::ACCOUNT_CLASS;
-use crate::cli::error::Failure;
-use crate::cli::output::say;
-use crate::cli::{Remote, output};
-use crate::domain::chain::{Felt, U256};
+use crate::error::Failure;
+use crate::output::say;
+use crate::{Remote, output};
 
 pub async fn run(args: args::Deploy, remote: &Remote) -> Result<(), Failure> {
     let session = Session::new(&args.chain)?;
@@ -84,8 +84,9 @@ pub fn chain_name(chain: Felt) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ciro_config::{Config, Sources};
+
     use super::*;
-    use crate::config::{Config, Sources};
 
     #[test]
     fn what_is_printed_is_a_configuration() {

@@ -2,14 +2,14 @@
 
 use std::io::IsTerminal;
 
+use ciro_base::tasks::Tasks;
+use ciro_chain::{Error, Handle, Options, Password, Secret, Signer, keys};
+use ciro_config::{Config, PASSWORD_VARIABLE, Sources};
+use ciro_domain::chain::Felt;
+
 use super::args::Chain;
-use crate::chain::{Error, Handle, Options, Password, Secret, Signer, keys};
-use crate::cli::error::{Failure, Kind};
-use crate::cli::{start, typed};
-use crate::config::{Config, Sources};
-use crate::domain::chain::Felt;
-use crate::node::PASSWORD_VARIABLE;
-use crate::tasks::Tasks;
+use crate::error::{Failure, Kind};
+use crate::{start, typed};
 
 /// The configuration of a node, and the tasks that clients run on. Dropping the session ends them.
 pub struct Session {

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::client::{Call, Client, fresh, segment};
-use crate::cli::error::Failure;
-use crate::cli::external::{each, show, show_with_lists, status, with_query};
-use crate::cli::pages::pages;
-use crate::cli::{Remote, output};
+use crate::client::{Call, Client, fresh, segment};
+use crate::error::Failure;
+use crate::external::{each, show, show_with_lists, status, with_query};
+use crate::pages::pages;
+use crate::{Remote, output};
 
 const NODES: &[(&str, &str)] = &[
     ("url", "url"),

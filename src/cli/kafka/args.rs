@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::cli::start::assignment;
-use crate::cli::suggested::environment;
-use crate::config::Environment;
+use ciro_config::Environment;
+
+use crate::start::assignment;
+use crate::suggested::environment;
 
 /// Which brokers, and how: the keys of the configuration, as a node has them.
 #[derive(Clone, Debug, Default, clap::Args)]

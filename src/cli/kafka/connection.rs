@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_config::{Config, Sources};
+use ciro_kafka::{Error, Handle, Options, Reader, TopicState, Writer};
+
 use super::args::Broker;
-use crate::cli::error::{Failure, Kind};
-use crate::cli::start;
-use crate::clock;
-use crate::config::{Config, Sources};
-use crate::kafka::{Error, Handle, Options, Reader, TopicState, Writer};
-use crate::tasks::Tasks;
+use crate::error::{Failure, Kind};
+use crate::start;
 
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 

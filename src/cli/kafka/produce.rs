@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_base::clock;
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::kafka::Header;
+use ciro_kafka::{Error, Message, Writer};
 use prost::Message as _;
 use serde_json::json;
 
 use super::args::{Format, Produce};
 use super::connection::Session;
-use crate::cli::error::{Failure, Kind};
-use crate::cli::files::{self, Source};
-use crate::cli::{Remote, output};
-use crate::clock;
-use crate::domain::kafka::Header;
-use crate::kafka::{Error, Message, Writer};
-use crate::wire::proto::kafka::v1 as proto;
+use crate::error::{Failure, Kind};
+use crate::files::{self, Source};
+use crate::{Remote, output};
 
 /// Most records and bytes of one batch. A larger record is sent alone.
 const BATCH_RECORDS: usize = 200;

@@ -2,14 +2,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::Timestamp;
+use ciro_kafka::Record;
+use ciro_submission::json_format::time;
 use prost::Message as _;
 use serde_json::{Map, Value, json};
 
-use crate::cli::output;
-use crate::domain::Timestamp;
-use crate::kafka::Record;
-use crate::submission::json_format::time;
-use crate::wire::proto::kafka::v1 as proto;
+use crate::output;
 
 /// A record as JSON. Values in this project's formats are decoded; others are shown as text if they are UTF-8, else in
 /// base64.
@@ -183,8 +183,9 @@ fn job(job: &proto::Job) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::kafka::{Header, Partition};
+
     use super::*;
-    use crate::domain::kafka::{Header, Partition};
 
     fn record(topic: &str, headers: &[(&str, &str)], value: Option<Vec<u8>>) -> Record {
         let header =

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::kafka::Partition;
+use ciro_kafka::{Error, Reader, Record, TopicState};
+
 use super::args::{From, Tail};
 use super::connection::{Session, failed};
 use super::records;
-use crate::cli::error::{Failure, Kind};
-use crate::cli::{Remote, output};
-use crate::clock;
-use crate::domain::kafka::Partition;
-use crate::kafka::{Error, Reader, Record, TopicState};
+use crate::error::{Failure, Kind};
+use crate::{Remote, output};
 
 /// Most records and bytes of one read.
 const READ_RECORDS: usize = 500;
@@ -64,7 +65,7 @@ pub async fn run(args: Tail, remote: &Remote) -> Result<(), Failure> {
 
 /// The first offset to read in each partition.
 fn begin(survey: &TopicState, from: From) -> BTreeMap<Partition, u64> {
-    let start = |marks: &crate::kafka::OffsetRange| match from {
+    let start = |marks: &ciro_kafka::OffsetRange| match from {
         From::Beginning => marks.low,
         From::End => marks.high,
     };
@@ -100,10 +101,10 @@ fn ended(args: &Tail, seen: u64) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_kafka::OffsetRange;
     use clap::Parser;
 
     use super::*;
-    use crate::kafka::OffsetRange;
 
     #[derive(Parser)]
     struct Line {

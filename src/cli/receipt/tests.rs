@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::{Check, check};
-use crate::api::receipt::{issue, statement};
-use crate::domain::apply::Position;
-use crate::domain::auction::{self, Bid, Bidder, PackedEvidence, Win};
-use crate::domain::bid_proof::{Head, Leaf, Proof, Tree};
-use crate::domain::command::{Complete, Record, Submit};
-use crate::domain::job::{Input, JobSpec, Source};
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Command, Digest, Job, JobId, Price, State, Timestamp, fixtures};
-use crate::mesh::Identity;
-use crate::wire;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_api::receipt::{issue, statement};
+use ciro_base::wire;
+use ciro_domain::apply::Position;
+use ciro_domain::auction::{self, Bid, Bidder, PackedEvidence, Win};
+use ciro_domain::bid_proof::{Head, Leaf, Proof, Tree};
+use ciro_domain::command::{Complete, Record, Submit};
+use ciro_domain::job::{Input, JobSpec, Source};
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, Job, JobId, Price, State, Timestamp, fixtures};
+use ciro_mesh::Identity;
 
 const JOB: JobId = JobId([9; 16]);
 

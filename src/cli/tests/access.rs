@@ -5,16 +5,16 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
+use ciro_base::secret::Secret;
+use ciro_base::tasks::Tasks;
 use clap::Parser;
 use serde_json::json;
 
 use super::{Asked, Reply, Server, client, problem};
-use crate::cli::client::{Call, Client};
-use crate::cli::credential::{Credential, choose};
-use crate::cli::login_file::Login;
-use crate::cli::{Cli, Remote, block_on, run};
-use crate::secret::Secret;
-use crate::tasks::Tasks;
+use crate::client::{Call, Client};
+use crate::credential::{Credential, choose};
+use crate::login_file::Login;
+use crate::{Cli, Remote, block_on, run};
 
 /// The tokens that a server was shown, in order.
 fn shown(server: &Server) -> Vec<Option<String>> {

@@ -3,11 +3,11 @@
 
 use std::fmt::Write as _;
 
+use ciro_config::testing::{cell, hold, made_by, wrap};
+use ciro_worker::args::Args as Worker;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 
 use super::Cli;
-use crate::config::manual::{cell, hold, made_by, wrap};
-use crate::worker::args::Args as Worker;
 
 const INTRODUCTION: &str = "\
 All commands and options of both programs; `--help` shows the same. The options of

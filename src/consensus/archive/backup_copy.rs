@@ -9,10 +9,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
+use ciro_domain::archive::Segment;
+use ciro_domain::{Digest, State};
 use sha2::{Digest as _, Sha256};
-
-use crate::domain::archive::Segment;
-use crate::domain::{Digest, State};
 
 use super::files::Error;
 use super::{Archive, Unreadable};

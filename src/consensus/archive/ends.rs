@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use ciro_domain::State;
+use ciro_domain::archive::{Archived, Segment};
+use ciro_domain::ends::{EndKey, Order};
+
 use super::index::At;
 use super::{Archive, Unreadable, files};
-use crate::domain::State;
-use crate::domain::archive::{Archived, Segment};
-use crate::domain::ends::{EndKey, Order};
 
 /// Which finished jobs to read.
 #[derive(Clone, Debug)]
@@ -61,7 +62,7 @@ impl Found<'_> {
 }
 
 impl Archive {
-    /// See [`crate::consensus::Client::ended`].
+    /// See [`crate::Client::ended`].
     pub fn ended(&self, view: &State, wanted: &Ends) -> Result<Vec<Archived>, Unreadable> {
         let Ends { range, order, .. } = wanted;
         let bounds = |segment: &Segment| (EndKey::first_at(segment.first), EndKey::first_at(segment.last.after_ms(1)));

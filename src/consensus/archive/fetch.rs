@@ -10,21 +10,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::archive::{LENGTH_MAX, Segment};
+use ciro_domain::{Digest, NodeId};
+use ciro_mesh::Lane;
 use futures::{StreamExt as _, stream};
 
-use crate::domain::archive::{LENGTH_MAX, Segment};
-use crate::domain::{Digest, NodeId};
-use crate::mesh::Lane;
-use crate::tasks::Tasks;
-
 use super::Archive;
-use crate::consensus::context::NodeContext;
-use crate::consensus::link::{FRAME_LIMIT, Link};
-use crate::consensus::messages::SegmentRead;
-use crate::consensus::transport::Failure;
+use crate::context::NodeContext;
+use crate::link::{FRAME_LIMIT, Link};
+use crate::messages::SegmentRead;
+use crate::transport::Failure;
 
 /// Bytes of one part.
-pub(in crate::consensus) const PART: usize = 512 << 10;
+pub(crate) const PART: usize = 512 << 10;
 
 /// Segments that are fetched at the same time.
 const AT_ONCE: usize = 4;
@@ -44,7 +43,7 @@ enum FetchError {
 /// # Errors
 ///
 /// Names a segment that could not be requested or written. The other segments were fetched nevertheless.
-pub(in crate::consensus) async fn fetch(
+pub(crate) async fn fetch(
     archive: &Archive,
     link: &Link,
     tasks: &Tasks,
@@ -113,7 +112,7 @@ async fn take(link: &Link, source: NodeId, segment: &Segment) -> Result<Vec<u8>,
 }
 
 /// Replaces missing or damaged segments from other members, as long as the node runs.
-pub(in crate::consensus) async fn repair(context: Arc<NodeContext>) {
+pub(crate) async fn repair(context: Arc<NodeContext>) {
     let archive = &context.archive;
     loop {
         tokio::select! {

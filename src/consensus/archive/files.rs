@@ -5,18 +5,17 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use ciro_base::files;
+use ciro_domain::archive::{self, Archived, Damage, Entry, HEAD, LENGTH_MAX, Segment};
+use ciro_domain::{Digest, JobId};
 use nix::errno::Errno;
-
-use crate::domain::archive::{self, Archived, Damage, Entry, HEAD, LENGTH_MAX, Segment};
-use crate::domain::{Digest, JobId};
-use crate::files;
 
 /// Bytes that are read first for a job. Most jobs need no more.
 const FIRST_READ: usize = 4 << 10;
 
 /// Why a record could not be read.
 #[derive(Debug)]
-pub(in crate::consensus) enum Error {
+pub(crate) enum Error {
     /// The file's content is missing or damaged.
     Damaged(&'static str),
     Disk(io::Error),
@@ -35,7 +34,7 @@ impl Error {
     }
 }
 
-pub(in crate::consensus) struct Files {
+pub(crate) struct Files {
     dir: PathBuf,
 }
 

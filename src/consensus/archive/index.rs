@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::domain::archive::{Entry, FINAL, Segment};
-use crate::domain::{JobId, JobState};
+use ciro_domain::archive::{Entry, FINAL, Segment};
+use ciro_domain::{JobId, JobState};
 
 use super::Unreadable;
 

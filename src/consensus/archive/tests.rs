@@ -5,16 +5,16 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::apply::Position;
+use ciro_domain::archive::Retain;
+use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::{Command, JobState, Record, State, Timestamp};
 use nix::errno::Errno;
 
-use crate::consensus::archive::files::Error;
-use crate::consensus::archive::{Archive, ArchiveView, Ends, WAITING_MAX};
-use crate::consensus::tests::cluster::{job, submission};
-use crate::domain::apply::Position;
-use crate::domain::archive::Retain;
-use crate::domain::ends::{EndKey, Order};
-use crate::domain::{Command, JobState, Record, State, Timestamp};
-use crate::tasks::Tasks;
+use crate::archive::files::Error;
+use crate::archive::{Archive, ArchiveView, Ends, WAITING_MAX};
+use crate::testing::cluster::{job, submission};
 
 fn open(dir: &Path) -> Archive {
     Archive::open(dir.to_owned()).unwrap()

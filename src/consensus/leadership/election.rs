@@ -18,17 +18,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
-use crate::clock;
-use crate::domain::NodeId;
-
 use super::step_down;
-use crate::consensus::context::{NodeContext, Route};
-use crate::consensus::trackers::elections::{Candidacy, TURN};
-use crate::consensus::types::Metrics;
+use crate::context::{NodeContext, Route};
+use crate::trackers::elections::{Candidacy, TURN};
+use crate::types::Metrics;
 
 /// Interval of checks whether an election is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,7 +58,7 @@ fn part(context: &NodeContext) -> Part {
 }
 
 /// Stands for election whenever that is due. Runs as long as the node.
-pub(in crate::consensus) async fn watch(context: Arc<NodeContext>) {
+pub(crate) async fn watch(context: Arc<NodeContext>) {
     // Half the lease is early enough to find out whether the leader's process has ended before the lease is over.
     let missed = (context.options.lease() / 2).max(context.options.heartbeat);
     let (mut draw, mut turn) = (draw(&context), None);
@@ -108,7 +107,7 @@ async fn stand(context: &NodeContext, part: Part) {
 }
 
 /// Why there is no leader, as far as this node can tell; `None` if it has not stood since it last heard one.
-pub(in crate::consensus) fn candidacy(context: &NodeContext) -> Option<Candidacy> {
+pub(crate) fn candidacy(context: &NodeContext) -> Option<Candidacy> {
     context.elections().candidacy(sync_time(context))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Every write waits for the leader's disk. If that is slow or full, the cluster is slow, or late followers can not
 //! catch up, although another member could do better. So the leader checks itself every second. If its syncs have
-//! been slower than [`crate::consensus::Options::slow_disk`] for long enough, if it can not write or serve a
+//! been slower than [`crate::Options::slow_disk`] for long enough, if it can not write or serve a
 //! snapshot, or if its clock is wrong, it asks the other voters for their condition. It hands over to the one with
 //! the fastest disk that is clearly better off and has the log.
 //!
@@ -15,18 +15,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use crate::clock;
-use crate::domain::NodeId;
-use crate::mesh::Lane;
-
 use super::transfer;
-use crate::consensus::Leadership;
-use crate::consensus::context::NodeContext;
-use crate::consensus::messages::{MemberHealth, MemberHealthRequest};
-use crate::consensus::trackers::hand_over::Reason;
+use crate::Leadership;
+use crate::context::NodeContext;
+use crate::messages::{MemberHealth, MemberHealthRequest};
+use crate::trackers::hand_over::Reason;
 
 /// Interval of checks of this node's own disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 const MOVE_LIMIT: Duration = Duration::from_secs(5);
 
-pub(in crate::consensus) fn condition(context: &NodeContext) -> MemberHealth {
+pub(crate) fn condition(context: &NodeContext) -> MemberHealth {
     let since = clock::instant().checked_sub(WINDOW);
     let stats = since.map_or_else(|| context.store.sync_stats(), |since| context.store.sync_stats_since(since));
     let room = context.free_bytes().is_ok_and(|free| free >= context.options.min_free_bytes);
@@ -52,7 +51,7 @@ pub(in crate::consensus) fn condition(context: &NodeContext) -> MemberHealth {
 }
 
 /// Checks this node's own disk. Runs as long as the node.
-pub(in crate::consensus) async fn watch(context: Arc<NodeContext>) {
+pub(crate) async fn watch(context: Arc<NodeContext>) {
     let mut watch = Watch::default();
     loop {
         let begun = clock::instant();
@@ -162,8 +161,9 @@ fn best(members: impl Iterator<Item = (NodeId, MemberHealth)>, limit: Duration) 
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::domain::PeerId;
 
     const LIMIT: Duration = Duration::from_millis(100);
     const LONG: Duration = Duration::from_secs(5);

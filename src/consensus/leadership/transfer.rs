@@ -7,21 +7,19 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::telemetry::{metrics, request};
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
 use futures::future::join_all;
 use openraft::{Instant as _, ServerState};
 use tokio::time::{sleep, timeout};
 
-use crate::clock;
-use crate::domain::NodeId;
-use crate::mesh::Lane;
-use crate::telemetry::{metrics, request};
-
-use crate::consensus::Error;
-use crate::consensus::context::{NodeContext, Route};
-use crate::consensus::messages::{HandOver, MemberHealthRequest, RemoteError};
-use crate::consensus::trackers::hand_over::{HandedOver, Reason};
-use crate::consensus::transport::{Failure, jitter};
-use crate::consensus::types;
+use crate::context::{NodeContext, Route};
+use crate::messages::{HandOver, MemberHealthRequest, RemoteError};
+use crate::trackers::hand_over::{HandedOver, Reason};
+use crate::transport::{Failure, jitter};
+use crate::{Error, types};
 
 /// A member that acknowledged an append or heartbeat within this time counts as alive.
 const RECENT: Duration = Duration::from_secs(1);
@@ -43,11 +41,7 @@ const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Moves leadership to `to`, or to the voter with the newest log, whichever node leads. The request is repeated only
 /// if it certainly had no effect: without a target, a second one would move leadership on from the new leader.
-pub(in crate::consensus) async fn transfer(
-    context: &NodeContext,
-    to: Option<NodeId>,
-    limit: Duration,
-) -> Result<NodeId, Error> {
+pub(crate) async fn transfer(context: &NodeContext, to: Option<NodeId>, limit: Duration) -> Result<NodeId, Error> {
     let deadline = clock::instant() + limit;
     loop {
         let (route, left) = context.route_by(deadline).await?;
@@ -73,7 +67,7 @@ pub(in crate::consensus) async fn transfer(
 }
 
 /// On the leader: moves leadership away from this node. Returns the new leader.
-pub(in crate::consensus) async fn hand_over(
+pub(crate) async fn hand_over(
     context: &NodeContext,
     to: Option<NodeId>,
     reason: Reason,
@@ -187,7 +181,7 @@ async fn all_gone(context: &NodeContext) {
 }
 
 /// Hands over before this node stops, if it leads and there are other voters.
-pub(in crate::consensus) async fn before_stop(context: &NodeContext, limit: Duration) {
+pub(crate) async fn before_stop(context: &NodeContext, limit: Duration) {
     let others = context.metrics().membership_config.membership().voter_ids().count() > 1;
     if !others || !context.raft.is_leader() {
         return;

@@ -1,9 +1,8 @@
 //! A requested change of the membership and its outcome, as the API and other members send them.
 
+use ciro_domain::NodeId;
+use ciro_domain::membership::MembershipCommand;
 use serde::{Deserialize, Serialize};
-
-use crate::domain::NodeId;
-use crate::domain::membership::MembershipCommand;
 
 /// An operator's request for one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,27 +3,26 @@
 //! The controller compares the replicated state with Raft's membership, takes one step through Raft, and repeats. If
 //! the leader dies in between, the next one continues from there, even in the middle of a joint change.
 //!
-//! The controller also logs members that are dead or do not catch up, see [`crate::consensus::trackers::followers`].
+//! The controller also logs members that are dead or do not catch up, see [`crate::trackers::followers`].
 //! If the configuration allows it, it replaces a dead voter by a learner.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ciro_domain::NodeId;
+use ciro_domain::command::Command;
+use ciro_domain::membership::{MembershipCommand, Move};
 use openraft::ChangeMembers;
 use tokio::time::{sleep, timeout};
 
-use crate::domain::NodeId;
-use crate::domain::command::Command;
-use crate::domain::membership::{MembershipCommand, Move};
-
 use super::ALIVE;
-use crate::consensus::Leadership;
-use crate::consensus::client::Client;
-use crate::consensus::context::NodeContext;
-use crate::consensus::leadership::transfer;
-use crate::consensus::trackers::followers::is_late;
-use crate::consensus::trackers::hand_over::Reason;
-use crate::consensus::types::Metrics;
+use crate::Leadership;
+use crate::client::Client;
+use crate::context::NodeContext;
+use crate::leadership::transfer;
+use crate::trackers::followers::is_late;
+use crate::trackers::hand_over::Reason;
+use crate::types::Metrics;
 
 /// Interval of comparisons.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,10 +31,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const MOVE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Log entries that a learner may lack when it becomes a voter.
-pub(in crate::consensus) const CLOSE: u64 = 500;
+pub(crate) const CLOSE: u64 = 500;
 
 /// Runs until Raft ends.
-pub(in crate::consensus) async fn watch(client: Client) {
+pub(crate) async fn watch(client: Client) {
     let context = client.context.clone();
     let mut watched: Option<(u64, Reported)> = None;
     loop {
@@ -98,7 +97,7 @@ async fn take(context: &NodeContext, next: Move) -> Result<(), String> {
 }
 
 /// Whether a learner may become a voter: it answers, and lacks little.
-pub(in crate::consensus) fn is_ready(context: &NodeContext, seen: &Metrics, node: NodeId) -> bool {
+pub(crate) fn is_ready(context: &NodeContext, seen: &Metrics, node: NodeId) -> bool {
     let matched = seen.replication.as_ref().and_then(|replication| *replication.get(&node)?);
     let last = seen.last_log_index.unwrap_or(0);
     let close = matched.is_some_and(|matched| last.saturating_sub(matched.index) <= CLOSE);

@@ -15,23 +15,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_domain::NodeId;
+use ciro_domain::command::Command;
+use ciro_domain::membership::{ADDRESS_MAX, MEMBERS_MAX, MembershipCommand, Secret};
+use ciro_mesh::Lane;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::domain::NodeId;
-use crate::domain::command::Command;
-use crate::domain::membership::{ADDRESS_MAX, MEMBERS_MAX, MembershipCommand, Secret};
-use crate::mesh::Lane;
-
 use super::formation_rules::{FormationState, NewNode, Step};
 use super::join::logged;
-use crate::consensus::Error;
-use crate::consensus::client::Client;
-use crate::consensus::codec::{decode, encode};
-use crate::consensus::context::NodeContext;
-use crate::consensus::messages::{self, Frame};
+use crate::Error;
+use crate::client::Client;
+use crate::codec::{decode, encode};
+use crate::context::NodeContext;
+use crate::messages::{self, Frame};
 
 /// Interval of rounds. Together with join requests it stays below the rate limit of their lane.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,7 +88,7 @@ pub(super) struct FormationAnswer {
 }
 
 /// Runs until this node's log has a membership.
-pub(in crate::consensus) async fn run(client: Client) {
+pub(crate) async fn run(client: Client) {
     let context = &client.context;
     let Some(formation) = context.options.formation.clone() else { return };
     // Raft answers once it has published the membership that its log has.

@@ -12,13 +12,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ciro_domain::NodeId;
 use serde::{Deserialize, Serialize};
-
-use crate::domain::NodeId;
 
 /// A node's part in the formation, as it reports it to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::consensus) enum FormationState {
+pub(crate) enum FormationState {
     #[default]
     Idle,
     /// `ballot` is random and names this candidacy. The cluster will have at least `expect` voters.
@@ -112,11 +111,11 @@ impl NewNode {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::domain::PeerId;
 
     /// Nodes, each with the answers of its current round.
     struct World {

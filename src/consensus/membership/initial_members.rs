@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::consensus::Error;
-use crate::domain::NodeId;
+use ciro_domain::NodeId;
+
+use crate::Error;
 
 /// Parses `/…/p2p/<id>` addresses, and returns them by id.
-pub(in crate::consensus) fn parse(addresses: &[String]) -> Result<BTreeMap<NodeId, String>, Error> {
+pub(crate) fn parse(addresses: &[String]) -> Result<BTreeMap<NodeId, String>, Error> {
     let mut members = BTreeMap::new();
     for address in addresses {
         let id = address.rsplit_once("/p2p/").and_then(|(_, id)| id.parse().ok());
@@ -18,7 +19,7 @@ pub(in crate::consensus) fn parse(addresses: &[String]) -> Result<BTreeMap<NodeI
     Ok(members)
 }
 
-pub(in crate::consensus) fn not_listed(node: NodeId, members: &BTreeMap<NodeId, String>) -> Error {
+pub(crate) fn not_listed(node: NodeId, members: &BTreeMap<NodeId, String>) -> Error {
     let known: Vec<String> = members.keys().map(ToString::to_string).collect();
     Error::Setup(format!(
         "this node {node} is not among the initial members {}: add its address, or let it join a running cluster",

@@ -9,20 +9,19 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_domain::command::Command;
+use ciro_domain::membership::{MembershipCommand, MembershipError};
+use ciro_mesh::Lane;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
-use crate::clock;
-use crate::domain::NodeId;
-use crate::domain::command::Command;
-use crate::domain::membership::{MembershipCommand, MembershipError};
-use crate::mesh::Lane;
-
-use crate::consensus::Error;
-use crate::consensus::client::Client;
-use crate::consensus::context::{NodeContext, is_loopback};
-use crate::consensus::handshake::WAY_OUT;
-use crate::consensus::messages::{self, Answer, JoinRequest};
+use crate::Error;
+use crate::client::Client;
+use crate::context::{NodeContext, is_loopback};
+use crate::handshake::WAY_OUT;
+use crate::messages::{self, Answer, JoinRequest};
 
 /// Interval of checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +36,7 @@ const JOIN_REQUEST_LIMIT: Duration = Duration::from_secs(3);
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// Runs until Raft ends.
-pub(in crate::consensus) async fn follow(client: Client) {
+pub(crate) async fn follow(client: Client) {
     let context = client.context.clone();
     // Raft answers once it has published the membership that its log has. Before, a member would look like a newcomer,
     // and could use its invitation to another cluster.

@@ -7,27 +7,26 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_domain::NodeId;
+use ciro_domain::command::{Command, Rejection};
+use ciro_domain::membership::{ADDRESS_MAX, MemberRecord, MembershipCommand, MembershipError, Secret};
+use ciro_mesh::Lane;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::domain::NodeId;
-use crate::domain::command::{Command, Rejection};
-use crate::domain::membership::{ADDRESS_MAX, MemberRecord, MembershipCommand, MembershipError, Secret};
-use crate::mesh::Lane;
-
 use super::formation::{self, FormationRequest};
-use crate::consensus::client::Client;
-use crate::consensus::context::{NodeContext, Route};
-use crate::consensus::messages::{self, Answer, ForwardedJoinRequest, Frame, JoinRequest};
-use crate::consensus::{Error, Leadership, linearizable_read};
+use crate::client::Client;
+use crate::context::{NodeContext, Route};
+use crate::messages::{self, Answer, ForwardedJoinRequest, Frame, JoinRequest};
+use crate::{Error, Leadership, linearizable_read};
 
 /// Join requests that are processed at once. Others are told to retry.
-pub(in crate::consensus) const JOIN_REQUESTS_MAX: usize = 32;
+pub(crate) const JOIN_REQUESTS_MAX: usize = 32;
 
 /// Upper bound for the processing time of a join request.
 const LIMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Answers a join request, here or through the leader.
-pub(in crate::consensus) async fn serve(client: &Client, peer: NodeId, body: &[u8]) -> Result<Bytes, Error> {
+pub(crate) async fn serve(client: &Client, peer: NodeId, body: &[u8]) -> Result<Bytes, Error> {
     let context = &client.context;
     let (kind, body) = body.split_first().ok_or_else(|| Error::Setup("empty request".into()))?;
     if *kind == FormationRequest::KIND {
@@ -79,7 +78,7 @@ async fn ask(client: &Client, peer: NodeId, join_request: JoinRequest) -> Answer
 
 /// On the leader. The asking node stops after a refusal, so a refusal is sent only after a quorum has confirmed this
 /// leader.
-pub(in crate::consensus) async fn judge(client: &Client, peer: NodeId, join_request: &JoinRequest) -> Answer {
+pub(crate) async fn judge(client: &Client, peer: NodeId, join_request: &JoinRequest) -> Answer {
     let answer = weigh(client, peer, join_request).await;
     if matches!(answer, Answer::Welcome(_) | Answer::Later(_)) {
         return answer;
@@ -153,7 +152,7 @@ fn deny(denied: MembershipError, known: Option<&MemberRecord>) -> Answer {
 }
 
 fn welcome(client: &Client) -> Answer {
-    let raft_members = |state: &crate::domain::State| {
+    let raft_members = |state: &ciro_domain::State| {
         state.members().raft_members().map(|(node, known)| (node, known.address.to_string())).collect()
     };
     Answer::Welcome(client.read(raft_members))

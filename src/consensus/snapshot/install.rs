@@ -7,24 +7,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::NodeId;
+use ciro_domain::archive::Segment;
 use openraft::raft::SnapshotResponse;
-
-use crate::domain::NodeId;
-use crate::domain::archive::Segment;
 
 use super::Snapshot;
 use super::receiver::{Receiving, refused};
-use crate::consensus::archive::fetch::fetch;
-use crate::consensus::context::NodeContext;
-use crate::consensus::messages::SnapshotEnd;
-use crate::consensus::types::TypeConfig;
-use crate::consensus::{Error, snapshot};
+use crate::archive::fetch::fetch;
+use crate::context::NodeContext;
+use crate::messages::SnapshotEnd;
+use crate::types::TypeConfig;
+use crate::{Error, snapshot};
 
 /// Time limit for fetching segments, after which the sender has to repeat its request.
 const FETCH_LIMIT: Duration = Duration::from_secs(60);
 
 /// Answers the last frame of a transfer: installs the snapshot.
-pub(in crate::consensus) async fn end(
+pub(crate) async fn end(
     context: &NodeContext,
     peer: NodeId,
     end: SnapshotEnd,
@@ -54,7 +53,7 @@ async fn readable(context: &NodeContext, received: &Receiving) -> Result<Vec<Arc
 }
 
 /// Fetches the missing segments, from the sender or from any member, if `room` bytes of disk are enough.
-pub(in crate::consensus) async fn complete(
+pub(crate) async fn complete(
     context: &NodeContext,
     peer: NodeId,
     segments: Vec<Arc<Segment>>,

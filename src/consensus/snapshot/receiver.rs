@@ -8,16 +8,15 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use blake3::Hasher;
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 
-use crate::clock;
-use crate::domain::NodeId;
-
 use super::Directory;
-use crate::consensus::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
-use crate::consensus::types::SnapshotMeta;
-use crate::consensus::{Error, snapshot};
+use crate::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
+use crate::types::SnapshotMeta;
+use crate::{Error, snapshot};
 
 /// A transfer without a frame for this long is abandoned.
 const IDLE_LIMIT: Duration = Duration::from_secs(300);
@@ -28,7 +27,7 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 /// Largest snapshot that is accepted.
 const LENGTH_MAX: u64 = 64 << 30;
 
-pub(in crate::consensus) struct Receiver {
+pub(crate) struct Receiver {
     directory: Directory,
     current: Mutex<Option<Receiving>>,
     /// When the last warning about a full disk was logged.

@@ -7,7 +7,7 @@
 //! until a new one is written: an older one may end before the log begins, and the member would ask again and again.
 //!
 //! After a snapshot, a member needs the log entries that follow it, which the next snapshot would purge. So the link
-//! records whether a transfer is running or has just ended, and [`crate::consensus::leadership`] delays the next
+//! records whether a transfer is running or has just ended, and [`crate::leadership`] delays the next
 //! snapshot. That also lets an interrupted transfer find the same file again.
 
 use std::io;
@@ -16,27 +16,26 @@ use std::time::Duration;
 
 use blake3::Hasher;
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
 use openraft::raft::SnapshotResponse;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
-use crate::clock;
-use crate::domain::NodeId;
-use crate::mesh::Lane;
+use crate::codec::Blob;
+use crate::link::{FRAME_LIMIT, Link};
+use crate::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
+use crate::snapshot::{self, Snapshot};
+use crate::transport::Failure;
+use crate::types::{TypeConfig, Vote};
 
-use crate::consensus::codec::Blob;
-use crate::consensus::link::{FRAME_LIMIT, Link};
-use crate::consensus::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
-use crate::consensus::snapshot::{self, Snapshot};
-use crate::consensus::transport::Failure;
-use crate::consensus::types::{TypeConfig, Vote};
-
-pub(in crate::consensus) const CHUNK: usize = 256 << 10;
+pub(crate) const CHUNK: usize = 256 << 10;
 
 /// Time limit for the receiver to check, load and install the snapshot.
 const INSTALL_LIMIT: Duration = Duration::from_secs(120);
 
 /// Sends a snapshot file, and waits until it is installed.
-pub(in crate::consensus) async fn send(
+pub(crate) async fn send(
     link: &Link,
     target: NodeId,
     vote: Vote,

@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::archive::{Retain, Segment};
+use ciro_domain::{Command, Digest, NodeId, PeerId, Timestamp, feature_level};
+use ciro_mesh::Lane;
+use ciro_storage::OpenOptions;
 use openraft::EntryPayload;
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 
-use crate::clock;
-use crate::consensus::Options;
-use crate::consensus::codec::{Blob, Encoded, Proposal, encode, record};
-use crate::consensus::messages::SegmentRead;
-use crate::consensus::snapshot::{Directory, File, install};
-use crate::consensus::state_machine::Machine;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, job, steady, submission_of, wait_until};
-use crate::consensus::types::{Entry, LogId, LogTerm};
-use crate::domain::archive::{Retain, Segment};
-use crate::domain::{Command, Digest, NodeId, PeerId, Timestamp, feature_level};
-use crate::mesh::Lane;
-use crate::storage::OpenOptions;
-use crate::tasks::Tasks;
+use crate::Options;
+use crate::codec::{Blob, Encoded, Proposal, encode, record};
+use crate::messages::SegmentRead;
+use crate::snapshot::{Directory, File, install};
+use crate::state_machine::Machine;
+use crate::testing::cluster::{Cluster, LIMIT, job, steady, submission_of, wait_until};
+use crate::types::{Entry, LogId, LogTerm};
 
 fn files(cluster: &Cluster, id: NodeId) -> Vec<PathBuf> {
     let dir = cluster.dir(id).join("files/archive");

@@ -1,15 +1,15 @@
 //! Nodes with different states: a node with a wrong state stops, and the others continue.
 
+use ciro_base::clock;
+use ciro_domain::Record;
+use ciro_domain::apply::Position;
+use ciro_mesh::Lane;
 use tokio::time::timeout;
 
-use crate::clock;
-use crate::consensus::divergence::{Divergence, compare};
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
-use crate::consensus::trackers::state_hashes::MARK_EVERY;
-use crate::consensus::{Client, Options};
-use crate::domain::Record;
-use crate::domain::apply::Position;
-use crate::mesh::Lane;
+use crate::divergence::{Divergence, compare};
+use crate::testing::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
+use crate::trackers::state_hashes::MARK_EVERY;
+use crate::{Client, Options};
 
 /// A job that only the wrong state has.
 const WRONG: u64 = 1_000_000;

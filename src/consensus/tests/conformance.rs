@@ -1,16 +1,16 @@
 //! openraft's own test suite, run against the real store.
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::PeerId;
+use ciro_domain::feature_level::NEWEST;
+use ciro_storage::OpenOptions;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
-use crate::consensus::log_store::LogStore;
-use crate::consensus::snapshot::Directory;
-use crate::consensus::state_machine::Machine;
-use crate::consensus::types::TypeConfig;
-use crate::domain::PeerId;
-use crate::domain::feature_level::NEWEST;
-use crate::storage::OpenOptions;
-use crate::tasks::Tasks;
+use crate::log_store::LogStore;
+use crate::snapshot::Directory;
+use crate::state_machine::Machine;
+use crate::types::TypeConfig;
 
 struct Builder;
 

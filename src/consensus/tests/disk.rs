@@ -11,17 +11,17 @@ mod script;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::NodeId;
+use ciro_storage::{OpenOptions, Store};
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 
 use self::script::{Logical, print_of};
-use crate::consensus::stores;
-use crate::domain::NodeId;
-use crate::storage::{OpenOptions, Store};
-use crate::tasks::Tasks;
+use crate::stores;
 
-const OWNER: NodeId = crate::domain::PeerId([1; 32]);
+const OWNER: NodeId = ciro_domain::PeerId([1; 32]);
 
-fn open_store(dir: &Path) -> Result<Store, crate::storage::Error> {
+fn open_store(dir: &Path) -> Result<Store, ciro_storage::Error> {
     OpenOptions::new().ballast_bytes(0).open(dir, OWNER)
 }
 
@@ -41,7 +41,7 @@ async fn read_back(dir: &Path) -> Result<Logical, String> {
 
 async fn read_with(dir: &Path, tasks: &Tasks) -> Result<Logical, String> {
     let store = open_store(dir).map_err(|error| error.to_string())?;
-    let opened = stores::open_files(&store, crate::domain::feature_level::NEWEST, Default::default(), tasks);
+    let opened = stores::open_files(&store, ciro_domain::feature_level::NEWEST, Default::default(), tasks);
     let (mut log, machine, _) = opened.map_err(|error| chain(&stores::unopened(error)))?;
     let missing = machine.archive().missing().len();
     let vote = log.read_vote().await.unwrap().map(|vote| vote.leader_id.term);

@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::clock;
-use crate::consensus::messages::Submit;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, options, submission, submission_of, wait_until};
-use crate::consensus::{Error, Leadership, Options};
-use crate::domain::NodeId;
-use crate::mesh::Lane;
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
+
+use crate::messages::Submit;
+use crate::testing::cluster::{Cluster, LIMIT, has, options, submission, submission_of, wait_until};
+use crate::{Error, Leadership, Options};
 
 /// Submits a job until it is acknowledged; retries only after refusals that had no effect.
 async fn submit_surely(cluster: &Cluster, id: NodeId, n: u64) {

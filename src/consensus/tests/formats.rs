@@ -2,12 +2,15 @@
 //! them.
 //!
 //! The bytes are stored in `src/consensus/formats/level1.txt`, one name and its bytes per line. `UPDATE_GOLDENFILES=1
-//! cargo test formats` writes the file again; see [`crate::domain::feature_level`] for when that is allowed.
+//! cargo test formats` writes the file again; see [`ciro_domain::feature_level`] for when that is allowed.
 
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
+use ciro_domain::feature_level::FIRST;
+use ciro_domain::membership::MembershipError;
+use ciro_domain::{Applied, Command, Digest, JobId, NodeId, PeerId, Rejection, Timestamp};
 use openraft::Membership;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
@@ -15,21 +18,18 @@ use openraft::vote::RaftLeaderId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::consensus::codec::{Blob, Encoded, Proposal, decode, encode, record};
-use crate::consensus::membership::change::{Change, Changed};
-use crate::consensus::messages::MemberHealth;
-use crate::consensus::messages::{
+use crate::codec::{Blob, Encoded, Proposal, decode, encode, record};
+use crate::membership::change::{Change, Changed};
+use crate::messages::MemberHealth;
+use crate::messages::{
     Answer, Append, Ballot, ChangeMembers, ClockRequest, ForwardedJoinRequest, Frame, HandOver, Hello, JoinRequest,
     KINDS, LeaseIndex, MemberHealthRequest, PreBallot, ReadIndex, RemoteError, SegmentRead, SnapshotBegin,
     SnapshotChunk, SnapshotEnd, StateHashRequest, Submit, Submitted, Transfer,
 };
-use crate::consensus::trackers::state_hashes::Hashes;
-use crate::consensus::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
-use crate::domain::feature_level::FIRST;
-use crate::domain::membership::MembershipError;
-use crate::domain::{Applied, Command, Digest, JobId, NodeId, PeerId, Rejection, Timestamp};
+use crate::trackers::state_hashes::Hashes;
+use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/consensus/formats/level1.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/formats/level1.txt");
 
 /// Collects what this build writes, and checks that the stored bytes are read and written unchanged.
 struct Book {

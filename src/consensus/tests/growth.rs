@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::consensus::membership::controller::{CLOSE, is_ready};
-use crate::consensus::messages::{Hello, JoinRequest, SnapshotEnd};
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, options, steady, submission, wait_until};
-use crate::consensus::{Change, Error, Joining, Leadership, Options};
-use crate::domain::membership::{CurrentRole, MembershipCommand, MembershipError, Secret, Token};
-use crate::domain::{Command, NodeId, PeerId};
-use crate::mesh::Lane;
+use ciro_domain::membership::{CurrentRole, MembershipCommand, MembershipError, Secret, Token};
+use ciro_domain::{Command, NodeId, PeerId};
+use ciro_mesh::Lane;
+
+use crate::membership::controller::{CLOSE, is_ready};
+use crate::messages::{Hello, JoinRequest, SnapshotEnd};
+use crate::testing::cluster::{Cluster, LIMIT, has, options, steady, submission, wait_until};
+use crate::{Change, Error, Joining, Leadership, Options};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -152,7 +153,7 @@ async fn a_voter_that_was_removed_while_it_was_down_learns_it_and_becomes_quiet(
     remove(&cluster, cluster.leader().await.0, follower).await;
     cluster.start(follower).await.unwrap();
     wait_until("the node notices its removal", || cluster.client(follower).status().removed).await;
-    let (before, begun) = (cluster.hub.carried::<Hello>(), crate::clock::instant());
+    let (before, begun) = (cluster.hub.carried::<Hello>(), ciro_base::clock::instant());
     tokio::time::sleep(Duration::from_secs(3)).await;
     // The pause is the period of counting. Each of the two members gets one hello a second,
     // and one with each rare candidacy.

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use crate::caller;
-use crate::consensus::feature_level::Raised;
-use crate::consensus::messages::{Submit, SubmitWithCallers};
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
-use crate::domain::access::{AccessCommand, Caller, Identity};
-use crate::domain::feature_level::{ACCESS, FIRST};
-use crate::domain::{Applied, Command, NodeId};
+use ciro_base::caller;
+use ciro_domain::access::{AccessCommand, Caller, Identity};
+use ciro_domain::feature_level::{ACCESS, FIRST};
+use ciro_domain::{Applied, Command, NodeId};
+
+use crate::feature_level::Raised;
+use crate::messages::{Submit, SubmitWithCallers};
+use crate::testing::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
 
 /// Stops a node and restarts it as a build that supports levels up to `newest`.
 async fn rebuilt(cluster: &mut Cluster, node: NodeId, newest: u32) {
@@ -36,7 +37,7 @@ async fn note(cluster: &Cluster) {
 }
 
 fn level(cluster: &Cluster, node: NodeId) -> u32 {
-    cluster.client(node).read(crate::domain::State::level)
+    cluster.client(node).read(ciro_domain::State::level)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,7 +86,7 @@ async fn members_of_two_builds_cooperate_until_the_level_is_raised() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
-    let mut cluster = Cluster::with(3, crate::consensus::Options { newest_level: ACCESS, ..steady() }).await;
+    let mut cluster = Cluster::with(3, crate::Options { newest_level: ACCESS, ..steady() }).await;
     let ids = cluster.ids.clone();
     write(&cluster, 1).await;
     assert_eq!(cluster.client(ids[0]).raise_level(LIMIT).await.unwrap(), Raised::To(ACCESS));
@@ -114,7 +115,7 @@ async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
-    let mut cluster = Cluster::with(3, crate::consensus::Options { newest_level: ACCESS, ..steady() }).await;
+    let mut cluster = Cluster::with(3, crate::Options { newest_level: ACCESS, ..steady() }).await;
     let (ids, late) = (cluster.ids.clone(), cluster.follower().await);
     assert_eq!(cluster.client(ids[0]).raise_level(LIMIT).await.unwrap(), Raised::To(ACCESS));
     cluster.converge().await;

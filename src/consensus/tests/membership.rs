@@ -1,11 +1,11 @@
 //! Admission to Raft traffic: members only, and only with their original data.
 
 use bytes::Bytes;
+use ciro_domain::PeerId;
+use ciro_mesh::Lane;
 
-use crate::consensus::Error;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, options, submission, wait_until};
-use crate::domain::PeerId;
-use crate::mesh::Lane;
+use crate::Error;
+use crate::testing::cluster::{Cluster, LIMIT, has, options, submission, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_is_refused_with_a_reason() {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::consensus::tests::cluster::{LIMIT, has, steady, submission, submission_of, wait_until};
-use crate::consensus::{Leadership, Options, Raft, start};
-use crate::domain::NodeId;
-use crate::mesh::{self, Identity, Inbox};
-use crate::storage::{OpenOptions, Store};
-use crate::tasks::Tasks;
+use ciro_base::tasks::Tasks;
+use ciro_domain::NodeId;
+use ciro_mesh::{self as mesh, Identity, Inbox};
+use ciro_storage::{OpenOptions, Store};
+
+use crate::testing::cluster::{LIMIT, has, steady, submission, submission_of, wait_until};
+use crate::{Leadership, Options, Raft, start};
 
 struct Node {
     raft: Arc<Raft>,

@@ -1,10 +1,11 @@
 //! Changes to the stores of stopped nodes: restored backups and recoveries.
 
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, open_store, options, steady, submission, wait_until};
-use crate::consensus::{Error, Options, found, survey};
-use crate::domain::restore::{Sinks, TERMS};
-use crate::domain::{Digest, NodeId, PeerId, State};
-use crate::storage::Store;
+use ciro_domain::restore::{Sinks, TERMS};
+use ciro_domain::{Digest, NodeId, PeerId, State};
+use ciro_storage::Store;
+
+use crate::testing::cluster::{Cluster, LIMIT, has, open_store, options, steady, submission, wait_until};
+use crate::{Error, Options, found, survey};
 
 async fn open(cluster: &Cluster, id: NodeId) -> Store {
     open_store(&cluster.dir(id), id).await

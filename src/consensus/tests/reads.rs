@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use crate::clock;
-use crate::consensus::context::NodeContext;
-use crate::consensus::messages::ReadIndex;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, options, submission, wait_until};
-use crate::consensus::{Error, Leadership, Options, Reason, Role, linearizable_read};
-use crate::domain::NodeId;
-use crate::mesh::Lane;
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
+
+use crate::context::NodeContext;
+use crate::messages::ReadIndex;
+use crate::testing::cluster::{Cluster, LIMIT, has, options, submission, wait_until};
+use crate::{Error, Leadership, Options, Reason, Role, linearizable_read};
 
 async fn leased() -> Cluster {
     Cluster::with(3, Options { lease_reads: true, ..options() }).await

@@ -1,4 +1,4 @@
-//! Real Raft in virtual time. Checks the assumptions of the log's model in `crate::sim`.
+//! Real Raft in virtual time. Checks the assumptions of the log's model in `ciro_leader::sim`.
 //!
 //! Three nodes with our timers use a network that loses, delays and duplicates messages, and disks that lose unsynced
 //! data. Nodes crash and restart, and are partitioned; a copy of a node runs next to it; clocks jump. Each seed is
@@ -10,7 +10,7 @@
 //! * A single wrong clock never puts the time in the state ahead.
 //!
 //! Deliberately absent: our store, mesh and proposal queue. They use threads and the real clock, and are tested by
-//! the clusters of [`super::cluster`].
+//! the clusters of [`crate::testing::cluster`].
 
 mod clocks;
 mod copies;
@@ -23,6 +23,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::command::Reply;
+use ciro_domain::feature_level::FIRST;
+use ciro_domain::{Digest, NodeId, PeerId, State};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, Config, Instant as _, LinearizerOption, ReadPolicy, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -35,12 +38,9 @@ use self::disk::{Disk, Log, Machine};
 use self::runtime::{Instant, Runtime, run};
 use self::voter::Voter;
 use self::wire::Wires;
-use super::cluster::{has, options, submission};
-use crate::consensus::codec::{Blob, Encoded, Proposal, encode, record};
-use crate::consensus::{Options, startup};
-use crate::domain::command::Reply;
-use crate::domain::feature_level::FIRST;
-use crate::domain::{Digest, NodeId, PeerId, State};
+use crate::codec::{Blob, Encoded, Proposal, encode, record};
+use crate::testing::cluster::{has, options, submission};
+use crate::{Options, startup};
 
 openraft::declare_raft_types!(
     /// The types of `consensus::types`, with another runtime.

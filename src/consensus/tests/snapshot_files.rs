@@ -4,22 +4,22 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::{PeerId, State};
+use ciro_storage::OpenOptions;
+use ciro_storage::testing::SmallDisk;
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::storage::RaftStateMachine as _;
 use openraft::vote::RaftLeaderId;
 
-use crate::consensus::Error;
-use crate::consensus::codec::Blob;
-use crate::consensus::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
-use crate::consensus::snapshot::{Directory, install};
-use crate::consensus::state_machine::Machine;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, submission};
-use crate::consensus::types::{LogId, SnapshotMeta};
-use crate::domain::{PeerId, State};
-use crate::storage::OpenOptions;
-use crate::storage::tests::durability::SmallDisk;
-use crate::tasks::Tasks;
+use crate::Error;
+use crate::codec::Blob;
+use crate::messages::{SnapshotBegin, SnapshotChunk, SnapshotEnd};
+use crate::snapshot::{Directory, install};
+use crate::state_machine::Machine;
+use crate::testing::cluster::{Cluster, LIMIT, submission};
+use crate::types::{LogId, SnapshotMeta};
 
 const HASH: usize = 32;
 
@@ -175,7 +175,7 @@ async fn a_snapshot_is_delayed_while_the_disk_is_full() {
     let store = OpenOptions::new().ballast_bytes(0).open(&dir, PeerId([1; 32])).unwrap();
     let directory = Directory::open(&dir.join("snapshots")).unwrap();
     let mut machine =
-        Machine::open(directory, &store, crate::domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
+        Machine::open(directory, &store, ciro_domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
     assert!(machine.try_create_snapshot_builder(false).await.is_none());
     assert!(machine.try_create_snapshot_builder(true).await.is_some(), "a required snapshot must not be delayed");
 }

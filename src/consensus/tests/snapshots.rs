@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use openraft::RaftLogReader as _;
 
-use crate::clock;
-use crate::consensus::Options;
-use crate::consensus::messages::{SnapshotChunk, SnapshotEnd};
-use crate::consensus::snapshot::streaming::CHUNK;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, steady, submission, submission_of, wait_until};
-use crate::domain::NodeId;
+use crate::Options;
+use crate::messages::{SnapshotChunk, SnapshotEnd};
+use crate::snapshot::streaming::CHUNK;
+use crate::testing::cluster::{Cluster, LIMIT, has, steady, submission, submission_of, wait_until};
 
 fn snapshot_files(cluster: &Cluster, id: NodeId) -> Vec<String> {
     let dir = cluster.dir(id).join("files/snapshots");

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use crate::consensus::codec::{Blob, Encoded};
-use crate::consensus::messages::Submit;
-use crate::consensus::proposal::Scope;
-use crate::consensus::proposal_queue::CommandBatch;
-use crate::consensus::tests::cluster::{Cluster, LIMIT, has, job, steady, submission, submission_of, wait_until};
-use crate::consensus::{Error, Leadership, Role};
-use crate::domain::command::Applied;
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Command, PeerId, State};
-use crate::mesh::Lane;
+use ciro_domain::command::Applied;
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Command, PeerId, State};
+use ciro_mesh::Lane;
+
+use crate::codec::{Blob, Encoded};
+use crate::messages::Submit;
+use crate::proposal::Scope;
+use crate::proposal_queue::CommandBatch;
+use crate::testing::cluster::{Cluster, LIMIT, has, job, steady, submission, submission_of, wait_until};
+use crate::{Error, Leadership, Role};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_accepts_writes() {
@@ -78,7 +79,7 @@ async fn concurrent_commands_share_log_entries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_keep_their_order_across_log_entries() {
-    let cluster = Cluster::with(3, crate::consensus::Options { inflight: 300, ..steady() }).await;
+    let cluster = Cluster::with(3, crate::Options { inflight: 300, ..steady() }).await;
     let follower = cluster.client(cluster.follower().await);
     // The leader's own commands about the members share the proposal queue, so wait until they are done.
     let noted = || follower.read(|state| state.members().raft_members().all(|(_, known)| known.incarnation.is_some()));
@@ -96,7 +97,7 @@ async fn commands_keep_their_order_across_log_entries() {
 /// A batch is useful only as a whole, so only its first part may be refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rest_of_a_batch_waits_for_a_busy_leader() {
-    let cluster = Cluster::with(3, crate::consensus::Options { inflight: 20, ..steady() }).await;
+    let cluster = Cluster::with(3, crate::Options { inflight: 20, ..steady() }).await;
     let (leader, _) = cluster.leader().await;
     let (busy, follower) = (cluster.client(leader), cluster.client(cluster.follower().await));
     let rival = async |first: u64| {
@@ -138,7 +139,7 @@ async fn commands_above_the_size_limit_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_beyond_the_queue_limit_are_refused_at_once() {
-    let cluster = Cluster::with(3, crate::consensus::Options { inflight: 10, ..steady() }).await;
+    let cluster = Cluster::with(3, crate::Options { inflight: 10, ..steady() }).await;
     let (leader, _) = cluster.leader().await;
     let client = cluster.client(leader);
     cluster.hub.delay(Duration::from_millis(50));
@@ -156,10 +157,10 @@ async fn writes_beyond_the_queue_limit_are_refused_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_refuses_new_jobs_only() {
-    let cluster = Cluster::with(1, crate::consensus::Options { min_free_bytes: u64::MAX, ..steady() }).await;
+    let cluster = Cluster::with(1, crate::Options { min_free_bytes: u64::MAX, ..steady() }).await;
     let client = cluster.client(cluster.ids[0]);
     let refused = client.submit(submission(1), LIMIT).await.unwrap_err();
-    assert!(matches!(refused, Error::Storage(crate::storage::Error::Full(_))), "{refused:?}");
+    assert!(matches!(refused, Error::Storage(ciro_storage::Error::Full(_))), "{refused:?}");
     let cancel = Command::Cancel { job: job(1), reason: "still possible".into() };
     assert!(client.submit(cancel, LIMIT).await.unwrap().1.is_err(), "the state must refuse it, not the queue");
     cluster.shutdown().await;
@@ -185,7 +186,7 @@ async fn a_leader_with_a_full_disk_refuses_only_the_new_jobs_of_a_batch() {
     };
     for (n, result) in futures::future::join_all((0..200).map(submit)).await {
         match result {
-            Err(Error::Storage(crate::storage::Error::Full(_))) if n % 2 == 0 => {}
+            Err(Error::Storage(ciro_storage::Error::Full(_))) if n % 2 == 0 => {}
             Ok((_, Err(_))) if n % 2 == 1 => {} // refused by the state, not by the queue
             other => panic!("{n}: {other:?}"),
         }
@@ -255,7 +256,7 @@ async fn any_node_can_request_a_leadership_transfer() {
     let follower = cluster.follower().await;
     let moved = cluster.client(follower).transfer_leadership(Some(follower), LIMIT).await.unwrap();
     assert_eq!(moved, follower);
-    super::cluster::wait_until("the old leader follows", || {
+    crate::testing::cluster::wait_until("the old leader follows", || {
         *cluster.client(leader).leadership().borrow() == Leadership::Following
     })
     .await;
@@ -276,7 +277,7 @@ async fn leadership_moves_once_although_the_answer_is_lost() {
     let unheard = follower.transfer_leadership(None, LIMIT).await;
     assert!(matches!(unheard, Err(Error::Timeout)), "{unheard:?}");
     let moved = || cluster.ids.iter().any(|id| cluster.client(*id).status().term == term + 1);
-    super::cluster::wait_until("a new term", moved).await;
+    crate::testing::cluster::wait_until("a new term", moved).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(cluster.ids.iter().all(|id| cluster.client(*id).status().term == term + 1), "leadership moved twice");
     cluster.shutdown().await;
@@ -287,7 +288,7 @@ async fn the_log_clock_advances_when_the_wall_clock_is_behind() {
     let cluster = Cluster::new(1).await;
     let client = cluster.client(cluster.ids[0]);
     cluster.leader().await;
-    let ahead = crate::clock::now().after_ms(3_600_000);
+    let ahead = ciro_base::clock::now().after_ms(3_600_000);
     cluster.submit_as_earlier_leader(ahead, &submission(1)).await;
     assert_eq!(client.read(State::now), ahead);
 

@@ -13,13 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::{NodeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::clock;
-use crate::domain::{NodeId, Timestamp};
-
 /// Clocks that differ by less count as equal, because a busy member's answer takes a while.
-pub(in crate::consensus) const TOLERATED: Duration = Duration::from_secs(2);
+pub(crate) const TOLERATED: Duration = Duration::from_secs(2);
 
 /// The log's clock may be ahead of a member's time by this many milliseconds although no clock was wrong.
 const ORDINARY_LEAD_MS: u64 = 10_000;
@@ -28,10 +27,10 @@ const ORDINARY_LEAD_MS: u64 = 10_000;
 const SETTLED: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(in crate::consensus) struct WallClocks(Mutex<Known>);
+pub(crate) struct WallClocks(Mutex<Known>);
 
 #[derive(Default)]
-pub(in crate::consensus) struct Known {
+pub(crate) struct Known {
     /// The latest readings of the other voters' clocks.
     others: BTreeMap<NodeId, Reading>,
     /// The time that this node last accepted.
@@ -114,7 +113,7 @@ impl Known {
 /// The time by which clients mean deadlines, and by how many milliseconds the log's clock is ahead of it. `log`: the
 /// time in the log; `agreed`: the members' time. The log's clock never goes back, so it stays ahead after a clock was
 /// wrong.
-pub(in crate::consensus) fn real_time(log: Timestamp, agreed: Timestamp) -> (Timestamp, u64) {
+pub(crate) fn real_time(log: Timestamp, agreed: Timestamp) -> (Timestamp, u64) {
     let lead_ms = log.since(agreed);
     if lead_ms > ORDINARY_LEAD_MS { (agreed, lead_ms) } else { (log, 0) }
 }
@@ -150,8 +149,9 @@ impl WallClocks {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::domain::PeerId;
 
     const HOUR: u64 = 3_600_000;
     const NOON: u64 = 100 * HOUR;

@@ -1,30 +1,29 @@
 //! The votes that this node has given and asked for, and when its next candidacy is due.
 //!
-//! [`crate::consensus::leadership::election`] explains the timing.
+//! [`crate::leadership::election`] explains the timing.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Add;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::clock;
-use crate::domain::NodeId;
-
 /// Voters stand one after the other, so that they do not split the vote. With fast disks, an election takes less.
-pub(in crate::consensus) const TURN: Duration = Duration::from_millis(50);
+pub(crate) const TURN: Duration = Duration::from_millis(50);
 
 /// Syncs that may follow each other between two signs of an election: one that was running already, that of the vote
 /// on the candidate, and that on the last voter that it needs.
 const SYNCS: u32 = 3;
 
 /// Upper bound for the wait for an election or a vote, however slow the disks are.
-pub(in crate::consensus) const PATIENCE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The elections that a voter takes part in. `I` is an instant of the real or of a simulated clock.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::consensus) struct Ballots<I> {
+pub(crate) struct Ballots<I> {
     /// Votes saved since a leader was heard, including those for this node.
     cast: u32,
     /// When a vote was last promised, began to be saved, or was saved.
@@ -74,7 +73,7 @@ impl<I: Copy + Ord + Add<Duration, Output = I>> Ballots<I> {
 }
 
 /// The elections that this node takes part in.
-pub(in crate::consensus) struct Elections {
+pub(crate) struct Elections {
     /// When this node started: a leader can not have been missed before.
     begun: Instant,
     seen: Mutex<Seen>,
@@ -240,7 +239,7 @@ mod tests {
     fn a_candidacy_reports_answers_and_sync_times() {
         let elections = Elections::new();
         assert_eq!(elections.candidacy(ms(140)), None);
-        let voters = [1, 2].map(|n| crate::domain::PeerId([n; 32]));
+        let voters = [1, 2].map(|n| ciro_domain::PeerId([n; 32]));
         elections.stand(voters.into_iter());
         elections.answer(voters[0], true);
         elections.took(ms(110));

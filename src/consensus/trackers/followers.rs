@@ -5,24 +5,23 @@
 //! at some moment. When it reaches the goal, the current end of the log becomes the next one. Until then it has
 //! lagged since that moment.
 //!
-//! Deliberately absent: reactions. Those are in [`crate::consensus::membership::controller`].
+//! Deliberately absent: reactions. Those are in [`crate::membership::controller`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::NodeId;
 use openraft::Instant as _;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::clock;
-use crate::domain::NodeId;
-
-use crate::consensus::types::Metrics;
+use crate::types::Metrics;
 
 /// A member that has lagged behind for this long is reported.
 const LATE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(in crate::consensus) struct Followers(Mutex<BTreeMap<NodeId, Follower>>);
+pub(crate) struct Followers(Mutex<BTreeMap<NodeId, Follower>>);
 
 #[derive(Clone, Copy)]
 struct Follower {
@@ -89,7 +88,7 @@ impl Followers {
 }
 
 /// Whether a member that has lagged for this long is to be reported.
-pub(in crate::consensus) fn is_late(behind: Option<Duration>) -> bool {
+pub(crate) fn is_late(behind: Option<Duration>) -> bool {
     behind.is_some_and(|behind| behind >= LATE_AFTER)
 }
 

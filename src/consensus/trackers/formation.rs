@@ -2,10 +2,10 @@
 
 use parking_lot::Mutex;
 
-use crate::consensus::membership::formation_rules::FormationState;
+use crate::membership::formation_rules::FormationState;
 
 #[derive(Default)]
-pub(in crate::consensus) struct Progress {
+pub(crate) struct Progress {
     /// `None` until it is certain that this node is new: a member must never answer like a new node.
     pub formation_state: Mutex<Option<FormationState>>,
     /// The reason why this node still waits, in words for the operator.

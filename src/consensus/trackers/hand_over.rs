@@ -1,6 +1,6 @@
 //! The last leadership that this node gave away, and the reason.
 
-use crate::domain::{NodeId, Timestamp};
+use ciro_domain::{NodeId, Timestamp};
 
 /// Why a leader gives leadership away.
 #[derive(Clone, Debug, PartialEq, Eq)]

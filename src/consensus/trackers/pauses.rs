@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 /// A longer interval counts as a pause. Reported staleness may be too low by this much.
 const PAUSE_MIN: Duration = Duration::from_millis(300);
 
-pub(in crate::consensus) struct PauseDetector {
+pub(crate) struct PauseDetector {
     seen: Mutex<Seen>,
     /// Notified after a pause or a silence.
     pub woke: Notify,
@@ -115,8 +115,9 @@ impl PauseDetector {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     fn pause_detector(start: Instant) -> PauseDetector {
         PauseDetector::new(start, Duration::from_secs(1), Duration::from_secs(3))

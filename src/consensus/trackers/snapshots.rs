@@ -3,16 +3,15 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::clock;
 
 /// How long a member may take to continue with the log after a snapshot, or to resume a transfer.
 const GO_ON_LIMIT: Duration = Duration::from_secs(10);
 
 /// Failures to write or read snapshots, until the next one is written or installed.
 #[derive(Default)]
-pub(in crate::consensus) struct Snapshots(Mutex<Failures>);
+pub(crate) struct Snapshots(Mutex<Failures>);
 
 #[derive(Default)]
 struct Failures {
@@ -61,7 +60,7 @@ impl Snapshots {
 
 /// Tracks whether snapshots are being sent to members.
 #[derive(Default)]
-pub(in crate::consensus) struct Sends(Mutex<Sent>);
+pub(crate) struct Sends(Mutex<Sent>);
 
 #[derive(Default)]
 struct Sent {
@@ -88,7 +87,7 @@ impl Sends {
 }
 
 /// A running transfer; it ends when this is dropped.
-pub(in crate::consensus) struct Sending<'a>(&'a Sends);
+pub(crate) struct Sending<'a>(&'a Sends);
 
 impl Drop for Sending<'_> {
     fn drop(&mut self) {

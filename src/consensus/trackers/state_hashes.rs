@@ -1,22 +1,21 @@
-//! The hashes of this node's state at the latest marks, which [`crate::consensus::divergence`] compares.
+//! The hashes of this node's state at the latest marks, which [`crate::divergence`] compares.
 
 use std::collections::BTreeMap;
 
+use ciro_domain::Digest;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::domain::Digest;
-
 /// Log entries between marks. Builds with different values have fewer marks in common.
-pub(in crate::consensus) const MARK_EVERY: u64 = if cfg!(test) { 50 } else { 1_000 };
+pub(crate) const MARK_EVERY: u64 = if cfg!(test) { 50 } else { 1_000 };
 
 /// Number of stored hashes. Nodes that are further apart in the log are not compared until they are closer.
 const MARKS_MAX: usize = 16;
 
 /// Hashes of the state, by log index.
-pub(in crate::consensus) type Hashes = BTreeMap<u64, Digest>;
+pub(crate) type Hashes = BTreeMap<u64, Digest>;
 
 #[derive(Default)]
-pub(in crate::consensus) struct HashHistory(Mutex<Hashes>);
+pub(crate) struct HashHistory(Mutex<Hashes>);
 
 impl HashHistory {
     fn hashes(&self) -> MutexGuard<'_, Hashes> {

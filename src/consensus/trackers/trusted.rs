@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use ciro_domain::NodeId;
 use parking_lot::Mutex;
 
-use crate::domain::NodeId;
-
 #[derive(Default)]
-pub(in crate::consensus) struct Trusted {
+pub(crate) struct Trusted {
     nodes: Mutex<BTreeSet<NodeId>>,
     /// The log is behind: a member named the current members, and the leader may be one that the log does not know.
     ahead: AtomicBool,

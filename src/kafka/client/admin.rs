@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::context::ClientCallbacks;
 use super::{errors, settings};
-use crate::kafka::{Error, Mode, Options};
+use crate::{Error, Mode, Options};
 
 /// `max.message.bytes` of the dead-letter topic: a dead letter holds a whole record and more.
 const LETTER_MAX_BYTES: &str = "4194304";

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::errors;
 use super::settings::MESSAGE_MAX;
-use crate::kafka::{Error, Message, RecordPosition};
+use crate::{Error, Message, RecordPosition};
 
 /// Bytes that librdkafka adds to the size of each message.
 const OVERHEAD: usize = 512;

@@ -5,11 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::kafka::Error;
-use crate::tasks::Tasks;
+use crate::Error;
 
 /// The longest step between two checks of the deadline.
 pub(super) const STEP_MAX: Duration = Duration::from_millis(100);

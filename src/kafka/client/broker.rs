@@ -39,13 +39,13 @@ pub enum Error {
 }
 
 /// One or more brokers, which run until this is dropped.
-pub(crate) struct Broker {
+pub struct Broker {
     cluster: MockCluster<'static, DefaultProducerContext>,
 }
 
 impl Broker {
     /// `topics`: names and numbers of partitions.
-    pub(crate) fn start(brokers: u16, topics: &[(String, u32)]) -> Result<Self, Error> {
+    pub fn start(brokers: u16, topics: &[(String, u32)]) -> Result<Self, Error> {
         let failed = |error: KafkaError| Error::Start(error.to_string());
         let cluster = MockCluster::new(i32::from(brokers)).map_err(failed)?;
         for (topic, partitions) in topics {
@@ -56,12 +56,12 @@ impl Broker {
     }
 
     /// `host:port`, separated by commas.
-    pub(crate) fn bootstrap_servers(&self) -> String {
+    pub fn bootstrap_servers(&self) -> String {
         self.cluster.bootstrap_servers()
     }
 
     /// Executes a command line.
-    pub(crate) fn execute(&self, line: &str) -> Result<(), String> {
+    pub fn execute(&self, line: &str) -> Result<(), String> {
         commands::execute(&self.cluster, line)
     }
 }

@@ -2,7 +2,7 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-use crate::kafka::Error;
+use crate::Error;
 
 /// `why`: librdkafka's explanation, if any. `topic`: the topic of the request.
 pub(super) fn error(code: Code, why: Option<String>, topic: &str) -> Error {

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use ciro_domain::kafka::Partition;
 use rdkafka::client::Client;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -12,9 +13,8 @@ use rdkafka::{Offset, TopicPartitionList};
 use super::blocking::{Deadline, STEP_MAX};
 use super::context::ClientCallbacks;
 use super::errors;
-use crate::domain::kafka::Partition;
-use crate::kafka::catch_panic::guarded;
-use crate::kafka::{Error, OffsetRange, TopicState};
+use crate::catch_panic::guarded;
+use crate::{Error, OffsetRange, TopicState};
 
 /// The maximum number of librdkafka's events that are handled in one call.
 const EVENTS_AT_ONCE: usize = 64;

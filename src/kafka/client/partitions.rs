@@ -1,10 +1,10 @@
 //! Partitions and offsets, converted from and to librdkafka's types.
 
+use ciro_domain::kafka::Partition;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::errors;
-use crate::domain::kafka::Partition;
-use crate::kafka::Error;
+use crate::Error;
 
 pub(super) fn partition(topic: &str, number: i32) -> Partition {
     Partition { topic: topic.into(), number: u32::try_from(number).unwrap_or_default() }

@@ -5,6 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::kafka::Partition;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use tracing::{info, warn};
 
@@ -12,10 +15,7 @@ use super::blocking::{Deadline, STEP_MAX};
 use super::context::ClientCallbacks;
 use super::metadata::Marks;
 use super::{admin, errors, metadata, settings};
-use crate::clock;
-use crate::domain::kafka::Partition;
-use crate::kafka::{Error, Handle, State, View};
-use crate::tasks::Tasks;
+use crate::{Error, Handle, State, View};
 
 /// Pause between attempts to create a topic.
 const CREATE_EVERY: Duration = Duration::from_secs(10);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -16,8 +17,7 @@ use super::batch::{Batch, Ticket};
 use super::blocking::{Deadline, STEP_MAX, late};
 use super::context::ClientCallbacks;
 use super::errors;
-use crate::kafka::{Error, Message};
-use crate::tasks::Tasks;
+use crate::{Error, Message};
 
 /// Pause while the producer's queue is full.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);

@@ -12,6 +12,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::kafka::{Header, Partition};
 use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -23,10 +25,8 @@ use super::context::ClientCallbacks;
 use super::partitions::{names, offsets, partition, signed};
 use super::truncation::{self, Epochs};
 use super::{errors, metadata, settings};
-use crate::domain::kafka::{Header, Partition};
-use crate::kafka::catch_panic::guarded;
-use crate::kafka::{Error, HEADERS_MAX, Handle, OffsetRange, Record, TopicState};
-use crate::tasks::Tasks;
+use crate::catch_panic::guarded;
+use crate::{Error, HEADERS_MAX, Handle, OffsetRange, Record, TopicState};
 
 /// Interval between checks whether librdkafka has dropped an assignment.
 const LET_GO: Duration = Duration::from_millis(1);

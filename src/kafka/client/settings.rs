@@ -6,7 +6,7 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 
-use crate::kafka::{Options, Security};
+use crate::{Options, Security};
 
 /// The longest message that librdkafka accepts; the topic's `max.message.bytes` may be lower.
 pub(super) const MESSAGE_MAX: usize = 4 << 20;

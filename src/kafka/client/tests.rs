@@ -4,25 +4,24 @@
 //! Kafka, in `tests/cluster`.
 
 mod down;
-pub(crate) mod hostile;
+mod hostile;
 mod read;
 mod write;
 
 use std::future::Future;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::alarms::{self, AlarmKind};
+use ciro_domain::kafka::{Header, Partition};
+
 use super::broker::Broker;
-use crate::clock;
-use crate::domain::kafka::{Header, Partition};
-use crate::kafka::{
+use super::testing::{SOON, read, read_two_more};
+use crate::{
     Delivery, Error, HEADERS_MAX, Handle, Intake, Message, Mode, Options, Reader, Record, Security, Start, State,
     Timing, Topics, View,
 };
-use crate::tasks::Tasks;
-use crate::telemetry::alarms::{self, AlarmKind};
-
-/// Longer than any wait in these tests takes, even on a busy machine.
-const SOON: Duration = Duration::from_secs(30);
 
 /// A broker, and a node's handle for it.
 struct Stage {
@@ -96,26 +95,6 @@ fn message(topic: &str, value: &str) -> Message {
     }
 }
 
-/// Reads until there are `count` records, or the time is up.
-async fn read(reader: &mut Reader, count: usize) -> Vec<Record> {
-    let mut records = vec![];
-    let until = clock::instant() + SOON;
-    while records.len() < count && clock::instant() < until {
-        records.extend(reader.read(count - records.len(), 1 << 20, Duration::from_secs(1)).await.unwrap());
-    }
-    records
-}
-
-/// Reads the first `written` records of a partition and makes the reader believe that two more came from the same
-/// partition leader. The mock broker cannot lose records, so these two never exist.
-pub(crate) async fn read_two_more(reader: &mut Reader, partition: &Partition, written: u64) {
-    reader.assign(&[(partition.clone(), 0)]).await.unwrap();
-    read(reader, usize::try_from(written).unwrap()).await;
-    let (behind, epoch) = reader.epochs[partition];
-    assert_eq!(behind, written);
-    reader.epochs.insert(partition.clone(), (written + 2, epoch));
-}
-
 fn values(records: &[Record]) -> Vec<String> {
     let text = |record: &Record| String::from_utf8(record.value.clone().unwrap()).unwrap();
     records.iter().map(text).collect()
@@ -145,10 +124,10 @@ async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
 fn no_debug_output_or_error_contains_a_secret() {
     let mut told = options("127.0.0.1:9");
     told.security = Security {
-        protocol: crate::kafka::Protocol::SaslPlaintext,
+        protocol: crate::Protocol::SaslPlaintext,
         mechanism: Some("GUESS".to_owned()),
-        username: Some(crate::kafka::Secret::new("hunter2")),
-        password: Some(crate::kafka::Secret::new("hunter3")),
+        username: Some(crate::Secret::new("hunter2")),
+        password: Some(crate::Secret::new("hunter3")),
         ..Security::plaintext()
     };
     assert!(!format!("{told:?}").contains("hunter"), "{told:?}");
@@ -161,10 +140,10 @@ fn no_debug_output_or_error_contains_a_secret() {
 fn credentials_are_accepted_without_tls() {
     let mut told = options("127.0.0.1:9");
     told.security = Security {
-        protocol: crate::kafka::Protocol::SaslPlaintext,
+        protocol: crate::Protocol::SaslPlaintext,
         mechanism: Some("PLAIN".to_owned()),
-        username: Some(crate::kafka::Secret::new("hunter2")),
-        password: Some(crate::kafka::Secret::new("hunter3")),
+        username: Some(crate::Secret::new("hunter2")),
+        password: Some(crate::Secret::new("hunter3")),
         ..Security::plaintext()
     };
     let (handle, tasks) = connect(told);

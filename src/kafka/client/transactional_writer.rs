@@ -22,8 +22,8 @@ use super::blocking::{Deadline, run_blocking};
 use super::context::ClientCallbacks;
 use super::producer::{RecordProducer, ended, hand_over};
 use super::{errors, metadata, settings};
-use crate::kafka::catch_panic::guarded;
-use crate::kafka::{Error, Handle, Message, Options, Watermark, WatermarkStatus};
+use crate::catch_panic::guarded;
+use crate::{Error, Handle, Message, Options, Watermark, WatermarkStatus};
 
 /// The only partition of the progress topic.
 const PARTITION: i32 = 0;

@@ -13,6 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::kafka::Partition;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -22,9 +24,7 @@ use super::blocking::{Deadline, STEP_MAX};
 use super::context::ClientCallbacks;
 use super::partitions::{offsets, partition, signed};
 use super::{errors, settings};
-use crate::clock;
-use crate::domain::kafka::Partition;
-use crate::kafka::{Error, OffsetRange, Options};
+use crate::{Error, OffsetRange, Options};
 
 /// The next offset of each partition, and the leader epoch of the record before it.
 pub(super) type Epochs = BTreeMap<Partition, (u64, i32)>;

@@ -14,7 +14,7 @@ use super::batch::Batch;
 use super::blocking::{Deadline, run_blocking};
 use super::producer::{RecordProducer, ended, hand_over};
 use super::{metadata, settings};
-use crate::kafka::{Error, Handle, Message, RecordPosition};
+use crate::{Error, Handle, Message, RecordPosition};
 
 /// Extra time for librdkafka to report that a message has expired.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(2);

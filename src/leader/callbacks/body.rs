@@ -3,15 +3,15 @@
 //! The document of a notice is the same for every attempt and every leader. Only the time of
 //! sending, and the signature that covers it, differ.
 
+use ciro_domain::Timestamp;
+use ciro_domain::callback::{PendingCallback, ResultSummary};
+use ciro_domain::job::JobError;
+use ciro_submission::json_format::{base64, time};
 use hmac::{Hmac, Mac};
 use serde::Serialize;
 use sha2::Sha256;
 
-use crate::domain::Timestamp;
-use crate::domain::callback::{PendingCallback, ResultSummary};
-use crate::domain::job::JobError;
-use crate::leader::event_id;
-use crate::submission::json_format::{base64, time};
+use crate::event_id;
 
 #[derive(Serialize)]
 struct Body<'a> {
@@ -122,10 +122,10 @@ pub(super) fn seconds(at: Timestamp) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::{Digest, JobId, JobState, PeerId};
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::domain::{Digest, JobId, JobState, PeerId};
 
     fn notice() -> PendingCallback {
         PendingCallback {

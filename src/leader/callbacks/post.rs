@@ -1,12 +1,18 @@
 //! One attempt to post a notice.
 //!
-//! No redirects, proxies or cookies. [`crate::egress`] restricts the addresses. Only the status of
+//! No redirects, proxies or cookies. [`ciro_base::egress`] restricts the addresses. Only the status of
 //! the answer counts; a little of its body is read so that the connection can be reused.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::egress::{self, Authority, Resolver};
+use ciro_base::soft_state::CallbackTries;
+use ciro_base::telemetry::traces;
+use ciro_domain::Timestamp;
+use ciro_domain::callback::PendingCallback;
 use parking_lot::Mutex;
 use reqwest::{Client, Response, StatusCode, Url, header};
 use time::OffsetDateTime;
@@ -14,13 +20,7 @@ use time::format_description::well_known::Rfc2822;
 
 use super::body::{self, Key};
 use super::retry_schedule::{Answer, ReceiverHealth, RetrySchedule};
-use crate::clock;
-use crate::domain::Timestamp;
-use crate::domain::callback::PendingCallback;
-use crate::egress::{self, Authority, Resolver};
-use crate::leader::event_id;
-use crate::soft_state::CallbackTries;
-use crate::telemetry::traces;
+use crate::event_id;
 
 /// Time limits for the connection, and for the whole attempt unless another one is set.
 const CONNECT: Duration = Duration::from_secs(5);

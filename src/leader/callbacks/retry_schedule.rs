@@ -23,9 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::domain::Timestamp;
-use crate::domain::callback::CallbackOutcome;
-use crate::soft_state::CallbackTries;
+use ciro_base::soft_state::CallbackTries;
+use ciro_domain::Timestamp;
+use ciro_domain::callback::CallbackOutcome;
 
 /// Concurrent attempts for one receiver while it answers.
 const PER_RECEIVER: usize = 8;

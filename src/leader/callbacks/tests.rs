@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::egress::test_server::Https;
+use ciro_base::egress::{Authority, Resolver};
+use ciro_base::tasks::Tasks;
+use ciro_consensus::Raft;
+use ciro_domain::callback::CallbackOutcome;
+use ciro_domain::command::Submit;
+use ciro_domain::job::{JobSpec, Source};
+use ciro_domain::{Command, Digest, JobId, fixtures};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::retry_schedule::{Answer, ReceiverHealth};
 use super::{Callbacks, Settings, run};
-use crate::clock;
-use crate::consensus::Raft;
-use crate::domain::callback::CallbackOutcome;
-use crate::domain::command::Submit;
-use crate::domain::job::{JobSpec, Source};
-use crate::domain::{Command, Digest, JobId, fixtures};
-use crate::egress::test_server::Https;
-use crate::egress::{Authority, Resolver};
-use crate::leader::{TermContext, test_leader};
-use crate::tasks::Tasks;
+use crate::{TermContext, test_leader};
 
 /// Longer than any wait in these tests takes, even while the machine compiles.
 const LIMIT: Duration = Duration::from_secs(60);

@@ -11,17 +11,17 @@
 //! * Jobs that this cluster registered are ignored. They have ids of 2^64 and above.
 //! * No job runs before it is reserved in the contract: until then its client can take the payment back.
 
+use ciro_chain::{self as chain, Event, EventKind, Handle, JobStatus, Spec};
+use ciro_domain::chain::{Felt, Policy, SettlementTerms, Stage, SubmittedJob, U256};
+use ciro_domain::command::Submit;
+use ciro_domain::job::Source;
+use ciro_domain::{JobId, Price, State, Timestamp};
+use ciro_submission::{Submission, json_format};
 use futures::future::try_join_all;
 use serde_json::json;
 use tracing::debug;
 
-use crate::chain::{self, Event, EventKind, Handle, JobStatus, Spec};
-use crate::domain::chain::{Felt, Policy, SettlementTerms, Stage, SubmittedJob, U256};
-use crate::domain::command::Submit;
-use crate::domain::job::Source;
-use crate::domain::{JobId, Price, State, Timestamp};
-use crate::leader::TermContext;
-use crate::submission::{Submission, json_format};
+use crate::TermContext;
 
 /// Ids below this were assigned by the contract, those above by coordinators.
 const FIRST_COORDINATOR_ID: u128 = 1 << 64;

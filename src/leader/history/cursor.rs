@@ -4,8 +4,8 @@
 //! memory, so that a log entry which ends more jobs than fit into a batch is passed. While the log's clock stands in
 //! the millisecond, a job with a lower id may still end in it; then the millisecond is read again from its start.
 
-use crate::domain::ends::EndKey;
-use crate::domain::{State, Timestamp};
+use ciro_domain::ends::EndKey;
+use ciro_domain::{State, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
@@ -47,15 +47,15 @@ impl Cursor {
 mod tests {
     use std::collections::BTreeSet;
 
+    use ciro_domain::apply::Position;
+    use ciro_domain::command::Submit;
+    use ciro_domain::ends::Order;
+    use ciro_domain::job::Source;
+    use ciro_domain::{Command, Digest, JobId, Record, fixtures};
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::command::Submit;
-    use crate::domain::ends::Order;
-    use crate::domain::job::Source;
-    use crate::domain::{Command, Digest, JobId, Record, fixtures};
 
     /// The table and its row `source`.
     #[derive(Clone, Default)]

@@ -4,13 +4,13 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_database::{Connection, Day, Error, Handle, Options};
+use ciro_domain::Timestamp;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::clock;
-use crate::database::{Connection, Day, Error, Handle, Options};
-use crate::domain::Timestamp;
-use crate::leader::TermContext;
+use crate::TermContext;
 
 /// Pause between two rounds of counting, and between two looks at the days.
 const COUNT_PAUSE: Duration = Duration::from_secs(2);

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::domain::Timestamp;
+use ciro_domain::Timestamp;
 
 /// The cursor is noted this many times during the overlap.
 const NOTES: u32 = 60;
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn jobs_are_needed_until_the_database_has_had_them_for_a_while() {
-        let (begun, mut overlap) = (crate::clock::instant(), Overlap::default());
+        let (begun, mut overlap) = (ciro_base::clock::instant(), Overlap::default());
         let mut needed = |secs, through| {
             overlap.needed_from(Timestamp(through), begun + Duration::from_secs(secs), Duration::from_secs(600)).0
         };

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::metrics;
+use ciro_consensus::{Client, Ends};
+use ciro_database::{Batch, Cluster, Columns, Connection, Day, Error, ErrorKind, Handle, Include, Row, Source};
+use ciro_domain::access::ClientId;
+use ciro_domain::archive::Archived;
+use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::job::Source as Submitted;
+use ciro_domain::{State, Timestamp};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::cursor::Cursor;
-use crate::clock;
-use crate::consensus::{Client, Ends};
-use crate::database::{Batch, Cluster, Columns, Connection, Day, Error, ErrorKind, Handle, Include, Row, Source};
-use crate::domain::access::ClientId;
-use crate::domain::archive::Archived;
-use crate::domain::ends::{EndKey, Order};
-use crate::domain::job::Source as Submitted;
-use crate::domain::{State, Timestamp};
-use crate::leader::{COMMIT_LIMIT, TermContext};
-use crate::tasks::Tasks;
-use crate::telemetry::metrics;
+use crate::{COMMIT_LIMIT, TermContext};
 
 /// Limits of a batch.
 const ROWS_MAX: usize = 4_000;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::State;
-use crate::domain::job::Source;
+use ciro_domain::State;
+use ciro_domain::job::Source;
 
 /// The text of the alarm: names the client with the most unfinished jobs from Kafka.
 pub(super) fn describe(state: &State, active: usize) -> String {

@@ -1,6 +1,6 @@
 //! Errors that restart intake.
 
-use crate::kafka;
+use ciro_kafka as kafka;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum IntakeError {

@@ -1,14 +1,14 @@
 //! Turns a record into a job or a dead letter.
 
-use crate::domain::command::{Rejection, Submit};
-use crate::domain::job::Source;
-use crate::domain::kafka::{DeadLetter, Header, IntakeItem, LETTER_BYTES, Partition};
-use crate::domain::{JobId, JobSpec, Timestamp};
-use crate::kafka::{HEADERS_MAX, Record};
-use crate::submission::record::{Parts, from_record, is_named, job_id, naming_key};
-use crate::submission::settlement::enough;
-use crate::submission::{FieldError, Rejected, SubmissionLimits, ValidSubmission, code, json_format};
-use crate::telemetry::traces;
+use ciro_base::telemetry::traces;
+use ciro_domain::command::{Rejection, Submit};
+use ciro_domain::job::Source;
+use ciro_domain::kafka::{DeadLetter, Header, IntakeItem, LETTER_BYTES, Partition};
+use ciro_domain::{JobId, JobSpec, Timestamp};
+use ciro_kafka::{HEADERS_MAX, Record};
+use ciro_submission::record::{Parts, from_record, is_named, job_id, naming_key};
+use ciro_submission::settlement::enough;
+use ciro_submission::{FieldError, Rejected, SubmissionLimits, ValidSubmission, code, json_format};
 
 /// The maximum size of one encoded item, so that it fits into the largest command.
 const ITEM_BYTES: usize = (2 << 20) - (64 << 10);

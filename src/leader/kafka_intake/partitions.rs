@@ -16,10 +16,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use crate::domain::command::{Applied, Rejection, Reply};
-use crate::domain::kafka::{Ingest, Ingested, Intake, Item, Partition};
-use crate::domain::{Command, Timestamp};
-use crate::kafka::OffsetRange;
+use ciro_domain::command::{Applied, Rejection, Reply};
+use ciro_domain::kafka::{Ingest, Ingested, Intake, Item, Partition};
+use ciro_domain::{Command, Timestamp};
+use ciro_kafka::OffsetRange;
 
 use super::parse::{ParsedRecord, Rules};
 use super::start_offset::was_out_of_range;

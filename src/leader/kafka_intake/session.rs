@@ -6,6 +6,16 @@ mod new_partitions;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_base::telemetry::alarms::{Alarm, AlarmKind};
+use ciro_base::telemetry::metrics;
+use ciro_chain as chain;
+use ciro_consensus::{self as consensus, Committed};
+use ciro_domain::command::Reply;
+use ciro_domain::kafka::Partition;
+use ciro_domain::{Command, JobSpec, State, Timestamp};
+use ciro_kafka::{self as kafka, Error, Reader, Record};
+use ciro_submission::payment;
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 
@@ -16,17 +26,7 @@ use super::partitions::{CommitOutcome, PartitionBuffers, Sent};
 use super::stall_detector::StallDetector;
 use super::start_offset::{out_of_range, truncated};
 use super::{Bounds, Duty};
-use crate::chain;
-use crate::clock;
-use crate::consensus::{self, Committed};
-use crate::domain::command::Reply;
-use crate::domain::kafka::Partition;
-use crate::domain::{Command, JobSpec, State, Timestamp};
-use crate::kafka::{self, Error, Reader, Record};
-use crate::leader::COMMIT_LIMIT;
-use crate::submission::payment;
-use crate::telemetry::alarms::{Alarm, AlarmKind};
-use crate::telemetry::metrics;
+use crate::COMMIT_LIMIT;
 
 /// The longest time that one read waits for records.
 const READ_WAIT: Duration = Duration::from_millis(200);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::domain::kafka::Partition;
+use ciro_domain::kafka::Partition;
 
 /// How long a partition must have stalled before the client is replaced: first and longest time.
 const STALL_LIMIT: Duration = Duration::from_secs(15);
@@ -51,8 +51,9 @@ impl StallDetector {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     #[test]
     fn a_partition_that_stands_still_is_found_after_a_time_that_doubles() {

@@ -1,7 +1,7 @@
 //! Decides where reading a partition begins, from the replicated offset and the offsets that the broker has.
 
-use crate::domain::kafka::{Intake, Partition};
-use crate::kafka::{OffsetRange, Start};
+use ciro_domain::kafka::{Intake, Partition};
+use ciro_kafka::{OffsetRange, Start};
 
 /// Where reading a partition begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::clock;
-use crate::consensus::Client;
-use crate::consensus::tests::cluster::{Cluster, submission, wait_until};
-use crate::domain::kafka::{Intake, Partition};
-use crate::domain::{Command, JobId, State, Timestamp};
-use crate::kafka::broker::Broker;
-use crate::kafka::{Delivery, Handle, Message, Mode, Options, Security, Start, Timing, Topics, hostile, read_two_more};
-use crate::submission::json_format;
-use crate::tasks::Tasks;
-use crate::telemetry::{gauges, metrics};
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::{gauges, metrics};
+use ciro_consensus::Client;
+use ciro_consensus::testing::cluster::{Cluster, submission, wait_until};
+use ciro_domain::kafka::{Intake, Partition};
+use ciro_domain::{Command, JobId, State, Timestamp};
+use ciro_kafka::broker::Broker;
+use ciro_kafka::testing::{hostile, read_two_more};
+use ciro_kafka::{Delivery, Handle, Message, Mode, Options, Security, Start, Timing, Topics};
+use ciro_submission::json_format;
 
 use super::{Duty, session};
 
@@ -54,7 +55,7 @@ impl Stage {
             cluster_name: "test".to_owned(),
             client_id: "ciro-test".to_owned(),
             create_topics: false,
-            intake: crate::kafka::Intake {
+            intake: ciro_kafka::Intake {
                 from: Start::Earliest,
                 max_in_flight_jobs,
                 batch_records: 40,
@@ -174,9 +175,8 @@ async fn every_record_becomes_one_job_or_one_dead_letter_across_leaders() {
     let taken = stage.taken();
     assert_eq!((taken.jobs, taken.repeats, taken.letters), (210, 10, 6));
     let letters: Vec<(u32, String)> = stage.read(|state| {
-        let about = |dead: &crate::domain::kafka::QueuedDeadLetter| {
-            (dead.letter.partition.number, dead.letter.code.to_string())
-        };
+        let about =
+            |dead: &ciro_domain::kafka::QueuedDeadLetter| (dead.letter.partition.number, dead.letter.code.to_string());
         state.kafka().letters_after(None).map(about).collect()
     });
     assert_eq!(letters.iter().filter(|(number, code)| *number == 0 && code == "undecodable").count(), 2);
@@ -471,9 +471,9 @@ async fn reading_continues_after_a_broker_restart() {
     let term = stage.lead(stage.term);
     stage.wait_until_taken(30).await;
     stage.broker.execute("down").unwrap();
-    wait_until("it to be noticed", || stage.handle.view().state == crate::kafka::State::Down).await;
+    wait_until("it to be noticed", || stage.handle.view().state == ciro_kafka::State::Down).await;
     stage.broker.execute("up").unwrap();
-    wait_until("the connection", || stage.handle.view().state == crate::kafka::State::Connected).await;
+    wait_until("the connection", || stage.handle.view().state == ciro_kafka::State::Connected).await;
     stage.produce(jobs(30..60)).await;
     stage.wait_until_taken(60).await;
     assert_eq!(stage.taken().jobs, 60);

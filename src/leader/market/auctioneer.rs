@@ -7,6 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ciro_base::soft_state::Heartbeats;
+use ciro_base::telemetry::metrics;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::auction::{Bid, PackedEvidence, Win};
+use ciro_domain::{Command, JobId, WorkerId};
 use tracing::{debug, info};
 
 use super::pauses::Idle;
@@ -14,13 +19,8 @@ use super::pending_awards::PendingAwards;
 use super::planner::{RoundPlanner, RoundResult};
 use super::responders::{PendingResponses, UnresponsiveWorkers};
 use super::round::{INVENTED, Round, check_round, parse};
-use crate::domain::auction::{Bid, PackedEvidence, Win};
-use crate::domain::{Command, JobId, WorkerId};
-use crate::leader::BidMessage;
-use crate::leader::leases::millis;
-use crate::soft_state::Heartbeats;
-use crate::telemetry::metrics;
-use crate::wire::proto::mesh::v1 as proto;
+use crate::BidMessage;
+use crate::leases::millis;
 
 /// Size limit of one announcement: gossip takes 64 KiB.
 const ANNOUNCEMENT_BYTES: usize = 56 * 1024;
@@ -32,7 +32,7 @@ const HEARTBEAT_MAX_AGE: Duration = Duration::from_millis(2_500);
 /// lasts gets the full lease when it is renewed.
 const FIRST_LEASE: Duration = Duration::from_secs(15);
 
-pub(in crate::leader) struct Auctioneer {
+pub(crate) struct Auctioneer {
     term: u64,
     /// Number of the last round, announced or not.
     pub seq: u64,
@@ -46,7 +46,7 @@ pub(in crate::leader) struct Auctioneer {
 }
 
 /// A round that was announced and collects answers.
-pub(in crate::leader) struct OpenRound {
+pub(crate) struct OpenRound {
     pub round: Round,
     pub answers: BTreeMap<WorkerId, proto::Bids>,
     pub started: Instant,

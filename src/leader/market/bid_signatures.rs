@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::auction::Win;
-use crate::domain::{WorkerId, bid_proof};
-use crate::mesh;
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::auction::Win;
+use ciro_domain::{WorkerId, bid_proof};
+use ciro_mesh as mesh;
 
 /// A worker's answer with a valid signature.
 pub(super) struct VerifiedBids<'a> {
@@ -41,10 +41,11 @@ impl<'a> VerifiedBids<'a> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::auction::Evidence;
+    use ciro_domain::{JobId, Price};
+    use ciro_mesh::Identity;
+
     use super::*;
-    use crate::domain::auction::Evidence;
-    use crate::domain::{JobId, Price};
-    use crate::mesh::Identity;
 
     fn answer(signer: &Identity) -> proto::Bids {
         let bid = |n: u8| proto::Bid {

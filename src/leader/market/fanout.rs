@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::domain::{JobId, WorkerId};
-use crate::wire;
+use ciro_base::wire;
+use ciro_domain::{JobId, WorkerId};
 
 /// Fewest workers that a round asks. Otherwise it asks one per job: each bids for at least sixteen jobs, which is
 /// choice enough.
@@ -40,7 +40,7 @@ const PACE_PER_WORKER: Duration = Duration::from_micros(200);
 const PACE_MAX: Duration = Duration::from_secs(1);
 
 /// Shortest time between two announcements if this many workers receive them.
-pub(in crate::leader) fn pace(workers: usize) -> Duration {
+pub(crate) fn pace(workers: usize) -> Duration {
     PACE_PER_WORKER.saturating_mul(u32::try_from(workers).unwrap_or(u32::MAX)).clamp(PACE, PACE_MAX)
 }
 
@@ -59,7 +59,7 @@ const JOBS_PER_BIDDER: usize = 2;
 ///
 /// Answers to a closed round are worthless. If all answers take longer than the window (an overloaded machine, a
 /// distant leader), rounds would end without them forever, and the load of these rounds would keep it so.
-pub(in crate::leader) fn patience(window: Duration, asked: usize, missing: usize) -> Duration {
+pub(crate) fn patience(window: Duration, asked: usize, missing: usize) -> Duration {
     if is_enough(asked, missing) { window } else { window * WINDOWS_MAX }
 }
 
@@ -69,7 +69,7 @@ fn is_enough(asked: usize, missing: usize) -> bool {
 
 /// How well a round was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::leader) enum ResponseRate {
+pub(crate) enum ResponseRate {
     InTime,
     /// Enough workers have answered, but late, or less than half of them: others may still want its jobs.
     Late,
@@ -128,7 +128,7 @@ impl CongestionWindow {
 
 /// The workers that must answer a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::leader) struct Recipients {
+pub(crate) struct Recipients {
     /// The groups that receive it, and their workers that could win. `None`: all workers receive it, from every
     /// coordinator.
     pub groups: Option<(Vec<u8>, BTreeSet<WorkerId>)>,
@@ -214,12 +214,13 @@ impl TimeToAward {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::clock;
-    use crate::domain::PeerId;
 
     fn workers(count: u32) -> Vec<WorkerId> {
-        (0..count).map(|n| PeerId(crate::domain::Digest::of(&n.to_be_bytes()).0)).collect()
+        (0..count).map(|n| PeerId(ciro_domain::Digest::of(&n.to_be_bytes()).0)).collect()
     }
 
     /// How many of `count` workers receive a round, and how many of these must answer.

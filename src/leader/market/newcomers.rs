@@ -1,7 +1,7 @@
 //! Trials for newcomers: workers that have never completed a job.
 //!
 //! The auction gives newcomers only jobs that proven workers do not bid for or have no room for
-//! ([`auction`](crate::domain::auction)). In addition, once per [`TRIAL_INTERVAL`], an idle newcomer gets a
+//! ([`auction`](ciro_domain::auction)). In addition, once per [`TRIAL_INTERVAL`], an idle newcomer gets a
 //! job that a proven worker would have won. So while proven workers have room, the damage that
 //! newcomers can do is bounded by time, whatever their number and prices, and an honest one is
 //! proven by its first job. Newcomers take turns, those with the fewest failed jobs first. A job
@@ -11,9 +11,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_domain::auction::Bid;
+use ciro_domain::{Job, JobId, WorkerId};
+
 use super::round::{FreeWorker, Round};
-use crate::domain::auction::Bid;
-use crate::domain::{Job, JobId, WorkerId};
 
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,9 +63,10 @@ impl NewcomerTrials {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::clock;
-    use crate::domain::PeerId;
 
     #[test]
     fn newcomers_have_trials_in_turn_and_not_too_often() {

@@ -11,8 +11,8 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use crate::clock;
-use crate::telemetry::metrics;
+use ciro_base::clock;
+use ciro_base::telemetry::metrics;
 
 /// The pause after a scan, as a multiple of its duration: every applied entry triggers a scan, which blocks `apply`.
 const PAUSE_PER_SCAN: u32 = 10;
@@ -26,7 +26,7 @@ const ALL_SLOTS: Duration = Duration::from_millis(10);
 
 /// Why the market did not announce a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::leader) enum Idle {
+pub(crate) enum Idle {
     /// No job is open.
     NoJob,
     /// No worker has room, or too few have while awards are under way.
@@ -40,7 +40,7 @@ pub(in crate::leader) enum Idle {
 }
 
 impl Idle {
-    pub(in crate::leader) fn reason(self) -> &'static str {
+    pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::NoJob => "no_job",
             Self::NoRoom => "no_room",
@@ -52,12 +52,12 @@ impl Idle {
 }
 
 /// The pause after a scan that took this long.
-pub(in crate::leader) fn after_scan(took: Duration) -> Duration {
+pub(crate) fn after_scan(took: Duration) -> Duration {
     took * PAUSE_PER_SCAN
 }
 
 /// Sleeps for about `length`, if a timer can measure it.
-pub(in crate::leader) async fn rest(reason: &'static str, length: Duration) {
+pub(crate) async fn rest(reason: &'static str, length: Duration) {
     if length >= PAUSE_MIN {
         counted(reason, tokio::time::sleep(length)).await;
     }
@@ -90,13 +90,13 @@ impl Gathering {
     }
 
     /// How long to wait before the next scan, if no entry is applied before.
-    pub(in crate::leader) fn patience(&self, otherwise: Duration) -> Duration {
+    pub(crate) fn patience(&self, otherwise: Duration) -> Duration {
         if self.0.is_some() { NEXT_SLOT } else { otherwise }
     }
 }
 
 /// Awaits `wait`, and adds its duration to the pauses for `reason`.
-pub(in crate::leader) async fn counted<T>(reason: &'static str, wait: impl Future<Output = T>) -> T {
+pub(crate) async fn counted<T>(reason: &'static str, wait: impl Future<Output = T>) -> T {
     let begun = clock::instant();
     let outcome = wait.await;
     metrics::market_paused(reason, begun.elapsed());

@@ -14,18 +14,17 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 
+use ciro_domain::auction::Win;
+use ciro_domain::{JobId, State, WorkerId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-
-use crate::domain::auction::Win;
-use crate::domain::{JobId, State, WorkerId};
 
 /// Rounds whose awards may be committing. Beyond it the market waits for one of the commits.
 const COMMITS_MAX: usize = 2;
 
 /// A commit that was answered or has failed.
-pub(in crate::leader) struct CompletedCommit {
+pub(crate) struct CompletedCommit {
     pub commit_id: u64,
     /// Jobs whose awards were accepted.
     pub awarded: Vec<JobId>,
@@ -33,19 +32,19 @@ pub(in crate::leader) struct CompletedCommit {
 
 /// Commits under way.
 #[derive(Default)]
-pub(in crate::leader) struct Commits(FuturesUnordered<BoxFuture<'static, CompletedCommit>>);
+pub(crate) struct Commits(FuturesUnordered<BoxFuture<'static, CompletedCommit>>);
 
 impl Commits {
-    pub(in crate::leader) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.0.len() >= COMMITS_MAX
     }
 
-    pub(in crate::leader) fn push(&mut self, commit: BoxFuture<'static, CompletedCommit>) {
+    pub(crate) fn push(&mut self, commit: BoxFuture<'static, CompletedCommit>) {
         self.0.push(commit);
     }
 
     /// The next completed commit. Pending forever if there is none.
-    pub(in crate::leader) async fn next_completed(&mut self) -> CompletedCommit {
+    pub(crate) async fn next_completed(&mut self) -> CompletedCommit {
         match self.0.next().await {
             Some(commit) => commit,
             None => std::future::pending().await,
@@ -67,7 +66,7 @@ impl Commits {
 
 /// Uncommitted awards by job.
 #[derive(Default)]
-pub(in crate::leader) struct PendingAwards {
+pub(crate) struct PendingAwards {
     awards: BTreeMap<JobId, Award>,
     last: u64,
 }
@@ -80,7 +79,7 @@ struct Award {
 
 impl PendingAwards {
     /// Records the awards of a round; returns the number of their commit.
-    pub(in crate::leader) fn begin_commit(&mut self, wins: &[Win]) -> u64 {
+    pub(crate) fn begin_commit(&mut self, wins: &[Win]) -> u64 {
         self.last += 1;
         let commit_id = self.last;
         let award = |win: &Win| (win.job, Award { commit_id, attempt: win.attempt, worker: win.worker });
@@ -88,16 +87,16 @@ impl PendingAwards {
         commit_id
     }
 
-    pub(in crate::leader) fn end_commit(&mut self, commit_id: u64) {
+    pub(crate) fn end_commit(&mut self, commit_id: u64) {
         self.awards.retain(|_, award| award.commit_id != commit_id);
     }
 
-    pub(in crate::leader) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.awards.is_empty()
     }
 
     /// Slots of each worker that are taken by awards which `state` does not show yet.
-    pub(in crate::leader) fn taken(&self, state: &State) -> BTreeMap<WorkerId, u32> {
+    pub(crate) fn taken(&self, state: &State) -> BTreeMap<WorkerId, u32> {
         let mut taken = BTreeMap::new();
         for (job, award) in &self.awards {
             if award.is_unseen(state, *job) {
@@ -108,7 +107,7 @@ impl PendingAwards {
     }
 
     /// Whether an award of `job` is under way.
-    pub(in crate::leader) fn holds(&self, state: &State, job: JobId) -> bool {
+    pub(crate) fn holds(&self, state: &State, job: JobId) -> bool {
         self.awards.get(&job).is_some_and(|award| award.is_unseen(state, job))
     }
 }
@@ -121,14 +120,15 @@ impl Award {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::apply::Position;
+    use ciro_domain::auction::Evidence;
+    use ciro_domain::command::Submit;
+    use ciro_domain::job::{Input, Requirements, Retry, Source};
+    use ciro_domain::score::{Policy, Scale};
+    use ciro_domain::worker::{Capabilities, Location};
+    use ciro_domain::{Command, Digest, JobSpec, PeerId, Price, Record};
+
     use super::*;
-    use crate::domain::apply::Position;
-    use crate::domain::auction::Evidence;
-    use crate::domain::command::Submit;
-    use crate::domain::job::{Input, Requirements, Retry, Source};
-    use crate::domain::score::{Policy, Scale};
-    use crate::domain::worker::{Capabilities, Location};
-    use crate::domain::{Command, Digest, JobSpec, PeerId, Price, Record};
 
     const JOB: JobId = JobId([1; 16]);
     const WORKER: WorkerId = PeerId([2; 32]);

@@ -1,6 +1,6 @@
 //! Plans the market's rounds: which jobs a round names, which workers it asks, and who wins.
 //!
-//! Pure logic without a clock; [`crate::leader::market`] does the waiting and sending. What is
+//! Pure logic without a clock; [`crate::market`] does the waiting and sending. What is
 //! remembered between rounds only avoids repetition: a new leader starts without it.
 //!
 //! A round names at most [`JOBS_PER_SLOT`] jobs per free slot, in the order of the queue. A job that
@@ -11,18 +11,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::auction::{self, Bid, Win};
+use ciro_domain::matching::{Class, may_win};
+use ciro_domain::queue::ScanCursor;
+use ciro_domain::worker::Worker;
+use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
+
 use super::bid_signatures::VerifiedBids;
 use super::fanout::{CongestionWindow, Recipients, ResponseRate};
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
 use super::round::{FreeWorker, Round, able, free_worker};
-use crate::domain::auction::{self, Bid, Win};
-use crate::domain::matching::{Class, may_win};
-use crate::domain::queue::ScanCursor;
-use crate::domain::worker::Worker;
-use crate::domain::{Job, JobId, Price, State, Timestamp, WorkerId};
-use crate::wire::proto::mesh::v1 as proto;
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -46,7 +47,7 @@ const BACKOFFS_MANY: usize = 10_000;
 const BACKOFF_UNFIT: Duration = Duration::from_secs(1);
 
 /// Input of the planner besides the state.
-pub(in crate::leader) struct PlannerInput<'a> {
+pub(crate) struct PlannerInput<'a> {
     pub now: Instant,
     /// The log's clock.
     pub at: Timestamp,
@@ -60,7 +61,7 @@ pub(in crate::leader) struct PlannerInput<'a> {
 }
 
 #[derive(Default)]
-pub(in crate::leader) struct RoundPlanner {
+pub(crate) struct RoundPlanner {
     /// Unwanted jobs.
     backoffs: BTreeMap<JobId, Backoff>,
     /// Classes of jobs that fitted no worker with room, and until when they back off. Jobs of one class have the same
@@ -88,7 +89,7 @@ pub(in crate::leader) struct RoundPlanner {
 }
 
 /// Outcome of a round.
-pub(in crate::leader) struct RoundResult {
+pub(crate) struct RoundResult {
     pub wins: Vec<Win>,
     /// All bids but those above what their jobs offer, which are in `overpriced`.
     pub bids: Vec<Bid>,
@@ -361,11 +362,12 @@ fn award(
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+    use ciro_domain::command::Submit;
+    use ciro_domain::job::Source;
+    use ciro_domain::{Command, Digest, JobSpec, PeerId, fixtures};
+
     use super::*;
-    use crate::clock;
-    use crate::domain::command::Submit;
-    use crate::domain::job::Source;
-    use crate::domain::{Command, Digest, JobSpec, PeerId, fixtures};
 
     const WORKER: WorkerId = PeerId([1; 32]);
 

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::domain::matching::{Class, class, may_win};
-use crate::domain::worker::Worker;
-use crate::domain::{Job, JobSpec};
+use ciro_domain::matching::{Class, class, may_win};
+use ciro_domain::worker::Worker;
+use ciro_domain::{Job, JobSpec};
 
 /// Cached answers for one scan of the queue.
 pub(super) struct RedundancyGate<'a> {
@@ -20,7 +20,7 @@ pub(super) struct RedundancyGate<'a> {
 
 impl<'a> RedundancyGate<'a> {
     /// `able`: workers that accept jobs now, with or without room.
-    pub(in crate::leader) fn among(able: &'a [&'a Arc<Worker>]) -> Self {
+    pub(crate) fn among(able: &'a [&'a Arc<Worker>]) -> Self {
         Self { able, known: BTreeMap::new() }
     }
 
@@ -39,9 +39,10 @@ impl<'a> RedundancyGate<'a> {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::worker::{Capabilities, Liveness, REPUTATION_START};
+    use ciro_domain::{PeerId, Timestamp};
+
     use super::*;
-    use crate::domain::worker::{Capabilities, Liveness, REPUTATION_START};
-    use crate::domain::{PeerId, Timestamp};
 
     fn worker(n: u8, kind: &str) -> Arc<Worker> {
         Arc::new(Worker {
@@ -65,11 +66,11 @@ mod tests {
     fn spec(redundancy: u8) -> JobSpec {
         serde_json::from_value(serde_json::json!({
             "kind": "sha256",
-            "input": crate::domain::job::Input { sha256: crate::domain::Digest::of(b""), size: 0, uri: None },
+            "input": ciro_domain::job::Input { sha256: ciro_domain::Digest::of(b""), size: 0, uri: None },
             "priority": 5, "max_price": null, "deadline": null, "timeout_secs": 60,
-            "requirements": crate::domain::job::Requirements::default(),
-            "policy": crate::domain::score::Policy::default(), "weights": null,
-            "retry": crate::domain::job::Retry::default(), "redundancy": redundancy, "tags": [],
+            "requirements": ciro_domain::job::Requirements::default(),
+            "policy": ciro_domain::score::Policy::default(), "weights": null,
+            "retry": ciro_domain::job::Retry::default(), "redundancy": redundancy, "tags": [],
             "client_address": null, "callback_url": null, "settlement": null,
         }))
         .expect("a spec")

@@ -12,8 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ciro_domain::WorkerId;
+
 use super::fanout::{ResponseRate, WINDOWS_MAX, patience};
-use crate::domain::WorkerId;
 
 /// How many windows rounds wait for a worker without an answer: as long as two rounds that hardly any worker answers.
 const WINDOWS_WAITED_MAX: u32 = 2 * WINDOWS_MAX;
@@ -22,7 +23,7 @@ const WINDOWS_WAITED_MAX: u32 = 2 * WINDOWS_MAX;
 const SILENT_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(in crate::leader) struct UnresponsiveWorkers {
+pub(crate) struct UnresponsiveWorkers {
     /// Windows that rounds have waited for each worker since its last answer.
     windows_waited: BTreeMap<WorkerId, u32>,
     /// When the silent workers were last asked.
@@ -74,7 +75,7 @@ impl UnresponsiveWorkers {
 
 /// The answers that a round accepts.
 #[derive(Debug)]
-pub(in crate::leader) struct PendingResponses {
+pub(crate) struct PendingResponses {
     /// How many workers the round waits for.
     asked: usize,
     /// Those that have not answered.
@@ -112,9 +113,10 @@ impl PendingResponses {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+    use ciro_domain::PeerId;
+
     use super::*;
-    use crate::clock;
-    use crate::domain::PeerId;
 
     const WINDOW: Duration = Duration::from_millis(200);
 

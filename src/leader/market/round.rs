@@ -1,21 +1,22 @@
 //! One round of the market: the announced jobs, the workers that can win them, and their answers.
 //!
-//! Pure logic: [`crate::leader::market`] does the waiting and sending.
+//! Pure logic: [`crate::market`] does the waiting and sending.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::auction::{self, Bid, Bidder, Win};
+use ciro_domain::reputation::is_banned;
+use ciro_domain::unplaced::{UnplacedRound, lost};
+use ciro_domain::worker::{Liveness, Worker};
+use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
+
 use super::fanout::Recipients;
 use super::pauses::Idle;
-use crate::domain::auction::{self, Bid, Bidder, Win};
-use crate::domain::reputation::is_banned;
-use crate::domain::unplaced::{UnplacedRound, lost};
-use crate::domain::worker::{Liveness, Worker};
-use crate::domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
-use crate::leader::BidMessage;
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
+use crate::BidMessage;
 
 /// While awards are being committed, a round is opened only if one in `ROOM_MIN_SHARE` slots of the workers with room
 /// is free, or `ROOM_ENOUGH` slots.
@@ -26,7 +27,7 @@ const ROOM_ENOUGH: u32 = 64;
 const FIELD_BYTES: usize = 8;
 
 /// The jobs and workers of one round.
-pub(in crate::leader) struct Round {
+pub(crate) struct Round {
     /// The log's clock when the round was opened. The price that a job offers depends on it.
     pub at: Timestamp,
     pub jobs: Vec<Arc<Job>>,
@@ -37,7 +38,7 @@ pub(in crate::leader) struct Round {
 }
 
 /// A worker that can win jobs now, and how many.
-pub(in crate::leader) struct FreeWorker {
+pub(crate) struct FreeWorker {
     pub worker: Arc<Worker>,
     pub room: u32,
 }
@@ -49,13 +50,13 @@ impl FreeWorker {
 }
 
 impl Round {
-    pub(in crate::leader) fn award(&self, bids: &[Bid]) -> Vec<Win> {
+    pub(crate) fn award(&self, bids: &[Bid]) -> Vec<Win> {
         let jobs: Vec<&Job> = self.jobs.iter().map(AsRef::as_ref).collect();
         auction::award(&jobs, bids, &self.bidders())
     }
 
     /// Why the round need not be announced, if so. `awarding`: awards of earlier rounds are being committed.
-    pub(in crate::leader) fn obstacle(&self, awarding: bool) -> Option<Idle> {
+    pub(crate) fn obstacle(&self, awarding: bool) -> Option<Idle> {
         match (self.free_workers.is_empty(), self.jobs.is_empty()) {
             (true, _) => Some(Idle::NoRoom),
             (_, true) => Some(Idle::NoMatch),
@@ -99,7 +100,7 @@ impl Round {
     }
 
     /// For each job, the module that its payload names but does not contain; else empty.
-    pub(in crate::leader) fn modules(&self, state: &State) -> Vec<bytes::Bytes> {
+    pub(crate) fn modules(&self, state: &State) -> Vec<bytes::Bytes> {
         let named = |job: &Arc<Job>| state.payload(job.id).and_then(|payload| wire::wasm::named(payload));
         let bytes = |digest: Digest| bytes::Bytes::copy_from_slice(&digest.0);
         self.jobs.iter().map(|job| named(job).map(bytes).unwrap_or_default()).collect()
@@ -107,7 +108,7 @@ impl Round {
 
     /// The jobs as announced, each with its module, in `room` bytes. Jobs that do not fit are removed from the round.
     /// Jobs that were `unwanted` before take at most half, so that a few with long texts do not keep others out.
-    pub(in crate::leader) fn announced(
+    pub(crate) fn announced(
         &mut self,
         modules: Vec<bytes::Bytes>,
         mut room: usize,
@@ -128,7 +129,7 @@ impl Round {
     }
 
     /// The workers that will answer: those that are asked and run one of the job types.
-    pub(in crate::leader) fn awaited(&self, term: u64, seq: u64) -> BTreeSet<WorkerId> {
+    pub(crate) fn awaited(&self, term: u64, seq: u64) -> BTreeSet<WorkerId> {
         let kinds: BTreeSet<&str> = self.jobs.iter().map(|job| job.spec.kind.as_str()).collect();
         let asked = |worker| self.asked.includes(worker, term, seq);
         let awaited =
@@ -137,7 +138,7 @@ impl Round {
     }
 
     /// Why the jobs that stayed open found no worker.
-    pub(in crate::leader) fn unplaced<'a>(
+    pub(crate) fn unplaced<'a>(
         &self,
         wins: &[Win],
         bids: impl Iterator<Item = &'a Bid>,
@@ -173,17 +174,13 @@ pub(super) fn able<'a>(state: &'a State, fresh: &BTreeSet<WorkerId>) -> impl Ite
 }
 
 /// `taken`: slots of the worker that uncommitted awards take.
-pub(in crate::leader) fn free_worker(
-    state: &State,
-    worker: &Arc<Worker>,
-    taken: u32,
-) -> Option<(WorkerId, FreeWorker)> {
+pub(crate) fn free_worker(state: &State, worker: &Arc<Worker>, taken: u32) -> Option<(WorkerId, FreeWorker)> {
     let room = state.free_slots(worker).saturating_sub(taken);
     (room > 0).then(|| (worker.id, FreeWorker { worker: Arc::clone(worker), room }))
 }
 
 /// A job as announced at `now`: the price that it offers may rise while it waits.
-pub(in crate::leader) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
+pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
     proto::OpenJob {
         id: bytes::Bytes::copy_from_slice(&job.id.0),
         r#type: job.spec.kind.clone(),
@@ -204,7 +201,7 @@ pub(in crate::leader) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
 pub(super) const INVENTED: &str = "never_announced";
 
 /// Whether an answer belongs to the last announced round, `seq` in `term`; else why not.
-pub(in crate::leader) fn check_round(answer: &proto::Bids, term: u64, seq: u64) -> Result<(), &'static str> {
+pub(crate) fn check_round(answer: &proto::Bids, term: u64, seq: u64) -> Result<(), &'static str> {
     match answer.seq.cmp(&seq) {
         _ if answer.term != term => Err("other_term"),
         Ordering::Less => Err("late"),
@@ -214,11 +211,7 @@ pub(in crate::leader) fn check_round(answer: &proto::Bids, term: u64, seq: u64) 
 }
 
 /// The bids of one message. `None` if one names a job or attempt that was not announced, or a job twice.
-pub(in crate::leader) fn parse(
-    message: &BidMessage,
-    announced: &BTreeMap<JobId, u32>,
-    rtt_us: Option<u32>,
-) -> Option<Vec<Bid>> {
+pub(crate) fn parse(message: &BidMessage, announced: &BTreeMap<JobId, u32>, rtt_us: Option<u32>) -> Option<Vec<Bid>> {
     let mut named = BTreeSet::new();
     let bids = message.bids.bids.iter().map(|bid| {
         let job = wire::job_id(&bid.job)?;
@@ -232,10 +225,11 @@ pub(in crate::leader) fn parse(
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::access::AccessCommand;
+    use ciro_domain::feature_level::ACCESS;
+    use ciro_domain::{Command, fixtures};
+
     use super::*;
-    use crate::domain::access::AccessCommand;
-    use crate::domain::feature_level::ACCESS;
-    use crate::domain::{Command, fixtures};
 
     const OPEN: JobId = JobId([1; 16]);
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::domain::journal::Sink;
-use crate::leader::TermContext;
-use crate::telemetry::alarms::Alarm;
-pub(super) use crate::telemetry::alarms::AlarmKind;
+use crate::TermContext;
+use ciro_base::telemetry::alarms::Alarm;
+pub(super) use ciro_base::telemetry::alarms::AlarmKind;
+use ciro_domain::journal::Sink;
 
 /// Time between two checks of how much is undelivered.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

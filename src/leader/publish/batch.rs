@@ -13,15 +13,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ciro_consensus::Client;
+use ciro_domain::job::Cause;
+use ciro_domain::journal::{Entry, Event};
+use ciro_domain::kafka::{OutputTopic, QueuedDeadLetter};
+use ciro_domain::run::Run;
+use ciro_domain::worker::WorkerState;
+use ciro_domain::{Job, JobId, JobState, State, Timestamp, Worker, WorkerId};
 use tracing::warn;
-
-use crate::consensus::Client;
-use crate::domain::job::Cause;
-use crate::domain::journal::{Entry, Event};
-use crate::domain::kafka::{OutputTopic, QueuedDeadLetter};
-use crate::domain::run::Run;
-use crate::domain::worker::WorkerState;
-use crate::domain::{Job, JobId, JobState, State, Timestamp, Worker, WorkerId};
 
 /// Entries read per acquisition of the state's lock.
 const READ_BATCH: usize = 256;

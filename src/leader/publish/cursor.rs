@@ -8,13 +8,13 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::Command;
+use ciro_domain::journal::Sink;
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::clock;
-use crate::domain::Command;
-use crate::domain::journal::Sink;
-use crate::leader::{RETRY_DELAY, TermContext};
+use crate::{RETRY_DELAY, TermContext};
 
 /// Shortest time between two commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(50);

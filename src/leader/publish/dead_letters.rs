@@ -11,13 +11,14 @@
 //! Headers with the names used here, which a record has if it was copied from a dead-letter topic, are replaced and not
 //! repeated.
 
+use ciro_domain::Timestamp;
+use ciro_domain::kafka::{DeadLetter, Header, QueuedDeadLetter};
+use ciro_kafka::{Message, Topics};
+use ciro_submission::json_format::time;
+use ciro_submission::record::{Parts, is_named, position_key};
+
 use super::form::{RecordForm, Refused};
 use super::headers::{cut, text, why};
-use crate::domain::Timestamp;
-use crate::domain::kafka::{DeadLetter, Header, QueuedDeadLetter};
-use crate::kafka::{Message, Topics};
-use crate::submission::json_format::time;
-use crate::submission::record::{Parts, is_named, position_key};
 
 /// The only partition of a dead-letter topic.
 const PARTITION: u32 = 0;

@@ -7,12 +7,13 @@
 //! Event types are named after the schemas, not after a domain. In `traceparent` the trace id is the job's id. So
 //! nothing has to be stored for it, and all attempts and records of a job are found by an id that is known.
 
+use ciro_base::telemetry::traces;
+use ciro_domain::kafka::Header;
+use ciro_domain::{JobId, Timestamp};
+use ciro_submission::json_format::time;
+
 use super::form::Refused;
-use crate::domain::kafka::Header;
-use crate::domain::{JobId, Timestamp};
-use crate::leader::event_id;
-use crate::submission::json_format::time;
-use crate::telemetry::traces;
+use crate::event_id;
 
 /// Why a record is a stub: a code for programs, a message for people.
 const ERROR_CODE: &str = "ciro.error.code";

@@ -4,18 +4,18 @@
 //! so the events of one job or worker stay in order.
 
 use bytes::Bytes;
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::job::{Award, JobError, Outcome, Source};
+use ciro_domain::run::{Run, Vote};
+use ciro_domain::worker::WorkerState;
+use ciro_domain::{Job, JobId, JobState, Timestamp, Worker, WorkerId};
+use ciro_kafka::{Message, Options, Topics};
 use prost::Message as _;
 
 use super::batch::{Awarded, Ended, Fact, Item, WorkerChange};
 use super::dead_letters;
 use super::form::{RecordForm, Refused};
 use super::headers::{Event, why};
-use crate::domain::job::{Award, JobError, Outcome, Source};
-use crate::domain::run::{Run, Vote};
-use crate::domain::worker::WorkerState;
-use crate::domain::{Job, JobId, JobState, Timestamp, Worker, WorkerId};
-use crate::kafka::{Message, Options, Topics};
-use crate::wire::proto::kafka::v1 as proto;
 
 /// Encodes records for these topics, under this cluster's name.
 #[derive(Clone, Debug)]

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clock;
-use crate::kafka::{Error, Handle, Message, TransactionalWriter, WatermarkStatus, Writer};
-use crate::telemetry::metrics;
+use ciro_base::clock;
+use ciro_base::telemetry::metrics;
+use ciro_kafka::{Error, Handle, Message, TransactionalWriter, WatermarkStatus, Writer};
 
 /// How often the watermark is renewed at least: brokers delete it after 7 days by default.
 const RENEW_EVERY: Duration = Duration::from_secs(24 * 3_600);

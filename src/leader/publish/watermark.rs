@@ -8,8 +8,8 @@
 //! A cluster that was restored from a backup continues the journal of its predecessor. It has the same journal name,
 //! and continues after the same watermark.
 
-use crate::domain::State;
-use crate::kafka::Watermark;
+use ciro_domain::State;
+use ciro_kafka::Watermark;
 
 /// The name of this cluster's journal in watermarks.
 pub(super) fn name(state: &State) -> String {

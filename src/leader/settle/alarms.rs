@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::domain::State;
-use crate::domain::journal::Sink;
-use crate::telemetry::alarms::Alarm;
-pub(super) use crate::telemetry::alarms::AlarmKind;
+use ciro_base::telemetry::alarms::Alarm;
+pub(super) use ciro_base::telemetry::alarms::AlarmKind;
+use ciro_domain::State;
+use ciro_domain::journal::Sink;
 
 /// Least time between two texts of an alarm, since most contain numbers that change all the time.
 const TEXT_INTERVAL: Duration = Duration::from_secs(30);

@@ -3,8 +3,8 @@
 //! Calls are executed in order, and the first that fails reverts the transaction. So if the first n items fail, more of
 //! them fail too, and a binary search finds the culprit. Estimates cost nothing.
 
-use crate::chain::{Estimate, EstimateError};
-use crate::domain::chain::Item;
+use ciro_chain::{Estimate, EstimateError};
+use ciro_domain::chain::Item;
 
 /// What the estimates show.
 #[derive(Clone, Debug, PartialEq, Eq)]

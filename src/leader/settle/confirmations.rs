@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::telemetry::metrics;
+use ciro_chain::{self as chain, ContractVersion};
+use ciro_domain::chain::{ChainCommand, Confirmation, Landed, TRIES_MAX, TrackedNonce};
 use futures::future::try_join_all;
 use tracing::{debug, info, warn};
 
 use super::alarms::AlarmKind;
 use super::nonce_decision::{ChainAnswers, Decision, Rules};
 use super::{Environment, Error, Settler};
-use crate::chain::{self, ContractVersion};
-use crate::domain::chain::{ChainCommand, Confirmation, Landed, TRIES_MAX, TrackedNonce};
-use crate::telemetry::metrics;
 
 /// How often landed transactions are checked: those in no closed block yet, those in closed blocks, and the oldest one
 /// for acceptance on L1.
@@ -302,7 +302,7 @@ impl<E: Environment> Settler<E> {
 }
 
 /// The closed block that contains a nonce's transaction.
-fn in_block(slot: &TrackedNonce) -> Option<crate::domain::chain::Block> {
+fn in_block(slot: &TrackedNonce) -> Option<ciro_domain::chain::Block> {
     let landed = slot.landed.as_ref()?;
     landed.block.filter(|_| landed.confirmation > Confirmation::Preconfirmed)
 }

@@ -9,6 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_domain::chain::{ChainCommand, ChainState, DeadLetter, ESCROW_LOW, Item, Stage};
+use ciro_domain::command::Rejection;
+use ciro_domain::job::JobState;
+use ciro_domain::{JobId, State};
 use tracing::{debug, info, warn};
 
 use super::alarms::AlarmKind;
@@ -16,10 +20,6 @@ use super::escrow_budget::payment;
 use super::plan::Plan;
 use super::stage_calls::{NO_PAYOUT_ADDRESS, can_be_paid};
 use super::{BLOCKED_PAUSE, Environment, Error, Settler};
-use crate::domain::chain::{ChainCommand, ChainState, DeadLetter, ESCROW_LOW, Item, Stage};
-use crate::domain::command::Rejection;
-use crate::domain::job::JobState;
-use crate::domain::{JobId, State};
 
 /// Parked items that are read under one lock of the state.
 const SCAN_BATCH: usize = 256;

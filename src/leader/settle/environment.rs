@@ -4,13 +4,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::chain::{Error, Estimate, EstimateError, Handle, SendError, Token, View};
-use crate::clock;
-use crate::consensus;
-use crate::domain::chain::{Block, Call, ChainCommand, Felt, Item, Landed, SettlementTarget, Transaction, U256};
-use crate::domain::command::Reply;
-use crate::domain::{Command, State, Timestamp};
-use crate::leader::TermContext;
+use ciro_base::clock;
+use ciro_chain::{Error, Estimate, EstimateError, Handle, SendError, Token, View};
+use ciro_consensus as consensus;
+use ciro_domain::chain::{Block, Call, ChainCommand, Felt, Item, Landed, SettlementTarget, Transaction, U256};
+use ciro_domain::command::Reply;
+use ciro_domain::{Command, State, Timestamp};
+
+use crate::TermContext;
 
 /// The methods about the chain are those of [`Handle`].
 pub(super) trait Environment: Send + Sync + 'static {

@@ -7,17 +7,17 @@
 
 use std::time::Duration;
 
+use ciro_chain::ContractVersion;
+use ciro_domain::State;
+use ciro_domain::chain::{ChainCommand, SettlementTarget};
+use ciro_domain::command::Applied;
+use ciro_domain::journal::Sink;
 use tracing::{info, warn};
 
 use super::alarms::AlarmKind;
 use super::fee_budget::block_reason;
 use super::stage_calls::SettlementContext;
 use super::{BLOCKED_PAUSE, Environment, Error, POLL, Pause, Settler};
-use crate::chain::ContractVersion;
-use crate::domain::State;
-use crate::domain::chain::{ChainCommand, SettlementTarget};
-use crate::domain::command::Applied;
-use crate::domain::journal::Sink;
 
 /// Pause before the epoch is raised again after another sender used a higher one. It doubles each time.
 const RAISE_PAUSE_FIRST: Duration = Duration::from_secs(1);

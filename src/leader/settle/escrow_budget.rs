@@ -15,11 +15,12 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_chain::{State as Connection, Token, calls, fees, gas, keys};
+use ciro_domain::chain::{Bounds, Felt, Item, TrackedNonce, U256};
+
 use super::gas_estimates::at_prices;
 use super::stage_calls::SettlementContext;
 use super::{Environment, Error, Settler};
-use crate::chain::{State as Connection, Token, calls, fees, gas, keys};
-use crate::domain::chain::{Bounds, Felt, Item, TrackedNonce, U256};
 
 /// How long the chain's answer is used.
 const BALANCE_MAX_AGE: Duration = Duration::from_secs(2);

@@ -3,9 +3,10 @@
 //! If not, settlement pauses with an alarm that says what to do. Nothing is dropped, and settlement continues when the
 //! cause is gone.
 
+use ciro_chain::{State as Connection, View, fees, gas};
+use ciro_domain::chain::{Bounds, SettlementTarget, U256};
+
 use super::alarms::AlarmKind;
-use crate::chain::{State as Connection, View, fees, gas};
-use crate::domain::chain::{Bounds, SettlementTarget, U256};
 
 /// The money for fees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

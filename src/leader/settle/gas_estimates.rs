@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::chain::GasPrices;
-use crate::chain::fees::DATA_SLACK;
-use crate::domain::chain::{Bounds, Item, Stage};
+use ciro_chain::GasPrices;
+use ciro_chain::fees::DATA_SLACK;
+use ciro_domain::chain::{Bounds, Item, Stage};
 
 /// How long an estimate is used.
 const ESTIMATE_MAX_AGE: Duration = Duration::from_secs(60);
@@ -83,10 +83,11 @@ pub(super) fn at_prices(bounds: &Bounds, now: Option<GasPrices>) -> Bounds {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+    use ciro_chain::fees;
+    use ciro_domain::JobId;
+
     use super::*;
-    use crate::chain::fees;
-    use crate::clock;
-    use crate::domain::JobId;
 
     fn registrations(count: u8) -> Vec<Item> {
         let item =

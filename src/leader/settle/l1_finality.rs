@@ -9,13 +9,13 @@
 use std::iter::successors;
 use std::time::{Duration, Instant};
 
+use ciro_chain as chain;
+use ciro_domain::chain::{Block, ChainCommand};
 use futures::future::try_join_all;
 use tracing::info;
 
 use super::confirmations::elapsed;
 use super::{Environment, Error, Settler};
-use crate::chain;
-use crate::domain::chain::{Block, ChainCommand};
 
 /// How often the chain is asked for the newest accepted block.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);

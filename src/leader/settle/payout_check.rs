@@ -4,12 +4,13 @@
 //! token of the CIRO network refuses 10 000 tokens and more. Such an escrow could neither be paid nor refunded. So
 //! before a job needs more escrow than any job before, an estimate tests whether the token would transfer that sum.
 
+use ciro_chain::{EstimateError, calls};
+use ciro_domain::chain::{Item, U256};
+
 use super::escrow_budget::payment;
 use super::fee_budget::{Blame, blame};
 use super::plan::Plan;
 use super::{BLOCKED_PAUSE, Environment, Error, Pause, Settler};
-use crate::chain::{EstimateError, calls};
-use crate::domain::chain::{Item, U256};
 
 /// Code of a parked registration whose escrow could not be paid out.
 const PAYOUT_REFUSED: &str = "payout_refused";

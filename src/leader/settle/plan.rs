@@ -13,11 +13,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_chain::{calls, gas};
+use ciro_domain::chain::{Call, ChainState, ESCROW_LOW, Item, RetryItem, Stage};
+use ciro_domain::journal::{Entry, Event, Sink};
+use ciro_domain::{Job, JobId, State, Timestamp};
+
 use super::stage_calls::{SettlementContext, StageRequest, StageResult, id_was_reused, is_unsuccessful};
-use crate::chain::{calls, gas};
-use crate::domain::chain::{Call, ChainState, ESCROW_LOW, Item, RetryItem, Stage};
-use crate::domain::journal::{Entry, Event, Sink};
-use crate::domain::{Job, JobId, State, Timestamp};
 
 /// Entries that are read under one lock of the state.
 const READ_BATCH: usize = 256;
@@ -353,7 +354,7 @@ fn is_behind(chain: &ChainState, item: &Item) -> bool {
 
 fn is_settled(chain: &ChainState, job: JobId) -> bool {
     let landed =
-        |link: &crate::domain::chain::StageTransaction| link.stage == Stage::Settle && link.confirmation.is_some();
+        |link: &ciro_domain::chain::StageTransaction| link.stage == Stage::Settle && link.confirmation.is_some();
     chain.settlement(job).is_some_and(|settlement| settlement.links.iter().any(landed))
 }
 

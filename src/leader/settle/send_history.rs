@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use ciro_domain::chain::Felt;
+
 use super::nonce_decision::{Refusal, SendStatus};
-use crate::domain::chain::Felt;
 
 #[derive(Debug, Default)]
 pub(super) struct SendHistory(BTreeMap<u64, NonceHistory>);

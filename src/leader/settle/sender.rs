@@ -7,6 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_chain::{self as chain, Estimate, EstimateError, RejectionKind, SendError, fees, gas};
+use ciro_domain::chain::{
+    Bounds, Call, ChainCommand, ChainState, ESCROW_LOW, Felt, Item, Stage, TRIES_MAX, TrackedNonce, Transaction,
+};
+use ciro_domain::command::Rejection as Refused;
 use tracing::{debug, info, warn};
 
 use super::alarms::AlarmKind;
@@ -18,11 +23,6 @@ use super::nonce_decision::Refusal;
 use super::plan::Plan;
 use super::stage_calls::SettlementContext;
 use super::{BLOCKED_PAUSE, Environment, Error, GATHER, IN_FLIGHT, POLL, POLL_MAX, Pause, RETRY_DELAY, Settler};
-use crate::chain::{self, Estimate, EstimateError, RejectionKind, SendError, fees, gas};
-use crate::domain::chain::{
-    Bounds, Call, ChainCommand, ChainState, ESCROW_LOW, Felt, Item, Stage, TRIES_MAX, TrackedNonce, Transaction,
-};
-use crate::domain::command::Rejection as Refused;
 
 /// Alarms about money that is missing.
 const FEE_ALARMS: [AlarmKind; 3] = [AlarmKind::BalanceLow, AlarmKind::FeeTooHigh, AlarmKind::SpendLimit];

@@ -10,11 +10,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::chain::calls::{self, Outcome};
-use crate::chain::{ContractVersion, Share};
-use crate::domain::chain::{Call, ChainState, Felt, Item, Stage, U256};
-use crate::domain::job::{JobState, Source};
-use crate::domain::{Job, State, WorkerId};
+use ciro_chain::calls::{self, Outcome};
+use ciro_chain::{ContractVersion, Share};
+use ciro_domain::chain::{Call, ChainState, Felt, Item, Stage, U256};
+use ciro_domain::job::{JobState, Source};
+use ciro_domain::{Job, State, WorkerId};
 
 /// Code of a payment that is parked until the worker names its address.
 pub(super) const NO_PAYOUT_ADDRESS: &str = "no_payout_address";

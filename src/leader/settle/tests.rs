@@ -2,7 +2,7 @@
 
 mod bench;
 mod elsewhere;
-pub(in crate::leader::settle) mod fixture;
+pub(in crate::settle) mod fixture;
 mod money;
 mod network;
 mod plan;

@@ -15,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use ciro_domain::chain::{ChainCommand, ChainState, FinishedTransaction, Item};
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::{JobId, State};
 use tracing::{error, warn};
 
 use super::alarms::AlarmKind;
 use super::stage_calls::{SettlementContext, StageRequest};
 use super::{Environment, Error, Settler};
-use crate::domain::chain::{ChainCommand, ChainState, FinishedTransaction, Item};
-use crate::domain::feature_level::ACCESS;
-use crate::domain::{JobId, State};
 
 impl<E: Environment> Settler<E> {
     /// Plans the stages of closed transactions with these nonces again, which the chain has lost.

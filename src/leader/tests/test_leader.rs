@@ -4,11 +4,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use ciro_base::soft_state::Heartbeats;
+use ciro_base::tasks::Tasks;
+use ciro_consensus::{self as consensus, Leadership, Raft};
+use ciro_mesh::{self as mesh, Identity, Role};
+
 use super::{Context, Options, TermContext};
-use crate::consensus::{self, Leadership, Raft};
-use crate::mesh::{self, Identity, Role};
-use crate::soft_state::Heartbeats;
-use crate::tasks::Tasks;
 
 /// Longer than an election takes, also on a machine that compiles at the same time.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -81,7 +82,7 @@ fn raft_options(initial_members: Vec<String>) -> consensus::Options {
         keep_entries: 1_000,
         inflight: 8_192,
         min_free_bytes: 0,
-        newest_level: crate::domain::feature_level::FIRST,
+        newest_level: ciro_domain::feature_level::FIRST,
         lease_reads: false,
         new_cluster_requires_tokens: false,
         slow_disk: Duration::ZERO,

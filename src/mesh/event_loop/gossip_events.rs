@@ -3,18 +3,18 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ciro_base::clock;
+use ciro_domain::PeerId;
 use libp2p::gossipsub::{MessageAcceptance, PublishError, TopicHash};
 use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::{EventLoop, Outgoing};
-use crate::clock;
-use crate::domain::PeerId;
-use crate::mesh::gossip::{GRAYLIST_SCORE, Gossip, ValidationResult};
-use crate::mesh::identity::from_libp2p;
-use crate::mesh::rate_limit::Admission;
-use crate::mesh::shared::count;
-use crate::mesh::{Audience, Topic};
+use crate::gossip::{GRAYLIST_SCORE, Gossip, ValidationResult};
+use crate::identity::from_libp2p;
+use crate::rate_limit::Admission;
+use crate::shared::count;
+use crate::{Audience, Topic};
 
 /// Messages that wait for a first subscriber. Beyond this the oldest is dropped.
 const UNSENT_MAX: usize = 256;

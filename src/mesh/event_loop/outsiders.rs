@@ -11,15 +11,15 @@
 //! Gossipsub keeps a peer that it refused out of the mesh of a topic for a minute. For so long a worker that was just
 //! admitted, or a node that has just joined, gets messages from their publishers, but forwarded ones reach it late.
 
+use ciro_domain::PeerId;
 use tracing::debug;
 
 use super::{EventLoop, MEMBER_SCORE};
-use crate::domain::PeerId;
-use crate::mesh::identity::{from_libp2p, to_libp2p};
+use crate::identity::{from_libp2p, to_libp2p};
 
 /// Application-specific gossip score of an outsider. Gossipsub multiplies it by 10: the result is below its threshold
 /// for publishing (-50), and above the one under which it ignores a peer's requests
-/// ([`crate::mesh::gossip::GRAYLIST_SCORE`]).
+/// ([`crate::gossip::GRAYLIST_SCORE`]).
 const OUTSIDER_SCORE: f64 = -7.0;
 
 impl EventLoop {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::gossipsub::{self, MessageAcceptance, MessageId};
 use libp2p::multiaddr::Protocol;
@@ -10,14 +12,12 @@ use libp2p::{identify, kad, mdns, ping};
 use tracing::{debug, warn};
 
 use super::EventLoop;
-use crate::clock;
-use crate::domain::PeerId;
-use crate::mesh::behaviour::{BehaviourEvent, network_name, network_protocol};
-use crate::mesh::gossip::{Gossip, Validation, ValidationResult};
-use crate::mesh::identity::{from_libp2p, to_libp2p};
-use crate::mesh::rate_limit::Admission;
-use crate::mesh::shared::{Link, count};
-use crate::mesh::{address_book, agent_version, gossip_filter};
+use crate::behaviour::{BehaviourEvent, network_name, network_protocol};
+use crate::gossip::{Gossip, Validation, ValidationResult};
+use crate::identity::{from_libp2p, to_libp2p};
+use crate::rate_limit::Admission;
+use crate::shared::{Link, count};
+use crate::{address_book, agent_version, gossip_filter};
 
 /// A connection this old cannot be the other half of a simultaneous dial.
 const NOT_SIMULTANEOUS: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ const PROTOCOLS_MAX: usize = 32;
 const TEXT_MAX: usize = 128;
 
 impl EventLoop {
-    pub(in crate::mesh) fn on_behaviour(&mut self, event: BehaviourEvent) {
+    pub(crate) fn on_behaviour(&mut self, event: BehaviourEvent) {
         match event {
             BehaviourEvent::Gossip(gossip_filter::Event::Gossip(event)) => self.on_gossipsub(event),
             BehaviourEvent::Gossip(gossip_filter::Event::Dropped { from, topics }) => self.on_dropped(&from, &topics),

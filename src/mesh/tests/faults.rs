@@ -268,7 +268,7 @@ async fn libp2p_metrics_are_in_the_registry() {
     a.connected_to(w.id()).await;
     let text = || {
         let mut text = String::new();
-        crate::telemetry::metrics::with_registry(|registry| {
+        ciro_base::telemetry::metrics::with_registry(|registry| {
             prometheus_client::encoding::text::encode(&mut text, registry).unwrap();
         });
         text

@@ -1,10 +1,11 @@
 //! Fetching parts of an output from a worker through any coordinator.
 
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use ciro_domain::Digest;
+
 use super::*;
-use crate::domain::Digest;
-use crate::mesh::fetch::{self, Missed, PART_MAX};
-use crate::wire;
-use crate::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use crate::fetch::{self, Missed, PART_MAX};
 
 /// A worker that stores an output of `size` zero bytes and answers `gone` for all others.
 fn keeps(mut worker: Node, size: u64) -> Node {

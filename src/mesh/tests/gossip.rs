@@ -1,5 +1,6 @@
 //! Gossip between complete nodes.
 
+use ciro_base::wire;
 use libp2p::futures::StreamExt as _;
 use libp2p::gossipsub::{self, IdentTopic, MessageAuthenticity, ValidationMode};
 use libp2p::identity::Keypair;
@@ -8,7 +9,6 @@ use libp2p::{Multiaddr, Swarm, SwarmBuilder, noise, tcp, yamux};
 use super::super::identity::from_libp2p;
 use super::super::{Audience, Gossip, Topic};
 use super::*;
-use crate::wire;
 
 /// The next message on a topic.
 async fn hear(node: &mut Node, topic: Topic) -> Gossip {

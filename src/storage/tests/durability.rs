@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::super::{Error, OpenOptions, Store};
 use super::{OWNER, open, value};
+use crate::testing::SmallDisk;
 
 /// Opens a store that calls `sync` instead of syncing.
 fn open_with(dir: &std::path::Path, sync: impl FnMut() -> io::Result<()> + Send + 'static) -> Store {
@@ -133,9 +134,9 @@ async fn a_store_ends_after_what_was_submitted() {
     ended.await.unwrap();
     assert_eq!(told.load(Ordering::SeqCst), 100);
     // The thread releases the lock shortly after.
-    let deadline = crate::clock::instant() + Duration::from_secs(10);
+    let deadline = ciro_base::clock::instant() + Duration::from_secs(10);
     while Store::open(dir.path(), OWNER).is_err() {
-        assert!(crate::clock::instant() < deadline, "never let go");
+        assert!(ciro_base::clock::instant() < deadline, "never let go");
         tokio::task::yield_now().await;
     }
 }
@@ -152,7 +153,7 @@ fn every_barrier_is_a_sync_that_the_kernel_answered() {
     }
     let dir = tempfile::tempdir().unwrap();
     let (store, trace) = (dir.path().join("store"), dir.path().join("trace"));
-    let name = "storage::tests::durability::every_barrier_is_a_sync_that_the_kernel_answered";
+    let name = "tests::durability::every_barrier_is_a_sync_that_the_kernel_answered";
     let mut strace = std::process::Command::new("strace");
     strace.args(["-f", "-y", "-e", "trace=fdatasync,write", "-o"]).arg(&trace).arg(std::env::current_exe().unwrap());
     let output = strace.args(["--exact", name, "--nocapture"]).env(TRACED, &store).output();
@@ -195,35 +196,6 @@ fn syncs_before_each_barrier(trace: &str) -> Vec<usize> {
     }
     syncs.pop(); // nothing is expected after the last barrier
     syncs
-}
-
-/// A file system of 48 MiB in memory, unmounted at the end. Requires root.
-pub(crate) struct SmallDisk(tempfile::TempDir);
-
-impl SmallDisk {
-    /// `None` if `CIRO_TEST_NO_MOUNT` is set, for machines on which mounting is not permitted.
-    pub(crate) fn mount() -> Option<Self> {
-        if std::env::var_os("CIRO_TEST_NO_MOUNT").is_some() {
-            return None;
-        }
-        let dir = tempfile::tempdir().unwrap();
-        let mut mount = std::process::Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(dir.path());
-        let output = mount.output().expect("mount");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "be root, or set CIRO_TEST_NO_MOUNT=1 to go without: {said}");
-        Some(Self(dir))
-    }
-
-    pub(crate) fn path(&self) -> &std::path::Path {
-        self.0.path()
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = std::process::Command::new("umount").arg("-l").arg(self.0.path()).status();
-    }
 }
 
 #[tokio::test]

@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use ciro_domain::PeerId;
+
 use super::super::{Error, OpenOptions, Store};
 use super::{OWNER, open, value};
-use crate::domain::PeerId;
 
 fn refused(result: Result<Store, Error>) -> String {
     match result {

@@ -1,10 +1,10 @@
 //! Which records are accepted, in which formats, and how invalid ones are reported.
 
+use ciro_domain::score::Weights;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
 
 use super::*;
-use crate::domain::score::Weights;
 
 const BODY: &str = r#"{"type":"sha256","payload":"aGk=","max_price":"9","tags":["a"]}"#;
 

@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
+use ciro_base::telemetry::traces::Parent;
+use ciro_base::wire::proto::mesh::v1::coordinator_request::Body;
+use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
+use ciro_base::{clock, wire};
 use tracing::{debug, info};
 
 use super::Agent;
-use crate::telemetry::traces::Parent;
-use crate::wire::proto::mesh::v1::coordinator_request::Body;
-use crate::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
-use crate::worker::executor::{Attempt, Reference};
-use crate::worker::registrar::Registration;
-use crate::worker::running_attempts::{AssignmentAnswer, Cause, Key};
-use crate::{clock, wire};
+use crate::executor::{Attempt, Reference};
+use crate::registrar::Registration;
+use crate::running_attempts::{AssignmentAnswer, Cause, Key};
 
 /// The reason in a [`Stop`] that tells the worker to register again.
 const UNKNOWN_WORKER: &str = "unknown_worker";

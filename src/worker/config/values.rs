@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use ciro_base::text_input;
 use serde::de::{DeserializeOwned, Error as _, IntoDeserializer as _, value};
 use serde::{Deserialize as _, Deserializer};
 use toml::{Table, Value};
 
 use super::{Amount, Builtin, File, Http, Job, Location};
-use crate::text_input;
 
 /// Stands for every name in a table whose keys the operator chooses.
 const ANY: &str = "*";

@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ciro_base::egress;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Response, StatusCode, Url};
 use tokio::sync::oneshot;
 
 use super::process::asked_to_stop;
 use super::{Attempt, AttemptResult, Failure};
-use crate::egress;
-use crate::worker::running_attempts::Cause;
+use crate::running_attempts::Cause;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
@@ -165,13 +165,13 @@ fn lost(error: &reqwest::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+    use ciro_domain::{Digest, JobId};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::clock;
-    use crate::domain::{Digest, JobId};
-    use crate::worker::executor::FailureScope;
+    use crate::executor::FailureScope;
 
     const OUTPUT_MAX: u64 = 1_000;
 

@@ -4,7 +4,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::pipes;
 use super::{AttemptResult, Failure};
-use crate::worker::blob_store::{self, BlobStore, BlobWriter};
+use crate::blob_store::{self, BlobStore, BlobWriter};
 
 const CHUNK: usize = 64 * 1024;
 
@@ -113,7 +113,7 @@ impl Sink<'_> {
     }
 }
 
-fn kept(stored: Result<(crate::domain::Digest, u64), blob_store::Error>, exit_code: i32) -> AttemptResult {
+fn kept(stored: Result<(ciro_domain::Digest, u64), blob_store::Error>, exit_code: i32) -> AttemptResult {
     match stored {
         Ok((sha256, size)) => AttemptResult::Kept { sha256, size, exit_code },
         Err(error) => AttemptResult::Failed(no_place(&error)),

@@ -21,9 +21,9 @@ use super::output::{Sink, Taken};
 use super::pipes::{self, Watched};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure, orphans, progress};
-use crate::worker::blob_store::Pin;
-use crate::worker::running_attempts::Cause;
-use crate::worker::{cgroup, exec_error, rlimits};
+use crate::blob_store::Pin;
+use crate::running_attempts::Cause;
+use crate::{cgroup, exec_error, rlimits};
 
 /// Time between SIGTERM and SIGKILL.
 const KILL_DELAY: Duration = Duration::from_secs(2);

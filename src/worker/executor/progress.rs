@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::soft_state::Progress;
+use ciro_base::tasks::Tasks;
 use nix::fcntl::OFlag;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::soft_state::Progress;
-use crate::tasks::Tasks;
-use crate::worker::running_attempts::Key;
+use crate::running_attempts::Key;
 
 /// The environment variable with the path of the progress file.
 pub(super) const VARIABLE: &str = "CIRO_PROGRESS_FILE";

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_domain::{Digest, JobId};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use super::{Action, Attempt, AttemptResult, Executor, Failure, JobTypeConfig, Program, Reference, Workspace, orphans};
-use crate::clock;
-use crate::domain::{Digest, JobId};
-use crate::worker::blob_store::BlobStore;
-use crate::worker::running_attempts::Cause;
+use crate::blob_store::BlobStore;
+use crate::running_attempts::Cause;
 
 struct Bench {
     executor: Executor,

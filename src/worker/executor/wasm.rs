@@ -1,24 +1,24 @@
-//! Runs a client's WebAssembly module in its own process, through [`crate::worker::wasm`].
+//! Runs a client's WebAssembly module in its own process, through [`crate::wasm`].
 //!
-//! The payload contains module and input ([`crate::wire::wasm`]). A module that could be started is cached, and later
+//! The payload contains module and input ([`ciro_base::wire::wasm`]). A module that could be started is cached, and later
 //! jobs may name it by its digest.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::wasm::{Call, Module};
 use tokio::sync::oneshot;
 
 use super::output::Sink;
 use super::process::{self, Program};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
-use crate::tasks::Tasks;
-use crate::wire::wasm::{Call, Module};
-use crate::worker::executor::FailureScope;
-use crate::worker::running_attempts::Cause;
-use crate::worker::wasm::module_cache::ModuleCache;
-use crate::worker::wasm::{Args, End};
+use crate::executor::FailureScope;
+use crate::running_attempts::Cause;
+use crate::wasm::module_cache::ModuleCache;
+use crate::wasm::{Args, End};
 
 /// File name of the module in the attempt's directory.
 const MODULE: &str = "module.wasm";

@@ -5,14 +5,14 @@ use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ciro_base::files;
+use ciro_base::tasks::Tasks;
+use ciro_domain::JobId;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 
 use super::orphans;
-use crate::domain::JobId;
-use crate::files;
-use crate::tasks::Tasks;
-use crate::worker::running_attempts::Key;
+use crate::running_attempts::Key;
 
 /// Extension of directories that could not be removed.
 const KEPT: &str = "left";

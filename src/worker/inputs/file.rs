@@ -11,7 +11,7 @@ use reqwest::Url;
 use tokio::io::AsyncReadExt as _;
 
 use super::{CHUNK, Policy, Sink, forbidden, not_found, refused, unreachable};
-use crate::worker::executor::Failure;
+use crate::executor::Failure;
 
 pub async fn read(policy: &Policy, url: &Url, sink: &mut Sink) -> Result<(), Failure> {
     // Also fails if the URL names a host, which could be another machine.

@@ -7,11 +7,11 @@
 
 use std::sync::Arc;
 
+use ciro_base::egress::{self, Resolver, innermost, is_not_public};
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url, header};
 
 use super::{Policy, Sink, forbidden, not_found, refused, unreachable};
-use crate::egress::{self, Resolver, innermost, is_not_public};
-use crate::worker::executor::Failure;
+use crate::executor::Failure;
 
 /// Most redirects that are followed.
 const REDIRECTS_MAX: usize = 4;

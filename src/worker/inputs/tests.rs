@@ -4,14 +4,14 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use ciro_base::egress::test_server::Https;
+use ciro_base::tasks::Tasks;
+use ciro_domain::JobId;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::domain::JobId;
-use crate::egress::test_server::Https;
-use crate::tasks::Tasks;
 
 const BYTES: &[u8] = b"the bytes of an input";
 

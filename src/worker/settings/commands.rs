@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::limits;
-use crate::worker::config::{self, Layered};
-use crate::worker::exec_error;
-use crate::worker::executor::Program;
+use crate::config::{self, Layered};
+use crate::exec_error;
+use crate::executor::Program;
 
 /// The default search path for programs, which `env` can replace.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

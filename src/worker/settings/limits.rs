@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::range;
-use crate::worker::config::{self, Layered};
-use crate::worker::{rlimits, wasm};
+use crate::config::{self, Layered};
+use crate::{rlimits, wasm};
 
 /// Largest size, in MiB.
 const SIZE_MAX_MB: u64 = 1 << 24;

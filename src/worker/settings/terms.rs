@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::commands::{PATH, find};
 use super::range;
-use crate::worker::bid_hook::Rule;
-use crate::worker::config::{self, Layered};
-use crate::worker::pricing::Rates;
+use crate::bid_hook::Rule;
+use crate::config::{self, Layered};
+use crate::pricing::Rates;
 
 /// Most clients that may be refused.
 const REFUSED_MAX: usize = 10_000;
@@ -69,10 +69,10 @@ pub(super) fn bid_rule(layered: &Layered) -> Result<Option<Rule>, config::Error>
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::Price;
     use toml::Value;
 
     use super::*;
-    use crate::domain::Price;
 
     fn layered(text: &str) -> Layered {
         let directory = tempfile::tempdir().unwrap();

@@ -6,18 +6,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::wire::proto::mesh::v1::worker_request::Body;
+use ciro_base::{clock, wire};
+use ciro_domain::{Digest, JobId, PeerId};
+use ciro_mesh::{Gossip, Handle, Identity, Inbox, Lane, Request, Topic};
 use tokio::time::MissedTickBehavior;
 use tracing::debug;
 
 use super::Dishonest;
-use crate::clock;
-use crate::domain::{Digest, JobId, PeerId};
-use crate::mesh::{Gossip, Handle, Identity, Inbox, Lane, Request, Topic};
-use crate::wire;
-use crate::wire::proto::mesh::v1 as proto;
-use crate::wire::proto::mesh::v1::worker_request::Body;
-use crate::worker::Settings;
-use crate::worker::start::register;
+use crate::Settings;
+use crate::start::register;
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);

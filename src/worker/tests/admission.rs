@@ -1,7 +1,8 @@
 //! Tests of a worker in a closed cluster.
 
+use ciro_domain::access::WorkerInvitation;
+
 use super::*;
-use crate::domain::access::WorkerInvitation;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_asks_until_an_operator_has_admitted_it() {

@@ -5,21 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
-
-use crate::domain::{Digest, JobId, PeerId};
-use crate::mesh::{self, Gossip, Handle, Identity, Inbox, Lane, Options, Request, Role, Topic};
-use crate::tasks::Tasks;
-use crate::wire;
-use crate::wire::proto::job::v1::Input;
-use crate::wire::proto::mesh::v1::coordinator_request::Body as Order;
-use crate::wire::proto::mesh::v1::report::Outcome;
-use crate::wire::proto::mesh::v1::worker_request::Body;
-use crate::wire::proto::mesh::v1::{
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_base::wire::proto::job::v1::Input;
+use ciro_base::wire::proto::mesh::v1::coordinator_request::Body as Order;
+use ciro_base::wire::proto::mesh::v1::report::Outcome;
+use ciro_base::wire::proto::mesh::v1::worker_request::Body;
+use ciro_base::wire::proto::mesh::v1::{
     Announcement, Assign, Assignment, Bids, CoordinatorReply, CoordinatorRequest, Heartbeat, ItemReply, OpenJob,
     Output, Register, Renew, Renewal, Report, Stop, WorkerReply, WorkerRequest,
 };
+use ciro_domain::{Digest, JobId, PeerId};
+use ciro_mesh::{self as mesh, Gossip, Handle, Identity, Inbox, Lane, Options, Request, Role, Topic};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);

@@ -1,10 +1,10 @@
 //! Inputs by reference, and outputs that stay with the worker.
 
 use bytes::Bytes;
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use ciro_mesh::Lane;
 
 use super::*;
-use crate::mesh::Lane;
-use crate::wire::proto::mesh::v1::{FetchRange, FetchReply};
 
 /// A script that prints `lines` lines of 8 bytes.
 fn lines(lines: usize) -> String {

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::coordinator::{Coordinator, Heard, attempt, failure_code};
 use super::{SCRIPT, Settings, Story, Worker, settings};
-use crate::worker::executor::{Action, Server};
+use crate::executor::{Action, Server};
 
 /// Like `ffmpeg`, which ends with 255 when it gets SIGTERM.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,11 +51,11 @@ async fn a_job_whose_http_server_stops_with_the_worker_did_not_fail() {
 #[tokio::test]
 async fn a_new_worker_process_waits_for_the_lock_of_the_old_one() {
     let directory = tempfile::tempdir().unwrap();
-    let held = crate::worker::start::lock(directory.path()).await.unwrap();
+    let held = crate::start::lock(directory.path()).await.unwrap();
     let leaving = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         drop(held);
     };
-    let ((), next) = tokio::join!(leaving, crate::worker::start::lock(directory.path()));
+    let ((), next) = tokio::join!(leaving, crate::start::lock(directory.path()));
     next.unwrap();
 }

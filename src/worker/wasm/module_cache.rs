@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use ciro_base::clock;
+use ciro_domain::Digest;
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::clock;
-use crate::domain::Digest;
 
 /// Least size that a file counts, which also limits the number of tiny files.
 const FILE_MIN: u64 = 4 << 10;
@@ -85,7 +84,7 @@ impl ModuleCache {
             self.known().insert(digest);
             return Ok(());
         }
-        crate::files::make_directory(&self.directory)?;
+        ciro_base::files::make_directory(&self.directory)?;
         // A unique name, since another attempt may store the same module at the same time.
         let temporary = path.with_extension(format!("{}.tmp", clock::uuid().simple()));
         let written = OpenOptions::new().write(true).create_new(true).open(&temporary);

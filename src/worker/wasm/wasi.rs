@@ -9,7 +9,7 @@ use std::time::Instant;
 use rand::RngCore;
 use wasmi::{Caller, Error, ExternType, Linker, Memory, Module, Val};
 
-use crate::clock;
+use ciro_base::clock;
 use wasmi::StoreLimits;
 
 const NAMESPACE: &str = "wasi_snapshot_preview1";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro::clock;
+use ciro_base::clock;
 use reqwest::Method;
 
 use super::schedule::{Event, Fault, Round, Target};

@@ -1,5 +1,7 @@
 //! `/admission`: which workers may take part.
 
+use ciro_domain::Command;
+use ciro_domain::access::{AccessCommand, Right, WorkerInvitation};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::http::StatusCode;
@@ -7,14 +9,12 @@ use warp::reply::Response;
 
 use super::BODY_MAX;
 use super::fields::{DAY_SECS, within};
-use crate::api::access::Need;
-use crate::api::decode::{self, Int};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, respond};
-use crate::domain::Command;
-use crate::domain::access::{AccessCommand, Right, WorkerInvitation};
+use crate::access::Need;
+use crate::decode::{self, Int};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, respond};
 
 /// Validity of an invitation, unless the request says otherwise.
 const TTL_SECS: u64 = 3_600;

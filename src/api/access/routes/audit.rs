@@ -1,16 +1,16 @@
 //! `/audit`: who did what.
 
+use ciro_domain::access::{AuditEntry, Identity};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::api::access::Need;
-use crate::api::pagination::{self, Page};
-use crate::api::problem::Problem;
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::domain::access::{AuditEntry, Identity};
+use crate::access::Need;
+use crate::pagination::{self, Page};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![

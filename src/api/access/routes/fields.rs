@@ -1,11 +1,11 @@
 //! Fields that several requests about access have: their checks, and their schemas.
 
+use ciro_domain::access::{ACCOUNTS_MAX, Accounts, NAME_MAX, Right, Rights, is_name};
+use ciro_submission::invalid;
 use utoipa::openapi::schema::{Array, ArrayBuilder, ObjectBuilder, Type};
 
-use crate::api::decode::Int;
-use crate::api::problem::Problem;
-use crate::domain::access::{ACCOUNTS_MAX, Accounts, NAME_MAX, Right, Rights, is_name};
-use crate::submission::invalid;
+use crate::decode::Int;
+use crate::problem::Problem;
 
 pub const DAY_SECS: u64 = 86_400;
 

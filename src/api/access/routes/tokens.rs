@@ -2,6 +2,8 @@
 //!
 //! The node draws the secret. The answer shows it once, and the log gets only its digest.
 
+use ciro_domain::access::{AccessCommand, NewToken, Token, TokenId, TokenSecret};
+use ciro_domain::{Command, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::http::StatusCode;
@@ -11,16 +13,14 @@ use super::BODY_MAX;
 use super::fields::{
     DAY_SECS, account_names, accounts, accounts_schema, name, right_names, rights, rights_schema, within,
 };
-use crate::api::access::Need;
-use crate::api::access::need::decide;
-use crate::api::decode::{self, Int};
-use crate::api::params::{Kind, Param};
-use crate::api::problem::{Code, Problem};
-use crate::api::request::Request;
-use crate::api::route::Route;
-use crate::api::{Api, json_format, respond};
-use crate::domain::access::{AccessCommand, NewToken, Token, TokenId, TokenSecret};
-use crate::domain::{Command, Timestamp};
+use crate::access::Need;
+use crate::access::need::decide;
+use crate::decode::{self, Int};
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 /// Validity of a token, unless the request says otherwise.
 const TTL_SECS: u64 = 365 * DAY_SECS;

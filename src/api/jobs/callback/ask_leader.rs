@@ -4,12 +4,12 @@
 //! beyond that, and without an answer, the tries are unknown. A leader of an older version refuses the question.
 
 use bytes::Bytes;
+use ciro_base::soft_state::CallbackTries;
+use ciro_mesh::Lane;
 use tracing::debug;
 
-use crate::api::jobs::explain;
-use crate::api::{Api, Context};
-use crate::mesh::Lane;
-use crate::soft_state::CallbackTries;
+use crate::jobs::explain;
+use crate::{Api, Context};
 
 /// Questions at a time. The leader serves twice as many of one node, so questions about jobs do not wait for these.
 pub const QUESTIONS_MAX: usize = 4;

@@ -11,15 +11,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::tasks::Tasks;
+use ciro_consensus::Client;
+use ciro_domain::{JobId, JobState, NodeId, State};
+use ciro_mesh::Lane;
 use tracing::debug;
 
 use super::here;
-use crate::api::Context;
-use crate::api::jobs::callback;
-use crate::consensus::Client;
-use crate::domain::{JobId, JobState, NodeId, State};
-use crate::mesh::Lane;
-use crate::tasks::Tasks;
+use crate::Context;
+use crate::jobs::callback;
 
 /// Time for the leader's answer, in addition to one round trip. Including this node's own answer afterwards, a client
 /// waits at most 100 ms.

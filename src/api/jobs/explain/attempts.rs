@@ -1,12 +1,12 @@
 //! The outcome of each attempt, derived from the job's history.
 
+use ciro_domain::Timestamp;
+use ciro_domain::job::{Cause, Job, JobState, Transition};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::jobs::error_body::ErrorBody;
-use crate::api::json_format;
-use crate::domain::Timestamp;
-use crate::domain::job::{Cause, Job, JobState, Transition};
+use crate::jobs::error_body::ErrorBody;
+use crate::json_format;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Attempt)]
@@ -130,11 +130,12 @@ impl AttemptBody {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::job::{JobError, Source};
+    use ciro_domain::{Digest, JobId};
+    use ciro_submission::Submission;
+
     use super::*;
-    use crate::api::decode;
-    use crate::domain::job::{JobError, Source};
-    use crate::domain::{Digest, JobId};
-    use crate::submission::Submission;
+    use crate::decode;
 
     /// A job with this history, one line per second.
     fn job(state: JobState, lines: &[(Cause, u32, JobState)]) -> Job {

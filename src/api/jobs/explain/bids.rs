@@ -1,11 +1,11 @@
 //! The price that a job offers and the workers' bids, as far as this node knows.
 
+use ciro_domain::unplaced::{LostBid, UnplacedRound, Why};
+use ciro_domain::{Job, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::{Context, json_format};
-use crate::domain::unplaced::{LostBid, UnplacedRound, Why};
-use crate::domain::{Job, Timestamp};
+use crate::{Context, json_format};
 
 /// The price that a job offers.
 #[derive(Serialize, ToSchema)]

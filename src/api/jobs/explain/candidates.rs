@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use ciro_domain::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
+use ciro_domain::worker::WorkerState;
+use ciro_domain::{Job, Worker, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::Context;
-use crate::domain::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
-use crate::domain::worker::WorkerState;
-use crate::domain::{Job, Worker, WorkerId};
+use crate::Context;
 
 /// Workers that are described, beginning with those that miss the fewest requirements. The answer says how many were
 /// left out.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::api::json_format;
-use crate::chain::{State as Connection, View};
-use crate::domain::chain::{ESCROW_LOW, Settlement, Stage, StageTransaction};
-use crate::domain::{Job, State, Timestamp};
-use crate::submission::settlement::confirmation_name;
+use ciro_chain::{State as Connection, View};
+use ciro_domain::chain::{ESCROW_LOW, Settlement, Stage, StageTransaction};
+use ciro_domain::{Job, State, Timestamp};
+use ciro_submission::settlement::confirmation_name;
+
+use crate::json_format;
 
 /// `view` is this node's view of the chain; `None` if settlement is disabled here.
 pub fn why(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> (&'static str, String) {
@@ -36,7 +37,7 @@ fn detail(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> Stri
     }
 }
 
-fn is_registration(again: &crate::domain::chain::RetryItem, job: &Job) -> bool {
+fn is_registration(again: &ciro_domain::chain::RetryItem, job: &Job) -> bool {
     again.item.job == job.id && again.item.stage == Stage::Register
 }
 
@@ -76,10 +77,11 @@ fn chain_is(view: Option<&View>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::Command;
+    use ciro_domain::chain::{ChainCommand, Confirmation};
+
     use super::*;
-    use crate::api::chain::tests::{act, apply, job, landed, own, state, summary};
-    use crate::domain::Command;
-    use crate::domain::chain::{ChainCommand, Confirmation};
+    use crate::chain::tests::{act, apply, job, landed, own, state, summary};
 
     fn told(state: &State, view: Option<&View>, n: u8) -> String {
         let now = Timestamp(state.now().0 + 3_000);

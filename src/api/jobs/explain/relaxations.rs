@@ -1,12 +1,12 @@
 //! The smallest change of a single requirement that would make a worker suitable.
 
+use ciro_domain::matching::CurrentLoad;
+use ciro_domain::unplaced::{Change, single_changes};
+use ciro_domain::{Job, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::candidates::{RankedWorker, takes};
-use crate::domain::matching::CurrentLoad;
-use crate::domain::unplaced::{Change, single_changes};
-use crate::domain::{Job, WorkerId};
 
 /// A change of one requirement that would make `workers` more workers suitable.
 #[derive(Serialize, ToSchema)]

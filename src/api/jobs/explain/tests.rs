@@ -1,13 +1,14 @@
 //! The parts of the state that an answer uses. `bench market` measures how long it takes to collect them.
 
+use ciro_domain::apply::Position;
+use ciro_domain::chain::{Confirmation, Policy, SettlementTerms};
+use ciro_domain::command::{Command, Record, Submit};
+use ciro_domain::job::{JobError, JobSpec, Requirements, Source};
+use ciro_domain::matching::CurrentLoad;
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Digest, PeerId, State, fixtures};
+
 use super::*;
-use crate::domain::apply::Position;
-use crate::domain::chain::{Confirmation, Policy, SettlementTerms};
-use crate::domain::command::{Command, Record, Submit};
-use crate::domain::job::{JobError, JobSpec, Requirements, Source};
-use crate::domain::matching::CurrentLoad;
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Digest, PeerId, State, fixtures};
 
 fn job(n: u64) -> JobId {
     JobId::from_key("test", &n.to_string())
@@ -59,7 +60,7 @@ fn crowded(jobs: u64, workers: u16) -> State {
     state
 }
 
-fn heard(_: crate::domain::WorkerId) -> (CurrentLoad, Option<u32>) {
+fn heard(_: ciro_domain::WorkerId) -> (CurrentLoad, Option<u32>) {
     (CurrentLoad { load_permille: 100, rtt_us: Some(900) }, Some(3))
 }
 

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use ciro_domain::chain::{Bounds, Felt, Stage, U256};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::devnet::{Devnet, Site, id, item, landed, worker};
-use crate::chain::{EstimateError, Options, RejectionKind, SendError, Timing, calls, fixtures};
-use crate::domain::chain::{Bounds, Felt, Stage, U256};
+use crate::testing::devnet::{Devnet, Site, id, item, landed, worker};
+use crate::testing::sample_job;
+use crate::{EstimateError, Options, RejectionKind, SendError, Timing, calls};
 
 fn refused(answer: Result<(), SendError>) -> RejectionKind {
     match answer {
@@ -80,7 +81,7 @@ async fn refusals_of_the_node_are_classified() {
     assert_eq!(sent, make(nonce, bounds), "the hash is deterministic");
     handle.send(&sent).await.unwrap();
     assert_eq!(refused(handle.send(&sent).await), RejectionKind::Duplicate);
-    let raised = crate::chain::fees::raised(&bounds, &bounds);
+    let raised = crate::fees::raised(&bounds, &bounds);
     assert_eq!(refused(handle.send(&make(nonce, raised)).await), RejectionKind::NonceUsed);
     assert_eq!(refused(handle.send(&make(nonce + 9, bounds)).await), RejectionKind::NonceUsed);
     let next = nonce + 1;
@@ -105,7 +106,7 @@ async fn refusals_of_the_node_are_classified() {
 #[tokio::test]
 #[ignore = "needs starknet-devnet"]
 async fn signatures_are_deterministic() {
-    use crate::chain::client::account::prepared;
+    use crate::client::account::prepared;
     let devnet = Devnet::start(&[]).await;
     let handle = devnet.handle(devnet.options(0)).await;
     let calls = [calls::assert_epoch(Felt::from(1u64), 1)];
@@ -132,7 +133,7 @@ async fn a_transaction_with_unknown_outcome_is_resent_and_accepted_once() {
     let lead = vec![calls::assert_epoch(target.deployed.contract, 1)];
     let transaction = handle.transaction(nonce, 1, lead, vec![], bounds).unwrap();
     devnet.signal(Signal::SIGSTOP);
-    let begun = crate::clock::instant();
+    let begun = ciro_base::clock::instant();
     match handle.send(&transaction).await {
         Err(SendError::Unknown(text)) => assert!(text.contains("no answer within 700 ms"), "{text}"),
         other => panic!("{other:?}"),
@@ -155,7 +156,7 @@ async fn a_transaction_with_unknown_outcome_is_resent_and_accepted_once() {
 async fn an_account_without_balance_is_refused_until_it_has_some() {
     let devnet = Devnet::start(&["--initial-balance", "1"]).await;
     let handle = devnet.handle(devnet.options(1)).await;
-    let call = calls::approve(crate::chain::keys::fee_token(), Felt::from(5u64), U256 { high: 0, low: 1 });
+    let call = calls::approve(crate::keys::fee_token(), Felt::from(5u64), U256 { high: 0, low: 1 });
     let bounds = Bounds {
         l1_gas_price: 1 << 60,
         l2_gas: 10_000_000,
@@ -182,7 +183,7 @@ async fn calls_to_a_paused_contract_revert() {
     let contract = target.deployed.contract;
     let pause = item(1, id(1), Stage::Assign, vec![calls::pause(contract, true)]);
     assert_eq!(target.settle(1, vec![pause]).await.1.reverted, None);
-    let call = calls::submit_ai_job(contract, &fixtures::job(id(1)), 1, target.options.account);
+    let call = calls::submit_ai_job(contract, &sample_job(id(1)), 1, target.options.account);
     let nonce = target.handle.nonce().await.unwrap();
     match target.handle.estimate(nonce, &[], &[item(1, id(1), Stage::Register, vec![call])]).await {
         Err(EstimateError::Reverted { code, .. }) => assert_eq!(code, "paused"),

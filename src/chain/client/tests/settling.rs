@@ -1,13 +1,14 @@
 //! Settles jobs on chain, and reads them back.
 
+use ciro_domain::Digest;
+use ciro_domain::chain::{Confirmation, Felt, Stage, U256};
 use serde_json::json;
 
-use super::devnet::{Devnet, Site, id, item, plan, worker};
-use crate::chain::calls::{self, Outcome, Share};
-use crate::chain::deploy::deploy;
-use crate::chain::{EventKind, JobStatus, fixtures, worker_felt};
-use crate::domain::Digest;
-use crate::domain::chain::{Confirmation, Felt, Stage, U256};
+use crate::calls::{self, Outcome, Share};
+use crate::deploy::deploy;
+use crate::testing::devnet::{Devnet, Site, id, item, plan, worker};
+use crate::testing::sample_job;
+use crate::{EventKind, JobStatus, worker_felt};
 
 const PAYEE: u64 = 0xbeef;
 
@@ -17,7 +18,7 @@ async fn a_job_is_registered_assigned_settled_and_read_back() {
     let devnet = Devnet::start(&[]).await;
     let target = devnet.deploy().await;
     let (handle, contract, account) = (&target.handle, target.deployed.contract, target.options.account);
-    let (job, chain_job) = (fixtures::job(id(1)), U256::of(id(1)));
+    let (job, chain_job) = (sample_job(id(1)), U256::of(id(1)));
     let outcome = Outcome { worker: worker(1), output: Digest([2; 32]), seconds: 3 };
     let items = vec![
         item(1, job.id, Stage::Register, vec![calls::submit_ai_job(contract, &job, 1_000, account)]),
@@ -89,7 +90,7 @@ async fn a_job_is_registered_assigned_settled_and_read_back() {
 
 /// Uses the two calls that `settle_job` combines: the worker gets the whole payment.
 async fn completed_and_paid_apart(target: &Site) {
-    let (contract, job, chain_job) = (target.deployed.contract, fixtures::job(id(2)), U256::of(id(2)));
+    let (contract, job, chain_job) = (target.deployed.contract, sample_job(id(2)), U256::of(id(2)));
     let outcome = Outcome { worker: worker(1), output: Digest([3; 32]), seconds: 4 };
     let life = vec![
         calls::submit_ai_job(contract, &job, 1_000, target.options.account),
@@ -113,8 +114,8 @@ async fn deploying_twice_changes_nothing() {
     let again = deploy(&target.handle, &plan(), &mut |step| steps.push(step.clone())).await.unwrap();
     assert_eq!((again.contract, again.block), (target.deployed.contract, None));
     assert!(steps.iter().all(|step| step.transaction.is_none()), "{steps:?}");
-    let dear = crate::chain::Options { max_fee: Some(1), ..target.options.clone() };
-    let other = crate::chain::deploy::Plan { salt: Felt::from(2u64), ..plan() };
+    let dear = crate::Options { max_fee: Some(1), ..target.options.clone() };
+    let other = crate::deploy::Plan { salt: Felt::from(2u64), ..plan() };
     let refused = deploy(&devnet.handle(dear).await, &other, &mut |_| ()).await.unwrap_err().to_string();
     assert!(refused.contains("blockchain.max_fee is 1"), "{refused}");
 }
@@ -127,7 +128,7 @@ async fn events_are_read_in_pages() {
     let contract = target.deployed.contract;
     for round in 0..4u128 {
         let register = |n| {
-            let job = fixtures::job(id(round * 100 + n));
+            let job = sample_job(id(round * 100 + n));
             let call = calls::submit_ai_job(contract, &job, 1, target.options.account);
             item(u64::try_from(n).unwrap() + 1, job.id, Stage::Register, vec![call])
         };
@@ -145,7 +146,7 @@ async fn events_are_read_in_pages() {
 async fn an_aborted_block_removes_its_transaction() {
     let devnet = Devnet::start(&["--state-archive-capacity", "full"]).await;
     let target = devnet.deploy().await;
-    let job = fixtures::job(id(1));
+    let job = sample_job(id(1));
     let call = calls::submit_ai_job(target.deployed.contract, &job, 1, target.options.account);
     let (transaction, landed) = target.settle(1, vec![item(1, job.id, Stage::Register, vec![call])]).await;
     let block = landed.block.unwrap();
@@ -154,6 +155,6 @@ async fn an_aborted_block_removes_its_transaction() {
     assert_eq!(target.handle.nonce().await.unwrap(), transaction.nonce);
     assert_ne!(target.handle.block_hash(block.number).await.unwrap(), Some(block.hash));
     target.handle.send(&transaction).await.unwrap();
-    let landed = super::devnet::landed(&target.handle, &transaction).await;
+    let landed = crate::testing::devnet::landed(&target.handle, &transaction).await;
     assert_eq!(landed.reverted, None);
 }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::telemetry::alarms::{self, AlarmKind};
+use ciro_domain::chain::{Felt, Stage, U256};
 use serde_json::json;
 
-use super::devnet::{Devnet, id, item, landed};
-use crate::chain::client::deploy::{Class, declare, instance, invoke};
-use crate::chain::{ContractVersion, Error, Handle, Options, Secret, Signer, State, View, calls, fixtures, keys};
-use crate::clock;
-use crate::domain::chain::{Felt, Stage, U256};
-use crate::telemetry::alarms::{self, AlarmKind};
+use crate::client::deploy::{Class, declare, instance, invoke};
+use crate::testing::devnet::{Devnet, id, item, landed};
+use crate::testing::sample_job;
+use crate::{ContractVersion, Error, Handle, Options, Secret, Signer, State, View, calls, keys};
 
 const V1: &str = include_str!("../../../../contracts/artifacts/job_manager_v1.sierra.json");
 
@@ -88,7 +89,7 @@ async fn the_widely_deployed_class_takes_submissions_only_and_assigns_ids() {
 
     let handle = devnet.handle(options).await;
     let register = |n: u64| {
-        let call = calls::submit_ai_job(step.at, &fixtures::job(id(n.into())), 10u128.pow(18), account);
+        let call = calls::submit_ai_job(step.at, &sample_job(id(n.into())), 10u128.pow(18), account);
         item(n, id(n.into()), Stage::Register, vec![call])
     };
     let items: Vec<_> = (1..=3).map(register).collect();
@@ -135,7 +136,7 @@ async fn the_probe_reports_what_differs_from_the_configuration() {
 #[tokio::test]
 #[ignore = "needs starknet-devnet"]
 async fn a_wrong_key_is_a_bad_signature() {
-    use crate::chain::{EstimateError, RejectionKind};
+    use crate::{EstimateError, RejectionKind};
     let devnet = Devnet::start(&[]).await;
     let stranger = Signer::Plain(Secret::new(devnet.accounts[1].1.clone()));
     let handle = devnet.handle(Options { signer: stranger, ..devnet.options(0) }).await;
@@ -159,14 +160,14 @@ async fn a_new_account_is_deployed_with_the_contract() {
     for _ in 0..9 {
         devnet.ask("devnet_mint", json!({ "address": account, "amount": 10_u64.pow(19), "unit": "FRI" })).await;
     }
-    let password = Some(crate::chain::Password::Given(Secret::new("hunter2")));
+    let password = Some(crate::Password::Given(Secret::new("hunter2")));
     let options = Options { account, signer: Signer::Keystore { file, password }, ..devnet.options(0) };
     let handle = devnet.handle(options.clone()).await;
-    let plan = crate::chain::deploy::Plan { account: Some((class, Felt::ZERO)), ..super::devnet::plan() };
-    let wrong = crate::chain::deploy::Plan { account: Some((class, Felt::from(1u64))), ..plan.clone() };
-    let refused = crate::chain::deploy::deploy(&handle, &wrong, &mut |_| ()).await.unwrap_err();
+    let plan = crate::deploy::Plan { account: Some((class, Felt::ZERO)), ..crate::testing::devnet::plan() };
+    let wrong = crate::deploy::Plan { account: Some((class, Felt::from(1u64))), ..plan.clone() };
+    let refused = crate::deploy::deploy(&handle, &wrong, &mut |_| ()).await.unwrap_err();
     assert!(refused.to_string().contains(&format!("not {account}")), "{refused}");
-    let deployed = crate::chain::deploy::deploy(&handle, &plan, &mut |_| ()).await.unwrap();
+    let deployed = crate::deploy::deploy(&handle, &plan, &mut |_| ()).await.unwrap();
     let view = seen(&devnet, Options { contract: deployed.contract, ..options }).await;
     assert_eq!((view.state, view.account.unwrap().key_fits), (State::Connected, Some(true)));
 }

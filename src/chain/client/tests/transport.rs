@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::chain::{Bounds, Felt, Transaction};
 use serde_json::json;
 
-use super::endpoint::{Answer, Endpoint, SEPOLIA, options};
-use crate::chain::{Error, Handle, Options, RejectionKind, Secret, SendError, Signer, State, calls, keys};
-use crate::clock;
-use crate::domain::chain::{Bounds, Felt, Transaction};
-use crate::tasks::Tasks;
+use crate::testing::endpoint::{Answer, Endpoint, SEPOLIA, options};
+use crate::{Error, Handle, Options, RejectionKind, Secret, SendError, Signer, State, calls, keys};
 
 /// A healthy endpoint at block `number`.
 fn well(number: u64) -> impl Fn(&str) -> Answer {

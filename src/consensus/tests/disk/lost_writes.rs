@@ -10,6 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use ciro_base::tasks::Tasks;
+use ciro_domain::State;
+use ciro_domain::feature_level::NEWEST;
+use ciro_storage::testing::bare;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _};
 use parking_lot::Mutex;
@@ -20,13 +24,9 @@ use super::damage::copy;
 use super::journal::{self, Change, Disk, Event, Mood};
 use super::script::{Logical, log_id, models, run, script};
 use super::{open_store, read_back, seed};
-use crate::consensus::snapshot::Directory;
-use crate::consensus::stores;
-use crate::consensus::types::{Entry, SnapshotMeta};
-use crate::domain::State;
-use crate::domain::feature_level::NEWEST;
-use crate::storage::tests::bare;
-use crate::tasks::Tasks;
+use crate::snapshot::Directory;
+use crate::stores;
+use crate::types::{Entry, SnapshotMeta};
 
 const SEED: &str = "CIRO_TEST_RECORDED_SEED";
 const DIR: &str = "CIRO_RECORD_DIR";
@@ -49,7 +49,7 @@ fn recorded() -> Option<(PathBuf, u64, std::fs::File)> {
 /// Runs the test `name` again with the recorder, and returns its disk operations.
 fn record(name: &str, seed: u64, scratch: &Path) -> (PathBuf, Vec<Event>) {
     let (recorder, dir, journal) = (scratch.join("recorder.so"), scratch.join("store"), scratch.join("journal"));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/consensus/tests/disk/recorder.c");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk/recorder.c");
     let compiler = std::env::var("CC").unwrap_or_else(|_| "cc".into());
     let mut compile = Command::new(compiler);
     compile.args(["-O1", "-shared", "-fPIC", "-pthread", "-o"]).arg(&recorder).arg(source);
@@ -57,7 +57,7 @@ fn record(name: &str, seed: u64, scratch: &Path) -> (PathBuf, Vec<Event>) {
     assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
     std::fs::create_dir(&dir).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", &format!("consensus::tests::disk::lost_writes::{name}"), "--nocapture"]);
+    child.args(["--exact", &format!("tests::disk::lost_writes::{name}"), "--nocapture"]);
     child.env("LD_PRELOAD", &recorder).env(SEED, seed.to_string());
     child.env(DIR, &dir).env(JOURNAL, &journal).env(NOTES, scratch.join("notes"));
     let output = child.output().unwrap();

@@ -7,6 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_domain::archive::Retain;
+use ciro_domain::{Command, Timestamp};
+use ciro_storage::Store;
 use futures::stream;
 use openraft::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
@@ -18,17 +23,12 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::{OWNER, open_store};
-use crate::clock;
-use crate::consensus::codec::{Blob, Encoded, Proposal, encode, record};
-use crate::consensus::log_store::LogStore;
-use crate::consensus::state_machine::Machine;
-use crate::consensus::stores;
-use crate::consensus::tests::cluster::{job, submission_of};
-use crate::consensus::types::{Entry, LogId, Vote};
-use crate::domain::archive::Retain;
-use crate::domain::{Command, Timestamp};
-use crate::storage::Store;
-use crate::tasks::Tasks;
+use crate::codec::{Blob, Encoded, Proposal, encode, record};
+use crate::log_store::LogStore;
+use crate::state_machine::Machine;
+use crate::stores;
+use crate::testing::cluster::{job, submission_of};
+use crate::types::{Entry, LogId, Vote};
 
 /// Entries that are kept behind a snapshot.
 const KEPT: u64 = 4;
@@ -85,7 +85,7 @@ impl Plan {
         let part = |command: &Command| Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
         let parts: Vec<Encoded> = commands.iter().map(part).collect();
         let data = Proposal(Blob(
-            record(crate::domain::feature_level::FIRST, Timestamp(1_000_000 + self.index), parts.iter()).unwrap(),
+            record(ciro_domain::feature_level::FIRST, Timestamp(1_000_000 + self.index), parts.iter()).unwrap(),
         ));
         Entry { log_id: log_id(self.term, self.index), payload: EntryPayload::Normal(data) }
     }
@@ -213,7 +213,7 @@ impl OpenStore {
         };
         let tasks = Tasks::new();
         let (log, machine, _) =
-            stores::open_files(&store, crate::domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
+            stores::open_files(&store, ciro_domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
         Self { store, log, machine, tasks }
     }
 

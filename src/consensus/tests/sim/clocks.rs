@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ciro_domain::Timestamp;
 use openraft::{AsyncRuntime as _, Instant as _};
 use rand::Rng as _;
 
 use super::runtime::{Instant, Runtime};
 use super::{NODES, World};
-use crate::consensus::trackers::clocks::{Known, TOLERATED};
-use crate::domain::Timestamp;
+use crate::trackers::clocks::{Known, TOLERATED};
 
 /// Time on all clocks at the beginning. Not 0, so that a clock can be set back.
 const BEGIN: Duration = Duration::from_secs(1_000_000);

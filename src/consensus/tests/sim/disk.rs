@@ -11,6 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_domain::State;
+use ciro_domain::apply::Position;
+use ciro_domain::command::Reply;
+use ciro_domain::feature_level::FIRST;
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
@@ -19,11 +23,7 @@ use parking_lot::Mutex;
 
 use super::runtime::{Instant, Runtime};
 use super::{Incarnation, Simulated};
-use crate::consensus::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
-use crate::domain::State;
-use crate::domain::apply::Position;
-use crate::domain::command::Reply;
-use crate::domain::feature_level::FIRST;
+use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 
 type Snapshot = openraft::alias::SnapshotOf<Simulated, Bytes>;
 

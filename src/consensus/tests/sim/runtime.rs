@@ -20,8 +20,8 @@ use openraft::rt::deterministic_rng::DeterministicRng;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::consensus::runtime::{Elapsed, Timeout};
-use crate::consensus::types::TypeConfig;
+use crate::runtime::{Elapsed, Timeout};
+use crate::types::TypeConfig;
 
 /// Tokio's channels work without its runtime.
 type Tokio = AsyncRuntimeOf<TypeConfig>;
@@ -118,7 +118,7 @@ impl Instant {
     /// Converts to real instants with the same distances, for code that uses only the real clock.
     pub fn as_std(self) -> std::time::Instant {
         static FIRST: OnceLock<std::time::Instant> = OnceLock::new();
-        *FIRST.get_or_init(crate::clock::instant) + self.0
+        *FIRST.get_or_init(ciro_base::clock::instant) + self.0
     }
 }
 

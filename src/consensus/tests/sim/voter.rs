@@ -8,7 +8,7 @@ use rand::Rng as _;
 
 use super::runtime::{Instant, Runtime};
 use super::{Incarnation, Raft, id, settings};
-use crate::consensus::trackers::elections::Ballots;
+use crate::trackers::elections::Ballots;
 
 /// Interval of checks.
 const LOOK: Duration = Duration::from_millis(10);

@@ -4,6 +4,7 @@ use std::future::{Future, pending};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_domain::NodeId;
 use openraft::errors::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
@@ -14,10 +15,9 @@ use rand::Rng as _;
 use super::runtime::{Instant, Runtime};
 use super::voter::Voter;
 use super::{Incarnation, Raft, Simulated, settings};
-use crate::consensus::heartbeat;
-use crate::consensus::runtime::own_limit;
-use crate::consensus::types::Vote;
-use crate::domain::NodeId;
+use crate::heartbeat;
+use crate::runtime::own_limit;
+use crate::types::Vote;
 
 type Error = RPCError<Simulated>;
 type Snapshot = openraft::alias::SnapshotOf<Simulated, Bytes>;

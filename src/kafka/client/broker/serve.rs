@@ -109,8 +109,9 @@ fn beside(path: &Path, suffix: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::clock;
+
     use super::*;
-    use crate::clock;
 
     async fn address(path: &Path) -> String {
         let until = clock::instant() + Duration::from_secs(30);

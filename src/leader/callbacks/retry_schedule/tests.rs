@@ -12,7 +12,7 @@ struct Story {
 
 impl Story {
     fn new() -> Self {
-        Self { plan: RetrySchedule::default(), now: crate::clock::instant(), events: 0 }
+        Self { plan: RetrySchedule::default(), now: ciro_base::clock::instant(), events: 0 }
     }
 
     fn add(&mut self, receiver: &str, count: u64) {

@@ -1,15 +1,15 @@
 //! When blocks are read, and which of their events enter the log.
 
+use ciro_base::tasks::Tasks;
+use ciro_chain::testing::endpoint::{Answer, Endpoint, SEPOLIA, options};
+use ciro_domain::command::Submit;
+use ciro_domain::job::Source;
+use ciro_domain::state::LIMITS;
+use ciro_domain::{Digest, JobSpec, fixtures};
 use serde_json::json;
 
 use super::*;
-use crate::chain::endpoint::{Answer, Endpoint, SEPOLIA, options};
-use crate::domain::command::Submit;
-use crate::domain::job::Source;
-use crate::domain::state::LIMITS;
-use crate::domain::{Digest, JobSpec, fixtures};
-use crate::leader::test_leader;
-use crate::tasks::Tasks;
+use crate::test_leader;
 
 /// An endpoint may fail after its first answers, so the contract may be examined minutes after the first block is
 /// known.

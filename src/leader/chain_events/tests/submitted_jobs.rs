@@ -1,7 +1,8 @@
 //! Jobs submitted on chain are validated by the same rules as all submissions.
 
+use ciro_domain::Digest;
+
 use super::*;
-use crate::domain::Digest;
 
 const NOW: Timestamp = Timestamp(1_764_000_000_000);
 

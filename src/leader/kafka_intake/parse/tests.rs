@@ -1,12 +1,13 @@
 //! What records become, and that a dead letter holds the whole record.
 
-use super::*;
-use crate::domain::Command;
-use crate::domain::job::Input;
-use crate::domain::kafka::{Ingest, Item};
-use crate::submission::{Callbacks, ErrorKind};
+use ciro_domain::Command;
+use ciro_domain::job::Input;
+use ciro_domain::kafka::{Ingest, Item};
+use ciro_submission::{Callbacks, ErrorKind};
 
-pub(in crate::leader::kafka_intake) fn record(offset: u64, value: &[u8]) -> Record {
+use super::*;
+
+pub(in crate::kafka_intake) fn record(offset: u64, value: &[u8]) -> Record {
     Record {
         partition: Partition { topic: "jobs".into(), number: 0 },
         offset,
@@ -146,12 +147,12 @@ fn a_job_past_its_deadline_is_a_dead_letter_unless_it_is_a_repeat() {
 
 #[test]
 fn a_job_that_the_contract_would_refuse_is_a_dead_letter_unless_it_is_a_repeat() {
-    use crate::domain::chain::{Confirmation, Policy};
-    use crate::submission::settlement::Defaults;
+    use ciro_domain::chain::{Confirmation, Policy};
+    use ciro_submission::settlement::Defaults;
     let defaults = Defaults {
         policy: Some(Policy::SettleLater),
         confirmation: Confirmation::AcceptedL2,
-        max_price: Some(crate::domain::Price(70)),
+        max_price: Some(ciro_domain::Price(70)),
         max_escrow: None,
         payer: None,
     };

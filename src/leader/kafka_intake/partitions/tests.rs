@@ -2,16 +2,16 @@
 
 use std::sync::LazyLock;
 
+use ciro_base::clock;
+use ciro_domain::apply::Position;
+use ciro_domain::command::Record as Logged;
+use ciro_domain::journal::Sink;
+use ciro_domain::sink_backlog::{Backlog, Limit};
+use ciro_domain::{JobId, State};
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
 use super::super::parse::tests::record;
 use super::*;
-use crate::clock;
-use crate::domain::apply::Position;
-use crate::domain::command::Record as Logged;
-use crate::domain::journal::Sink;
-use crate::domain::sink_backlog::{Backlog, Limit};
-use crate::domain::{JobId, State};
 
 const GOOD: &[u8] = br#"{"type":"a","payload":"aGk="}"#;
 const NOW: Timestamp = Timestamp(1_000);

@@ -1,10 +1,11 @@
 //! Keeps the leader epochs of partitions in the log, so that the next leader notices if the brokers have replaced
 //! records that this one has read.
 
+use ciro_domain::Command;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::kafka::Partition;
+
 use super::{Sent, Session};
-use crate::domain::Command;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::kafka::Partition;
 
 impl Session<'_> {
     /// The command that notes the epochs of what is being committed. `None` if none is known, or if the cluster's

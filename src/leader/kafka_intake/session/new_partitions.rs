@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_domain::kafka::{Ingest, Intake, Partition};
+use ciro_domain::{Command, State};
+use ciro_kafka::{OffsetRange, TopicState};
 use tracing::{debug, info};
 
 use super::Session;
-use crate::domain::kafka::{Ingest, Intake, Partition};
-use crate::domain::{Command, State};
-use crate::kafka::{OffsetRange, TopicState};
-use crate::leader::COMMIT_LIMIT;
-use crate::leader::kafka_intake::error::IntakeError;
-use crate::leader::kafka_intake::start_offset::{StartOffset, out_of_range, start_offset, was_out_of_range};
+use crate::COMMIT_LIMIT;
+use crate::kafka_intake::error::IntakeError;
+use crate::kafka_intake::start_offset::{StartOffset, out_of_range, start_offset, was_out_of_range};
 
 /// Delay before a partition that seems to have fewer records than were read is checked again.
 const TRUNCATION_RECHECK: Duration = Duration::from_secs(1);

@@ -1,14 +1,15 @@
 //! Since the feature level of access: what jobs from Kafka may spend, and epochs that outlive a leader.
 
+use ciro_consensus::Raised;
+use ciro_consensus::testing::cluster::steady;
+use ciro_domain::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right, TokenId};
+use ciro_domain::chain::Confirmation;
+use ciro_domain::feature_level::ACCESS;
+use ciro_domain::fixtures;
+use ciro_submission::SubmissionLimits;
+use ciro_submission::settlement::Defaults;
+
 use super::*;
-use crate::consensus::Raised;
-use crate::consensus::tests::cluster::steady;
-use crate::domain::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right, TokenId};
-use crate::domain::chain::Confirmation;
-use crate::domain::feature_level::ACCESS;
-use crate::domain::fixtures;
-use crate::submission::SubmissionLimits;
-use crate::submission::settlement::Defaults;
 
 impl Stage {
     async fn with_access() -> Self {

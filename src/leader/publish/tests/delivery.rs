@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use ciro_base::clock::{self, Backoff};
+use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_consensus::Raft;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::{Header, OutputTopic, Partition};
+use ciro_domain::{Command, Timestamp};
+use ciro_kafka::{
+    self as kafka, Delivery, Handle, Intake, Message, Mode, Record, Security, Start, Timing, Topics, broker,
+};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::fixture::{assign, complete, decoded, header, ingest, job, letter, register, submit, topics};
-use crate::clock::{self, Backoff};
-use crate::consensus::Raft;
-use crate::domain::journal::Sink;
-use crate::domain::kafka::{Header, OutputTopic, Partition};
-use crate::domain::{Command, Timestamp};
-use crate::kafka::{self, Delivery, Handle, Intake, Message, Mode, Record, Security, Start, Timing, Topics, broker};
-use crate::leader::publish::{Publisher, run};
-use crate::leader::{TermContext, test_leader};
-use crate::tasks::Tasks;
-use crate::wire::proto::kafka::v1 as proto;
+use crate::publish::{Publisher, run};
+use crate::{TermContext, test_leader};
 
 /// Longer than any wait in these tests takes, even while the machine compiles.
 const LIMIT: Duration = Duration::from_secs(60);

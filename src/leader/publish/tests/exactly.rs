@@ -1,14 +1,15 @@
 //! `exactly_once`, which needs a real broker: `CIRO_TEST_KAFKA=host:port cargo test --lib exactly -- --ignored`.
 
+use ciro_domain::Command;
+use ciro_domain::journal::Sink;
+use ciro_kafka::{Error, Watermark};
+
 use super::delivery::{Bench, counted, until};
 use super::fixture::outlet;
-use crate::domain::Command;
-use crate::domain::journal::Sink;
-use crate::kafka::{Error, Watermark};
-use crate::leader::publish::batch::Batch;
-use crate::leader::publish::form::RecordForm;
-use crate::leader::publish::record::RecordEncoder;
-use crate::leader::publish::watermark;
+use crate::publish::batch::Batch;
+use crate::publish::form::RecordForm;
+use crate::publish::record::RecordEncoder;
+use crate::publish::watermark;
 
 async fn bench() -> Bench {
     let bench = Bench::exactly_once(std::env::var("CIRO_TEST_KAFKA").unwrap()).await;

@@ -1,10 +1,11 @@
 //! A Kafka cluster that is new to this cluster: enabled for the first time, or another one at the same address.
 
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::Command;
+use ciro_domain::archive::Retain;
+
 use super::delivery::{Bench, as_message, counted};
 use super::fixture::{assign, complete, decoded, ingest, job, letter, register, submit};
-use crate::domain::Command;
-use crate::domain::archive::Retain;
-use crate::wire::proto::kafka::v1 as proto;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_archived_before_kafka_was_enabled_are_published_with_all_details() {

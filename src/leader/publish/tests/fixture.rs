@@ -1,15 +1,16 @@
 //! A state to apply commands to, and the records that follow from it.
 
-use crate::domain::apply::Position;
-use crate::domain::command::{Complete, Fail, Record, Submit};
-use crate::domain::job::{JobSpec, Retry, Source};
-use crate::domain::kafka::{DeadLetter, Header, Ingest, Item as Taken, Partition};
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures, kafka};
-use crate::kafka::{Message, Topics};
-use crate::leader::publish::batch::{Batch, Item};
-use crate::leader::publish::form::RecordForm;
-use crate::leader::publish::record::RecordEncoder;
+use ciro_domain::apply::Position;
+use ciro_domain::command::{Complete, Fail, Record, Submit};
+use ciro_domain::job::{JobSpec, Retry, Source};
+use ciro_domain::kafka::{DeadLetter, Header, Ingest, Item as Taken, Partition};
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures, kafka};
+use ciro_kafka::{Message, Topics};
+
+use crate::publish::batch::{Batch, Item};
+use crate::publish::form::RecordForm;
+use crate::publish::record::RecordEncoder;
 
 /// 2025-11-24T16:00:00Z. Each log entry is a millisecond later.
 pub const START: u64 = 1_764_000_000_000;

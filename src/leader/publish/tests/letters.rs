@@ -1,9 +1,10 @@
 //! Dead letters, and their replays.
 
+use ciro_domain::Command;
+use ciro_domain::kafka::DeadLetter;
+
 use super::fixture::{World, header, ingest, letter, named, outlet, shown};
-use crate::domain::Command;
-use crate::domain::kafka::DeadLetter;
-use crate::leader::publish::form::{RecordForm, Refused};
+use crate::publish::form::{RecordForm, Refused};
 
 fn refused() -> RecordForm {
     RecordForm::Stub(Refused { code: "record_too_large", message: "a record of 9 bytes".to_owned() })
@@ -19,7 +20,7 @@ fn a_dead_letter_is_published_byte_for_byte_with_its_error() {
     assert_eq!(message.value.as_deref(), Some([0xff, 0, 0x80].as_slice()));
     let (kept, ours) = message.headers.split_at(theirs.len());
     assert_eq!(kept, theirs);
-    let ours = crate::kafka::Message { headers: ours.to_vec(), ..message.clone() };
+    let ours = ciro_kafka::Message { headers: ours.to_vec(), ..message.clone() };
     assert_eq!(
         shown(&ours),
         [

@@ -1,14 +1,15 @@
 //! Results and events of workers, as consumers see them.
 
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::journal::Sink;
+use ciro_domain::kafka::OutputTopic;
+use ciro_domain::worker::Liveness;
+use ciro_domain::{Command, Digest};
+use ciro_kafka::Message;
+
 use super::fixture::{World, assign, complete, decoded, fail, header, job, outlet, register, shown, submit, worker};
-use crate::domain::journal::Sink;
-use crate::domain::kafka::OutputTopic;
-use crate::domain::worker::Liveness;
-use crate::domain::{Command, Digest};
-use crate::kafka::Message;
-use crate::leader::publish::batch::Batch;
-use crate::leader::publish::form::{RecordForm, Refused};
-use crate::wire::proto::kafka::v1 as proto;
+use crate::publish::batch::Batch;
+use crate::publish::form::{RecordForm, Refused};
 
 fn completed(output: &[u8]) -> World {
     World::after([register(1), submit(1), assign(1, 1, 1), complete(1, 1, 1, output)])

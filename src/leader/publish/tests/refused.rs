@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_kafka::Record;
+
 use super::delivery::{Bench, as_message, counted};
 use super::fixture::{decoded, header, register};
-use crate::clock;
-use crate::kafka::Record;
-use crate::wire::proto::kafka::v1 as proto;
 
 /// The error code of each record that is a stub; `None` for full records.
 fn faults(records: &[Record]) -> Vec<Option<String>> {

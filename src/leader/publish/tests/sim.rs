@@ -3,13 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_domain::journal::Sink;
+use ciro_domain::{Command, State};
+use ciro_kafka::{Message, Topics};
+
 use super::batch::Batch;
 use super::cursor::{self, Progress};
 use super::form::RecordForm;
 use super::record::RecordEncoder;
-use crate::domain::journal::Sink;
-use crate::domain::{Command, State};
-use crate::kafka::{Message, Topics};
 
 pub(crate) struct Publisher {
     encoder: RecordEncoder,

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_domain::Digest;
+use ciro_domain::restore::Sinks;
+use ciro_kafka::Watermark;
+
 use super::delivery::{Bench, SEND};
 use super::fixture::{World, submit};
-use crate::clock;
-use crate::domain::Digest;
-use crate::domain::restore::Sinks;
-use crate::kafka::Watermark;
-use crate::leader::publish::sender::Sender;
-use crate::leader::publish::watermark::{name, through};
+use crate::publish::sender::Sender;
+use crate::publish::watermark::{name, through};
 
 fn mark(journal: &str, through: u64) -> Option<Watermark> {
     Some(Watermark { journal: journal.to_owned(), through })

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_chain::deploy::Plan;
+use ciro_chain::testing::devnet::{Devnet, Site, plan};
+use ciro_chain::{Details, EstimateError, Handle, Options as ChainOptions, calls, keys};
+use ciro_consensus::Raft;
+use ciro_domain::chain::{Bounds, Call, ChainCommand, ChainState, Felt, Item, Transaction, U256};
+use ciro_domain::journal::Sink;
+use ciro_domain::{Command, JobId, State};
 use serde_json::json;
 
 use super::fixture::{address, life, register};
-use crate::chain::deploy::Plan;
-use crate::chain::devnet::{Devnet, Site, plan};
-use crate::chain::{Details, EstimateError, Handle, Options as ChainOptions, calls, keys};
-use crate::clock;
-use crate::consensus::Raft;
-use crate::domain::chain::{Bounds, Call, ChainCommand, ChainState, Felt, Item, Transaction, U256};
-use crate::domain::journal::Sink;
-use crate::domain::{Command, JobId, State};
-use crate::leader::settle::run;
-use crate::leader::{TermContext, test_leader};
+use crate::settle::run;
+use crate::{TermContext, test_leader};
 
 /// Longest wait of these tests, also on a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(90);
@@ -107,7 +107,7 @@ impl Bench {
         let late = tokio::time::sleep(LIMIT - Duration::from_secs(1));
         tokio::select! {
             () = run(term.clone()) => panic!("the duty ended"),
-            () = crate::leader::chain_events::run(term.clone()) => panic!("the duty ended"),
+            () = crate::chain_events::run(term.clone()) => panic!("the duty ended"),
             () = late => panic!("waited too long for {what}: {:?}, {}", self.chain.view(), self.shown()),
             () = until(what, done) => {}
         }
@@ -194,7 +194,7 @@ impl Bench {
     }
 
     pub fn alarms(&self) -> String {
-        crate::telemetry::alarms::text(&self.chain.view().alarms)
+        ciro_base::telemetry::alarms::text(&self.chain.view().alarms)
     }
 }
 
@@ -237,7 +237,7 @@ impl Client<'_> {
         let bounds = self.handle.estimate(nonce, &calls, &[]).await.unwrap().bounds;
         let transaction = self.handle.transaction(nonce, 0, calls, vec![], bounds).unwrap();
         self.handle.send(&transaction).await.unwrap();
-        let landed = crate::chain::devnet::landed(&self.handle, &transaction).await;
+        let landed = ciro_chain::testing::devnet::landed(&self.handle, &transaction).await;
         assert_eq!(landed.reverted, None);
     }
 
@@ -253,7 +253,7 @@ impl Client<'_> {
     /// Pays 500 for a job with this input. Returns its id on chain, and here.
     pub async fn submit(&self, uri: &[u8]) -> (U256, JobId) {
         let contract = self.bench.chain.options().contract;
-        let model = calls::submit_ai_job(contract, &crate::chain::sample_job(JobId::default()), 1, self.address);
+        let model = calls::submit_ai_job(contract, &ciro_chain::testing::sample_job(JobId::default()), 1, self.address);
         let short = |text: &[u8]| Felt::short(text).unwrap();
         let deadline = clock::now().0 / 1_000 + 3_600;
         let payment = [Felt::from(500u64), Felt::ZERO];

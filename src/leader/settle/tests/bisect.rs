@@ -1,12 +1,12 @@
 //! The search finds any culprit with few estimates.
 
+use ciro_chain::{Error, RejectedTransaction, RejectionKind};
+use ciro_domain::JobId;
+use ciro_domain::chain::{Bounds, Stage};
 use futures::executor::block_on;
 use proptest::prelude::*;
 
 use super::*;
-use crate::chain::{Error, RejectedTransaction, RejectionKind};
-use crate::domain::JobId;
-use crate::domain::chain::{Bounds, Stage};
 
 fn items(count: usize) -> Vec<Item> {
     let item = |seq| Item { seq, job: JobId::default(), stage: Stage::Assign, calls: vec![], payees: vec![] };

@@ -1,14 +1,15 @@
 //! Which parked items are retried, and which are dropped.
 
+use ciro_domain::apply::Position;
+use ciro_domain::chain::Policy;
+use ciro_domain::command::Record;
+use ciro_domain::job::{JobSpec, Source};
+use ciro_domain::journal::Sink;
+use ciro_domain::{Command, Price, Timestamp};
+
 use super::*;
-use crate::domain::apply::Position;
-use crate::domain::chain::Policy;
-use crate::domain::command::Record;
-use crate::domain::job::{JobSpec, Source};
-use crate::domain::journal::Sink;
-use crate::domain::{Command, Price, Timestamp};
-use crate::leader::settle::stage_calls::SettlementContext;
-use crate::leader::settle::tests::fixture::{
+use crate::settle::stage_calls::SettlementContext;
+use crate::settle::tests::fixture::{
     ROOMY, START, World, address, assign, cancel, complete, context, fail, job, life, register, spec, submit_as,
     submit_for, terms,
 };
@@ -31,7 +32,7 @@ fn a_client_that_may_be_charged_does_not_let_its_job_go_on_before_there_is_enoug
 /// The limit is the real one. A single worker without an address, or a client that does not pay, reaches it.
 #[test]
 fn ten_thousand_stages_that_nobody_puts_right_are_in_nobodys_way() {
-    let most = crate::domain::state::LIMITS.letters;
+    let most = ciro_domain::state::LIMITS.letters;
     let mut world = World::after((0..most as u64).map(|n| later(n + 1_000, 100)));
     loop {
         let plan = world.plan_at(&broke(), ROOMY);

@@ -1,15 +1,16 @@
 //! A leader that is configured for another contract than the log belongs to, with a second chain.
 //! `CIRO_TEST_DEVNET=PATH cargo test --lib settle:: -- --ignored`
 
+use ciro_base::clock;
+use ciro_chain::deploy::Plan;
+use ciro_chain::testing::devnet::{self, Devnet};
+use ciro_chain::{ContractVersion, Handle, Options};
+use ciro_domain::chain::{ChainCommand, Felt};
+
 use super::bench::Bench;
 use super::fixture::{assign, complete, submit};
-use crate::chain::deploy::Plan;
-use crate::chain::devnet::{self, Devnet};
-use crate::chain::{ContractVersion, Handle, Options};
-use crate::clock;
-use crate::domain::chain::{ChainCommand, Felt};
-use crate::leader::TermContext;
-use crate::leader::settle::confirmations::RULES;
+use crate::TermContext;
+use crate::settle::confirmations::RULES;
 
 struct Elsewhere {
     term: TermContext,
@@ -33,7 +34,7 @@ impl Elsewhere {
     async fn lead(&self, bench: &Bench) {
         let begun = clock::instant();
         let told =
-            || crate::telemetry::alarms::text(&self.chain.view().alarms).contains("the cluster has settled with");
+            || ciro_base::telemetry::alarms::text(&self.chain.view().alarms).contains("the cluster has settled with");
         bench.run_as(&self.term, "a word", async || begun.elapsed() > RULES.patience * 2 && told()).await;
     }
 }

@@ -1,8 +1,10 @@
 //! Alarms about missing money or an unusable chain say what to do.
 
+use ciro_chain::testing::revert_code;
+use ciro_chain::{Account, Contract, ContractVersion, Token};
+use ciro_domain::chain::Felt;
+
 use super::*;
-use crate::chain::{Account, Contract, ContractVersion, Token, revert_code};
-use crate::domain::chain::Felt;
 
 const ROOMY: FeeBudget = FeeBudget { balance: None, max_fee: None, max_spend_per_hour: None, spent: 0, reserved: 0 };
 

@@ -1,18 +1,19 @@
 //! A state to apply commands to, and short constructors for them.
 
-use crate::chain::ContractVersion;
-use crate::domain::apply::Position;
-use crate::domain::chain::{
+use ciro_chain::ContractVersion;
+use ciro_domain::apply::Position;
+use ciro_domain::chain::{
     Block, Bounds, ChainCommand, Confirmation, Felt, Item, Landed, Policy, SettlementTarget, SettlementTerms, Stage,
     Transaction,
 };
-use crate::domain::command::{Complete, Fail, Record, Submit};
-use crate::domain::job::{JobSpec, Retry, Source};
-use crate::domain::journal::Sink;
-use crate::domain::worker::{Capabilities, Location};
-use crate::domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures};
-use crate::leader::settle::plan::{Plan, TransactionLimits};
-use crate::leader::settle::stage_calls::SettlementContext;
+use ciro_domain::command::{Complete, Fail, Record, Submit};
+use ciro_domain::job::{JobSpec, Retry, Source};
+use ciro_domain::journal::Sink;
+use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures};
+
+use crate::settle::plan::{Plan, TransactionLimits};
+use crate::settle::stage_calls::SettlementContext;
 
 /// 2025-11-24T16:00:00Z. Each log entry adds a millisecond.
 pub const START: u64 = 1_764_000_000_000;

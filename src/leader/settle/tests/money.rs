@@ -1,13 +1,14 @@
 //! Jobs that can not be paid for do not delay others, with a real chain node.
 //! `CIRO_TEST_DEVNET=PATH cargo test --lib settle:: -- --ignored`
 
+use ciro_chain::calls;
+use ciro_domain::chain::{Call, ChainCommand, DeadLetter, ESCROW_LOW, Felt, Policy, U256};
+use ciro_domain::job::Source;
+use ciro_domain::{Command, JobId, Price};
+
 use super::bench::Bench;
 use super::fixture::{address, assign, complete, job, life, register, spec, submit_as, submit_for, terms};
 use super::stories::PRICE;
-use crate::chain::calls;
-use crate::domain::chain::{Call, ChainCommand, DeadLetter, ESCROW_LOW, Felt, Policy, U256};
-use crate::domain::job::Source;
-use crate::domain::{Command, JobId, Price};
 
 /// Selector of `set_charge_limit`.
 const SET_CHARGE_LIMIT: &str = "0x8e91b0b966ffbc980033d94728015564ee9cdb574a5a97d09852bab9972507";

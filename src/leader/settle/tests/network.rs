@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::alarms;
+use ciro_chain::Handle;
+use ciro_chain::testing::gateway::Gateway;
+use ciro_consensus::Raft;
+use ciro_domain::Command;
+use ciro_domain::chain::{Block, ChainCommand, ChainState, Policy, TAIL_MAX};
+use ciro_domain::journal::Sink;
+
 use super::bench::until;
 use super::fixture::{address, job, life, register, submit, submit_for};
-use crate::chain::Handle;
-use crate::chain::gateway::Gateway;
-use crate::consensus::Raft;
-use crate::domain::Command;
-use crate::domain::chain::{Block, ChainCommand, ChainState, Policy, TAIL_MAX};
-use crate::domain::journal::Sink;
-use crate::leader::settle::run;
-use crate::leader::{TermContext, test_leader};
-use crate::tasks::Tasks;
-use crate::telemetry::alarms;
+use crate::settle::run;
+use crate::{TermContext, test_leader};
 
 struct World {
     tasks: Tasks,
@@ -53,7 +54,7 @@ impl World {
     async fn run_until(&self, what: &str, done: impl AsyncFnMut() -> bool) {
         tokio::select! {
             () = run(self.term.clone()) => panic!("the duty ended"),
-            () = crate::leader::chain_events::run(self.term.clone()) => panic!("the duty ended"),
+            () = crate::chain_events::run(self.term.clone()) => panic!("the duty ended"),
             () = until(what, done) => {}
         }
     }

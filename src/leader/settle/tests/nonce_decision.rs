@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use ciro_domain::Timestamp;
+use ciro_domain::chain::{Block, Bounds, Felt, Transaction};
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::Timestamp;
-use crate::domain::chain::{Block, Bounds, Felt, Transaction};
 
 const RULES: Rules = Rules {
     resend: Duration::from_secs(10),

@@ -6,14 +6,14 @@ use super::fixture::{
     ROOMY, World, address, assign, cancel, complete, context, fail, job, life, register, shown, spec, stages, submit,
     submit_as, target, terms, unsettled, worker,
 };
-use crate::chain::calls::{self, Outcome};
-use crate::chain::{ContractVersion, Share, gas};
-use crate::domain::chain::{Block, ChainCommand, Felt, Item, Policy, SettlementTarget, Stage, SubmittedJob, U256};
-use crate::domain::job::Source;
-use crate::domain::journal::Sink;
-use crate::domain::{Command, Digest, Price};
-use crate::leader::settle::plan::{Plan, TRIES, TransactionLimits};
-use crate::leader::settle::stage_calls::{NO_PAYOUT_ADDRESS, SettlementContext, can_be_paid};
+use crate::settle::plan::{Plan, TRIES, TransactionLimits};
+use crate::settle::stage_calls::{NO_PAYOUT_ADDRESS, SettlementContext, can_be_paid};
+use ciro_chain::calls::{self, Outcome};
+use ciro_chain::{ContractVersion, Share, gas};
+use ciro_domain::chain::{Block, ChainCommand, Felt, Item, Policy, SettlementTarget, Stage, SubmittedJob, U256};
+use ciro_domain::job::Source;
+use ciro_domain::journal::Sink;
+use ciro_domain::{Command, Digest, Price};
 use proptest::prelude::*;
 
 fn codes(plan: &Plan) -> Vec<(u64, &str)> {
@@ -429,7 +429,7 @@ proptest! {
         steps in proptest::collection::vec((any_command(), 0u8..8), 1..60), calls in 1usize..6,
     ) {
         let mut world = World::after([register(1, Some(address(1)))]);
-        let mut settled: Vec<(crate::domain::JobId, u64)> = vec![];
+        let mut settled: Vec<(ciro_domain::JobId, u64)> = vec![];
         let end = std::iter::repeat_n((unsettled(99), 0), 80);
         for (command, dice) in steps.into_iter().chain(end) {
             world.try_apply(command);
@@ -469,8 +469,8 @@ proptest! {
 impl World {
     /// A refused command has lost a race, which is normal.
     fn try_apply(&mut self, command: Command) {
-        let position = crate::domain::apply::Position { index: self.state.applied() + 1, term: 1 };
-        let at = crate::domain::Timestamp(super::fixture::START + position.index);
-        drop(self.state.apply(position, &crate::domain::command::Record { at, commands: vec![command] }));
+        let position = ciro_domain::apply::Position { index: self.state.applied() + 1, term: 1 };
+        let at = ciro_domain::Timestamp(super::fixture::START + position.index);
+        drop(self.state.apply(position, &ciro_domain::command::Record { at, commands: vec![command] }));
     }
 }

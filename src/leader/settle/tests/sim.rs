@@ -7,6 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::telemetry::alarms::{AlarmKind, Alarms};
+use ciro_chain::testing::endpoint;
+use ciro_chain::{
+    ContractVersion, Error, Estimate, EstimateError, Options, RejectedTransaction, RejectionKind, SendError,
+    State as Connection, Token, View, calls,
+};
+use ciro_consensus as consensus;
+use ciro_domain::chain::{Block, Bounds, Call, ChainCommand, Felt, Item, Landed, SettlementTarget, Transaction, U256};
+use ciro_domain::command::Reply;
+use ciro_domain::{Digest, JobId, State, Timestamp};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt as _;
 use parking_lot::Mutex;
@@ -14,18 +24,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::Settler;
 use super::environment::Environment;
-use crate::chain::{
-    ContractVersion, Error, Estimate, EstimateError, Options, RejectedTransaction, RejectionKind, SendError,
-    State as Connection, Token, View, calls, endpoint,
-};
-use crate::consensus;
-use crate::domain::chain::{
-    Block, Bounds, Call, ChainCommand, Felt, Item, Landed, SettlementTarget, Transaction, U256,
-};
-use crate::domain::command::Reply;
-use crate::domain::{Digest, JobId, State, Timestamp};
-use crate::leader::sim::DutyInput;
-use crate::telemetry::alarms::{AlarmKind, Alarms};
+use crate::sim_duties::DutyInput;
 
 /// What a leader can see of the chain.
 pub(crate) struct ChainSnapshot {

@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_chain::{Handle, JobStatus, Options, calls, fees};
+use ciro_domain::chain::{
+    Call, ChainCommand, ChainState, Confirmation, Felt, Policy, SettlementTerms, Transaction, U256,
+};
+use ciro_domain::job::{JobState, Source};
+use ciro_domain::journal::Sink;
+use ciro_domain::{JobId, Price};
 use serde_json::json;
 
 use super::bench::{Bench, Client, TRANSFER, until};
 use super::fixture::{ROOMY, address, assign, complete, context, job, life, register, spec, submit, submit_as, terms};
-use crate::chain::{Handle, JobStatus, Options, calls, fees};
-use crate::clock;
-use crate::domain::chain::{
-    Call, ChainCommand, ChainState, Confirmation, Felt, Policy, SettlementTerms, Transaction, U256,
-};
-use crate::domain::job::{JobState, Source};
-use crate::domain::journal::Sink;
-use crate::domain::{JobId, Price};
-use crate::leader::settle::plan::Plan;
-use crate::leader::settle::stage_calls::SettlementContext;
+use crate::settle::plan::Plan;
+use crate::settle::stage_calls::SettlementContext;
 
 /// The fee token.
 const STRK: &str = "0x4718f5a0fc34cc1af16a1cdee98ffb20c31f5cd61d6ab07201858f4287c938d";
@@ -37,7 +37,7 @@ impl Bench {
     /// Reads the chain's events until a job from there is known. Nothing is settled meanwhile.
     async fn follow_until_known(&self, id: JobId) {
         tokio::select! {
-            () = crate::leader::chain_events::run(self.term.clone()) => panic!("the duty ended"),
+            () = crate::chain_events::run(self.term.clone()) => panic!("the duty ended"),
             () = until("a job from the chain", async || self.read(|state| state.job(id).is_some())) => {}
         }
     }
@@ -387,10 +387,10 @@ async fn jobs_that_others_submit_on_chain_are_taken_run_and_paid() {
     bench.submit(vec![register(1, Some(address(1)))]).await;
     let mut award = assign(1, 1, 1);
     let mut result = complete(1, 1, 1);
-    if let crate::domain::Command::Assign { job, .. } = &mut award {
+    if let ciro_domain::Command::Assign { job, .. } = &mut award {
         *job = id;
     }
-    if let crate::domain::Command::Complete(complete) = &mut result {
+    if let ciro_domain::Command::Complete(complete) = &mut result {
         complete.job = id;
     }
     bench.submit(vec![award, result]).await;
@@ -425,7 +425,7 @@ async fn another_takes_its_id(bench: &Bench, client: &Client<'_>) {
     let (again, id) = client.submit(b"https://files.example/next.bin").await;
     assert_eq!(again, taken);
     tokio::select! {
-        () = crate::leader::settle::run(bench.term.clone()) => panic!("the duty ended"),
+        () = crate::settle::run(bench.term.clone()) => panic!("the duty ended"),
         () = until("a reservation", async || bench.read(|state| !state.job(ghost).unwrap().awaits_chain)) => {}
     }
     let runs = async || bench.read(|state| state.job(id).is_some_and(|job| !job.awaits_chain)) && bench.is_settled();

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
+use ciro_base::clock;
+use ciro_base::soft_state::Heartbeats;
+use ciro_chain::calls;
+use ciro_chain::testing::endpoint;
+use ciro_domain::apply::Position;
+use ciro_domain::chain::{Block, Confirmation, Felt, Landed, SettlementTarget, Stage, Transaction};
+use ciro_domain::command::Record;
+use ciro_domain::{Command, Timestamp};
+
 use super::*;
-use crate::chain::{calls, endpoint};
-use crate::clock;
-use crate::domain::apply::Position;
-use crate::domain::chain::{Block, Confirmation, Felt, Landed, SettlementTarget, Stage, Transaction};
-use crate::domain::command::Record;
-use crate::domain::{Command, Timestamp};
-use crate::leader::settle::sim::{ChainSnapshot, Request, Sent, Settlement};
-use crate::leader::settle::tests::fixture::{START, World, address, job, life, register, worker};
-use crate::leader::sim::DutyInput;
-use crate::soft_state::Heartbeats;
+use crate::settle::sim::{ChainSnapshot, Request, Sent, Settlement};
+use crate::settle::tests::fixture::{START, World, address, job, life, register, worker};
+use crate::sim_duties::DutyInput;
 
 /// Three jobs, each settled in a transaction of its own. Only the last transaction is still tracked.
 fn settled(mut world: World) -> World {

@@ -1,0 +1,22 @@
+//! The caller whose request a task works for.
+//!
+//! The API sets it for each request. Commands that are written to the log within it carry the caller along, see
+//! [`ciro_domain::access`]. The node's own duties have none. Spawned tasks do not inherit it.
+
+use std::future::Future;
+
+use ciro_domain::access::Caller;
+
+tokio::task_local! {
+    static CALLER: Caller;
+}
+
+/// Runs `future` for a request of `caller`.
+pub async fn scope<F: Future>(caller: Caller, future: F) -> F::Output {
+    CALLER.scope(caller, future).await
+}
+
+/// The caller whose request this task works for.
+pub fn current() -> Option<Caller> {
+    CALLER.try_with(|caller| *caller).ok()
+}

@@ -1,0 +1,133 @@
+//! An HTTPS server for tests, and certificate authorities. By default a server has an authority of its own.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed expectation is the message of a test")]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+
+use crate::tasks::Tasks;
+
+/// Largest request of a test, in bytes.
+const REQUEST_MAX: usize = 64 << 10;
+
+/// An authority that nobody knows.
+pub struct Authority {
+    certificate: Certificate,
+    key: KeyPair,
+}
+
+impl Authority {
+    #[expect(clippy::new_without_default, reason = "every authority has a new key")]
+    pub fn new() -> Self {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(vec![]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self { certificate: params.self_signed(&key).unwrap(), key }
+    }
+
+    pub fn pem(&self) -> String {
+        self.certificate.pem()
+    }
+
+    /// Signs a certificate for `localhost`. Returns its key, too.
+    pub fn sign(&self) -> (Certificate, KeyPair) {
+        let key = KeyPair::generate().unwrap();
+        let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        (params.signed_by(&key, &self.certificate, &self.key).unwrap(), key)
+    }
+
+    /// A certificate for a client, followed by its key, in PEM.
+    pub fn sign_client(&self) -> String {
+        let (certificate, key) = self.sign();
+        certificate.pem() + &key.serialize_pem()
+    }
+}
+
+/// Answers every request with the same body.
+pub struct Https {
+    port: u16,
+    /// The certificate of its authority, in PEM.
+    pub authority: String,
+    answered: Arc<AtomicUsize>,
+    tasks: Tasks,
+}
+
+impl Drop for Https {
+    fn drop(&mut self) {
+        self.tasks.cancel();
+    }
+}
+
+impl Https {
+    /// A server with a certificate for `localhost`, signed by an authority that nobody else knows.
+    pub async fn start(body: &'static [u8]) -> Self {
+        let authority = Authority::new();
+        let (certificate, key) = authority.sign();
+        let mut server = Self::with(&certificate, &key, body).await;
+        server.authority = authority.pem();
+        server
+    }
+
+    /// A server with this certificate, which is its own authority.
+    pub async fn with(certificate: &Certificate, key: &KeyPair, body: &'static [u8]) -> Self {
+        let acceptor = TlsAcceptor::from(Arc::new(config(certificate, key)));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (tasks, answered) = (Tasks::new(), Arc::<AtomicUsize>::default());
+        let (group, count) = (tasks.clone(), Arc::clone(&answered));
+        tasks.spawn_until_stopped("https", async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (acceptor, count) = (acceptor.clone(), Arc::clone(&count));
+                group.spawn_until_stopped("https connection", async move {
+                    // A client that does not trust the certificate disconnects during the handshake.
+                    let Ok(mut stream) = acceptor.accept(stream).await else { return };
+                    let mut request = vec![];
+                    while !is_whole(&request) && request.len() < REQUEST_MAX {
+                        if stream.read_buf(&mut request).await.unwrap_or(0) == 0 {
+                            return;
+                        }
+                    }
+                    count.fetch_add(1, Ordering::SeqCst);
+                    let head =
+                        format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+                    let _ = stream.write_all(&[head.as_bytes(), body].concat()).await;
+                    let _ = stream.shutdown().await;
+                });
+            }
+        });
+        Self { port, authority: certificate.pem(), answered, tasks }
+    }
+
+    pub fn url(&self, host: &str, path: &str) -> String {
+        format!("https://{host}:{}{path}", self.port)
+    }
+
+    pub fn answered(&self) -> usize {
+        self.answered.load(Ordering::SeqCst)
+    }
+}
+
+fn config(certificate: &Certificate, key: &KeyPair) -> ServerConfig {
+    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
+    ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], key)
+        .unwrap()
+}
+
+/// Whether head and body of a request are complete.
+fn is_whole(request: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(request).to_ascii_lowercase();
+    let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
+    body.len() >= length.unwrap_or(0)
+}

@@ -1,0 +1,16 @@
+//! What all other crates share: time, tasks, files, logs and metrics, outgoing connections, and the messages between
+//! nodes and workers.
+//!
+//! A change here compiles every crate but `ciro-domain` again, so code with one user belongs to that user.
+
+pub mod caller;
+pub mod clock;
+pub mod egress;
+pub mod files;
+pub mod operator_files;
+pub mod secret;
+pub mod soft_state;
+pub mod tasks;
+pub mod telemetry;
+pub mod text_input;
+pub mod wire;

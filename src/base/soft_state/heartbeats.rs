@@ -1,0 +1,422 @@
+//! The last heartbeat of each worker.
+//!
+//! Every coordinator receives every heartbeat, so a new leader knows at once which workers are alive. Nothing here is
+//! replicated; decisions such as `offline` go through the log.
+//!
+//! Time during which this process did not run (stopped or swapped out) does not count as silence of the workers.
+//! Every node tracks that from its start, also as a follower, because it may be elected right after a pause. See
+//! [`Heartbeats::note_running`].
+//!
+//! The same holds for a node that was partitioned. It heard no worker then, so it tracks since when it has heard
+//! workers without interruption: [`Heartbeats::connected_for`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ciro_domain::worker_health::HealthReport;
+use ciro_domain::{JobId, Timestamp, WorkerId};
+use parking_lot::{Mutex, MutexGuard};
+use tracing::warn;
+
+use super::ProcessHistory;
+use super::progress::{self, Progress};
+use crate::wire;
+use crate::wire::proto::mesh::v1 as proto;
+
+/// Limit of stored workers. Beyond it, workers that have been silent for longer than [`SILENT`] are removed for a new
+/// one. If there are none, the new one is not stored.
+pub const WORKERS_MAX: usize = 20_000;
+
+/// Limit of stored workers that are not registered in the log, because anybody can create keys. This node may just
+/// not have applied their registration yet.
+pub const STRANGERS_MAX: usize = 1_000;
+
+const CLEAR_EVERY: Duration = Duration::from_secs(1);
+
+const SILENT: Duration = Duration::from_secs(60);
+
+/// After this time without a heartbeat, one with an older process start is accepted: it is not a delayed message, but
+/// the worker's clock was set back before a restart.
+const STRAGGLER: Duration = Duration::from_secs(3);
+
+/// A longer interval between two calls of [`Heartbeats::note_running`] counts as a pause of this process.
+const AWAY: Duration = Duration::from_millis(1_000);
+
+/// A longer time without a heartbeat of any registered worker counts as an interruption. Even a single worker sends
+/// more often.
+const BREAK: Duration = Duration::from_millis(2_500);
+
+/// The last heartbeat of one worker.
+#[derive(Clone, Debug)]
+pub struct LastHeartbeat {
+    pub at: Timestamp,
+    pub instant: Instant,
+    pub version: String,
+    pub started: Timestamp,
+    pub seq: u64,
+    pub cpu_permille: u32,
+    pub memory_permille: u32,
+    /// `None`: the worker does not measure it.
+    pub gpu_permille: Option<u32>,
+    pub disk_permille: u32,
+    pub load_permille: u32,
+    pub room: u32,
+    pub running: Vec<(JobId, u32)>,
+    /// The progress that attempts reported.
+    pub progress: Arc<BTreeMap<(JobId, u32), Progress>>,
+    pub stopping: bool,
+    /// The worker recently failed to start jobs.
+    pub cannot_run: bool,
+}
+
+impl LastHeartbeat {
+    /// Decodes a heartbeat. `None` if it is invalid.
+    pub fn from_proto(from: proto::Heartbeat, at: Timestamp, instant: Instant) -> Option<Self> {
+        if from.running.len().max(from.progress.len()) > wire::RUNNING_MAX || from.version.len() > 64 {
+            return None;
+        }
+        let running =
+            from.running.iter().map(|attempt| wire::parse_attempt(Some(attempt))).collect::<Option<Vec<_>>>()?;
+        let progress = Arc::new(progress::from_proto(from.progress, &running)?);
+        Some(Self {
+            at,
+            instant,
+            version: from.version,
+            started: Timestamp(from.started_ms),
+            seq: from.seq,
+            cpu_permille: from.cpu_usage_permille.min(1_000),
+            memory_permille: from.memory_usage_permille.min(1_000),
+            gpu_permille: from.gpu_usage_permille.map(|usage| usage.min(1_000)),
+            disk_permille: from.disk_usage_permille.min(1_000),
+            load_permille: from.load_permille,
+            room: from.room,
+            running,
+            progress,
+            stopping: from.stopping,
+            cannot_run: from.cannot_run,
+        })
+    }
+
+    pub fn health_report(&self) -> HealthReport {
+        let Self { memory_permille, disk_permille, cannot_run, .. } = *self;
+        HealthReport { memory_permille, disk_permille, cannot_run }
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Heartbeats {
+    /// The last rounds in which jobs found no worker.
+    pub lost_bids: super::UnplacedRounds,
+    inner: Arc<Mutex<Inner>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    heard: BTreeMap<WorkerId, LastHeartbeat>,
+    /// Workers that were not registered at their last heartbeat.
+    strangers: BTreeSet<WorkerId>,
+    /// The processes that use each worker's key.
+    processes: BTreeMap<WorkerId, ProcessHistory>,
+    /// When silent workers were last removed.
+    cleared: Option<Instant>,
+    attended: Option<Instant>,
+    /// Since when registered workers have been heard without interruption, and when the last one was heard.
+    hearing: Option<(Instant, Instant)>,
+}
+
+impl Heartbeats {
+    /// Stores a heartbeat. False if a newer one is stored, or there is no room. `registered`: the log has the worker.
+    pub fn record(&self, worker: WorkerId, heard: LastHeartbeat, registered: bool) -> bool {
+        let mut inner = self.lock();
+        let wanted = match inner.heard.get(&worker) {
+            Some(last) if last.started == heard.started => last.seq < heard.seq,
+            Some(last) if last.started > heard.started => {
+                heard.instant.saturating_duration_since(last.instant) >= STRAGGLER
+            }
+            Some(_) => true,
+            None => inner.has_room(registered) || inner.make_room(heard.instant, registered),
+        };
+        if wanted {
+            let now = heard.instant;
+            inner.heard.insert(worker, heard);
+            if registered {
+                inner.strangers.remove(&worker);
+                inner.hearing = Some((inner.hearing_since(now).unwrap_or(now), now));
+            } else if inner.strangers.len() < STRANGERS_MAX {
+                inner.strangers.insert(worker);
+            }
+        }
+        wanted
+    }
+
+    /// Called with every heartbeat, with the start time of the worker's process and the time of sending. If two
+    /// processes use the worker's key at the same time, returns their start times, the earlier one first.
+    pub fn sharers(&self, worker: WorkerId, started: Timestamp, sent: Timestamp) -> Option<[Timestamp; 2]> {
+        let mut inner = self.lock();
+        // A delayed message: it was sent before the worker's current process started.
+        if inner.heard.get(&worker).is_some_and(|last| sent < last.started) {
+            return None;
+        }
+        let mut both = inner.processes.entry(worker).or_default().record(started.0)?;
+        both.sort_unstable();
+        Some(both.map(Timestamp))
+    }
+
+    pub fn get(&self, worker: WorkerId) -> Option<LastHeartbeat> {
+        self.lock().heard.get(&worker).cloned()
+    }
+
+    /// Load in permille, and free job slots, as of the last heartbeat.
+    pub fn load_and_room(&self, worker: WorkerId) -> Option<(u32, u32)> {
+        self.lock().heard.get(&worker).map(|heard| (heard.load_permille, heard.room))
+    }
+
+    /// The progress of an attempt, from the last heartbeat of its worker.
+    pub fn progress(&self, worker: WorkerId, attempt: (JobId, u32)) -> Option<Progress> {
+        self.lock().heard.get(&worker)?.progress.get(&attempt).cloned()
+    }
+
+    /// Workers that were heard within `limit` before `now`.
+    pub fn fresher_than(&self, now: Instant, limit: Duration) -> Vec<(WorkerId, LastHeartbeat)> {
+        let inner = self.lock();
+        let fresh = inner.heard.iter().filter(|(_, heard)| now.saturating_duration_since(heard.instant) <= limit);
+        fresh.map(|(worker, heard)| (*worker, heard.clone())).collect()
+    }
+
+    /// Time since the worker was last heard, without pauses of this process.
+    pub fn silence(&self, worker: WorkerId, now: Instant) -> Option<Duration> {
+        self.last_heartbeat(worker, now).map(|(silence, _)| silence)
+    }
+
+    /// The same, and the worker's health as of its last heartbeat.
+    pub fn last_heartbeat(&self, worker: WorkerId, now: Instant) -> Option<(Duration, HealthReport)> {
+        let inner = self.lock();
+        let heard = inner.heard.get(&worker)?;
+        Some((now.saturating_duration_since(heard.instant), heard.health_report()))
+    }
+
+    /// How long this node has heard registered workers without interruption; zero if it does not now. Within this
+    /// time, a single worker's silence is not caused by this node.
+    pub fn connected_for(&self, now: Instant) -> Duration {
+        self.lock().hearing_since(now).map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
+    /// Records that a known worker answered a request that was sent at `asked`.
+    pub fn answered(&self, worker: WorkerId, asked: Instant) {
+        if let Some(heard) = self.lock().heard.get_mut(&worker) {
+            heard.instant = heard.instant.max(asked);
+        }
+    }
+
+    /// Records that this process runs at `now`; called several times a second. After a pause, returns its length and
+    /// subtracts it from every worker's silence. Code that uses the silence calls this first, because it may be the
+    /// first to run after a pause.
+    pub fn note_running(&self, now: Instant) -> Option<Duration> {
+        let mut inner = self.lock();
+        let last = inner.attended.replace(now)?;
+        let away = now.saturating_duration_since(last);
+        if away < AWAY {
+            return None;
+        }
+        for heard in inner.heard.values_mut() {
+            heard.instant = (heard.instant + away).min(now);
+        }
+        inner.hearing = None;
+        warn!(away_ms = away.as_millis(), "this process was suspended, so silent workers are not marked offline now");
+        Some(away)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock()
+    }
+}
+
+impl Inner {
+    fn hearing_since(&self, now: Instant) -> Option<Instant> {
+        self.hearing.filter(|(_, last)| now.saturating_duration_since(*last) <= BREAK).map(|(since, _)| since)
+    }
+
+    fn has_room(&self, registered: bool) -> bool {
+        self.heard.len() < WORKERS_MAX && (registered || self.strangers.len() < STRANGERS_MAX)
+    }
+
+    /// Removes workers that have been silent for long. False if there is still no room. Runs at most once a second,
+    /// so that a flood of heartbeats does not cause a search each time.
+    fn make_room(&mut self, now: Instant, registered: bool) -> bool {
+        if self.cleared.is_some_and(|at| now.saturating_duration_since(at) < CLEAR_EVERY) {
+            return false;
+        }
+        self.cleared = Some(now);
+        self.heard.retain(|_, heard| now.saturating_duration_since(heard.instant) <= SILENT);
+        let heard = &self.heard;
+        self.strangers.retain(|worker| heard.contains_key(worker));
+        self.processes.retain(|worker, _| heard.contains_key(worker));
+        self.has_room(registered)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ciro_domain::PeerId;
+
+    use super::*;
+    use crate::clock;
+
+    fn heard(instant: Instant, started: u64, seq: u64) -> LastHeartbeat {
+        LastHeartbeat {
+            at: Timestamp(0),
+            instant,
+            version: String::new(),
+            started: Timestamp(started),
+            seq,
+            cpu_permille: 0,
+            memory_permille: 0,
+            gpu_permille: None,
+            disk_permille: 0,
+            load_permille: 0,
+            room: 0,
+            running: vec![],
+            progress: Arc::default(),
+            stopping: false,
+            cannot_run: false,
+        }
+    }
+
+    #[test]
+    fn an_answer_counts_as_a_heartbeat_from_the_time_of_its_request() {
+        let (heartbeats, start) = (Heartbeats::default(), clock::instant());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let worker = PeerId([1; 32]);
+        heartbeats.answered(worker, at(1));
+        assert_eq!(heartbeats.silence(worker, at(1)), None, "an answer alone must not create a record");
+        heartbeats.record(worker, heard(start, 1, 1), true);
+        heartbeats.answered(worker, at(3));
+        assert_eq!(heartbeats.silence(worker, at(4)), Some(Duration::from_secs(1)));
+        heartbeats.record(worker, heard(at(4), 1, 2), true);
+        heartbeats.answered(worker, at(3));
+        assert_eq!(heartbeats.silence(worker, at(4)), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn an_older_heartbeat_does_not_replace_a_newer_one() {
+        let (heartbeats, worker, now) = (Heartbeats::default(), WorkerId::default(), clock::instant());
+        assert!(heartbeats.record(worker, heard(now, 1, 7), true));
+        assert!(!heartbeats.record(worker, heard(now, 1, 6), true));
+        assert!(!heartbeats.record(worker, heard(now, 0, 9), true), "a message of the worker's previous process");
+        assert!(heartbeats.record(worker, heard(now, 2, 1), true), "a restarted worker begins with number 1");
+    }
+
+    #[test]
+    fn two_alternating_processes_share_a_key() {
+        let (heartbeats, worker, now) = (Heartbeats::default(), WorkerId::default(), clock::instant());
+        let beat = |started, sent| {
+            let found = heartbeats.sharers(worker, Timestamp(started), Timestamp(sent));
+            heartbeats.record(worker, heard(now, started, sent), true);
+            found
+        };
+        assert_eq!([beat(10, 11), beat(20, 21), beat(10, 19), beat(20, 22), beat(10, 19)], [None; 5], "a restart");
+        assert_eq!([beat(10, 23), beat(20, 24)], [None, Some([Timestamp(10), Timestamp(20)])]);
+        assert_eq!(beat(30, 31), None, "another restart");
+    }
+
+    #[test]
+    fn a_worker_whose_clock_was_set_back_is_accepted_after_a_restart() {
+        let (heartbeats, worker, now) = (Heartbeats::default(), WorkerId::default(), clock::instant());
+        assert!(heartbeats.record(worker, heard(now, 7_200, 9), true));
+        assert!(
+            !heartbeats.record(worker, heard(now + Duration::from_secs(1), 0, 1), true),
+            "this may be a delayed message"
+        );
+        assert!(heartbeats.record(worker, heard(now + STRAGGLER, 0, 2), true), "this must be a new process");
+        assert!(heartbeats.record(worker, heard(now + STRAGGLER, 0, 3), true));
+    }
+
+    #[test]
+    fn silent_workers_are_removed_for_new_ones() {
+        let (heartbeats, now) = (Heartbeats::default(), clock::instant());
+        let id = |n: usize| {
+            let mut id = WorkerId::default();
+            id.0[..8].copy_from_slice(&n.to_be_bytes());
+            id
+        };
+        for n in 0..WORKERS_MAX {
+            assert!(heartbeats.record(id(n), heard(now, 1, 1), true));
+        }
+        assert!(!heartbeats.record(id(WORKERS_MAX), heard(now + SILENT, 1, 1), true), "no stored worker is silent");
+        assert!(heartbeats.record(id(0), heard(now + SILENT, 1, 2), true));
+        assert!(heartbeats.record(id(WORKERS_MAX), heard(now + SILENT + Duration::from_secs(1), 1, 2), true));
+        assert!(heartbeats.get(id(0)).is_some() && heartbeats.get(id(1)).is_none());
+    }
+
+    #[test]
+    fn unregistered_workers_have_a_small_limit_of_their_own() {
+        let (heartbeats, now) = (Heartbeats::default(), clock::instant());
+        let id = |n: usize| {
+            let mut id = WorkerId::default();
+            id.0[..8].copy_from_slice(&n.to_be_bytes());
+            id
+        };
+        let heard_at = |at| heard(at, 1, 1);
+        assert!((0..STRANGERS_MAX).all(|n| heartbeats.record(id(n), heard_at(now), false)));
+        assert!(!heartbeats.record(id(STRANGERS_MAX), heard_at(now), false));
+        assert!(
+            heartbeats.record(id(STRANGERS_MAX), heard_at(now), true),
+            "there must be room for a registered worker"
+        );
+        assert!(heartbeats.record(id(0), heard(now, 1, 2), true), "the worker has registered meanwhile");
+        assert!(
+            heartbeats.record(id(STRANGERS_MAX + 1), heard_at(now), false),
+            "its place among the strangers must be free"
+        );
+        let later = now + SILENT + Duration::from_secs(1);
+        assert!(
+            heartbeats.record(id(STRANGERS_MAX + 2), heard_at(later), false),
+            "the silent strangers must be removed"
+        );
+        assert!(heartbeats.get(id(1)).is_none());
+    }
+
+    #[test]
+    fn pauses_of_this_process_do_not_count_as_silence() {
+        let (heartbeats, worker, start) = (Heartbeats::default(), WorkerId::default(), clock::instant());
+        heartbeats.record(worker, heard(start, 1, 1), true);
+        assert_eq!(heartbeats.note_running(start), None);
+        let woken = start + Duration::from_secs(5);
+        assert_eq!(heartbeats.note_running(woken), Some(Duration::from_secs(5)));
+        assert_eq!(heartbeats.silence(worker, woken), Some(Duration::ZERO));
+        let later = woken + Duration::from_millis(400);
+        assert_eq!(heartbeats.note_running(later), None);
+        assert_eq!(heartbeats.silence(worker, later), Some(Duration::from_millis(400)));
+    }
+
+    #[test]
+    fn the_connected_time_restarts_after_an_interruption_or_a_pause() {
+        let (heartbeats, worker, start) = (Heartbeats::default(), WorkerId::default(), clock::instant());
+        let (at, secs) = (|millis| start + Duration::from_millis(millis), Duration::from_secs);
+        let hear = |seq, millis, registered| heartbeats.record(worker, heard(at(millis), 1, seq), registered);
+        assert_eq!(heartbeats.connected_for(start), Duration::ZERO);
+        assert!(hear(1, 0, true) && hear(2, 2_000, true) && hear(3, 4_000, true));
+        assert_eq!(
+            (heartbeats.connected_for(at(6_000)), heartbeats.connected_for(at(7_000))),
+            (secs(6), Duration::ZERO)
+        );
+        assert!(hear(4, 7_000, false), "an unregistered worker");
+        assert_eq!(heartbeats.connected_for(at(7_000)), Duration::ZERO);
+        assert!(hear(5, 8_000, true) && hear(6, 10_000, true));
+        assert_eq!(heartbeats.connected_for(at(10_000)), secs(2), "the break is over");
+        heartbeats.note_running(at(10_000));
+        heartbeats.note_running(at(11_500));
+        assert_eq!(heartbeats.connected_for(at(11_500)), Duration::ZERO, "this process was paused");
+    }
+
+    #[test]
+    fn a_heartbeat_with_an_invalid_attempt_is_refused() {
+        let broken = proto::Heartbeat {
+            running: vec![proto::AttemptRef { job: Bytes::from_static(b"short"), attempt: 1 }],
+            ..Default::default()
+        };
+        assert!(LastHeartbeat::from_proto(broken, Timestamp(0), clock::instant()).is_none());
+    }
+}

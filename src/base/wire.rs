@@ -1,0 +1,65 @@
+//! Messages on the wire: generated protobuf types, and their conversion to and from domain types.
+//!
+//! All decoded data is untrusted. Lengths are checked and nothing panics. Malformed messages decode to `None`; the
+//! caller counts them and lowers the sender's score. Size limits are those of the lane or topic.
+
+mod convert;
+mod mesh;
+pub mod wasm;
+
+pub use convert::{
+    capabilities_from_proto, capabilities_to_proto, digest, job_id, location_from_proto, location_to_proto,
+    price_from_bytes, price_to_bytes, requirements_to_proto,
+};
+pub use mesh::{
+    GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, reach, refused,
+    signed_bids, signed_result,
+};
+
+/// Generated from `proto/` by `proto/generator`, so building the programs needs no protobuf compiler.
+#[allow(clippy::all, clippy::pedantic, missing_docs)]
+pub mod proto {
+    pub mod job {
+        pub mod v1 {
+            include!("../../proto/generated/ciro.job.v1.rs");
+        }
+    }
+    pub mod kafka {
+        pub mod v1 {
+            include!("../../proto/generated/ciro.kafka.v1.rs");
+        }
+    }
+    pub mod mesh {
+        pub mod v1 {
+            include!("../../proto/generated/ciro.mesh.v1.rs");
+        }
+    }
+}
+
+/// Most jobs in one announcement. If there are more, those first in the queue are announced.
+pub const ANNOUNCED_MAX: usize = 512;
+
+/// Most attempts in one heartbeat: all running ones, of which there are never more, then as many as fit of those with
+/// an undelivered report.
+pub const RUNNING_MAX: usize = 1_024;
+
+/// Items in one request on a worker stream.
+pub const ITEMS_MAX: usize = 512;
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use sha2::{Digest as _, Sha256};
+
+    #[test]
+    fn schemas_and_their_code_are_those_that_the_generator_checked() {
+        let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
+        let digests = std::fs::read_to_string(proto.join("generated/SHA256SUMS")).unwrap();
+        assert_eq!(digests.lines().count(), 9, "three files for each schema");
+        for (digest, file) in digests.lines().map(|line| line.split_once("  ").unwrap()) {
+            let found = hex::encode(Sha256::digest(std::fs::read(proto.join(file)).unwrap()));
+            assert_eq!(found, digest, "proto/{file} has changed: UPDATE_GOLDENFILES=1 scripts/test.sh proto");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! An endpoint with scripted answers that records its requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_base::tasks::Tasks;
+use ciro_domain::chain::{Confirmation, Felt};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::{ContractVersion, Options, Rpc, Secret, Signer, Timing};
+
+/// The chain that [`options`] expect.
+pub const SEPOLIA: &str = "0x534e5f5345504f4c4941";
+
+/// Options for a handle that uses these endpoints.
+pub fn options(endpoints: &[&Endpoint]) -> Options {
+    let rpc = |endpoint: &&Endpoint| Rpc { url: Secret::new(endpoint.url.clone()), shown: "http://***".to_owned() };
+    Options {
+        rpc: endpoints.iter().map(rpc).collect(),
+        chain_id: Some(SEPOLIA.parse().unwrap()),
+        contract: Felt::from(1u64),
+        account: Felt::from(2u64),
+        signer: Signer::Plain(Secret::new("0x5ec2e7")),
+        generation: ContractVersion::Auto,
+        policy: None,
+        confirmation: Confirmation::AcceptedL2,
+        default_max_price: None,
+        max_escrow: None,
+        charge_clients: false,
+        batch_calls: 150,
+        batch_wait: Duration::ZERO,
+        max_fee: None,
+        max_spend_per_hour: None,
+        tip: 0,
+        replace_after: Duration::from_secs(60),
+        watch_blocks: 10,
+        follow_from: None,
+        timing: Timing { probe: Duration::from_millis(50), request: Duration::from_secs(5) },
+    }
+}
+
+/// How an endpoint answers a request.
+#[derive(Clone, Debug)]
+pub enum Answer {
+    Result(Value),
+    /// An error code and its data.
+    Error(i64, Value),
+    Status(u16, &'static str),
+    /// Closes the connection after reading the request.
+    Drop,
+    Hang,
+    /// This many bytes of a JSON text that does not end.
+    Flood(usize),
+    Text(&'static str),
+}
+
+pub struct Endpoint {
+    pub url: String,
+    asked: Arc<Mutex<Vec<String>>>,
+}
+
+impl Endpoint {
+    /// `answer`: by method.
+    pub async fn start(tasks: &Tasks, answer: impl Fn(&str) -> Answer + Send + Sync + 'static) -> Self {
+        Self::reading(tasks, move |method: &str, _: &Value| answer(method)).await
+    }
+
+    /// `answer`: by method and parameters.
+    pub async fn reading(tasks: &Tasks, answer: impl Fn(&str, &Value) -> Answer + Send + Sync + 'static) -> Self {
+        Self::speaking("0.9.0", tasks, answer).await
+    }
+
+    /// With another version of Starknet's JSON-RPC.
+    pub async fn speaking(
+        version: &'static str,
+        tasks: &Tasks,
+        answer: impl Fn(&str, &Value) -> Answer + Send + Sync + 'static,
+    ) -> Self {
+        let answer = move |method: &str, params: &Value| match method {
+            "starknet_specVersion" => Answer::Result(json!(version)),
+            method => answer(method, params),
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://user:hunter2@{}/rpc/0123456789abcdef", listener.local_addr().unwrap());
+        let asked = Arc::new(Mutex::new(vec![]));
+        let (answer, noted, group) = (Arc::new(answer), Arc::clone(&asked), tasks.clone());
+        tasks.spawn_until_stopped("endpoint", async move {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                let (answer, noted) = (Arc::clone(&answer), Arc::clone(&noted));
+                group.spawn_until_stopped("connection", async move {
+                    // Some tests close the connection early.
+                    let _ = serve(stream, &*answer, &noted).await;
+                });
+            }
+        });
+        Self { url, asked }
+    }
+
+    /// The requested methods, oldest first.
+    pub fn asked(&self) -> Vec<String> {
+        self.asked.lock().clone()
+    }
+
+    pub fn count(&self, method: &str) -> usize {
+        self.asked().iter().filter(|asked| *asked == method).count()
+    }
+}
+
+async fn serve(
+    mut stream: TcpStream,
+    answer: &(impl Fn(&str, &Value) -> Answer + ?Sized),
+    asked: &Mutex<Vec<String>>,
+) -> std::io::Result<()> {
+    loop {
+        let body = request(&mut stream).await?;
+        let method = body["method"].as_str().unwrap_or_default().to_owned();
+        asked.lock().push(method.clone());
+        let text = match answer(&method, &body["params"]) {
+            Answer::Result(result) => json!({ "jsonrpc": "2.0", "id": 1, "result": result }).to_string(),
+            Answer::Error(code, data) => {
+                let error = json!({ "code": code, "message": "x", "data": data });
+                json!({ "jsonrpc": "2.0", "id": 1, "error": error }).to_string()
+            }
+            Answer::Text(text) => text.to_owned(),
+            Answer::Status(status, headers) => {
+                let head = format!("HTTP/1.1 {status} x\r\n{headers}content-length: 0\r\n\r\n");
+                stream.write_all(head.as_bytes()).await?;
+                continue;
+            }
+            Answer::Drop => return Ok(()),
+            Answer::Hang => return std::future::pending().await,
+            Answer::Flood(bytes) => {
+                let head = format!("HTTP/1.1 200 x\r\ncontent-length: {bytes}\r\n\r\n\"");
+                stream.write_all(head.as_bytes()).await?;
+                let chunk = vec![b'x'; 1 << 16];
+                for _ in 0..bytes / chunk.len() {
+                    stream.write_all(&chunk).await?;
+                }
+                return Ok(());
+            }
+        };
+        let head = format!("HTTP/1.1 200 x\r\ncontent-length: {}\r\n\r\n{text}", text.len());
+        stream.write_all(head.as_bytes()).await?;
+    }
+}
+
+async fn request(stream: &mut TcpStream) -> std::io::Result<Value> {
+    let mut bytes = vec![];
+    loop {
+        let head = bytes.windows(4).position(|four| four == b"\r\n\r\n");
+        if let Some(end) = head {
+            let head = String::from_utf8_lossy(&bytes[..end]).to_lowercase();
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
+            let length: usize = length.unwrap_or_default();
+            if bytes.len() >= end + 4 + length {
+                return Ok(serde_json::from_slice(&bytes[end + 4..end + 4 + length]).unwrap_or_default());
+            }
+        }
+        let read = stream.read_buf(&mut bytes).await?;
+        if read == 0 {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}

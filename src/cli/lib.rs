@@ -1,0 +1,363 @@
+//! The command line: it runs a node, and controls a cluster.
+//!
+//! There is one file for each group of commands. Arguments are parsed by clap. All requests to a cluster go through
+//! [`client::Client`], and all output through [`output`]. Answers are printed on standard output, everything else on
+//! standard error. The exit code tells the result ([`error::Kind`]).
+
+mod access;
+mod admission;
+mod audit;
+mod award;
+mod backup;
+mod backup_file;
+mod call;
+mod chain;
+mod client;
+mod cluster;
+mod credential;
+#[cfg(feature = "kafka")]
+mod dev_broker;
+mod download;
+mod error;
+mod explain;
+mod external;
+mod files;
+mod history;
+mod input_uri;
+mod job;
+mod kafka;
+mod local;
+mod login;
+mod login_file;
+#[cfg(test)]
+#[cfg(feature = "chain")]
+#[cfg(feature = "kafka")]
+#[path = "tests/manual.rs"]
+mod manual;
+mod members;
+mod node_url;
+mod outcome;
+mod output;
+mod pages;
+mod receipt;
+mod restore;
+mod setup;
+mod start;
+mod status;
+mod submission_log;
+mod submit;
+mod suggested;
+mod tls;
+mod token;
+mod typed;
+mod unfinished;
+mod wait;
+mod wasm;
+mod watch;
+mod worker;
+pub mod worker_program;
+
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Arg, Args, Parser, Subcommand};
+
+use ciro_bench as bench;
+use client::Client;
+use credential::Credential;
+use error::{Failure, Kind};
+use login_file::Login;
+use serde_json::Value;
+
+const CODES: &str = "\
+Exit codes:
+  0  success
+  1  failed
+  2  wrong usage or configuration
+  3  no node could be reached, or none could serve the request
+  4  refused, or not found
+  5  the job failed or was cancelled
+  6  time limit exceeded
+  7  a receipt is not valid, a backup is damaged, or the history differs
+  130  interrupted; the output lists the jobs that were accepted or have ended
+
+If a node does not answer, client commands try the next --node. Submissions have an \
+idempotency key, so a retry never creates a second job.";
+
+/// A token, for programs that can not keep a file.
+const TOKEN_VARIABLE: &str = "CIRO_TOKEN";
+
+/// The default address of a node's API.
+const DEFAULT_NODE: &str = "http://127.0.0.1:8080";
+
+/// A peer-to-peer coordinator for a decentralized compute network: the node itself, and the command line of its
+/// cluster.
+#[derive(Debug, Parser)]
+#[command(name = "ciro-coordinator", version, long_version = env!("CIRO_LONG_VERSION"))]
+#[command(after_help = CODES, propagate_version = true)]
+struct Cli {
+    #[command(flatten)]
+    remote: Remote,
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// How to reach a cluster, and how to show its answers.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Reaching a cluster")]
+pub struct Remote {
+    /// URL of a node; repeat the option or separate URLs by commas for several nodes. By default the node of the last
+    /// login, or http://127.0.0.1:8080
+    #[arg(long, global = true, value_name = "URL", env = "CIRO_NODE", value_delimiter = ',')]
+    node: Vec<String>,
+    /// File with a token that is shown to the nodes; - is standard input. By default the token in CIRO_TOKEN, or that of
+    /// the last login
+    #[arg(long, global = true, value_name = "FILE", env = "CIRO_TOKEN_FILE")]
+    token_file: Option<String>,
+    /// PEM file with a certificate and its key, for nodes that ask for one
+    #[arg(long, global = true, value_name = "FILE", env = "CIRO_CLIENT_CERTIFICATE")]
+    client_certificate: Option<String>,
+    /// Use the socket of a node on this machine instead, which needs no token: as the node's user, or as root. PATH is
+    /// the node's data directory or its socket; by default those that `start` would use here
+    #[arg(
+        long,
+        global = true,
+        value_name = "PATH",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = ""
+    )]
+    local: Option<String>,
+    /// How long to retry while no node can serve, in seconds
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 15)]
+    patience: u64,
+    /// Print JSON instead of tables
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+impl Remote {
+    fn client(&self) -> Result<Client, Failure> {
+        if let Some(named) = &self.local {
+            return Client::local(&local::socket(named)?, self.patience());
+        }
+        let (nodes, credential) = credential::choose(self.named(), self.given_token()?, Login::stored)?;
+        Ok(self.connect(&nodes)?.showing(credential))
+    }
+
+    /// The token in the file or in the variable.
+    fn given_token(&self) -> Result<Option<Credential>, Failure> {
+        let variable = std::env::var_os(TOKEN_VARIABLE);
+        let variable = variable.as_ref().map(|text| text.to_string_lossy());
+        Credential::given(self.token_file.as_deref(), variable.as_deref())
+    }
+
+    /// A client for these nodes, without a token.
+    fn connect(&self, nodes: &[String]) -> Result<Client, Failure> {
+        let certificate = tls::read_certificate(self.client_certificate.as_deref())?;
+        Client::new(nodes, self.patience(), certificate.as_deref())
+    }
+
+    /// The nodes that were named. An empty variable counts as not set.
+    fn named(&self) -> Vec<String> {
+        self.node.iter().filter(|node| !node.trim().is_empty()).cloned().collect()
+    }
+
+    fn patience(&self) -> Duration {
+        Duration::from_secs(self.patience.min(86_400))
+    }
+
+    /// If several nodes were named, adds the view of each of them to the answer: as a field in JSON, as a table before
+    /// it in text.
+    async fn beside<F: Future<Output = Value>>(
+        &self,
+        answer: &mut Value,
+        client: &Client,
+        view: impl Fn(usize) -> F,
+        columns: &[(&str, &str)],
+    ) -> Result<(), Failure> {
+        let count = client.nodes().count();
+        if count < 2 {
+            return Ok(());
+        }
+        let views = futures::future::join_all((0..count).map(view)).await;
+        match answer {
+            Value::Object(fields) if self.json => {
+                fields.insert("views".to_owned(), Value::Array(views));
+                Ok(())
+            }
+            _ => {
+                output::list(&views, columns)?;
+                output::line("")
+            }
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a node until SIGTERM or SIGINT
+    #[command(args(idle(&["node", "patience", "json"])))]
+    Start(start::Args),
+    /// Write a complete, commented configuration file
+    #[command(args(idle(&["node", "patience", "json"])))]
+    GenerateConfig(setup::GenerateArgs),
+    /// Print this node's peer id; creates its key if there is none
+    #[command(args(idle(&["node", "patience"])))]
+    Identity(setup::IdentityArgs),
+    /// Submit, follow and cancel jobs
+    #[command(subcommand)]
+    Job(job::Command),
+    /// The workers of the cluster
+    #[command(subcommand)]
+    Worker(worker::Command),
+    /// The members of the cluster
+    #[command(subcommand)]
+    Cluster(cluster::Command),
+    /// The mesh as one node sees it
+    #[command(subcommand)]
+    Network(cluster::NetworkCommand),
+    /// Kafka: its status on the nodes, dead letters, and tools to write and read records
+    #[command(subcommand)]
+    Kafka(kafka::Command),
+    /// The chain: transactions, parked stages and events; the contract, and the account that the nodes pay with
+    #[command(subcommand)]
+    Blockchain(chain::Command),
+    /// The history of jobs in PostgreSQL: its state, statistics, and checks. `job list --history` lists old jobs
+    #[command(subcommand)]
+    History(history::Command),
+    /// A node's status
+    Status,
+    /// A node's health by component; exit code 1 if it is unhealthy
+    Health,
+    /// Tokens: who may use the API, and for what
+    #[command(subcommand)]
+    Token(token::Command),
+    /// Whether the API requires tokens, and what jobs from Kafka may do
+    #[command(subcommand)]
+    Access(access::Command),
+    /// Show who did what: changes of tokens, members, workers and more. With --json, each line is one entry
+    Audit(audit::Args),
+    /// Store a node's URL and a token for it, which later commands use. Reads the token from the terminal or standard
+    /// input
+    #[command(args(idle(&["token_file", "local", "json"])))]
+    Login(login::Args),
+    /// Remove what `login` stored. The token itself stays valid
+    #[command(args(idle(&["node", "patience", "json"])))]
+    Logout,
+    /// Verify a receipt without any node; exit code 7 at the first error
+    #[command(args(idle(&["node", "patience"])))]
+    Verify(receipt::Args),
+    /// Measure a running cluster: throughput, latency, fail-over
+    // `bench` has its own --node and --json, which replace the global ones wherever they are written.
+    #[command(
+        mut_arg("node", |arg| arg.global(true)),
+        mut_arg("json", |arg| arg.global(true)),
+        args(idle(&["patience", "client_certificate", "local"]))
+    )]
+    Bench(bench::Args),
+    /// For development: run a Kafka broker without storage until SIGTERM or SIGINT
+    #[cfg(feature = "kafka")]
+    #[command(args(idle(&["node", "patience", "json"])))]
+    DevBroker(dev_broker::Args),
+    /// Write shell completions to standard output
+    #[command(args(idle(&["node", "patience", "json"])))]
+    Completions {
+        /// The shell to write them for
+        shell: clap_complete::Shell,
+    },
+    /// Write manual pages for this program and its commands
+    #[command(args(idle(&["node", "patience", "json"])))]
+    Man {
+        /// The directory to write them to
+        directory: std::path::PathBuf,
+    },
+}
+
+/// Global options that have no effect on a command: the command accepts them, but its help does not list them. If
+/// `node` is among `names`, the other options for reaching a node are added.
+fn idle(names: &[&str]) -> Vec<Arg> {
+    let all = Remote::augment_args(clap::Command::new("all"));
+    let without_nodes = names.contains(&"node");
+    let of_nodes = ["token_file", "client_certificate", "local"];
+    let is_idle = |id: &str| names.contains(&id) || (without_nodes && of_nodes.contains(&id));
+    let idle = all.get_arguments().filter(|arg| is_idle(arg.get_id().as_str()));
+    idle.map(|arg| arg.clone().hide(true)).collect()
+}
+
+/// Parses the command line, runs the command, and maps its result to an exit code.
+pub fn main() -> ExitCode {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(told) => {
+            // Help and version are printed here. An error because the reader has closed the output is ignored.
+            let _ = told.print();
+            return ExitCode::from(u8::try_from(told.exit_code()).unwrap_or(Kind::Usage as u8));
+        }
+    };
+    let done = run(cli);
+    ciro_base::telemetry::flush_log();
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) if failure.silent => ExitCode::SUCCESS,
+        Err(failure) => {
+            complain(&failure);
+            ExitCode::from(failure.code())
+        }
+    }
+}
+
+fn run(cli: Cli) -> Result<(), Failure> {
+    let remote = cli.remote;
+    match cli.command {
+        Command::Start(args) => start::run(args),
+        Command::GenerateConfig(args) => setup::generate(&args),
+        Command::Identity(args) => setup::identity(&args, remote.json),
+        Command::Job(command) => block_on(job::run(command, &remote)),
+        Command::Worker(command) => block_on(worker::run(command, &remote)),
+        Command::Cluster(command) => block_on(cluster::run(command, &remote)),
+        Command::Network(command) => block_on(cluster::network(command, &remote)),
+        Command::Kafka(command) => block_on(kafka::run(command, &remote)),
+        Command::Blockchain(command) => block_on(chain::run(command, &remote)),
+        Command::History(command) => block_on(history::run(command, &remote)),
+        Command::Token(command) => block_on(token::run(command, &remote)),
+        Command::Access(command) => block_on(access::run(command, &remote)),
+        Command::Audit(args) => block_on(audit::run(&args, &remote)),
+        Command::Login(args) => block_on(login::login(&args, &remote)),
+        Command::Logout => login::logout(),
+        Command::Verify(args) => receipt::verify(&args, &remote),
+        Command::Status => block_on(cluster::status(&remote)),
+        Command::Health => block_on(cluster::health(&remote)),
+        Command::Bench(args) => measure(args, &remote),
+        #[cfg(feature = "kafka")]
+        Command::DevBroker(args) => dev_broker::run(args),
+        Command::Completions { shell } => setup::completions(shell),
+        Command::Man { directory } => setup::man(&directory),
+    }
+}
+
+fn complain(failure: &Failure) {
+    use std::io::Write;
+    // If standard error is closed, the message is lost.
+    let _ = writeln!(std::io::stderr(), "{failure}");
+}
+
+/// The load generator uses all cores, because it runs hundreds of clients in one process.
+fn measure(args: bench::Args, remote: &Remote) -> Result<(), Failure> {
+    let token = remote.given_token()?.map(Credential::into_header);
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let bar = output::progress(0, "measuring");
+    let report = runtime.block_on(bench::run(args, token));
+    bar.finish_and_clear();
+    output::bytes(report.map_err(|error| Failure::new(Kind::Failed, error::chain(error.as_ref())))?.as_bytes())
+}
+
+/// Runs a client command, for which one thread is sufficient.
+fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(work)
+}

@@ -1,0 +1,34 @@
+//! Helpers for tests, also those of other crates.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed expectation is the message of a test")]
+
+pub mod hostile;
+
+use std::time::Duration;
+
+use ciro_base::clock;
+use ciro_domain::kafka::Partition;
+
+use crate::{Reader, Record};
+
+/// Longer than any wait in tests takes, even on a busy machine.
+pub const SOON: Duration = Duration::from_secs(30);
+
+/// Reads until there are `count` records, or the time is up.
+pub async fn read(reader: &mut Reader, count: usize) -> Vec<Record> {
+    let mut records = vec![];
+    let until = clock::instant() + SOON;
+    while records.len() < count && clock::instant() < until {
+        records.extend(reader.read(count - records.len(), 1 << 20, Duration::from_secs(1)).await.unwrap());
+    }
+    records
+}
+
+/// Reads the first `written` records of a partition and makes the reader believe that two more came from the same
+/// partition leader. The mock broker cannot lose records, so these two never exist.
+pub async fn read_two_more(reader: &mut Reader, partition: &Partition, written: u64) {
+    reader.assign(&[(partition.clone(), 0)]).await.unwrap();
+    read(reader, usize::try_from(written).unwrap()).await;
+    let (behind, epoch) = reader.epochs[partition];
+    assert_eq!(behind, written);
+    reader.epochs.insert(partition.clone(), (written + 2, epoch));
+}

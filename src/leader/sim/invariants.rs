@@ -1,0 +1,374 @@
+//! Invariants that must hold after every record and at the end.
+//!
+//! In addition to the invariants of the domain's tests ([`invariants::check`]), a second, simple model of each job is
+//! built from the journal, which checks the order of events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ciro_domain::chain::{ChainCommand, Stage};
+use ciro_domain::command::{Applied, Rejection, Reply, Submit};
+use ciro_domain::job::Cause;
+use ciro_domain::journal::{Entry, Event, Sink};
+use ciro_domain::kafka::{IntakeItem, OutputTopic};
+use ciro_domain::worker::{Liveness, WorkerState};
+use ciro_domain::{Command, JobId, JobState, Record, State, WorkerId, fixtures, invariants};
+
+use super::faults::Defect;
+use super::workers::seal;
+use super::world::World;
+
+/// The history of a job according to the journal.
+#[derive(Clone, Debug, Default)]
+struct Life {
+    redundancy: usize,
+    last: u32,
+    /// Current runs by attempt: worker and status.
+    runs: BTreeMap<u32, (WorkerId, Stand)>,
+    votes: BTreeMap<u32, WorkerId>,
+    ended: Option<JobState>,
+    completed: u32,
+    settled: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stand {
+    Assigned,
+    Started,
+    /// The worker is offline, and the job may be awarded again.
+    Adrift,
+}
+
+impl Life {
+    /// Adds a run; false if it must not follow. If only a run of an offline worker is in the way, that run ends.
+    fn award(&mut self, attempt: u32, worker: WorkerId) -> bool {
+        let full = self.runs.len() + self.votes.len() >= self.redundancy;
+        let disconnected = self.runs.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
+        if let Some(replaced) = disconnected.map(|(replaced, _)| *replaced) {
+            self.runs.remove(&replaced);
+        }
+        let anew = self.runs.values().all(|(by, _)| *by != worker) && self.votes.values().all(|by| *by != worker);
+        let follows = attempt == self.last + 1 && anew && self.runs.len() + self.votes.len() < self.redundancy;
+        self.last = attempt;
+        self.runs.insert(attempt, (worker, Stand::Assigned));
+        follows
+    }
+
+    fn has_begun(&self, attempt: u32) -> bool {
+        matches!(self.runs.get(&attempt), Some((_, Stand::Started)))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Checks {
+    lives: BTreeMap<JobId, Life>,
+    created: BTreeSet<JobId>,
+    acknowledged: BTreeSet<JobId>,
+    told: u64,
+    /// Whether the whole state is checked after each record too.
+    whole: bool,
+    /// Registrations on chain that were dead letters at some time, by their journal entry.
+    parked: BTreeMap<u64, JobId>,
+    pub seen: Seen,
+}
+
+/// Counts of what happened, so that a test can assert that it did.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Seen {
+    pub records: u64,
+    pub completed: u64,
+    pub expired: u64,
+    pub lost: u64,
+    /// Runs that continued after their workers had returned.
+    pub regained: u64,
+    pub stale: u64,
+    pub voted: u64,
+    pub refused_awards: u64,
+    pub repeats: u64,
+    pub reopened: u64,
+}
+
+impl Checks {
+    /// With an injected defect, only the specific checks run, since they must find it.
+    pub fn new(defect: Option<Defect>) -> Self {
+        Self { whole: defect.is_none(), ..Self::default() }
+    }
+
+    pub fn acknowledged(&mut self, job: JobId) {
+        assert!(self.created.contains(&job), "job {job} is acknowledged, and no record has it");
+        self.acknowledged.insert(job);
+    }
+
+    pub fn is_lost(&self, job: JobId) -> bool {
+        let ended = self.lives.get(&job).and_then(|life| life.ended);
+        matches!(ended, Some(JobState::Failed | JobState::Cancelled))
+    }
+
+    /// Counts the refused awards of a round.
+    pub fn awards(&mut self, replies: &[Reply], _leads: bool) {
+        self.seen.refused_awards += replies.iter().filter(|reply| reply.is_err()).count() as u64;
+    }
+
+    fn replies(&mut self, state: &State, record: &Record, replies: &[Reply]) {
+        for (command, reply) in record.commands.iter().zip(replies) {
+            match (command, reply) {
+                (Command::Submit(submit), reply) => self.submitted(submit, reply),
+                (Command::Ingest(ingest), Ok(Applied::Ingested(taken))) => {
+                    for item in ingest.items.iter().filter(|item| item.offset < taken.next) {
+                        let IntakeItem::Job(submit) = &item.taken else { continue };
+                        // Repeated records below the offset are skipped.
+                        self.created.insert(submit.id);
+                        assert!(state.remembers(submit.id), "offset {} is passed and its job is unknown", item.offset);
+                    }
+                }
+                (_, Err(Rejection::StaleAttempt { .. } | Rejection::Finished { .. })) => self.seen.stale += 1,
+                (Command::Chain(ChainCommand::Park { parked, .. }), Ok(_)) => {
+                    let registers = parked.iter().filter(|(item, ..)| item.stage == Stage::Register);
+                    self.parked.extend(registers.map(|(item, ..)| (item.seq, item.job)));
+                }
+                (Command::Assign { worker, .. }, Ok(_)) => {
+                    let known = state.worker(*worker);
+                    let held = state.jobs_of(*worker).map_or(0, BTreeSet::len);
+                    let most = known.map_or(0, |worker| worker.capabilities.max_parallel_jobs);
+                    assert!(held <= most as usize, "{worker} holds {held} jobs of {most}");
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// If an operator drops the registration of a job on chain, no settlement is expected for it. Its effects in the
+    /// same record are checked before.
+    fn dropped(&mut self, record: &Record, replies: &[Reply]) {
+        for (command, reply) in record.commands.iter().zip(replies) {
+            let Command::Chain(ChainCommand::Drop { seq }) = command else { continue };
+            let job = self.parked.get(seq).filter(|_| reply.is_ok());
+            if let Some(life) = job.and_then(|job| self.lives.get_mut(job)) {
+                life.settled = false;
+            }
+        }
+    }
+
+    /// Checks that each idempotency key creates one job, and that repeated submissions get the outcome of the first
+    /// one.
+    fn submitted(&mut self, submit: &Submit, reply: &Reply) {
+        let job = submit.id;
+        match reply {
+            Ok(Applied::Submitted { created: true, .. }) => {
+                assert!(self.created.insert(job), "job {job} was created twice");
+            }
+            Ok(Applied::Submitted { created: false, .. }) | Err(Rejection::Forgotten { .. }) => {
+                assert!(self.created.contains(&job));
+                self.seen.repeats += 1;
+            }
+            Err(refusal) if refusal.is_for_room() => assert!(!self.created.contains(&job)),
+            other => panic!("submission of {job} came to {other:?}"),
+        }
+    }
+
+    fn journal(&mut self, state: &State) {
+        for entry in state.journal().after(self.told, usize::MAX) {
+            assert_eq!(entry.seq, self.told + 1, "entries were dropped before they were looked at");
+            self.told = entry.seq;
+            if let Event::Job { job, .. } = entry.event {
+                let life = self.lives.entry(job).or_default();
+                follow(life, state, &entry, &mut self.seen);
+            }
+        }
+    }
+}
+
+/// Applies a journal entry to the history of its job, and checks that it is allowed.
+fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
+    let Event::Job { job, state: now, attempt, cause, worker } = entry.event else { return };
+    let before = life.clone();
+    let what =
+        || format!("{job}: {cause:?} of attempt {attempt} at entry {} does not follow from {before:?}", entry.seq);
+    let known = state.job(job);
+    match cause {
+        Cause::Submitted => {
+            assert!(life.redundancy == 0 && life.last == 0, "{}", what());
+            life.redundancy = known.map_or(1, |job| job.redundancy());
+            life.settled = known.is_some_and(|job| job.spec.settlement.is_some());
+            return;
+        }
+        Cause::Reopened => {
+            assert_eq!(life.ended, Some(JobState::Failed), "{}", what());
+            (life.ended, life.runs, life.votes) = (None, BTreeMap::new(), BTreeMap::new());
+            seen.reopened += 1;
+            return;
+        }
+        _ => assert!(life.redundancy > 0 && life.ended.is_none(), "{}", what()),
+    }
+    match cause {
+        Cause::Awarded => assert!(life.award(attempt, worker.unwrap()), "{}", what()),
+        Cause::Started => {
+            let (by, stand) = life.runs.insert(attempt, (worker.unwrap(), Stand::Started)).expect("it was awarded");
+            assert!(Some(by) == worker && stand != Stand::Started, "{}", what());
+            seen.regained += u64::from(stand == Stand::Adrift);
+        }
+        // Unless the worker was unregistered, it may return and continue the run.
+        Cause::WorkerLost if life.has_begun(attempt) && worker.is_some_and(|by| !was_unregistered(state, by)) => {
+            life.runs.insert(attempt, (worker.unwrap(), Stand::Adrift));
+            seen.lost += 1;
+        }
+        Cause::Voted => {
+            assert!(life.runs.contains_key(&attempt) && life.redundancy > 1, "{}", what());
+            let (by, _) = life.runs.remove(&attempt).unwrap();
+            life.votes.insert(attempt, by);
+            seen.voted += 1;
+        }
+        Cause::Completed => {
+            let votes = life.redundancy > 1;
+            let by = if votes { life.votes.get(&attempt) } else { life.runs.get(&attempt).map(|(by, _)| by) };
+            assert!(by.is_some() && by.copied() == worker, "{}", what());
+            sealed(state, job, attempt);
+            life.completed += 1;
+            assert_eq!(life.completed, 1, "{}", what());
+            seen.completed += 1;
+        }
+        Cause::Retry | Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost => {
+            assert!(life.runs.remove(&attempt).is_some(), "{}", what());
+            seen.expired += u64::from(cause == Cause::LeaseExpired);
+            seen.lost += u64::from(cause == Cause::WorkerLost);
+        }
+        Cause::Failed if !now.is_final() => assert!(life.runs.remove(&attempt).is_some(), "{}", what()),
+        Cause::Failed => {
+            // Or the job could not be registered on chain, and was never awarded.
+            let unregistered = life.settled && life.last == 0;
+            let spoke = unregistered || life.runs.contains_key(&attempt) || life.votes.contains_key(&attempt);
+            assert!(spoke, "{}", what());
+        }
+        Cause::NoQuorum if !now.is_final() => (life.runs, life.votes) = (BTreeMap::new(), BTreeMap::new()),
+        Cause::NoQuorum | Cause::DeadlinePassed | Cause::Cancelled => {}
+        Cause::Submitted | Cause::Reopened => unreachable!(),
+    }
+    if now.is_final() {
+        life.ended = Some(now);
+    }
+}
+
+/// Whether the worker was unregistered. A banned worker remains known with its last status.
+fn was_unregistered(state: &State, worker: WorkerId) -> bool {
+    state
+        .worker(worker)
+        .is_none_or(|known| known.verdict != Liveness::Offline && state.worker_state(known) == WorkerState::Banned)
+}
+
+/// Checks that the accepted result belongs to its attempt and worker.
+fn sealed(state: &State, job: JobId, attempt: u32) {
+    let Some(outcome) = state.job(job).and_then(|job| job.outcome.as_ref()) else { return };
+    assert_eq!(outcome.attempt, attempt);
+    let wanted = seal(job, attempt, outcome.worker, outcome.output_sha256);
+    assert_eq!(&*outcome.signature, wanted, "what was accepted for attempt {attempt} of job {job} is of another");
+}
+
+impl World {
+    /// Checks a record that was applied for the first time, by `node`.
+    pub(super) fn applied_first(&mut self, node: usize, place: usize, was: &State) {
+        let Self { nodes, log, checks, broker, .. } = self;
+        let (state, entry) = (&nodes[node].state, &log.entries[place]);
+        checks.seen.records += 1;
+        if let Some(record) = &entry.record {
+            invariants::check_step(was, state, record, entry.replies());
+            checks.replies(state, record, entry.replies());
+        }
+        checks.journal(state);
+        if let Some(record) = &entry.record {
+            checks.dropped(record, entry.replies());
+        }
+        if checks.whole {
+            invariants::check(state);
+        }
+        for job in &checks.acknowledged {
+            assert!(state.remembers(*job), "job {job} was acknowledged, and is gone at index {}", state.applied());
+        }
+        let (from, to) = (was.journal().cursor(Sink::Kafka), state.journal().cursor(Sink::Kafka));
+        // Most records do not move the cursor.
+        let passed = if from == to { vec![] } else { was.journal().after(from.unwrap_or(0), usize::MAX) };
+        for entry in passed {
+            if Some(entry.seq) <= to && OutputTopic::of(&entry.event).is_some() {
+                assert!(broker.taken.contains_key(&entry.seq), "the cursor passed entry {}, Kafka lacks it", entry.seq);
+            }
+        }
+    }
+
+    /// Whether all work has completed.
+    pub(super) fn is_done(&self) -> bool {
+        let through = self.log.len();
+        let state = &self.nodes[0].state;
+        let same = self.nodes.iter().all(|node| node.up && node.state.applied() == through);
+        let asked = self.clients.wishes.iter().all(|wish| wish.acknowledged);
+        let fed = state.kafka().intake().map(|(_, intake)| intake.next).next().unwrap_or(0) == self.clients.fed();
+        let unpublished =
+            |entry: &Entry| OutputTopic::of(&entry.event).is_some() && !self.broker.taken.contains_key(&entry.seq);
+        let told = !state
+            .journal()
+            .after(state.journal().cursor(Sink::Kafka).unwrap_or(0), usize::MAX)
+            .iter()
+            .any(unpublished);
+        let chain = state.chain();
+        let idle =
+            chain.pending().next().is_none() && chain.retries_len() == 0 && chain.parked_after(None).next().is_none();
+        same && asked
+            && fed
+            && told
+            && idle
+            && state.active_jobs_after(None).next().is_none()
+            && self.unsettled().is_none()
+    }
+
+    /// A job that lacks a stage of its settlement.
+    pub(super) fn unsettled(&self) -> Option<(JobId, Stage)> {
+        let settled = self.contract.settled();
+        let has = |job: JobId, stage: Stage| settled.keys().any(|(of, which, _)| (*of, *which) == (job, stage));
+        let lives = self.checks.lives.iter().filter(|(_, life)| life.settled);
+        let lacks = |(job, life): (&JobId, &Life)| match life.ended {
+            Some(JobState::Completed) if !has(*job, Stage::Register) => Some((*job, Stage::Register)),
+            Some(JobState::Completed) if !has(*job, Stage::Settle) => Some((*job, Stage::Settle)),
+            Some(_) if life.completed == 0 && has(*job, Stage::Register) && !has(*job, Stage::Refund) => {
+                Some((*job, Stage::Refund))
+            }
+            _ => None,
+        };
+        lives.filter_map(lacks).next()
+    }
+
+    /// Checks the invariants of the final state.
+    pub(super) fn check_end(&self) {
+        let first = &self.nodes[0].state;
+        invariants::check(first);
+        self.contract.check();
+        let bytes = fixtures::bytes(first);
+        for (number, node) in self.nodes.iter().enumerate() {
+            assert_eq!(node.state.hash(), first.hash(), "nodes 0 and {number} differ in the end");
+            assert!(fixtures::bytes(&node.state) == bytes, "nodes 0 and {number} differ in what no hash covers");
+        }
+        for submit in self.clients.all() {
+            let life = &self.checks.lives[&submit.id];
+            assert!(life.ended.is_some(), "job {} has not ended", submit.id);
+        }
+    }
+
+    /// Describes the work that has not completed.
+    pub(super) fn left_over(&self) -> String {
+        let state = &self.nodes[0].state;
+        let jobs: Vec<String> = state.active_jobs_after(None).map(|job| format!("{job:?}")).collect();
+        let chain = state.chain();
+        let applied: Vec<_> = self.nodes.iter().map(|node| (node.up, node.state.applied())).collect();
+        format!(
+            "active {jobs:?}\nnodes {applied:?} of {}, cursors {:?} of {}\nchain: waiting {}, again {}, parked {:?}, \
+             unsettled {:?}, asked {:?}",
+            self.log.len(),
+            state.journal().cursors().collect::<Vec<_>>(),
+            state.journal().last_seq(),
+            chain.pending().count(),
+            chain.retries_len(),
+            chain
+                .parked_after(None)
+                .map(|parked| (parked.item.seq, parked.item.stage, &parked.reason))
+                .collect::<Vec<_>>(),
+            self.unsettled(),
+            self.clients.wishes.iter().filter(|wish| !wish.acknowledged).count(),
+        )
+    }
+}

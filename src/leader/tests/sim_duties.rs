@@ -1,0 +1,219 @@
+//! The leader's decisions without mesh and log, for `crate::sim`.
+//!
+//! The decisions are the duties' own code. The simulation does the waiting, sending and committing in
+//! virtual time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::dispatch::{self, CompletedDelivery, DeliveryLog};
+use super::failure_detector::{FailureDetector, Need};
+use super::leases::{self, Leases};
+use super::market::auctioneer::{Auctioneer, OpenRound};
+use super::market::planner::{PlannerInput, RoundResult};
+use super::market::round::Round;
+pub(crate) use super::publish::sim::{Publisher, SimBatch as Records};
+pub(crate) use super::settle::sim as settle;
+use super::{BidMessage, reconcile};
+use ciro_base::soft_state::Heartbeats;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::auction::Win;
+use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
+
+pub(crate) type Key = (JobId, u32);
+
+pub(crate) const WINDOW: Duration = Duration::from_millis(200);
+pub(crate) const LEASE: Duration = Duration::from_secs(9);
+pub(crate) const OFFLINE_AFTER: Duration = Duration::from_secs(4);
+const ANNOUNCED_MAX: usize = 64;
+
+/// Input of a duty.
+pub(crate) struct DutyInput<'a> {
+    pub state: &'a State,
+    pub heartbeats: &'a Heartbeats,
+    /// The log's clock.
+    pub at: Timestamp,
+    pub now: Instant,
+}
+
+// ---------------------------------------------------------------- the market
+
+pub(crate) struct Market {
+    auctioneer: Auctioneer,
+    open: Option<OpenRound>,
+    /// Free slots of each worker when the round was planned.
+    rooms: BTreeMap<WorkerId, u32>,
+    /// A deliberate defect: too much room is counted.
+    pub overcommits: bool,
+}
+
+impl Market {
+    pub fn new(term: u64) -> Self {
+        Self { auctioneer: Auctioneer::new(term, 0, WINDOW), open: None, rooms: BTreeMap::new(), overcommits: false }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Opens a round, if there are jobs to announce and workers to ask.
+    pub fn open(&mut self, input: &DutyInput<'_>) -> Option<proto::Announcement> {
+        let DutyInput { now, at, state, heartbeats } = *input;
+        self.auctioneer.seq += 1;
+        let planned = self.auctioneer.plan(heartbeats, now, |planner, fresh, pending_awards| {
+            let (offline_after, announced_max, connected) = (OFFLINE_AFTER, ANNOUNCED_MAX, &|_| true);
+            let input = PlannerInput { now, at, fresh, pending_awards, offline_after, announced_max, connected };
+            planner.plan(state, &input)
+        });
+        let mut round = planned.ok()?;
+        self.rooms = round.free_workers.iter().map(|(worker, free)| (*worker, free.room)).collect();
+        if self.overcommits {
+            round.free_workers.values_mut().for_each(|free| free.room += 1);
+        }
+        let modules = round.modules(state);
+        let message = self.auctioneer.announcement(&mut round, modules, vec![]);
+        self.open = Some(self.auctioneer.begin(round, now));
+        Some(message)
+    }
+
+    pub fn receive(&mut self, worker: WorkerId, bids: proto::Bids) {
+        let received = self.auctioneer.receive(self.open.as_mut(), BidMessage { worker, bids }, None);
+        received.expect("honest workers bid for what is announced");
+    }
+
+    /// Closes the round if all workers have answered or its window is over. Returns the number of the commit, and its
+    /// commands.
+    pub fn close(&mut self, now: Instant) -> Option<(u64, Vec<Command>)> {
+        let is_over = |open: &mut OpenRound| self.auctioneer.deadline(open).is_none_or(|deadline| now >= deadline);
+        let mut open = self.open.take_if(is_over)?;
+        let RoundResult { wins, .. } = self.auctioneer.close(&mut open, now, &mut |_| {});
+        audit(&open.round, &wins, &self.rooms);
+        (!wins.is_empty()).then(|| self.auctioneer.award(wins, LEASE))
+    }
+
+    /// Notes that a commit of awards was answered or has failed.
+    pub fn end_commit(&mut self, commit_id: u64) {
+        self.auctioneer.pending_awards.end_commit(commit_id);
+    }
+}
+
+/// Asserts that no worker wins more than it has room for, and no job is awarded twice or above its maximum price.
+fn audit(round: &Round, wins: &[Win], rooms: &BTreeMap<WorkerId, u32>) {
+    let mut taken: BTreeMap<WorkerId, u32> = BTreeMap::new();
+    let mut jobs = BTreeSet::new();
+    for win in wins {
+        *taken.entry(win.worker).or_default() += 1;
+        assert!(jobs.insert(win.job), "a round awarded job {} twice", win.job);
+        let job = round.jobs.iter().find(|job| job.id == win.job).expect("what was announced");
+        assert!(
+            job.ceiling(round.at).is_none_or(|most| win.price <= most),
+            "job {} was awarded above its maximum price",
+            win.job
+        );
+        assert_eq!(win.attempt, job.attempt + 1);
+    }
+    for (worker, taken) in taken {
+        let room = rooms.get(&worker).copied().unwrap_or(0);
+        assert!(taken <= room, "a round gave {worker} {taken} jobs, it has room for {room}");
+    }
+}
+
+// ---------------------------------------------------------------- workers and their runs
+
+/// A request to a worker, and the attempts that it is about.
+pub(crate) struct WorkerRequest {
+    pub worker: WorkerId,
+    pub body: proto::coordinator_request::Body,
+    pub keys: Vec<Key>,
+    doubtful: bool,
+}
+
+/// The duties about workers: leases, offline workers, stop orders, and the delivery of assignments.
+#[derive(Default)]
+pub(crate) struct WorkerDuties {
+    leases: Leases,
+    failure_detector: FailureDetector,
+    sent: DeliveryLog,
+}
+
+impl WorkerDuties {
+    /// Renews and ends leases.
+    pub fn leases(&mut self, input: &DutyInput<'_>) -> Vec<Command> {
+        let held: Vec<(Arc<Job>, u32)> = leases::held(input.state);
+        let reports = leases::reports(input.heartbeats, input.now, OFFLINE_AFTER);
+        self.leases.judge(&held, &reports, leases::LeaseInput { at: input.at, instant: input.now, lease: LEASE })
+    }
+
+    /// Tells workers how long their leases last.
+    pub fn renewals(&mut self, input: &DutyInput<'_>) -> Vec<WorkerRequest> {
+        let told = self.leases.renewals(input.state, input.at);
+        let request = |(worker, renewals): (WorkerId, Vec<(Key, proto::Renewal)>)| {
+            let (keys, renewals): (Vec<Key>, Vec<_>) = renewals.into_iter().unzip();
+            self.leases.unsent.retain(|key| !keys.contains(key));
+            let body = proto::coordinator_request::Body::Renew(proto::Renew { renewals });
+            WorkerRequest { worker, body, keys, doubtful: false }
+        };
+        told.into_iter().map(request).collect()
+    }
+
+    /// Notes that a renewal was not answered.
+    pub fn renewal_failed(&mut self, keys: Vec<Key>) {
+        self.leases.unsent.extend(keys);
+    }
+
+    /// Judges the status of workers. Also returns those to ping.
+    pub fn liveness(&mut self, input: &DutyInput<'_>) -> (Vec<Command>, Vec<WorkerId>) {
+        input.heartbeats.note_running(input.now);
+        let (mut commands, mut asked) = (Vec::new(), Vec::new());
+        for worker in input.state.workers() {
+            match self.failure_detector.judge(input.heartbeats, OFFLINE_AFTER, input.now, worker.id, worker.verdict) {
+                Need::Nothing => {}
+                Need::Ask => asked.push(worker.id),
+                Need::Tell(verdict) => commands.push(Command::SetVerdict { worker: worker.id, verdict }),
+            }
+        }
+        (commands, asked)
+    }
+
+    /// Notes that a ping was not answered.
+    pub fn ping_failed(&mut self, worker: WorkerId) {
+        self.failure_detector.unanswered.insert(worker);
+    }
+
+    /// What each worker must stop.
+    pub fn stops(input: &DutyInput<'_>) -> Vec<(WorkerId, proto::Stop)> {
+        let fresh = input.heartbeats.fresher_than(input.now, OFFLINE_AFTER);
+        let stop = |(worker, received)| Some((worker, reconcile::unwanted(input.state, worker, &received)?));
+        fresh.into_iter().filter_map(stop).collect()
+    }
+
+    /// Assignments that must be sent now.
+    pub fn assignments(&mut self, input: &DutyInput<'_>) -> Vec<WorkerRequest> {
+        let batches = dispatch::choose(input.state, &mut self.sent, input.at, input.now, 16);
+        self.sent.begin(&batches);
+        let request = |batch: dispatch::AssignmentBatch| {
+            let assignments = batch.items.iter().map(dispatch::assignment).collect();
+            let body = proto::coordinator_request::Body::Assign(proto::Assign { assignments });
+            let keys = batch.items.iter().map(|item| (item.job.id, item.attempt)).collect();
+            WorkerRequest { worker: batch.worker, body, keys, doubtful: batch.doubtful }
+        };
+        batches.into_iter().map(request).collect()
+    }
+
+    /// Notes that a delivery has ended.
+    pub fn delivery_ended(&mut self, request: WorkerRequest, answered: bool, now: Instant) {
+        let WorkerRequest { worker, keys, doubtful, .. } = request;
+        self.sent.end(CompletedDelivery { worker, keys, doubtful, answered }, now);
+    }
+
+    /// The commands that record a worker's answers.
+    pub fn outcomes(state: &State, request: &WorkerRequest, items: &[proto::ItemReply]) -> Vec<Command> {
+        dispatch::outcomes(state, request.worker, &request.keys, items)
+    }
+}
+
+/// Jobs whose deadline has passed, or whose vote has stalled.
+pub(crate) fn overdue(state: &State, at: Timestamp) -> Vec<Command> {
+    state.overdue(at).chain(state.stalled(at)).map(|job| Command::PassDeadline { job }).collect()
+}

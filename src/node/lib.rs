@@ -1,0 +1,383 @@
+//! Composition root: opens the modules, connects them, stops them. Decides nothing.
+//!
+//! Start order: storage, ports, Kafka and chain, mesh, consensus, API. Stop order: leadership is handed over while
+//! everything still runs, so that pending requests reach the next leader; then the API finishes its requests, and
+//! leader duties, Raft, mesh and storage end. One deadline covers all of that; a second signal exits at once. Every
+//! start recovers from disk, so `kill -9` is safe too.
+
+mod callbacks;
+mod certificate;
+mod job_log;
+mod join;
+mod leadership;
+mod node_file;
+mod peers;
+mod restart_notice;
+mod route;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_api as api;
+use ciro_backup as backup;
+use ciro_base::soft_state::Heartbeats;
+use ciro_base::tasks::Tasks;
+use ciro_base::{clock, egress, telemetry};
+use ciro_chain as chain;
+use ciro_config::Config;
+use ciro_consensus as consensus;
+use ciro_database as database;
+use ciro_domain::NodeId;
+use ciro_kafka as kafka;
+use ciro_leader as leader;
+use ciro_mesh as mesh;
+use ciro_storage as storage;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::{error, info, warn};
+
+/// Time limit for the whole shutdown after the first signal.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
+
+/// Time limit for each group of tasks to end; the API finishes its requests in that time.
+const DRAIN_LIMIT: Duration = Duration::from_secs(3);
+
+/// Time limit for another member to take over leadership. The API continues meanwhile.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+
+/// Interval at which the process records that it runs, to notice pauses of more than a second.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("watch signals")]
+    Signals(#[source] std::io::Error),
+    #[error("open identity")]
+    Identity(#[source] mesh::Error),
+    #[error("open storage")]
+    Storage(#[from] storage::Error),
+    #[error("bind API to {address}")]
+    Bind {
+        address: String,
+        #[source]
+        source: std::io::Error,
+    },
+    #[error("join a cluster")]
+    Join(#[source] join::Error),
+    #[error(transparent)]
+    Secret(#[from] peers::Error),
+    #[error("start mesh")]
+    Mesh(#[source] mesh::Error),
+    #[error("start consensus")]
+    Consensus(#[source] consensus::Error),
+    #[error("consensus stopped")]
+    Failed(#[source] consensus::Error),
+    #[error("write {what}")]
+    Write {
+        what: String,
+        #[source]
+        source: std::io::Error,
+    },
+    #[error("start kafka")]
+    Kafka(#[source] kafka::Error),
+    #[error("start blockchain")]
+    Chain(#[source] chain::Error),
+    #[error("start callbacks")]
+    Callbacks(#[source] callbacks::Error),
+    #[error("start traces")]
+    Traces(#[source] reqwest::Error),
+    #[error("open the certificate of the API")]
+    Certificate(#[source] api::CertificateError),
+    #[error("run start-up task")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Task groups, in the order in which they stop.
+struct Groups {
+    api: Tasks,
+    duties: Tasks,
+    mesh: Tasks,
+}
+
+/// Runs the node until a signal or a fatal error. `joins`: the command line asks to join a cluster. `password`: the
+/// password of the keystore, if it was typed in.
+pub async fn run(config: Config, joins: bool, password: Option<String>) -> Result<(), Error> {
+    let mut signals = Signals::watch().map_err(Error::Signals)?;
+    let groups = Groups { api: Tasks::new(), duties: Tasks::new(), mesh: Tasks::new() };
+    let data_dir = config.node.data_dir.clone();
+    let raft = tokio::select! {
+        started = start(config, joins, password, &groups) => started?,
+        // The node neither leads nor serves yet. To the disk, an interrupted start is the same as a `kill -9`.
+        () = signals.next() => {
+            info!("stopped while it was starting");
+            return Ok(());
+        }
+    };
+    let end = wait_for_end(&raft, &mut signals).await;
+    stop(&groups, &raft, &mut signals).await;
+    node_file::withdraw(&data_dir);
+    end
+}
+
+/// Opens everything, in order, and returns when the node takes part in the cluster.
+async fn start(
+    config: Config,
+    joins: bool,
+    password: Option<String>,
+    groups: &Groups,
+) -> Result<Arc<consensus::Raft>, Error> {
+    storage::check_key(&config.node.data_dir.join("store"), &config.key_file())?;
+    let identity = mesh::Identity::load_or_create(&config.key_file()).map_err(Error::Identity)?;
+    let id = identity.id();
+    info!(node = %id, version = env!("CARGO_PKG_VERSION"), environment = config.environment.as_str(), "starting");
+
+    let callbacks = callbacks::open(&config).map_err(Error::Callbacks)?;
+    let callback_tries = callbacks::tries(callbacks.clone());
+    let (store, new) = groups.mesh.spawn_blocking(store_opener(&config, id)).await??;
+    if new {
+        warn_of_new_directory(&config);
+    }
+    let plan = join::plan(&config, joins, new).map_err(Error::Join)?;
+    let cluster_key = peers::key(&config)?;
+    let ignored_join: Vec<NodeId> =
+        plan.iter().filter(|_| !new).flat_map(|plan| plan.joining.peers.clone()).filter(|peer| *peer != id).collect();
+    let bind = config.api.bind;
+    let listener = TcpListener::bind(bind).await.map_err(|source| Error::Bind { address: bind.to_string(), source })?;
+    let api_address = listener.local_addr().map_err(|source| Error::Bind { address: bind.to_string(), source })?;
+
+    // This node may be elected as soon as Raft runs, so everything that leader duties need is started before.
+    let kafka = start_kafka(&config, id, &groups.mesh).map_err(Error::Kafka)?;
+    let chain = start_chain(&config, password, &groups.mesh).await?;
+    let database = config.database_options().map(|options| database::Handle::start(options, &groups.mesh));
+    start_traces(&config, id, &groups.mesh).map_err(Error::Traces)?;
+    let mesh_options = config.mesh_options(plan.as_ref());
+    let (mesh, inbox) = start_mesh(identity.clone(), mesh_options, &groups.mesh).await.map_err(Error::Mesh)?;
+    restart_notice::start(&mesh, &groups.mesh);
+    let formation = cluster_key.map(|key| peers::start(&config, key, &mesh, &groups.mesh));
+    let options = config.consensus_options(&mesh.addresses(), plan, formation);
+    let raft = consensus::start(store, mesh.clone(), options, &groups.mesh).await;
+    let raft = Arc::new(raft.map_err(Error::Consensus)?);
+    let heartbeats = Heartbeats::default();
+    detect_pauses(&heartbeats, &groups.mesh);
+    let (bid_inbox, explain) = (leadership::BidInbox::default(), api::ExplainService::default());
+    route::start(inbox, &raft, &mesh, &heartbeats, &bid_inbox, &explain, &groups.mesh);
+
+    let leader = leader::Context {
+        client: raft.client(),
+        mesh: mesh.clone(),
+        heartbeats: heartbeats.clone(),
+        options: config.leader_options(),
+        coordinators: config.coordinator_addresses(&mesh.addresses()),
+        kafka: kafka.clone(),
+        chain: chain.clone(),
+        callbacks,
+        database: database.clone(),
+    };
+    groups.duties.spawn("leadership", leadership::watch(leader, bid_inbox, groups.duties.clone()));
+
+    let context = api::Context {
+        client: raft.client(),
+        mesh: mesh.clone(),
+        certificates: certificate::open(&config, &identity).map_err(Error::Certificate)?,
+        heartbeats,
+        identity,
+        info: node_info(&config, ignored_join),
+        limits: config.api_limits(),
+        backup: start_backups(&config, raft.client(), &groups.api),
+        network: config.network.name.clone(),
+        kafka,
+        chain,
+        database,
+        callback_tries,
+    };
+    record_metrics(&config, context.clone(), &groups.api);
+    job_log::start(raft.client(), &groups.api);
+    explain.open(context.clone(), groups.api.clone());
+    let file = node_file::NodeFile::new(id, api_address, mesh.addresses());
+    let announced = node_file::announce(file, config.node.data_dir.clone(), raft.client(), context.info.clone());
+    groups.api.spawn("api", api::serve(listener, admin_socket(&config), context, groups.api.clone()));
+    groups.api.spawn_until_stopped("ready", announced);
+    Ok(raft)
+}
+
+fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {
+    let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), config.environment.as_str().to_owned());
+    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes: config.cluster.expect }
+}
+
+fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {
+    if let Some(options) = config.trace_options(id) {
+        // A redirect could take the headers to another host.
+        let builder = || reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        telemetry::traces::start(options, egress::operators_client(builder, |name| std::env::var_os(name))?, tasks);
+    }
+    Ok(())
+}
+
+/// A node that has run before must not start with an empty directory by mistake.
+fn warn_of_new_directory(config: &Config) {
+    if !config.environment.is_local() {
+        let directory = std::path::absolute(&config.node.data_dir).unwrap_or_else(|_| config.node.data_dir.clone());
+        warn!(data_dir = %directory.display(), "the data directory is new; if this node has run before, node.data_dir is wrong");
+    }
+}
+
+/// Opens the socket for administrators of this machine. Without it, the node runs, and only other nodes' sockets work.
+fn admin_socket(config: &Config) -> Option<tokio::net::UnixListener> {
+    let path = api::admin_socket::path(&config.node.admin_socket, &config.node.data_dir)?;
+    let opened = api::admin_socket::bind(&path);
+    opened.inspect_err(|error| warn!(path = %path.display(), %error, "no socket for administrators")).ok()
+}
+
+/// Records the key metrics of the last day, and sends all metrics to Graphite if its address is configured.
+fn record_metrics(config: &Config, context: api::Context, tasks: &Tasks) {
+    if let Some(options) = config.graphite_options(context.identity.id()) {
+        let context = context.clone();
+        let scrape = move || telemetry::metrics::render_text(&context.gauges());
+        tasks.spawn_until_stopped("graphite", telemetry::graphite::run(options, scrape));
+    }
+    tasks.spawn_until_stopped("history", async move {
+        loop {
+            telemetry::history::record(&context.gauges());
+            tokio::time::sleep(telemetry::history::INTERVAL).await;
+        }
+    });
+}
+
+/// Starts the backup service, which also makes the scheduled backups.
+fn start_backups(config: &Config, client: consensus::Client, tasks: &Tasks) -> backup::BackupService {
+    let service = backup::BackupService::new(config.backup_options());
+    let scheduled = backup::schedule::run(service.clone(), client, config.network.name.clone(), tasks.clone());
+    tasks.spawn_until_stopped("backup", scheduled);
+    service
+}
+
+/// Detects pauses of this process, on leaders and followers.
+fn detect_pauses(heartbeats: &Heartbeats, tasks: &Tasks) {
+    let heartbeats = heartbeats.clone();
+    tasks.spawn_until_stopped("pause_detector", async move {
+        loop {
+            heartbeats.note_running(clock::instant());
+            tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
+        }
+    });
+}
+
+/// Opens the store, and returns whether it is new. In development it gets a smaller ballast.
+fn store_opener(config: &Config, id: NodeId) -> impl FnOnce() -> Result<(storage::Store, bool), Error> + use<> {
+    let dir = config.node.data_dir.join("store");
+    let local = config.environment.is_local();
+    move || {
+        let store = if local { storage::Store::open(&dir, id) } else { storage::OpenOptions::new().open(&dir, id) };
+        let store = store?;
+        let new = consensus::is_new(&store).map_err(Error::Consensus)?;
+        Ok((store, new))
+    }
+}
+
+#[cfg(feature = "metrics")]
+async fn start_mesh(
+    identity: mesh::Identity,
+    options: mesh::Options,
+    tasks: &Tasks,
+) -> Result<(mesh::Handle, mesh::Inbox), mesh::Error> {
+    mesh::start_with_metrics(identity, options, tasks).await
+}
+
+#[cfg(not(feature = "metrics"))]
+async fn start_mesh(
+    identity: mesh::Identity,
+    options: mesh::Options,
+    tasks: &Tasks,
+) -> Result<(mesh::Handle, mesh::Inbox), mesh::Error> {
+    mesh::start(identity, options, tasks).await
+}
+
+/// Every node probes Kafka, not only the leader. `None`: disabled.
+#[cfg(feature = "kafka")]
+fn start_kafka(config: &Config, id: NodeId, tasks: &Tasks) -> Result<Option<kafka::Handle>, kafka::Error> {
+    config.kafka_options(id).map(|options| kafka::Handle::start(options, tasks)).transpose()
+}
+
+/// In a build without Kafka, no configuration can enable it.
+#[cfg(not(feature = "kafka"))]
+fn start_kafka(config: &Config, id: NodeId, _: &Tasks) -> Result<Option<kafka::Handle>, kafka::Error> {
+    match config.kafka_options(id) {
+        None => Ok(None),
+        Some(_) => Err(kafka::Error::Refused("this build has no Kafka support".to_owned())),
+    }
+}
+
+/// Every node probes the chain, not only the leader. `None`: disabled. Blocking work, because opening the keystore
+/// takes a moment.
+#[cfg(feature = "chain")]
+async fn start_chain(config: &Config, password: Option<String>, tasks: &Tasks) -> Result<Option<chain::Handle>, Error> {
+    let Some(options) = config.chain_options(password) else { return Ok(None) };
+    let group = tasks.clone();
+    let started = tasks.spawn_blocking(move || chain::Handle::start(options, &group)).await?;
+    started.map(Some).map_err(Error::Chain)
+}
+
+/// In a build without the chain, no configuration can enable it.
+#[cfg(not(feature = "chain"))]
+async fn start_chain(config: &Config, password: Option<String>, _: &Tasks) -> Result<Option<chain::Handle>, Error> {
+    match config.chain_options(password) {
+        None => Ok(None),
+        Some(_) => Err(Error::Chain(chain::Error::Refused("this build has no blockchain support".to_owned()))),
+    }
+}
+
+/// Completes on a signal, or when Raft can not continue.
+async fn wait_for_end(raft: &consensus::Raft, signals: &mut Signals) -> Result<(), Error> {
+    tokio::select! {
+        () = signals.next() => Ok(()),
+        failure = raft.failed() => {
+            error!(error = %failure, "this node must stop");
+            Err(Error::Failed(failure))
+        }
+    }
+}
+
+async fn stop(groups: &Groups, raft: &consensus::Raft, signals: &mut Signals) {
+    let orderly = async {
+        raft.hand_over(HAND_OVER_LIMIT).await;
+        groups.api.cancel();
+        if !groups.api.join(DRAIN_LIMIT).await {
+            warn!("some requests were interrupted");
+        }
+        groups.duties.cancel();
+        groups.duties.join(DRAIN_LIMIT).await;
+        raft.stop(DRAIN_LIMIT).await;
+        groups.mesh.cancel();
+        groups.mesh.join(DRAIN_LIMIT).await;
+        info!("stopped");
+    };
+    tokio::select! {
+        done = tokio::time::timeout(STOP_LIMIT, orderly) => {
+            if done.is_err() {
+                warn!("not everything stopped in time");
+            }
+        }
+        () = signals.next() => warn!("second signal, exiting at once"),
+    }
+}
+
+/// SIGTERM and SIGINT. Until this is created, they end the process immediately.
+struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    fn watch() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    /// Completes on the next signal.
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => info!("SIGTERM, stopping"),
+            _ = self.interrupt.recv() => info!("SIGINT, stopping"),
+        }
+    }
+}

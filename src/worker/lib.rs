@@ -1,0 +1,74 @@
+//! The worker agent: bids for jobs, runs them, and delivers signed results.
+//!
+//! One task (`agent`) owns the running attempts; it reads the mesh, checks leases and sends heartbeats. Each attempt is
+//! a task. Its report goes into the durable [`outbox`], and from there to any coordinator until one acknowledges it.
+//!
+//! Invariants
+//!
+//! * An attempt runs at most once per process. Its result is reported until a coordinator accepts or finally refuses
+//!   it, across restarts on either side.
+//! * Nothing runs past its lease, its timeout, or an order to stop.
+//! * A worker opens no port. It dials coordinators, and takes orders only from those that are configured or that a
+//!   verified announcement named.
+//!
+//! Deliberately absent: isolation of commands beyond a process group, a clean environment, a directory and resource
+//! limits. Untrusted code belongs in [`wasm`], or in a container that the command starts.
+
+mod agent;
+pub mod args;
+mod attempt;
+pub mod bid_hook;
+pub mod bidder;
+pub mod blob_store;
+mod cgroup;
+pub mod config;
+mod coordinator_client;
+mod coordinators;
+mod exec_error;
+pub mod executor;
+mod failure_pause;
+mod gpu;
+mod heartbeat;
+pub mod init;
+pub mod inputs;
+mod machine;
+pub mod outbox;
+mod outbox_log;
+mod output_server;
+pub mod pricing;
+mod registrar;
+mod reporter;
+pub mod rlimits;
+mod running_attempts;
+pub mod settings;
+pub mod simulate;
+mod start;
+#[cfg(test)]
+mod tests;
+pub mod transfer_settings;
+pub mod wasm;
+
+pub use running_attempts::{AssignmentAnswer, Cause, RunningAttempts};
+pub use settings::Settings;
+pub use start::{kill_commands, run};
+
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{}: {action}", path.display())]
+    File { path: PathBuf, action: &'static str, source: std::io::Error },
+    #[error("another worker uses {}", path.display())]
+    InUse { path: PathBuf },
+    #[error(
+        "another worker that started earlier uses the same key, so this data directory is a copy. Remove worker.key \
+         from it to start a separate worker"
+    )]
+    KeyInUse,
+    #[error("start mesh")]
+    Mesh(#[from] ciro_mesh::Error),
+    #[error("start HTTP client")]
+    Http(#[from] reqwest::Error),
+    #[error("open outbox")]
+    Outbox(#[from] outbox::Error),
+}

@@ -1,0 +1,400 @@
+//! Registrations and results that workers deliver, to any node.
+//!
+//! A worker is identified by its key: the peer id of the stream is the worker's id, so no worker can act for another.
+//! A result is accepted only with the worker's signature over job, attempt and output digest, which is verified here
+//! before the result enters the log, and only if it may count ([`precheck`]). The log decides the rest, and its
+//! refusal is final. If the log can not be reached, nothing was decided, and the worker retries here or at another
+//! node.
+//!
+//! While the cluster is closed, only admitted workers register and hand in results ([`admission`]).
+
+mod admission;
+mod precheck;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tracing::{debug, info};
+
+pub use admission::follow as follow_admission;
+use ciro_base::telemetry::metrics;
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_consensus::{self as consensus, Client};
+use ciro_domain::command::{Applied, Complete, Fail, Rejection, Reply};
+use ciro_domain::worker::Liveness;
+use ciro_domain::{Command, Digest, State, WorkerId, validate};
+use ciro_mesh as mesh;
+use precheck::ReportCheck;
+use proto::report::Outcome;
+use proto::worker_request::Body;
+
+/// How long a worker waits for a commit before it should try another node.
+const COMMIT_LIMIT: Duration = Duration::from_secs(4);
+
+/// Limits for the length of a failure's code and detail.
+const CODE_MAX: usize = 64;
+const DETAIL_MAX: usize = 4 * 1024;
+
+/// The failure code of an attempt whose worker was told to stop.
+const STOPPING: &str = "worker_stopping";
+
+const MALFORMED: &str = "malformed request";
+
+/// Answers one request of a worker. `blame` is called for each offence.
+///
+/// # Errors
+///
+/// Describes a malformed request, which also counts as an offence.
+pub async fn serve(
+    client: &Client,
+    worker: WorkerId,
+    body: Bytes,
+    blame: impl Fn(&'static str),
+) -> Result<Bytes, String> {
+    let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
+    let reply = match request.body.ok_or(MALFORMED)? {
+        Body::Register(register) => {
+            let register = parse_register(worker, register)?;
+            match admission::refuse_outsider(client, worker) {
+                Some(reply) => reply,
+                None => take_register(client, register).await,
+            }
+        }
+        Body::Redeem(redeem) => {
+            let invitation = admission::parse_invitation(&redeem.invitation).ok_or(MALFORMED)?;
+            admission::redeem(client, worker, invitation, blame).await
+        }
+        Body::Leave(proto::Leave {}) => match client.read(|state| refuse_stranger(state, worker, 1)) {
+            Some(reply) => reply,
+            None => take_leave(client, worker).await,
+        },
+        Body::Finished(finished) => {
+            let reports = parse_finished(worker, finished).ok_or(MALFORMED)?;
+            take_reports(client, worker, reports, blame).await
+        }
+    };
+    Ok(wire::encode(&reply))
+}
+
+/// The error is shown to the worker's operator.
+fn parse_register(worker: WorkerId, from: proto::Register) -> Result<Command, String> {
+    if from.version.len() > CODE_MAX {
+        return Err(MALFORMED.to_owned());
+    }
+    let capabilities = Box::new(wire::capabilities_from_proto(from.capabilities.ok_or(MALFORMED)?)?);
+    let location = wire::location_from_proto(from.location.unwrap_or_default()).ok_or(MALFORMED)?;
+    let register = Command::RegisterWorker { worker, capabilities, location, version: from.version };
+    validate::command(&register)?;
+    Ok(register)
+}
+
+async fn take_register(client: &Client, register: Command) -> proto::WorkerReply {
+    if client.read(|state| is_known(state, &register)) {
+        return proto::WorkerReply { items: vec![item(&Ok(Applied::Unchanged))], error: String::new() };
+    }
+    let details = match &register {
+        Command::RegisterWorker { worker, capabilities, .. } => {
+            Some((*worker, capabilities.max_parallel_jobs, capabilities.job_types.clone()))
+        }
+        _ => None,
+    };
+    let reply = submit(client, vec![register], COMMIT_LIMIT).await;
+    if let Some((worker, slots, types)) = details.filter(|_| reply.items.iter().all(|item| item.accepted)) {
+        info!(worker = %worker, slots, ?types, "worker registered");
+    }
+    reply
+}
+
+async fn take_leave(client: &Client, worker: WorkerId) -> proto::WorkerReply {
+    let mut reply = submit(client, client.read(|state| state.removal_commands(worker)), COMMIT_LIMIT).await;
+    // Only the last reply concerns the worker itself; the others are about jobs that it gave back.
+    reply.items.drain(..reply.items.len().saturating_sub(1));
+    reply
+}
+
+/// Whether a registration changes nothing, because the worker is registered with the same data. An unhealthy worker
+/// recovers through its heartbeats, not by registering.
+fn is_known(state: &State, register: &Command) -> bool {
+    let Command::RegisterWorker { worker, capabilities, location, version } = register else { return false };
+    state.worker(*worker).is_some_and(|known| {
+        known.verdict != Liveness::Offline
+            && (&known.capabilities, &known.location, &known.version) == (&**capabilities, location, version)
+    })
+}
+
+/// Refuses an unregistered worker as the log would. Anybody can create a key and sign with it, so such requests never
+/// enter the log. The worker reacts by registering, which also helps if this node only lags behind. A worker that is no
+/// longer admitted gets the same answer: it keeps its results, and learns the cause when it registers.
+fn refuse_stranger(state: &State, worker: WorkerId, items: usize) -> Option<proto::WorkerReply> {
+    let refusal = Err(Rejection::UnknownWorker(worker));
+    let stranger = state.worker(worker).is_none() || !state.access().admits(worker);
+    stranger.then(|| proto::WorkerReply { items: vec![item(&refusal); items], error: String::new() })
+}
+
+/// `None` if a report is malformed, or if there are several for one attempt.
+fn parse_finished(worker: WorkerId, from: proto::Finished) -> Option<Vec<Command>> {
+    let mut attempts = BTreeSet::new();
+    let first = |report: &proto::Report| attempts.insert(wire::parse_attempt(report.attempt.as_ref()));
+    if from.reports.len() > wire::ITEMS_MAX || !from.reports.iter().all(first) {
+        return None;
+    }
+    from.reports.into_iter().map(|report| parse_report(worker, report)).collect()
+}
+
+/// Answers the reports that this node's state can decide, and commits the others.
+async fn take_reports(
+    client: &Client,
+    worker: WorkerId,
+    reports: Vec<Command>,
+    blame: impl Fn(&'static str),
+) -> proto::WorkerReply {
+    if let Some(reply) = client.read(|state| refuse_stranger(state, worker, reports.len())) {
+        return reply;
+    }
+    let begun = clock::instant();
+    let check_all =
+        || client.read(|state| reports.iter().map(|report| precheck::check(state, report)).collect::<Vec<_>>());
+    let mut checks = check_all();
+    if checks.iter().any(|check| matches!(check, ReportCheck::CatchUpFirst(_))) {
+        if let Err(error) = client.wait_linearizable(COMMIT_LIMIT).await {
+            return undecided(&error);
+        }
+        checks = check_all();
+    }
+    if checks.iter().any(ReportCheck::is_forged) {
+        blame("anothers_run");
+    }
+    let answers: Vec<Option<Reply>> = checks.into_iter().map(ReportCheck::answer).collect();
+    let open = reports.into_iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(report, _)| report);
+    let committed = submit(client, open.collect(), COMMIT_LIMIT.saturating_sub(begun.elapsed())).await;
+    if !committed.error.is_empty() {
+        return committed;
+    }
+    let mut committed = committed.items.into_iter();
+    let items = answers.iter().filter_map(|answer| answer.as_ref().map(item).or_else(|| committed.next()));
+    proto::WorkerReply { items: items.collect(), error: String::new() }
+}
+
+/// `None` if the report is malformed, not signed by `worker`, or certain to be refused by the log: else the attempt
+/// would continue, and the worker could send the same report for ever.
+fn parse_report(worker: WorkerId, report: proto::Report) -> Option<Command> {
+    let (job, attempt) = wire::parse_attempt(report.attempt.as_ref())?;
+    let command = match report.outcome? {
+        Outcome::Output(output) => {
+            let output_sha256 = wire::digest(&output.sha256)?;
+            let signed = wire::signed_result(job, attempt, &output_sha256);
+            let whole = match output.kept_size {
+                0 => output_sha256 == Digest::of(&output.inline),
+                _ => output.inline.is_empty(),
+            };
+            let genuine = whole && mesh::verify(worker, &signed, &output.signature);
+            genuine.then(|| {
+                Command::Complete(Box::new(Complete {
+                    job,
+                    attempt,
+                    worker,
+                    output: output.inline.to_vec(),
+                    kept_size: output.kept_size,
+                    output_sha256,
+                    exit_code: output.exit_code,
+                    duration_ms: output.duration_ms,
+                    signature: output.signature.to_vec(),
+                }))
+            })
+        }
+        Outcome::Failure(failure) => {
+            let sane = failure.code.len() <= CODE_MAX && failure.detail.len() <= DETAIL_MAX;
+            let proto::Failure { code, detail, retryable, .. } = failure;
+            sane.then(|| match code.as_str() {
+                // Not the job's fault, so it does not use up an attempt.
+                STOPPING => Command::Decline { job, attempt, worker },
+                _ => Command::Fail(Box::new(Fail { job, attempt, worker, code, detail, retryable })),
+            })
+        }
+    };
+    command.filter(|command| validate::command(command).is_ok())
+}
+
+/// Commits commands, and returns one item per command, in order. A refusal by the log is final.
+async fn submit(client: &Client, commands: Vec<Command>, limit: Duration) -> proto::WorkerReply {
+    if commands.is_empty() {
+        return proto::WorkerReply::default();
+    }
+    match client.submit_many(commands, limit).await {
+        Ok(committed) => {
+            proto::WorkerReply { items: committed.replies.iter().map(item).collect(), error: String::new() }
+        }
+        Err(error) => undecided(&error),
+    }
+}
+
+fn undecided(error: &consensus::Error) -> proto::WorkerReply {
+    debug!(%error, "worker's commands not committed");
+    proto::WorkerReply { items: vec![], error: error.to_string() }
+}
+
+fn item(reply: &Reply) -> proto::ItemReply {
+    match reply {
+        Ok(_) => proto::ItemReply { accepted: true, code: String::new() },
+        Err(refusal) => {
+            metrics::worker_refused(refusal.code());
+            wire::refused(refusal.code())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ciro_base::wire::proto::job::v1 as proto_job;
+    use ciro_domain::apply::Position;
+    use ciro_domain::command::Record;
+    use ciro_domain::{JobId, PeerId, Timestamp};
+    use ciro_mesh::Identity;
+
+    use super::*;
+
+    const JOB: JobId = JobId([7; 16]);
+
+    fn report(
+        signer: &Identity,
+        signed_attempt: u32,
+        said_attempt: u32,
+        output: &[u8],
+        digest: Digest,
+    ) -> proto::Report {
+        let signature = signer.sign(&wire::signed_result(JOB, signed_attempt, &digest));
+        let output = proto::Output {
+            inline: Bytes::copy_from_slice(output),
+            sha256: Bytes::copy_from_slice(&digest.0),
+            exit_code: 0,
+            duration_ms: 5,
+            signature: signature.into(),
+            kept_size: 0,
+        };
+        proto::Report { attempt: Some(wire::attempt_ref(JOB, said_attempt)), outcome: Some(Outcome::Output(output)) }
+    }
+
+    #[test]
+    fn unregistered_workers_and_repeated_registrations_need_no_log_entry() {
+        let (worker, mut state) = (PeerId([7; 32]), State::default());
+        let register = |slots| {
+            let capabilities = proto_job::Capabilities { max_parallel_jobs: slots, ..Default::default() };
+            let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
+            parse_register(worker, register).unwrap()
+        };
+        let refused = refuse_stranger(&state, worker, 2).expect("the worker is not registered");
+        assert_eq!(refused.items, vec![wire::refused("unknown_worker"); 2]);
+        assert!(!is_known(&state, &register(1)));
+
+        let mut log = |index, command| {
+            let record = Record { at: Timestamp(1), commands: vec![command] };
+            assert!(state.apply(Position { index, term: 1 }, &record)[0].is_ok());
+            state.clone()
+        };
+        let state = log(1, register(1));
+        assert_eq!(refuse_stranger(&state, worker, 1), None);
+        assert!(is_known(&state, &register(1)) && !is_known(&state, &register(2)), "changed data must be registered");
+        let state = log(2, Command::SetVerdict { worker, verdict: Liveness::Unhealthy });
+        assert!(is_known(&state, &register(1)), "a registration must not change an unhealthy worker");
+        let state = log(3, Command::SetVerdict { worker, verdict: Liveness::Offline });
+        assert!(!is_known(&state, &register(1)), "the return of an offline worker must be registered");
+    }
+
+    #[test]
+    fn an_invalid_registration_is_refused() {
+        let register = |job_type: &str, max_parallel_jobs| {
+            let job_types = vec![job_type.to_owned()];
+            let capabilities = proto_job::Capabilities { job_types, max_parallel_jobs, ..Default::default() };
+            let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
+            parse_register(PeerId([7; 32]), register).map(drop)
+        };
+        assert_eq!(register("sha256", 1), Ok(()));
+        assert!(register("SHA 256", 1).is_err_and(|why| why.contains("job_types")));
+        assert!(register("sha256", 0).is_err_and(|why| why.contains("max_parallel_jobs")));
+    }
+
+    #[test]
+    fn a_signed_result_is_accepted() {
+        let worker = Identity::from_secret([1; 32]);
+        let taken = parse_report(worker.id(), report(&worker, 2, 2, b"out", Digest::of(b"out")));
+        let Some(Command::Complete(complete)) = taken else { panic!("not taken: {taken:?}") };
+        assert_eq!((complete.job, complete.attempt, complete.worker), (JOB, 2, worker.id()));
+        assert_eq!(complete.output, b"out");
+    }
+
+    #[test]
+    fn a_result_signed_by_another_worker_is_refused() {
+        let (worker, other) = (Identity::from_secret([1; 32]), Identity::from_secret([2; 32]));
+        assert_eq!(parse_report(worker.id(), report(&other, 2, 2, b"out", Digest::of(b"out"))), None);
+    }
+
+    #[test]
+    fn a_signature_for_another_attempt_is_refused() {
+        let worker = Identity::from_secret([1; 32]);
+        assert_eq!(parse_report(worker.id(), report(&worker, 1, 2, b"out", Digest::of(b"out"))), None);
+    }
+
+    #[test]
+    fn an_output_that_differs_from_the_signed_digest_is_refused() {
+        let worker = Identity::from_secret([1; 32]);
+        assert_eq!(parse_report(worker.id(), report(&worker, 2, 2, b"other", Digest::of(b"out"))), None);
+    }
+
+    #[test]
+    fn an_output_that_stays_on_the_worker_needs_only_its_signature() {
+        let worker = Identity::from_secret([1; 32]);
+        let kept = |inline: &[u8], said_attempt| {
+            let mut report = report(&worker, 2, said_attempt, inline, Digest::of(b"large"));
+            if let Some(Outcome::Output(output)) = &mut report.outcome {
+                output.kept_size = 5;
+            }
+            parse_report(worker.id(), report)
+        };
+        let Some(Command::Complete(complete)) = kept(b"", 2) else { panic!("not taken") };
+        assert_eq!((complete.kept_size, complete.output_sha256), (5, Digest::of(b"large")));
+        assert_eq!(kept(b"large", 2), None, "an output must not be inline and kept by the worker");
+        assert_eq!(kept(b"", 3), None, "signed for another attempt");
+    }
+
+    fn failure(attempt: u32, code: &str, detail: String) -> proto::Report {
+        let failure = proto::Failure { code: code.to_owned(), detail, ..Default::default() };
+        proto::Report { attempt: Some(wire::attempt_ref(JOB, attempt)), outcome: Some(Outcome::Failure(failure)) }
+    }
+
+    #[test]
+    fn a_failure_with_too_long_a_detail_is_refused() {
+        let worker = WorkerId::default();
+        assert!(parse_report(worker, failure(1, "exit_code", "x".repeat(DETAIL_MAX))).is_some());
+        assert_eq!(parse_report(worker, failure(1, "exit_code", "x".repeat(DETAIL_MAX + 1))), None);
+    }
+
+    #[test]
+    fn reports_that_the_log_would_refuse_are_refused() {
+        let worker = Identity::from_secret([1; 32]);
+        for code in ["", "!", "Exit", "exit code"] {
+            assert_eq!(parse_report(worker.id(), failure(1, code, String::new())), None, "{code:?}");
+        }
+        let mut endless = report(&worker, 1, 1, b"", Digest::of(b"endless"));
+        if let Some(Outcome::Output(output)) = &mut endless.outcome {
+            output.kept_size = u64::MAX;
+        }
+        assert_eq!(parse_report(worker.id(), endless), None);
+    }
+
+    #[test]
+    fn two_reports_for_one_attempt_are_refused() {
+        let finished = |attempts: [u32; 2]| {
+            let reports = attempts.map(|attempt| failure(attempt, "exit_code", attempt.to_string())).into();
+            parse_finished(WorkerId::default(), proto::Finished { reports })
+        };
+        assert_eq!(finished([1, 2]).map(|reports| reports.len()), Some(2));
+        assert_eq!(finished([2, 2]), None);
+    }
+
+    #[test]
+    fn a_report_without_attempt_or_outcome_is_refused() {
+        assert_eq!(parse_report(WorkerId::default(), proto::Report::default()), None);
+    }
+}
