@@ -161,7 +161,7 @@ END
 }
 
 need_tools curl jq
-build_programs 13
+build_programs
 CIRO_BIN_DIR=$(dirname "$(bin ciro-coordinator)")
 export CIRO_BIN_DIR
 trap 'devnet down >/dev/null; postgres remove' EXIT

@@ -506,7 +506,7 @@ proof() {
   CIRO_PROOF_FILE=$OUT/chaos.json "$ROOT/scripts/chaos.sh" --minutes "$PROOF_MINUTES" --requests "$PROOF_REQUESTS" || failed=true
   step "$PROOF_SEEDS simulated seeds"
   CIRO_PROOF_FILE=$OUT/seeds.json CIRO_SIM_SEEDS=$PROOF_SEEDS \
-    cargo test --locked --lib sim::tests::seeds -- --exact --nocapture || failed=true
+    cargo unit ciro-leader --locked sim::tests::seeds -- --exact --nocapture || failed=true
   [ -s "$OUT/chaos.json" ] && [ -s "$OUT/seeds.json" ] || failed=true
   cat "$OUT"/{chaos,seeds}.json 2>/dev/null |
     jq -s --arg commit "$COMMIT" --argjson failed "$failed" \
@@ -559,7 +559,7 @@ fresh() {
   count_elections
 }
 
-build_programs 13
+build_programs
 CIRO_BIN_DIR=$(cd "$(dirname "$(bin ciro-coordinator)")" && pwd)
 export CIRO_BIN_DIR # for the networks that are measured
 

@@ -17,8 +17,7 @@
 # Exit code 0: no violation was found. The script runs the binaries in $CIRO_BIN_DIR, or else a
 # release build of the current sources. These variables set the defaults of the flags:
 # CIRO_CHAOS_MINUTES, CIRO_CHAOS_REQUESTS, CIRO_CHAOS_OPERATIONS, CIRO_TEST_SEED,
-# CIRO_CHAOS_DIR. CIRO_CARGO_FLAGS are passed to cargo when it builds the test; with the same
-# flags as in an earlier build, it is not compiled again.
+# CIRO_CHAOS_DIR. CIRO_CARGO_FLAGS are passed to cargo when it builds the test.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
 cd "$ROOT" || exit 1
@@ -49,14 +48,15 @@ done
 [[ "$SEED" =~ ^[0-9]+$ ]] || die "--seed must be a whole number, not $SEED"
 
 need_build_tools
-build_programs 13
+need_openssl
+build_programs
 CIRO_BIN_DIR=$(cd "$(dirname "$(bin ciro-coordinator)")" && pwd)
 
 mkdir -p "$DIR" || die "cannot create $DIR"
 DIR=$(cd "$DIR" && pwd)
 rm -rf "$DIR"/{history,faults,violations} "$DIR"/run-??????
 step "building the test"
-cargo test --locked "${FLAGS[@]}" --test cluster --no-run || die "the build failed, see above"
+cargo t --locked "${FLAGS[@]}" --test cluster --no-run || die "the build failed, see above"
 
 step "$MINUTES minutes, $REQUESTS served requests and $OPERATIONS operations at least, seed $SEED, binaries in $CIRO_BIN_DIR"
 export CIRO_CHAOS_MINUTES=$MINUTES CIRO_CHAOS_REQUESTS=$REQUESTS CIRO_CHAOS_OPERATIONS=$OPERATIONS
@@ -65,7 +65,7 @@ export CIRO_TEST_SEED=$SEED CIRO_CHAOS_DIR=$DIR CIRO_TEST_KEEP=1 CIRO_BIN_DIR
 work=$(mktemp -d "$DIR/run-XXXXXX") || die "cannot create a directory in $DIR"
 status=0
 STORY=chaos::chaos_history_is_linearizable
-TMPDIR=$work cargo test --locked "${FLAGS[@]}" --test cluster "$STORY" -- --exact --ignored --nocapture 2>&1 |
+TMPDIR=$work cargo t --locked "${FLAGS[@]}" --test cluster "$STORY" -- --exact --ignored --nocapture 2>&1 |
   tee "$DIR/log" || status=1
 # For cargo a name that no test has is a success.
 grep -q '^test result: ok\. 1 passed' "$DIR/log" || status=1

@@ -11,7 +11,7 @@ set -uo pipefail
 . "$(dirname "$0")/demo.sh"
 
 RUN=${CIRO_DEVNET_DIR:-$ROOT/run/devnet}
-PROFILE=devnet
+PROFILE=debug
 READY_SECS=60
 SLOW_MS=50 # a sync beyond this is told of
 STOP_SECS=25 # a worker gives running jobs 10, then hands them back and delivers what it has
@@ -133,16 +133,6 @@ leader_dir() {
 }
 
 # ------------------------------------------------------------------ starting
-
-# build_network yes|no: builds the programs, with or without support for a chain. That takes long, so it is left out
-# until there is a Starknet node on this machine. C libraries are compiled with little optimisation, to save time.
-build_network() {
-  local features=kafka,metrics,prometheus
-  if [ "$1" = yes ] || has_chain || "$ROOT/scripts/starknet.sh" status --json | jq -e .installed >/dev/null; then
-    features+=,chain
-  fi
-  CFLAGS=${CFLAGS--O1 -g0} build_programs 8 --no-default-features --features "$features"
-}
 
 launch() { # DIR COMMAND...: in a session of its own, so that nothing of ours stops it
   local dir=$1
@@ -295,7 +285,7 @@ up() {
     wait_until "$READY_SECS" -- all_ready
     return 0
   fi
-  build_network "$chain"
+  build_programs
   step "starting $nodes nodes and $workers workers in $RUN"
   prepare "$nodes" "$workers"
   [ "$secure" = no ] || (umask 077 && touch "$RUN/admin.token" "$RUN/admin.header") || die "cannot write to $RUN"
@@ -343,7 +333,7 @@ start() {
   dir=$(dir_of "$1") || exit 1
   await_death "$dir"
   running "$dir" && die "$1 is already running"
-  [ -x "$(bin ciro-coordinator)" ] || build_network no
+  [ -x "$(bin ciro-coordinator)" ] || build_programs
   launch_member "$dir"
   case "${dir##*/}" in
     node-*) wait_until "$READY_SECS" "$dir" -- node_ready "$dir" ;;
@@ -357,7 +347,7 @@ start() {
 resume() {
   local dir
   local -a dirs=()
-  [ -x "$(bin ciro-coordinator)" ] || build_network no
+  [ -x "$(bin ciro-coordinator)" ] || build_programs
   resume_kafka
   ! has_chain || wakes "$RUN/chain" || restart_chain
   ! has_postgres || start_postgres

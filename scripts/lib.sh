@@ -37,13 +37,30 @@ as_root() {
   fi
 }
 
+# apt_install PACKAGE...: names and installs those that are missing, with their dependencies. Fails if apt would have to
+# upgrade or remove a package for that, unless CIRO_APT_UPGRADE is set.
 apt_install() {
   command -v apt-get >/dev/null 2>&1 || return 1
-  local -a install=(env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@")
-  as_root "${install[@]}" >/dev/null 2>&1 && return 0
-  # The second installation may succeed with old package lists, so a failure here is ignored.
+  apt_try "$@" 2>/dev/null && return 0
+  # The second try may succeed with old package lists, so a failure here is ignored.
   as_root env DEBIAN_FRONTEND=noninteractive apt-get update -qq >/dev/null 2>&1 || true
-  as_root "${install[@]}" >/dev/null
+  apt_try "$@"
+}
+
+apt_try() {
+  local -a install=(apt-get install -y -qq --no-install-recommends --no-upgrade "$@")
+  local plan new changed
+  plan=$(LC_ALL=C "${install[@]}" --simulate) || return
+  # "Inst NAME [INSTALLED VERSION] (…)" is an upgrade.
+  new=$(sed -n 's/^Inst \([^ ]*\) (.*/\1/p' <<<"$plan" | paste -sd ' ')
+  changed=$(sed -n 's/^\(Inst\|Remv\) \([^ ]*\) \[.*/\2/p' <<<"$plan" | paste -sd ' ')
+  if [ -n "$changed" ] && [ -z "${CIRO_APT_UPGRADE:-}" ]; then
+    warn "to install $*, apt would upgrade or remove: $changed. Run 'apt-get install $*' yourself, or set CIRO_APT_UPGRADE=1"
+    return 1
+  fi
+  [ -n "$new$changed" ] || return 0
+  say "apt-get installs: $new${changed:+, and upgrades or removes: $changed}"
+  as_root env DEBIAN_FRONTEND=noninteractive "${install[@]}" >/dev/null
 }
 
 # need_tools TOOL[:PACKAGE]...: installs the packages of the tools that are missing.
@@ -69,6 +86,15 @@ need_build_tools() {
     [ -x "$HOME/.cargo/bin/cargo" ] && PATH="$HOME/.cargo/bin:$PATH"
   fi
   command -v cargo >/dev/null 2>&1 || die "cargo is missing. Install Rust from https://rustup.rs, then run this again"
+  need_rust_version
+}
+
+need_rust_version() {
+  local wanted found
+  wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml")
+  found=$(cd "$ROOT" && "${RUSTC:-rustc}" --version | cut -d ' ' -f 2)
+  printf '%s\n' "$wanted" "${found:-0}" | sort -CV ||
+    die "Rust $wanted or newer is needed, and this is ${found:-none}. Run 'rustup update', or install Rust from https://rustup.rs"
 }
 
 # librdkafka is built from source and needs this header.
@@ -121,13 +147,12 @@ python_tools() {
   printf '%s' "$home/bin"
 }
 
-PROFILE=release # of Cargo.toml; scripts/devnet.sh has its own
+PROFILE=release # or debug, as the build directory is named
 
 # bin NAME: the path of a program, in $CIRO_BIN_DIR if that is set, otherwise in the build directory.
 bin() { printf '%s/%s' "${CIRO_BIN_DIR:-${CARGO_TARGET_DIR:-$ROOT/target}/$PROFILE}" "$1"; }
 
-# build_programs MINUTES FLAG...: builds both programs, with further flags for cargo. MINUTES: the time of the first
-# build on two cores.
+# Builds both programs. A debug build is the one of the tests, so that no library is compiled twice.
 build_programs() {
   if [ -n "${CIRO_BIN_DIR:-}" ]; then
     if ! [ -x "$(bin ciro-coordinator)" ] || ! [ -x "$(bin ciro-worker)" ]; then
@@ -135,35 +160,53 @@ build_programs() {
     fi
     return 0
   fi
+  local -a command=(build --release --bins)
+  local seconds=$((RELEASE_CPU_SECS / $(nproc) + SERIAL_SECS))
   need_build_tools
-  step "building ($PROFILE; the first time takes some $1 minutes on two cores)"
-  shift
-  (cd "$ROOT" && CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 \
-    cargo build --profile "$PROFILE" --locked --bins "$@" 2>&1) | say_progress || die "the build failed, see above"
+  if [ "$PROFILE" = debug ]; then
+    need_openssl
+    command=(programs) seconds=$((DEBUG_CPU_SECS / $(nproc) + SERIAL_SECS))
+  fi
+  step "building ($PROFILE; the first time takes about $(((seconds + 30) / 60)) minutes on $(nproc) cores)"
+  (cd "$ROOT" && CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 cargo "${command[@]}" --locked 2>&1) |
+    say_progress "$seconds" || die "the build failed, see above"
 }
 
-OWN_SECS=90 # for our own code, which is compiled last, on two cores
+# Of a first build: the processor time that cores share, and the time that more cores do not shorten.
+DEBUG_CPU_SECS=800 RELEASE_CPU_SECS=2400 SERIAL_SECS=60
 
-# Prints cargo's output. A line every 15 seconds replaces the progress bar, which ends with a carriage return each time
-# it is drawn.
+# say_progress SECONDS: prints cargo's output. A line every 15 seconds replaces the progress bar, which ends with a
+# carriage return each time it is drawn. SECONDS: the expected time of a first build.
 say_progress() {
-  local part text='' built=0 all=0 at=0 spent=0 said=0 left status=0 began=$SECONDS
+  local part text='' first='' built=0 all=0 spent=0 said=0 left status=0 began=$SECONDS
   while [ "$status" != 1 ]; do
     IFS= read -r -d $'\r' -t 5 part
     status=$?
     spent=$((SECONDS - began))
     text+=$part
     if [ "$status" -le 128 ]; then # else nothing came for a while, or half a line
-      [[ $text =~ \]\ ([0-9]+)/([0-9]+) ]] && [ "$built" != "${BASH_REMATCH[1]}" ] && built=${BASH_REMATCH[1]} all=${BASH_REMATCH[2]} at=$spent
+      [[ $text =~ \]\ ([0-9]+)/([0-9]+) ]] && built=${BASH_REMATCH[1]} all=${BASH_REMATCH[2]} first=${first:-$built}
       grep -vE '^ *(Building|Compiling|Finished|Downloaded) |^ *$' <<<"$text"
       text=''
     fi
     [ $((spent - said)) -ge 15 ] && [ "$built" -gt 0 ] || continue
     said=$spent
-    # Libraries that are compiled late take twice as long as the first ones.
-    left=$((2 * at * (all - built) / built + OWN_SECS - (spent - at)))
-    say "built $built of $all parts in $spent s, about $((left > 0 ? left / 60 + 1 : 1)) min left"
+    left=$(seconds_left "$1" "$spent" "$first" "$built" "$all")
+    say "built $built of $all parts in $spent s, about $((left / 60 + 1)) min left"
   done
+}
+
+# seconds_left EXPECTED SPENT FIRST BUILT ALL: starts at the expected time, and follows this machine's pace as it shows.
+seconds_left() {
+  local expected=$1 spent=$2 before now
+  before=$(($1 * $(permille_done "$3" "$5") / 1000)) now=$(($1 * $(permille_done "$4" "$5") / 1000))
+  printf '%s' $(((expected - now) * (spent + expected / 3) / (now - before + expected / 3)))
+}
+
+# permille_done BUILT ALL: the share of a build's time. Our own crates, the last 20 parts, take a quarter of it.
+permille_done() {
+  local libraries=$(($2 - 20))
+  printf '%s' $(($1 < libraries ? 750 * $1 / libraries : 750 + 250 * ($1 - libraries) / 20))
 }
 
 # --------------------------------------------------------------------- ports

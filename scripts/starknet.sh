@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # A real Starknet node on this machine: starknet-devnet, a chain of its own.
 #
-# See `scripts/starknet.sh help`. The node is built once from crates.io into the cache. All files of a node are in its
-# run directory. The script signals only processes that it started, which it identifies by pid and start time.
+# See `scripts/starknet.sh help`. The node is built once from crates.io into the cache, unless this version is on the
+# PATH. All files of a node are in its run directory. The script signals only processes that it started, which it
+# identifies by pid and start time.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
 
@@ -11,6 +12,7 @@ VERSION=0.10.1
 CRATES=679 # that are compiled for it, to say how far a build is
 HOME_DIR=$(cache_dir)/starknet-devnet-$VERSION
 BINARY=$HOME_DIR/bin/starknet-devnet
+[ "$(starknet-devnet --version 2>/dev/null)" != "starknet-devnet $VERSION" ] || BINARY=$(type -P starknet-devnet)
 TARGET=$HOME_DIR.target # survives an interruption, not the end
 BUILD_LOG=$HOME_DIR.log
 READY_SECS=60
@@ -21,7 +23,9 @@ usage() {
   cat <<TEXT
 scripts/starknet.sh — one starknet-devnet $VERSION on this machine
 
-  scripts/starknet.sh fetch [--gently]    only build the node: about 40 minutes of CPU time, once
+  scripts/starknet.sh fetch [--gently]    only build the node: about 40 minutes of CPU time, once; not needed if
+                                          starknet-devnet $VERSION is on the PATH
+  scripts/starknet.sh program             print the path of the node's program
   scripts/starknet.sh start [OPTIONS] [MORE OF STARKNET-DEVNET'S OWN OPTIONS]
                                           start the node and print its RPC URL
   scripts/starknet.sh stop                stop the node
@@ -220,6 +224,7 @@ main() {
   case "$command" in
     fetch) fetch "$gently" ;;
     start) exclusive start "$port" "$owner" "${options[@]}" && say ;;
+    program) [ -x "$BINARY" ] || die "there is no starknet-devnet $VERSION: scripts/starknet.sh fetch builds it"; say "$BINARY" ;;
     stop) exclusive stop && say "stopped" ;;
     status) status "$json" ;;
     help | -h | --help) usage ;;

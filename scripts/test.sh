@@ -14,8 +14,8 @@ set -uo pipefail
 . "$(dirname "$0")/test-deploy.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts tests clippy features broker chaos demo contracts chain stories upgrade places manifests packages image docs dependencies advisories fuzz)
-LONG=' stories upgrade places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
+STEPS=(format scripts alerts clippy tests broker chaos demo contracts chain features proto stories upgrade places manifests packages image docs dependencies advisories fuzz)
+LONG=' features proto stories upgrade places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
 TOOLS=$(cache_dir)/tools
@@ -25,10 +25,10 @@ FUZZ_SECS=100
 OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the first commit whose programs can be replaced by today's
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
-# All that can be switched on, in every step alike, or each would compile the whole again.
+# As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
 FEATURES=(--features kafka-tls)
 
-export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto} CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 
 # ----------------------------------------------------------------- the steps
 
@@ -38,7 +38,7 @@ step_format() {
 }
 
 step_scripts() {
-  options_as_documented && demo_table_is_short || return
+  options_as_documented && demo_table_is_short && aliases_share_libraries || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
 }
@@ -57,6 +57,14 @@ options_as_documented() {
     bash -c "$line --help" >/dev/null || { say "a command in the documentation fails: $line"; status=1; }
   done < <(grep -rohE 'scripts/(bench|chaos)\.sh( --[a-z-]+( [a-z0-9,]+)?)+' README.md docs | sort -u)
   return "$status"
+}
+
+# `cargo unit` has the features of the programs' package and of one crate. They must be those of the whole workspace.
+aliases_share_libraries() {
+  features() { cargo tree --locked "${FEATURES[@]}" --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | grep . | sort -u; }
+  diff <(features --workspace) <(features --package ciro-coordinator) && return
+  say 'the tests of a crate need the libraries or features above: add them to the dev-dependencies in Cargo.toml'
+  return 1
 }
 
 # Of the files that are right, the demo shows a few, and it shows all that are wrong.
@@ -84,16 +92,18 @@ step_clippy() {
   cargo clippy --locked --workspace --all-targets "${FEATURES[@]}" --features "metrics,prometheus" -- -D warnings
 }
 
-# Without any; tests are built with all. With a test among the targets, libraries get the features that tests want of them:
-# so nearly all of them are checked already.
+# Without any; tests are built with all.
 step_features() {
   local tree
-  cargo check --locked --lib --bins --test tidy --no-default-features || return
+  cargo check --locked --bins --no-default-features || return
   tree=$(cargo tree --locked --no-default-features --edges normal,build --prefix none) || return
   ! grep rdkafka <<<"$tree" || { say 'a build without the feature kafka contains librdkafka'; return 1; }
 }
 
-cargo_test() { need_openssl && cargo test --locked --workspace "${FEATURES[@]}" "$@"; }
+# proto/generated is what the schemas give, and no released field has changed.
+step_proto() { cargo test --locked --manifest-path proto/generator/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-$ROOT/target}"; }
+
+cargo_test() { need_openssl && cargo t --locked "$@"; }
 
 # at_a_time N: tests for each core. Most of them wait for an election or a deadline.
 at_a_time() { export RUST_TEST_THREADS=${WANTED_THREADS:-$(($(nproc) * $1))}; }
@@ -103,9 +113,27 @@ step_tests() {
   local status=0
   need_tools strace
   at_a_time 4
-  cargo_test --no-fail-fast --lib --bins || status=1
+  cargo_test --no-fail-fast --lib && replay_as_documented || status=1
   at_a_time 2
-  scripts/kafka.sh fetch && scripts/postgres.sh fetch && cargo_test --no-fail-fast --test '*' && replay_as_documented || status=1
+  scripts/kafka.sh fetch && scripts/postgres.sh fetch || return
+  cargo_test --no-fail-fast --test tidy --test integration || status=1
+  scenarios || status=1
+  return "$status"
+}
+
+# scenarios ARGUMENT...: the tests of tests/cluster that these arguments select, in two passes. In one pass, each that
+# needs the machine alone would wait for all running ones to end.
+scenarios() {
+  local names alone status=0
+  local -a pass ignored=()
+  [[ " $* " != *' --ignored '* ]] || ignored=(--ignored)
+  names=$(cargo_test --test cluster -- --list "$@" | sed -n 's/: test$//p')
+  [ -n "$names" ] || { say "no scenario is selected by: $*"; return 1; }
+  alone="^($(grep '^[a-z]' tests/cluster/alone.txt | paste -sd '|'))(::|$)"
+  mapfile -t pass < <(grep -vE "$alone" <<<"$names")
+  [ ${#pass[@]} = 0 ] || cargo_test --test cluster -- "${ignored[@]}" --exact "${pass[@]}" || status=1
+  mapfile -t pass < <(grep -E "$alone" <<<"$names")
+  [ ${#pass[@]} = 0 ] || cargo_test --test cluster -- "${ignored[@]}" --exact "${pass[@]}" || status=1
   return "$status"
 }
 
@@ -114,7 +142,7 @@ step_tests() {
 step_stories() {
   local status=0
   at_a_time 2
-  scripts/kafka.sh fetch && some_tests --test cluster -- --ignored --skip chaos:: --skip chain_ --skip upgrade:: || status=1
+  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib sim::tests::seeds -- --exact || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1
   return "$status"
@@ -136,6 +164,7 @@ oldest_build() {
   need_openssl && source=$(mktemp -d) || return
   say "building the programs of ${OLDEST::12} (some minutes, once)"
   git archive "$OLDEST" | tar -x -C "$source" &&
+    git show "$OLDEST:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
     awk '/^\[/ { here = /^\[profile\.dev/ } here' Cargo.toml >"$source/profile.toml" &&
     (cd "$source" && CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
       cargo build --locked --bins --test tidy "${FEATURES[@]}" --config profile.toml --config profile.dev.debug=false) &&
@@ -147,7 +176,7 @@ oldest_build() {
 # The documented lines that replay simulated seeds, word for word, but with fewer of them.
 replay_as_documented() {
   local line lines out=$LOG.replay
-  lines=$(grep -rhE '^CIRO_SIM_.* sim::tests::seeds' docs | sed 's/ *#.*//' | sort -u | sed -E "s/SEEDS=[0-9]+/SEEDS=20/; s/cargo test/& ${FEATURES[*]}/")
+  lines=$(grep -rhE '^CIRO_SIM_.* sim::tests::seeds' docs | sed 's/ *#.*//' | sort -u | sed -E 's/SEEDS=[0-9]+/SEEDS=20/')
   [ -n "$lines" ] || { say 'the documentation has no command that replays a seed'; return 1; }
   while read -r line; do
     bash -c "$line" >"$out" 2>&1 </dev/null && grep -q '^test result: ok\. 1 passed' "$out" ||
@@ -161,7 +190,7 @@ step_chaos() {
   local -a size=()
   [ "$ALL" = no ] || size=(--requests 40000 --operations 200000)
   debug_programs || return
-  CIRO_CARGO_FLAGS=${FEATURES[*]} scripts/chaos.sh --minutes 1 "${size[@]}"
+  scripts/chaos.sh --minutes 1 "${size[@]}"
 }
 
 # What of transactions the library alone must hold, asked of a real broker.
@@ -211,7 +240,7 @@ step_chain() {
   need_node && contracts/python.sh --version || return
   at_a_time 2
   [ "$ALL" = yes ] || { some_tests --test cluster -- --ignored chain_crash::; return; }
-  some_tests --test cluster -- --ignored chain_ || status=1
+  scenarios --ignored chain_ || status=1
   contracts/test.sh || status=1
   client_on_a_node || status=1
   need_tools kcat
@@ -346,16 +375,20 @@ step_contracts() { contracts/build.sh --check; }
 
 # And the duty that settles: each test starts a node.
 client_on_a_node() {
-  local node
-  node=$(compgen -G "$(cache_dir)/starknet-devnet-*/bin/starknet-devnet" | tail -n 1)
-  CIRO_TEST_DEVNET=$node some_tests --lib -- --ignored chain::client::tests settle::tests
+  local node status=0
+  node=$(scripts/starknet.sh program) || return
+  CIRO_TEST_DEVNET=$node counted cargo unit ciro-chain --locked -- --ignored client::tests || status=1
+  CIRO_TEST_DEVNET=$node counted cargo unit ciro-leader --locked -- --ignored settle::tests || status=1
+  return "$status"
 }
 
-# Runs tests, of which there must be some: for cargo a filter that matches nothing is a success.
-some_tests() {
+some_tests() { counted cargo_test "$@"; }
+
+# counted COMMAND...: runs tests, of which there must be some: for cargo a filter that matches nothing is a success.
+counted() {
   local out=$LOG.some status=0
-  cargo_test "$@" 2>&1 | tee "$out" || status=1
-  grep -qE '^test result: (FAILED|ok\. [1-9])' "$out" || { say "no test was run by cargo test $*"; status=1; }
+  "$@" 2>&1 | tee "$out" || status=1
+  grep -qE '^test result: (FAILED|ok\. [1-9])' "$out" || { say "no test was run by $*"; status=1; }
   rm -f "$out"
   return "$status"
 }
@@ -363,7 +396,7 @@ some_tests() {
 # Scripts run the programs as the tests have them.
 debug_programs() {
   export CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug
-  cargo_test --no-run
+  need_openssl && cargo programs --locked
 }
 
 # debug_network NAME: scripts/devnet.sh works on a network of its own, with these programs.
@@ -447,7 +480,7 @@ build_node_meanwhile() {
 # With --all it waits for that build, and says how far it is; if it failed, this is the second try.
 need_node() {
   [ "$ALL" = no ] || { scripts/starknet.sh fetch; return; }
-  has_node || skip 'there is no Starknet node in the cache: scripts/test.sh --all builds it'
+  has_node || skip 'there is no Starknet node on the PATH or in the cache: scripts/test.sh --all builds it'
 }
 
 # Some tests fill a disk, for which they mount a small one. Not everybody may, nor root in every container.
@@ -539,13 +572,20 @@ steps_to_run() {
   done
 }
 
+# Scenarios write their times to CIRO_TEST_TIMES (tests/cluster/parallelism.rs).
+say_slowest() {
+  [ -s "$CIRO_TEST_TIMES" ] || return 0
+  say 'the slowest scenarios:'
+  awk '{ secs[$2] += $1 } END { for (name in secs) printf "%6.0f s  %s\n", secs[name], name }' "$CIRO_TEST_TIMES" | sort -rn | head -n 10
+}
+
 say_what_was_left_out() {
   local tests name
   for name in "${SKIPPED[@]}"; do warn "$name"; done
   tests=$(tests_left_out)
   [ -z "$tests" ] || say "skipped tests: $tests" | fold -sw 120
   [ ${#OMITTED[@]} = 0 ] || say "skipped steps: ${OMITTED[*]}"
-  [ "$ALL" = yes ] || say "to run everything: scripts/test.sh --all; one step: scripts/test.sh --all STEP; some tests: cargo test MODULE:: -- --ignored"
+  [ "$ALL" = yes ] || say "to run everything: scripts/test.sh --all; one step: scripts/test.sh --all STEP; some tests: cargo t MODULE:: -- --ignored"
 }
 
 main() {
@@ -558,6 +598,8 @@ main() {
   steps_to_run "$@"
   mkdir -p "$ROOT/run"
   : >"$LOG"
+  export CIRO_TEST_TIMES=$LOG.times
+  : >"$CIRO_TEST_TIMES"
   need_build_tools
   need_tools curl jq awk:mawk setsid:util-linux
   probe_mount "${CHOSEN[@]}"
@@ -565,6 +607,7 @@ main() {
   for name in "${CHOSEN[@]}"; do run_step "$name"; done
   say ''
   printf '%s\n' "${SUMMARY[@]}"
+  say_slowest
   say_what_was_left_out
   [ "$FAILED" = 0 ] || say "reasons (the complete log is $LOG):"
   [ "$FAILED" = 0 ] || printf '%s\n' "${REASONS[@]}"
