@@ -33,7 +33,7 @@ pub use routes::routes;
 pub use transport::PlainHttp;
 
 use ciro_base::clock;
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::State;
 use ciro_domain::access::{AccessError, Caller, Identity, Right, Token, TokenSecret};
 use ciro_domain::feature_level::ACCESS;
@@ -85,7 +85,7 @@ impl Default for Options {
 
 impl Options {
     /// Whether this node's state is so old that tokens may have been required meanwhile, or the caller's revoked.
-    fn is_cut_off(&self, client: &Client, need: Need, identity: Identity) -> bool {
+    fn is_cut_off(&self, client: &consensus::Handle, need: Need, identity: Identity) -> bool {
         let Some(limit) = self.cut_off else { return false };
         let exempt = matches!(need, Need::Open | Need::Right(Right::Metrics));
         let is_fresh = client.summary().staleness_ms.is_some_and(|ms| Duration::from_millis(ms) < limit);

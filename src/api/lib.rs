@@ -10,13 +10,13 @@
 //!
 //! Invariants
 //!
-//! * Writes go through [`ciro_consensus::Client`], and are answered after they are committed and applied on this
+//! * Writes go through [`ciro_consensus::Handle`], and are answered after they are committed and applied on this
 //!   node.
 //! * Everything that is read from a client has a limit, in bytes and in time.
 //! * No error contains the text of a library's error.
 //! * No request is read further than its head before [`access`] has decided that its caller may use the route.
 //!
-//! Deliberately absent: any knowledge of the leader beyond what [`ciro_consensus::Client`] reports.
+//! Deliberately absent: any knowledge of the leader beyond what [`ciro_consensus::Handle`] reports.
 
 mod access;
 pub mod award;
@@ -77,7 +77,7 @@ pub type CallbackTriesLookup = Arc<dyn Fn(u64) -> Option<CallbackTries> + Send +
 /// What the handlers need from the node. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
-    pub client: consensus::Client,
+    pub client: consensus::Handle,
     pub mesh: mesh::Handle,
     /// For TLS on the API's port.
     pub certificates: Certificates,
@@ -193,7 +193,7 @@ struct Api {
     /// Questions to the leader about callbacks.
     callback_questions: Arc<Semaphore>,
     contract: Arc<openapi::Contract>,
-    separate_cluster: Arc<separate_cluster::WarningCache>,
+    cluster_warning: Arc<separate_cluster::WarningCache>,
     access: Arc<access::Counters>,
 }
 
@@ -206,14 +206,14 @@ impl Api {
             chain_reads: Arc::new(Semaphore::new(context.limits.chain_reads)),
             callback_questions: Arc::new(Semaphore::new(jobs::CALLBACK_QUESTIONS_MAX)),
             contract: Arc::new(openapi::Contract::of(routes, &context.info.version, &context.limits)),
-            separate_cluster: Arc::default(),
+            cluster_warning: Arc::default(),
             access: Arc::default(),
             context: Arc::new(context),
             tasks,
         }
     }
 
-    fn client(&self) -> &consensus::Client {
+    fn client(&self) -> &consensus::Handle {
         &self.context.client
     }
 

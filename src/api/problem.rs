@@ -224,7 +224,9 @@ impl Problem {
 impl From<consensus::Error> for Problem {
     fn from(error: consensus::Error) -> Self {
         match error {
-            consensus::Error::NoLeader => Self::new(Code::NoLeader, "no leader answered within the time limit"),
+            consensus::Error::NoLeader | consensus::Error::LevelRaised => {
+                Self::new(Code::NoLeader, "no leader answered within the time limit")
+            }
             // This is the time-out of a read. A write that times out ends in `Unknown`.
             consensus::Error::Timeout => {
                 Self::new(Code::NotCaughtUp, "this node did not apply all committed log entries within the time limit")

@@ -29,7 +29,7 @@ pub fn written(json: impl Into<Vec<u8>>) -> Response {
 }
 
 /// 201 for a new resource, 200 for an existing one. Both name its location.
-pub fn placed<T: Serialize>(created: bool, location: &str, value: &T) -> Result<Response, Problem> {
+pub fn created_or_ok<T: Serialize>(created: bool, location: &str, value: &T) -> Result<Response, Problem> {
     let mut response = with_status(if created { StatusCode::CREATED } else { StatusCode::OK }, value)?;
     if let Ok(location) = HeaderValue::from_str(location) {
         response.headers_mut().insert(LOCATION, location);

@@ -210,7 +210,7 @@ async fn register(api: Api, request: Request) -> Result<Response, Problem> {
     let known = api.client().read(|state| state.worker(worker).is_some());
     let (_, reply) = api.client().submit(command, api.limits().write_deadline).await?;
     reply?;
-    respond::placed(!known, &format!("/workers/{worker}"), &body_of(&api, worker)?)
+    respond::created_or_ok(!known, &format!("/workers/{worker}"), &body_of(&api, worker)?)
 }
 
 async fn list(api: Api, request: Request) -> Result<Response, Problem> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, files};
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::Timestamp;
 use tracing::{debug, info, warn};
 
@@ -37,7 +37,7 @@ const SPACE_CHECK_BYTES: u64 = 4 << 20;
 const SUFFIX: &str = ".ciro-backup";
 
 /// Takes backups until the task is cancelled. Does nothing without a schedule.
-pub async fn run(service: BackupService, client: Client, network: String, tasks: Tasks) {
+pub async fn run(service: BackupService, client: consensus::Handle, network: String, tasks: Tasks) {
     let Some(schedule) = service.options.schedule.clone() else { return };
     let prefix = format!("{network}-{}-", client.status().node);
     let found = newest(&schedule.directory, &prefix, clock::now());
@@ -115,7 +115,7 @@ fn note(service: &BackupService, taken: io::Result<Done>) {
 
 pub(super) async fn take(
     service: &BackupService,
-    client: &Client,
+    client: &consensus::Handle,
     network: &str,
     prefix: &str,
     tasks: &Tasks,

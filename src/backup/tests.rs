@@ -13,7 +13,7 @@ use ciro_base::clock;
 use ciro_consensus::testing::cluster::{self, Cluster, LIMIT, job, submission, submission_of, wait_until};
 use ciro_domain::apply::Position;
 use ciro_domain::archive::{Retain, Segment};
-use ciro_domain::{Command, Record, State, Timestamp};
+use ciro_domain::{Command, LogEntry, State, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::format::{self, Codec, Writer, check};
@@ -25,7 +25,7 @@ use super::{ARCHIVE, BackupService, Done, Error, HEADER, Options, STATE, Schedul
 fn state() -> State {
     let mut state = State::default();
     for n in 0..20 {
-        let record = Record { at: Timestamp(1_000 + n), commands: vec![submission_of(n, 10_000)] };
+        let record = LogEntry { at: Timestamp(1_000 + n), commands: vec![submission_of(n, 10_000)] };
         assert!(state.apply(Position { index: n + 1, term: 3 }, &record)[0].is_ok());
     }
     state
@@ -162,7 +162,7 @@ fn a_header_that_does_not_match_the_state_is_damage() {
 fn the_rate_is_limited_and_a_backup_can_be_cancelled() {
     let mut state = State::default();
     for n in 0..8 {
-        let record = Record { at: Timestamp(1), commands: vec![submission_of(n, 200_000)] };
+        let record = LogEntry { at: Timestamp(1), commands: vec![submission_of(n, 200_000)] };
         state.apply(Position { index: n + 1, term: 1 }, &record);
     }
     let header = Header::of_state(&state, "ciro-test", Timestamp(1));

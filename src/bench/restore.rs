@@ -16,7 +16,7 @@ use ciro_domain::command::{Complete, Submit};
 use ciro_domain::job::{Input, JobSpec, Requirements, Retry, Source};
 use ciro_domain::score::Policy;
 use ciro_domain::worker::{Capabilities, Location};
-use ciro_domain::{Command, Digest, JobId, PeerId, Price, Record, State, Timestamp};
+use ciro_domain::{Command, Digest, JobId, LogEntry, PeerId, Price, State, Timestamp};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -78,7 +78,7 @@ fn state_with_jobs(jobs: u64) -> anyhow::Result<State> {
     for first in (0..jobs).step_by(usize::try_from(BATCH)?) {
         commands.extend((first..jobs.min(first + BATCH)).flat_map(|number| commands_of_job(number, worker)));
         let position = Position { index: state.applied() + 1, term: 1 };
-        let record = Record { at: Timestamp(now.0 + first), commands: std::mem::take(&mut commands) };
+        let record = LogEntry { at: Timestamp(now.0 + first), commands: std::mem::take(&mut commands) };
         let replies = state.apply(position, &record);
         if let Some(Err(refusal)) = replies.iter().find(|reply| reply.is_err()) {
             bail!("the state can not be created: {refusal}");

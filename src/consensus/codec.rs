@@ -2,7 +2,7 @@
 //!
 //! Commands are encoded once, where they are submitted, and stay encoded until `apply`. That relies on a property of
 //! the format, which a test checks: a sequence is its length followed by its elements. So encoded commands can be
-//! joined into an encoded [`Record`] without decoding them.
+//! joined into an encoded [`LogEntry`] without decoding them.
 //!
 //! The first byte of a record is its layout, so that a build can reject a layout that it does not know; see
 //! [`ciro_domain::feature_level`].
@@ -12,7 +12,7 @@ use std::io;
 
 use bytes::Bytes;
 use ciro_domain::feature_level::ACCESS;
-use ciro_domain::{Command, Record, Timestamp};
+use ciro_domain::{Command, LogEntry, Timestamp};
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -97,7 +97,7 @@ const PLAIN: u8 = 1;
 /// The same since [`ACCESS`], so that older builds name the cause when they can not read a new command.
 const WITH_CALLERS: u8 = 2;
 
-/// Encodes a [`Record`] of these commands, in this order, in the layout of feature level `level`.
+/// Encodes a [`LogEntry`] of these commands, in this order, in the layout of feature level `level`.
 pub(super) fn record<'a>(
     level: u32,
     at: Timestamp,
@@ -113,16 +113,16 @@ pub(super) fn record<'a>(
     Ok(bytes.into())
 }
 
-/// The data of one log entry: an encoded [`Record`], decoded once, by `apply`.
+/// The data of one log entry: an encoded [`LogEntry`], decoded once, by `apply`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Proposal(pub Blob);
+pub(super) struct EncodedEntry(pub Blob);
 
-impl Proposal {
+impl EncodedEntry {
     /// # Errors
     ///
     /// `Unsupported` if a build with a higher feature level than `newest` wrote it, `InvalidData` if it is damaged.
-    pub fn record(&self, newest: u32) -> io::Result<Record> {
+    pub fn record(&self, newest: u32) -> io::Result<LogEntry> {
         match self.0.0.split_first() {
             Some((&PLAIN, rest)) => decode(rest),
             Some((&WITH_CALLERS, rest)) if newest >= ACCESS => decode(rest),
@@ -135,13 +135,13 @@ impl Proposal {
     }
 }
 
-impl fmt::Debug for Proposal {
+impl fmt::Debug for EncodedEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "record of {} bytes", self.0.0.len())
     }
 }
 
-impl fmt::Display for Proposal {
+impl fmt::Display for EncodedEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -176,25 +176,25 @@ mod tests {
     fn joined_commands_form_an_encoded_record() {
         let commands = commands();
         let parts = [encoded(&commands[..3]), encoded(&[]), encoded(&commands[3..])];
-        let proposal = Proposal(Blob(record(FIRST, Timestamp(1_234_567), parts.iter()).unwrap()));
+        let proposal = EncodedEntry(Blob(record(FIRST, Timestamp(1_234_567), parts.iter()).unwrap()));
 
-        assert_eq!(proposal.record(FIRST).unwrap(), Record { at: Timestamp(1_234_567), commands });
+        assert_eq!(proposal.record(FIRST).unwrap(), LogEntry { at: Timestamp(1_234_567), commands });
     }
 
     #[test]
     fn older_layouts_are_read_and_newer_ones_refused() {
         let (at, parts) = (Timestamp(7), [encoded(&commands())]);
-        let newer = Proposal(Blob(record(ACCESS, at, parts.iter()).unwrap()));
+        let newer = EncodedEntry(Blob(record(ACCESS, at, parts.iter()).unwrap()));
         let refused = newer.record(FIRST).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::Unsupported);
         assert!(refused.to_string().contains("start the newer build"), "{refused}");
 
-        let older = Proposal(Blob(record(FIRST, at, parts.iter()).unwrap()));
+        let older = EncodedEntry(Blob(record(FIRST, at, parts.iter()).unwrap()));
         for read in [newer, older] {
-            assert_eq!(read.record(ACCESS).unwrap(), Record { at, commands: commands() });
+            assert_eq!(read.record(ACCESS).unwrap(), LogEntry { at, commands: commands() });
         }
         for unknown in [&b""[..], b"\x00\x01\x02", b"\xff"] {
-            assert!(Proposal(Blob(Bytes::from_static(unknown))).record(ACCESS).is_err());
+            assert!(EncodedEntry(Blob(Bytes::from_static(unknown))).record(ACCESS).is_err());
         }
     }
 

@@ -7,7 +7,7 @@ use ciro_domain::command::Applied;
 use ciro_domain::{Command, NodeId};
 use tokio::time::sleep;
 
-use super::client::Client;
+use super::handle::Handle;
 use super::membership::ALIVE;
 use super::transport::jitter;
 use super::{Error, Status};
@@ -23,14 +23,14 @@ pub enum Raised {
     Behind { next: u32, members: Vec<(NodeId, Option<u32>)> },
 }
 
-impl Client {
+impl Handle {
     /// Raises the cluster's feature level by one, if every member supports the next one.
     ///
     /// A member that is replaced by an older build between the check and the commit stops with an explanation.
     ///
     /// # Errors
     ///
-    /// As [`Client::submit`].
+    /// As [`Handle::submit`].
     pub async fn raise_level(&self, limit: Duration) -> Result<Raised, Error> {
         let deadline = clock::instant() + limit;
         self.wait_linearizable(limit).await?;

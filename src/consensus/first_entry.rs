@@ -66,7 +66,7 @@ fn requires_tokens(command: &Command) -> bool {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::{PeerId, Record, Timestamp};
+    use ciro_domain::{LogEntry, PeerId, Timestamp};
 
     use super::*;
 
@@ -74,7 +74,7 @@ mod tests {
     fn a_joining_node_replays_the_log_up_to_its_admission() {
         let (node, mut state) = (PeerId([1; 32]), State::default());
         assert!(is_before_admission(&state, node));
-        state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1), commands: vec![] });
+        state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands: vec![] });
         assert!(is_before_admission(&state, node), "the entry is from before its admission");
         state.set_raft_members(Position { index: 2, term: 1 }, &[[node].into()], &[(node, String::new())].into());
         assert!(!is_before_admission(&state, node));

@@ -1,6 +1,6 @@
 //! Raft: the only way to change the replicated state.
 //!
-//! Only this module uses openraft. Other modules use [`Client`] to submit commands, read the applied state and find
+//! Only this module uses openraft. Other modules use [`Handle`] to submit commands, read the applied state and find
 //! the leader. Commands that arrive together become one log entry with one time stamp. A follower forwards commands
 //! to the leader, over at most one hop. A reply means that the command is durable on a majority and applied on this
 //! node.
@@ -24,12 +24,12 @@
 //! others (see [`client`]).
 
 mod archive;
-mod client;
 mod codec;
 mod context;
 mod divergence;
 mod feature_level;
 mod first_entry;
+mod handle;
 mod handshake;
 mod heartbeat;
 mod leadership;
@@ -64,14 +64,15 @@ mod types;
 mod wall_clocks;
 
 pub use archive::{ArchiveView, Ends, SegmentFile, Unreadable};
-pub use client::Client;
 pub use feature_level::Raised;
+pub use handle::Handle;
 #[cfg(any(test, feature = "testing"))]
 pub use log_clock::advance;
 pub use membership::change::{Change, Changed};
 pub use membership::formation::Formation;
 pub use membership::{Invited, even_voters};
 pub use recovery::{Findings, Segments, Survivor, found, survey};
+pub use trackers::clocks::RealTime;
 pub use trackers::elections::Candidacy;
 pub use trackers::hand_over::{HandedOver, Reason};
 
@@ -91,6 +92,9 @@ pub enum Error {
     /// No effect; safe to retry.
     #[error("no leader is known")]
     NoLeader,
+    /// No effect: the commands lack their caller, which the cluster requires by now. They are proposed again with it.
+    #[error("the feature level was raised while the commands waited")]
+    LevelRaised,
     /// No effect; safe to retry later.
     #[error("too many commands are in flight")]
     Overloaded,
@@ -322,7 +326,7 @@ pub struct StorageView {
 
 /// The running Raft node: owned by `node`, stopped by it.
 pub struct Raft {
-    client: Client,
+    client: Handle,
     tasks: Tasks,
 }
 
@@ -357,7 +361,7 @@ async fn start_over(
     let tasks = tasks.child();
     let context = startup::open(store, transport, options, &tasks).await?;
     let proposals = proposal_queue::ProposalQueue::open(context.clone(), &tasks);
-    let client = Client { context, proposals };
+    let client = Handle { context, proposals };
     tasks.spawn_until_stopped("formation", membership::formation::run(client.clone()));
     tasks.spawn_until_stopped("join", membership::join::follow(client.clone()));
     tasks.spawn_until_stopped("membership", membership::controller::watch(client.clone()));
@@ -365,7 +369,7 @@ async fn start_over(
 }
 
 impl Raft {
-    pub fn client(&self) -> Client {
+    pub fn client(&self) -> Handle {
         self.client.clone()
     }
 

@@ -29,8 +29,8 @@ use tokio::time::{sleep, timeout};
 
 use self::change::{Change, Changed};
 use super::Error;
-use super::client::Client;
 use super::context::{NodeContext, Route};
+use super::handle::Handle;
 use super::leadership::transfer;
 use super::messages::{ChangeMembers, RemoteError};
 use super::trackers::hand_over::Reason;
@@ -52,12 +52,12 @@ pub struct Invited {
     pub warnings: Vec<String>,
 }
 
-impl Client {
+impl Handle {
     /// Makes an invitation that admits one node within `ttl`.
     ///
     /// # Errors
     ///
-    /// As [`Client::submit`]; the inner error is the reason for which the cluster refused.
+    /// As [`Handle::submit`]; the inner error is the reason for which the cluster refused.
     pub async fn invite(
         &self,
         voter: bool,
@@ -85,7 +85,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::invite`].
+    /// As [`Handle::invite`].
     pub async fn revoke(&self, id: Digest, limit: Duration) -> Result<Result<(), MembershipError>, Error> {
         match self.submit(Command::Member(MembershipCommand::Revoke { id }), limit).await? {
             (_, Ok(_)) => Ok(Ok(())),
@@ -97,7 +97,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error::Unknown`] if the answer was lost, else as [`Client::submit`]; the inner error is the reason for which
+    /// [`Error::Unknown`] if the answer was lost, else as [`Handle::submit`]; the inner error is the reason for which
     /// the leader refused.
     pub async fn change_members(
         &self,
@@ -154,7 +154,7 @@ fn denied(refusal: Rejection) -> Result<MembershipError, Error> {
 
 /// On the leader: checks a change, commits it, and waits until it is complete.
 pub(super) async fn decide(
-    client: &Client,
+    client: &Handle,
     change: &Change,
     force: bool,
     limit: Duration,
@@ -209,7 +209,7 @@ async fn hear_all(context: &NodeContext, change: &Change, deadline: std::time::I
 
 /// Waits until the membership of `node` is as requested.
 async fn wait_until_done(
-    client: &Client,
+    client: &Handle,
     node: NodeId,
     term: u64,
     deadline: std::time::Instant,

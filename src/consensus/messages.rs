@@ -264,7 +264,7 @@ pub(super) enum RemoteError {
 impl From<Error> for RemoteError {
     fn from(error: Error) -> Self {
         match error {
-            Error::NoLeader | Error::Stopping | Error::LostData(_) => Self::NoLeader,
+            Error::NoLeader | Error::LevelRaised | Error::Stopping | Error::LostData(_) => Self::NoLeader,
             Error::Overloaded => Self::Overloaded,
             Error::Unknown(why) => Self::Unknown(why),
             Error::Timeout => Self::Timeout,

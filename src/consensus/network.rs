@@ -38,25 +38,25 @@ pub(super) struct Factory {
 }
 
 impl Factory {
-    fn client(&self, target: NodeId, lane: Lane) -> Client {
+    fn client(&self, target: NodeId, lane: Lane) -> Handle {
         let (link, elections) = (self.link.clone(), self.elections.clone());
-        Client { link, target, lane, append_limit: self.append_limit, elections, acknowledged: None }
+        Handle { link, target, lane, append_limit: self.append_limit, elections, acknowledged: None }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Factory {
-    type Network = Client;
+    type Network = Handle;
 
-    async fn new_client(&mut self, target: NodeId, _node: &String) -> Client {
+    async fn new_client(&mut self, target: NodeId, _node: &String) -> Handle {
         self.client(target, Lane::Append)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, _node: &String) -> Client {
+    async fn new_heartbeat_client(&mut self, target: NodeId, _node: &String) -> Handle {
         self.client(target, Lane::Control)
     }
 }
 
-pub(super) struct Client {
+pub(super) struct Handle {
     link: Link,
     target: NodeId,
     /// The lane for entries and heartbeats.
@@ -67,7 +67,7 @@ pub(super) struct Client {
     acknowledged: Option<u64>,
 }
 
-impl Client {
+impl Handle {
     /// Compares a member's answer with what it acknowledged before: if it has less now, it has lost data.
     fn compare(&mut self, before: u64, through: u64, answer: &AppendEntriesResponse<TypeConfig>) {
         match answer {
@@ -104,7 +104,7 @@ impl Client {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Client {
+impl RaftNetworkV2<TypeConfig> for Handle {
     type SnapshotData = snapshot::File;
 
     async fn append_entries(

@@ -211,12 +211,12 @@ mod tests {
     use crate::proposal::SENT;
 
     /// Records how many permits were free when it was woken.
-    struct Client {
+    struct Handle {
         permits: Arc<Semaphore>,
         found: AtomicUsize,
     }
 
-    impl Wake for Client {
+    impl Wake for Handle {
         fn wake(self: Arc<Self>) {
             self.found.store(self.permits.available_permits(), Ordering::SeqCst);
         }
@@ -266,7 +266,7 @@ mod tests {
         let permits = Arc::new(Semaphore::new(2));
         let (proposal, answer) = proposal(&permits, true);
 
-        let client = Arc::new(Client { permits, found: AtomicUsize::new(0) });
+        let client = Arc::new(Handle { permits, found: AtomicUsize::new(0) });
         let mut answer = pin!(answer);
         assert!(answer.as_mut().poll(&mut Context::from_waker(&Waker::from(client.clone()))).is_pending());
         proposal.answer(Err(Error::Stopping));

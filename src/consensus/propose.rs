@@ -15,7 +15,7 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 use tokio::time::{sleep, timeout};
 
-use super::codec::{Blob, Encoded, Proposal, record};
+use super::codec::{Blob, Encoded, EncodedEntry, record};
 use super::context::{NodeContext, Route};
 use super::messages::{RemoteError, Submit, SubmitWithCallers, Submitted};
 use super::proposal::PendingProposal;
@@ -50,7 +50,9 @@ pub(super) async fn deliver(context: &NodeContext, batch: Vec<PendingProposal>) 
         let (route, level) = (context.route(), context.applied.read(State::level));
         let mut sent = Vec::new();
         for proposal in std::mem::take(&mut waiting) {
-            if !proposal.scope.allows(route) || proposal.is_outdated(level) {
+            if proposal.is_outdated(level) {
+                proposal.answer(Err(Error::LevelRaised));
+            } else if !proposal.scope.allows(route) {
                 proposal.answer(Err(Error::NoLeader));
             } else if route == Route::Nowhere || proposal.claim() {
                 sent.push(proposal);
@@ -114,7 +116,7 @@ async fn propose(context: &NodeContext, term: u64, proposals: &[PendingProposal]
         Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, context.log_now(), commands)?))
     });
     let (added, data) = match encoded {
-        Ok((added, bytes)) => (added, Proposal(Blob(bytes))),
+        Ok((added, bytes)) => (added, EncodedEntry(Blob(bytes))),
         Err(error) => return Outcome::Refused(Error::Setup(format!("encode a record: {error}"))),
     };
     let begun = clock::instant();

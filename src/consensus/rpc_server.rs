@@ -14,9 +14,9 @@ use ciro_mesh::Lane;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use super::archive::fetch;
-use super::client::{Client, is_submit};
 use super::codec::Blob;
 use super::context::NodeContext;
+use super::handle::{Handle, is_submit};
 use super::messages::{
     Append, Ballot, ChangeMembers, ClockRequest, ForwardedJoinRequest, Frame, HandOver, Hello, LeaseIndex,
     MemberHealthRequest, PreBallot, ReadIndex, RemoteError, SegmentRead, SnapshotBegin, SnapshotChunk, SnapshotEnd,
@@ -36,7 +36,7 @@ use super::{
 /// Upper bound for the processing time of another member's request.
 const LIMIT_MAX: Duration = Duration::from_secs(60);
 
-pub(super) async fn serve(client: &Client, peer: NodeId, lane: Lane, body: Bytes) -> Result<Bytes, Error> {
+pub(super) async fn serve(client: &Handle, peer: NodeId, lane: Lane, body: Bytes) -> Result<Bytes, Error> {
     let context = &client.context;
     if lane == Lane::Join {
         return join_request::serve(client, peer, &body).await;
@@ -134,7 +134,7 @@ async fn snapshot(context: &NodeContext, peer: NodeId, kind: u8, body: &[u8]) ->
     }
 }
 
-async fn forwarded(client: &Client, peer: NodeId, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
+async fn forwarded(client: &Handle, peer: NodeId, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
     match kind {
         Submit::KIND => {
             let request: Submit = read_request(body)?;
@@ -199,7 +199,7 @@ fn note(peer: NodeId, request_ids: &[String], what: &str) {
     }
 }
 
-async fn submit(client: &Client, request: Submit, has_callers: bool) -> Result<Submitted, RemoteError> {
+async fn submit(client: &Handle, request: Submit, has_callers: bool) -> Result<Submitted, RemoteError> {
     if !client.proposals.admits(Scope::Here) {
         return Err(RemoteError::NoLeader);
     }

@@ -6,12 +6,12 @@ use ciro_domain::NodeId;
 use ciro_domain::command::Reply;
 use openraft::alias;
 
-use super::codec::Proposal;
+use super::codec::EncodedEntry;
 
 openraft::declare_raft_types!(
     /// A node's data in the membership is its multiaddr.
     pub(super) TypeConfig:
-        D = Proposal,
+        D = EncodedEntry,
         R = Vec<Reply>,
         NodeId = NodeId,
         Node = String,

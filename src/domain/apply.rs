@@ -33,7 +33,7 @@ use serde::Serialize;
 
 use super::access::TokenId;
 use super::byte_serde::encode;
-use super::command::{Applied, Command, Record, Rejection, Reply};
+use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::feature_level::ACCESS;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
@@ -58,7 +58,7 @@ impl State {
     /// Applies one log entry and returns one reply per command, in order.
     ///
     /// The caller must apply each entry exactly once, in log order.
-    pub fn apply(&mut self, position: Position, record: &Record) -> Vec<Reply> {
+    pub fn apply(&mut self, position: Position, record: &LogEntry) -> Vec<Reply> {
         self.now = self.now.max(record.at);
         let jobs = &self.jobs;
         self.index.promote(self.now, &mut self.shares, |id| jobs.get(&id));

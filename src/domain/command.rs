@@ -1,6 +1,6 @@
 //! Commands to the state, and their replies.
 //!
-//! A [`Record`] is one log entry: commands that arrived together, with one timestamp from the leader. Each command
+//! A [`LogEntry`] is one log entry: commands that arrived together, with one timestamp from the leader. Each command
 //! gets one [`Reply`]. A rejection is replicated and returned like a success, but changes nothing.
 
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use super::worker::{Capabilities, Liveness, Location};
 
 /// One log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct LogEntry {
     pub at: Timestamp,
     pub commands: Vec<Command>,
 }

@@ -4,7 +4,7 @@
 
 use super::access::{AccessCommand, Accounts, NewToken, Right, Rights, TokenId};
 use super::apply::Position;
-use super::command::{Command, Record, Submit};
+use super::command::{Command, LogEntry, Submit};
 use super::ids::{Digest, JobId, PeerId, WorkerId};
 use super::job::{Input, JobSpec, Source};
 use super::score::Policy;
@@ -74,7 +74,7 @@ pub fn state(worker: WorkerId, places: u32, jobs: impl IntoIterator<Item = JobId
     commands.extend(jobs.into_iter().map(submit));
     commands.extend(after);
     let mut state = State::default();
-    let replies = state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1), commands });
+    let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     state
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::apply::retention::SEALED_MAX;
 use crate::chain::TRACKED_MAX;
-use crate::command::{Applied, Command, Record, Reply};
+use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::cow_map::Map;
 use crate::fair_queueing::ClientShares;
 use crate::ids::{JobId, WorkerId};
@@ -207,7 +207,7 @@ fn check_sealed(was: &State, is: &State) {
 }
 
 /// Checks the invariants between a state and its successor.
-pub fn check_step(was: &State, is: &State, record: &Record, replies: &[Reply]) {
+pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply]) {
     assert_eq!(record.commands.len(), replies.len());
     check_ledger(is);
     assert!(is.now() >= was.now() && is.now() >= record.at, "the clock went back");
@@ -260,7 +260,7 @@ pub fn check_step(was: &State, is: &State, record: &Record, replies: &[Reply]) {
 
 /// Jobs whose end a sink has not reported yet are still in memory, unless the journal overran. For a newly
 /// registered sink, jobs may have left before.
-fn check_untold(was: &State, is: &State, record: &Record) {
+fn check_untold(was: &State, is: &State, record: &LogEntry) {
     let kept =
         was.journal().cursors().filter(|(sink, _)| !record.commands.contains(&Command::ForgetSink { sink: *sink }));
     let Some(slowest) = kept.filter_map(|(sink, _)| is.journal().cursor(sink)).min() else { return };

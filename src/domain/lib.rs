@@ -2,7 +2,7 @@
 //!
 //! Everything here is pure: the same commands in the same order give the same state, byte for byte, on
 //! every node. No clock, no randomness, no I/O, no hash maps, no knowledge of the leader. Input from
-//! outside, such as the time, arrives in the [`command::Record`].
+//! outside, such as the time, arrives in the [`command::LogEntry`].
 
 pub mod access;
 pub mod apply;
@@ -50,7 +50,7 @@ pub mod validate;
 pub mod worker;
 pub mod worker_health;
 
-pub use command::{Applied, Command, Record, Rejection};
+pub use command::{Applied, Command, LogEntry, Rejection};
 pub use ids::{Digest, JobId, NodeId, PeerId, Price, WorkerId};
 pub use job::{Job, JobSpec, JobState};
 pub use state::State;

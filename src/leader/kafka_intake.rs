@@ -45,7 +45,7 @@ use ciro_base::clock::{self, Backoff};
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::alarms::{Alarm, AlarmKind};
 use ciro_chain as chain;
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::access::KafkaRights;
 use ciro_kafka as kafka;
 use ciro_submission::SubmissionLimits;
@@ -66,7 +66,7 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// The inputs of this duty.
 pub(super) struct Duty {
-    client: Client,
+    client: consensus::Handle,
     term: u64,
     handle: kafka::Handle,
     tasks: Tasks,

@@ -53,7 +53,7 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_chain as chain;
-use ciro_consensus::{self as consensus, Client, Committed};
+use ciro_consensus::{self as consensus, Committed};
 use ciro_database as database;
 use ciro_domain::command::Reply;
 use ciro_domain::reputation::Rules;
@@ -109,7 +109,7 @@ pub struct BidMessage {
 /// Handles and options that all duties share.
 #[derive(Clone)]
 pub struct Context {
-    pub client: Client,
+    pub client: consensus::Handle,
     pub mesh: mesh::Handle,
     pub heartbeats: Heartbeats,
     pub options: Options,

@@ -38,7 +38,7 @@ fn correction(configured: &Rules, state: &State) -> Option<Command> {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::{Record, Timestamp};
+    use ciro_domain::{LogEntry, Timestamp};
 
     use super::*;
 
@@ -48,7 +48,7 @@ mod tests {
         assert_eq!(correction(&Rules::default(), &state), None);
         let configured = Rules { completed: 40, ..Rules::default() };
         let said = correction(&configured, &state).unwrap();
-        let record = Record { at: Timestamp(1), commands: vec![said] };
+        let record = LogEntry { at: Timestamp(1), commands: vec![said] };
         state.apply(Position { index: 1, term: 1 }, &record).remove(0).unwrap();
         assert_eq!((state.rules(), correction(&configured, &state)), (&configured, None));
     }

@@ -132,13 +132,13 @@ mod tests {
     use ciro_domain::apply::Position;
     use ciro_domain::command::Submit;
     use ciro_domain::job::Source;
-    use ciro_domain::{Digest, JobId, Record, fixtures};
+    use ciro_domain::{Digest, JobId, LogEntry, fixtures};
 
     use super::*;
 
     fn apply(state: &mut State, at: Timestamp, commands: Vec<Command>) {
         let position = Position { index: state.applied() + 1, term: 1 };
-        let replies = state.apply(position, &Record { at, commands });
+        let replies = state.apply(position, &LogEntry { at, commands });
         assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     }
 

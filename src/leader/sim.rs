@@ -10,7 +10,7 @@
 //! `leader` duties (leases, offline workers, stop orders, dispatch, publishing); `soft_state::Heartbeats`; the worker's
 //! bidder, signatures and running attempts.
 //!
-//! Modelled: the log ([`log`], with the contract of `consensus::Client`), the order of steps within the other duties
+//! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
 //! ([`duties`]), the mesh, execution and outbox of workers ([`workers`]), Kafka ([`broker`]) and its consumer, the
 //! chain and its contract ([`contract`]).
 //!

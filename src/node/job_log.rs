@@ -6,20 +6,20 @@
 
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry;
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::journal::{Entry, Event};
 use tracing::{Level, debug};
 
 /// Events that are read from the journal at a time.
 const AT_ONCE: usize = 256;
 
-pub(super) fn start(client: Client, tasks: &Tasks) {
+pub(super) fn start(client: consensus::Handle, tasks: &Tasks) {
     if tracing::enabled!(target: telemetry::JOBS, Level::DEBUG) {
         tasks.spawn_until_stopped("job_log", follow(client));
     }
 }
 
-async fn follow(client: Client) {
+async fn follow(client: consensus::Handle) {
     let mut applied = client.applied();
     let mut told = client.read(|state| state.journal().last_seq());
     loop {

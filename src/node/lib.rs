@@ -245,7 +245,7 @@ fn record_metrics(config: &Config, context: api::Context, tasks: &Tasks) {
 }
 
 /// Starts the backup service, which also makes the scheduled backups.
-fn start_backups(config: &Config, client: consensus::Client, tasks: &Tasks) -> backup::BackupService {
+fn start_backups(config: &Config, client: consensus::Handle, tasks: &Tasks) -> backup::BackupService {
     let service = backup::BackupService::new(config.backup_options());
     let scheduled = backup::schedule::run(service.clone(), client, config.network.name.clone(), tasks.clone());
     tasks.spawn_until_stopped("backup", scheduled);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ciro_api as api;
 use ciro_base::{clock, telemetry};
-use ciro_consensus::{Client, Status};
+use ciro_consensus::{self as consensus, Status};
 use ciro_domain::NodeId;
 use serde::Serialize;
 use tracing::{info, warn};
@@ -38,7 +38,7 @@ impl NodeFile {
 }
 
 /// Waits until the node is ready, then writes the file. Deletes an old one first.
-pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: Client, node: api::NodeInfo) {
+pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: consensus::Handle, node: api::NodeInfo) {
     withdraw(&dir);
     let begun = clock::instant();
     until(&client, |status| status.ready || (status.leader.is_none() && begun.elapsed() > LEADER_WAIT)).await;
@@ -57,7 +57,7 @@ pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: Client, node:
     }
 }
 
-async fn until(client: &Client, holds: impl Fn(Status) -> bool) {
+async fn until(client: &consensus::Handle, holds: impl Fn(Status) -> bool) {
     while !holds(client.status()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_consensus::{self as consensus, Client, Leadership};
+use ciro_consensus::{self as consensus, Leadership};
 use ciro_domain::access::{Access, AccessCommand, AccessError, WorkerInvitation};
 use ciro_domain::command::{Applied, Rejection, Reply};
 use ciro_domain::feature_level::ACCESS;
@@ -35,7 +35,7 @@ fn answer(reply: &Reply) -> proto::WorkerReply {
 }
 
 /// The refusal for a worker that is not admitted.
-pub(super) fn refuse_outsider(client: &Client, worker: WorkerId) -> Option<proto::WorkerReply> {
+pub(super) fn refuse_outsider(client: &consensus::Handle, worker: WorkerId) -> Option<proto::WorkerReply> {
     if client.read(|state| state.access().admits(worker)) {
         return None;
     }
@@ -51,7 +51,7 @@ pub(super) fn parse_invitation(secret: &[u8]) -> Option<WorkerInvitation> {
 /// Admits a worker that shows an invitation. `blame` is called for an invitation that is not valid: each of them is a
 /// log entry, so nobody may try many.
 pub(super) async fn redeem(
-    client: &Client,
+    client: &consensus::Handle,
     worker: WorkerId,
     invitation: WorkerInvitation,
     blame: impl Fn(&'static str),
@@ -76,7 +76,7 @@ pub(super) async fn redeem(
 /// Tells the mesh which workers are admitted, whenever that changes. On the leader, also removes workers that are no
 /// longer admitted, so that others get their jobs: the node on which an operator dismissed a worker does that too, but
 /// it may have failed in between.
-pub async fn follow(client: Client, mesh: Handle) {
+pub async fn follow(client: consensus::Handle, mesh: Handle) {
     let mut applied = client.applied();
     let mut list: Option<BTreeSet<WorkerId>> = None;
     let mut cleaned = None;
@@ -112,7 +112,7 @@ fn is_current(list: Option<&BTreeSet<WorkerId>>, access: &Access) -> bool {
 }
 
 /// Removes registered workers that are not admitted, if this node leads. False if that must be repeated.
-async fn remove_outsiders(client: &Client, leadership: Leadership) -> bool {
+async fn remove_outsiders(client: &consensus::Handle, leadership: Leadership) -> bool {
     let Leadership::Leading { term } = leadership else { return true };
     let commands = client.read(removals);
     commands.is_empty() || client.submit_as_leader(term, commands, COMMIT_LIMIT).await.is_ok()
@@ -130,7 +130,7 @@ fn removals(state: &State) -> Vec<Command> {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::command::Record;
+    use ciro_domain::command::LogEntry;
     use ciro_domain::{JobId, PeerId, Price, fixtures};
 
     use super::*;
@@ -141,7 +141,7 @@ mod tests {
 
     fn apply(state: &mut State, commands: Vec<Command>) {
         let position = Position { index: state.applied() + 1, term: 1 };
-        let replies = state.apply(position, &Record { at: state.now().after_ms(1_000), commands });
+        let replies = state.apply(position, &LogEntry { at: state.now().after_ms(1_000), commands });
         assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     }
 

@@ -21,7 +21,7 @@ pub use admission::follow as follow_admission;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
-use ciro_consensus::{self as consensus, Client};
+use ciro_consensus as consensus;
 use ciro_domain::command::{Applied, Complete, Fail, Rejection, Reply};
 use ciro_domain::worker::Liveness;
 use ciro_domain::{Command, Digest, State, WorkerId, validate};
@@ -48,7 +48,7 @@ const MALFORMED: &str = "malformed request";
 ///
 /// Describes a malformed request, which also counts as an offence.
 pub async fn serve(
-    client: &Client,
+    client: &consensus::Handle,
     worker: WorkerId,
     body: Bytes,
     blame: impl Fn(&'static str),
@@ -90,7 +90,7 @@ fn parse_register(worker: WorkerId, from: proto::Register) -> Result<Command, St
     Ok(register)
 }
 
-async fn take_register(client: &Client, register: Command) -> proto::WorkerReply {
+async fn take_register(client: &consensus::Handle, register: Command) -> proto::WorkerReply {
     if client.read(|state| is_known(state, &register)) {
         return proto::WorkerReply { items: vec![item(&Ok(Applied::Unchanged))], error: String::new() };
     }
@@ -107,7 +107,7 @@ async fn take_register(client: &Client, register: Command) -> proto::WorkerReply
     reply
 }
 
-async fn take_leave(client: &Client, worker: WorkerId) -> proto::WorkerReply {
+async fn take_leave(client: &consensus::Handle, worker: WorkerId) -> proto::WorkerReply {
     let mut reply = submit(client, client.read(|state| state.removal_commands(worker)), COMMIT_LIMIT).await;
     // Only the last reply concerns the worker itself; the others are about jobs that it gave back.
     reply.items.drain(..reply.items.len().saturating_sub(1));
@@ -145,7 +145,7 @@ fn parse_finished(worker: WorkerId, from: proto::Finished) -> Option<Vec<Command
 
 /// Answers the reports that this node's state can decide, and commits the others.
 async fn take_reports(
-    client: &Client,
+    client: &consensus::Handle,
     worker: WorkerId,
     reports: Vec<Command>,
     blame: impl Fn(&'static str),
@@ -218,7 +218,7 @@ fn parse_report(worker: WorkerId, report: proto::Report) -> Option<Command> {
 }
 
 /// Commits commands, and returns one item per command, in order. A refusal by the log is final.
-async fn submit(client: &Client, commands: Vec<Command>, limit: Duration) -> proto::WorkerReply {
+async fn submit(client: &consensus::Handle, commands: Vec<Command>, limit: Duration) -> proto::WorkerReply {
     if commands.is_empty() {
         return proto::WorkerReply::default();
     }
@@ -249,7 +249,7 @@ fn item(reply: &Reply) -> proto::ItemReply {
 mod tests {
     use ciro_base::wire::proto::job::v1 as proto_job;
     use ciro_domain::apply::Position;
-    use ciro_domain::command::Record;
+    use ciro_domain::command::LogEntry;
     use ciro_domain::{JobId, PeerId, Timestamp};
     use ciro_mesh::Identity;
 
@@ -289,7 +289,7 @@ mod tests {
         assert!(!is_known(&state, &register(1)));
 
         let mut log = |index, command| {
-            let record = Record { at: Timestamp(1), commands: vec![command] };
+            let record = LogEntry { at: Timestamp(1), commands: vec![command] };
             assert!(state.apply(Position { index, term: 1 }, &record)[0].is_ok());
             state.clone()
         };

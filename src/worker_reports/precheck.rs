@@ -98,7 +98,7 @@ fn holder(job: &Job, attempt: u32) -> Option<WorkerId> {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::command::{Record, Submit};
+    use ciro_domain::command::{LogEntry, Submit};
     use ciro_domain::job::Source;
     use ciro_domain::worker::{Capabilities, Liveness};
     use ciro_domain::{Digest, JobState, PeerId, Price, Timestamp, fixtures};
@@ -141,7 +141,7 @@ mod tests {
         fn answer(&mut self, command: Command) -> Reply {
             let position = Position { index: self.0.applied() + 1, term: 1 };
             // Later than any pause between attempts.
-            let record = Record { at: Timestamp(position.index * 1_000_000), commands: vec![command] };
+            let record = LogEntry { at: Timestamp(position.index * 1_000_000), commands: vec![command] };
             self.0.apply(position, &record).remove(0)
         }
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::Digest;
 use ciro_domain::access::{Caller, ClientId, Identity, Token, TokenId};
 use parking_lot::Mutex;
@@ -76,7 +76,7 @@ impl Connection {
     /// Completes when the caller of the current request may not have the answer any more. So waits, event streams and
     /// downloads end with the token that they were opened with, and streams of all jobs end when the caller may see
     /// only its own.
-    pub async fn access_ended(&self, client: &Client, options: &Options) {
+    pub async fn access_ended(&self, client: &consensus::Handle, options: &Options) {
         loop {
             tokio::time::sleep(CHECK_EVERY).await;
             let current = *self.current.lock();

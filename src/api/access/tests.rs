@@ -4,7 +4,7 @@ use ciro_domain::access::{AccessCommand, AccessError, Caller, ClientId, Identity
 use ciro_domain::apply::Position;
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::job::Source;
-use ciro_domain::{Command, PeerId, Record, State, Timestamp, fixtures};
+use ciro_domain::{Command, LogEntry, PeerId, State, Timestamp, fixtures};
 
 use super::need::{Need, Scope, decide};
 use super::{Authorized, Connection};
@@ -24,7 +24,7 @@ fn state(required: bool) -> State {
     let by = |act| Command::ByClient { caller, command: Box::new(Command::Access(act)) };
     let commands = std::iter::once(Command::RaiseLevel { to: ACCESS }).chain(acts.into_iter().map(by)).collect();
     let mut state = State::default();
-    let replies = state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1), commands });
+    let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     state
 }

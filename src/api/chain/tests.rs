@@ -12,7 +12,7 @@ use ciro_domain::command::{Reply, Submit};
 use ciro_domain::job::Source;
 use ciro_domain::sink_backlog::{Backlog, Limit};
 use ciro_domain::worker::Capabilities;
-use ciro_domain::{Command, Digest, JobId, PeerId, Price, Record, State, Timestamp};
+use ciro_domain::{Command, Digest, JobId, LogEntry, PeerId, Price, State, Timestamp};
 use ciro_submission::Submission;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ fn target() -> SettlementTarget {
 pub(crate) fn apply(state: &mut State, command: Command) -> Reply {
     let position = Position { index: state.applied() + 1, term: 1 };
     let at = Timestamp(1_764_000_000_000 + position.index * 1_000);
-    state.apply(position, &Record { at, commands: vec![command] }).remove(0)
+    state.apply(position, &LogEntry { at, commands: vec![command] }).remove(0)
 }
 
 pub(crate) fn act(state: &mut State, act: ChainCommand) {

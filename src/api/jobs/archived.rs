@@ -5,7 +5,7 @@
 //! them are read for one page. With a filter that accepts few jobs, pages are therefore short, and the cursor says
 //! where to continue.
 
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::{JobId, JobState, State};
 
 use super::body::JobBody;
@@ -21,7 +21,7 @@ const READ_BATCH: usize = 1_024;
 
 /// Archived jobs in the order of their ids, limited to those whose state the filter accepts.
 struct Cold<'a> {
-    client: &'a Client,
+    client: &'a consensus::Handle,
     filter: &'a Filter,
     cursor: Option<JobId>,
     slice: std::vec::IntoIter<(JobId, JobState)>,
@@ -51,7 +51,7 @@ impl Cold<'_> {
 pub(super) fn fill(
     page: &mut Page<JobBody, 16>,
     view: &State,
-    client: &Client,
+    client: &consensus::Handle,
     filter: &Filter,
     start: Option<JobId>,
 ) -> Result<(), Problem> {
@@ -89,7 +89,7 @@ pub(super) fn fill(
 fn push_cold(
     page: &mut Page<JobBody, 16>,
     view: &State,
-    client: &Client,
+    client: &consensus::Handle,
     filter: &Filter,
     id: JobId,
 ) -> Result<(), Problem> {

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ciro_consensus::{Client, Ends};
+use ciro_consensus::{self as consensus, Ends};
 use ciro_database::{Connection, JobQuery};
 use ciro_domain::archive::Archived;
 use ciro_domain::ends::{EndKey, Order};
@@ -27,7 +27,7 @@ const READS_MAX: usize = 2_000;
 
 /// A page that is being filled.
 struct Listing {
-    client: Client,
+    client: consensus::Handle,
     view: Arc<State>,
     filter: Filter,
     page: Page<JobBody, CURSOR_BYTES>,

@@ -34,7 +34,7 @@ pub async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     api.run_blocking(move || respond::json(&page(&view, &client, &request)?)).await?
 }
 
-fn page(view: &State, client: &consensus::Client, request: &Request) -> Result<JobList, Problem> {
+fn page(view: &State, client: &consensus::Handle, request: &Request) -> Result<JobList, Problem> {
     let filter = Filter::of(request);
     let mut page = Page::of(request);
     if request.text("order") == Some("newest") {
@@ -179,7 +179,7 @@ pub async fn newest_source_of(api: &Api, id: JobId) -> Result<Option<Source>, Pr
 }
 
 /// The state that contains the job: `view`, or `view` with the job from the archive. Blocking.
-pub fn with_job(view: &Arc<State>, client: &consensus::Client, id: JobId) -> Result<Arc<State>, Problem> {
+pub fn with_job(view: &Arc<State>, client: &consensus::Handle, id: JobId) -> Result<Arc<State>, Problem> {
     if view.job(id).is_some() {
         return Ok(Arc::clone(view));
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ciro_base::{clock, telemetry};
-use ciro_consensus::Client;
+use ciro_consensus::{self as consensus, RealTime};
 use ciro_domain::access::{ClientId, Identity, Right};
 use ciro_domain::command::{Rejection, Reply, Submit};
 use ciro_domain::job::Source;
@@ -31,17 +31,18 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
         parsed(&api, request.body, move |body| Ok(Submission::from_json(body)?.check(submission_limits)?)).await?;
     let id = key.as_deref().map_or_else(fresh_id, |key| id_of_key(&api, source, "api", key));
     let conditions = Conditions::of(&api, &request.caller);
-    let log_lead_ms = conditions.log_lead_ms;
+    let clock_skew_ms = conditions.clock_skew_ms;
     if let Err(refused) = conditions.check(&checked) {
         accept_retry_or(&api, key.is_some(), id, refused.into()).await?;
     }
-    let command = command(id, checked, source, log_lead_ms);
+    let command = command(id, checked, source, clock_skew_ms);
     let (_, reply) = api.client().submit(command, api.limits().write_deadline).await?;
     let created = created(reply)?;
     log_submission(id);
     trace.iter().for_each(|trace| trace.link([id]));
     let body = read_job(&api, id, JobBody::of).await?;
-    Ok(api.separate_cluster.add_to(&api.context, respond::placed(created, &format!("/jobs/{id}"), &body)?))
+    let answer = respond::created_or_ok(created, &format!("/jobs/{id}"), &body)?;
+    Ok(api.cluster_warning.add_to(&api.context, answer))
 }
 
 /// The trace of a client's request.
@@ -75,7 +76,7 @@ fn id_of_key(api: &Api, source: Source, scope: &str, key: &str) -> JobId {
 struct Conditions {
     now: Timestamp,
     /// How far the log's clock is ahead of `now`, in milliseconds.
-    log_lead_ms: u64,
+    clock_skew_ms: u64,
     /// The contract's minimum payment for a job, if this node knows it.
     min_payment: Option<u128>,
     /// `None`: the job may spend any money.
@@ -85,8 +86,8 @@ struct Conditions {
 impl Conditions {
     fn of(api: &Api, caller: &Authorized) -> Self {
         let min_payment = api.context.chain.as_ref().and_then(ciro_chain::Handle::min_payment);
-        let (now, log_lead_ms) = api.client().real_time();
-        Self { now, log_lead_ms, min_payment, payer: Payer::of(api, caller) }
+        let RealTime { now, clock_skew_ms } = api.client().real_time();
+        Self { now, clock_skew_ms, min_payment, payer: Payer::of(api, caller) }
     }
 
     fn check(&self, checked: &ValidSubmission) -> Result<(), FieldError> {
@@ -142,7 +143,7 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let answer = api
         .run_blocking(move || respond::json(&batch_body(job, applied, &request.id, &ids, refused, replies)))
         .await??;
-    Ok(api.separate_cluster.add_to(&api.context, answer))
+    Ok(api.cluster_warning.add_to(&api.context, answer))
 }
 
 /// The decisions on a batch: the id of each item, the reason if it is refused, and the commands for the others.
@@ -165,7 +166,7 @@ fn decide(
         let id = id(index);
         let decided_on = item.and_then(|checked| match conditions.check(&checked) {
             Err(refused) if !keyed || !remembers(id) => Err(refused.into()),
-            _ => Ok(command(id, checked, source, conditions.log_lead_ms)),
+            _ => Ok(command(id, checked, source, conditions.clock_skew_ms)),
         });
         decided.ids.push(id);
         decided.refused.push(match decided_on {
@@ -334,11 +335,11 @@ async fn parsed<T: Send + 'static>(
     api.run_blocking(move || parse(&body)).await?
 }
 
-fn command(id: JobId, checked: ValidSubmission, source: Source, log_lead_ms: u64) -> Command {
+fn command(id: JobId, checked: ValidSubmission, source: Source, clock_skew_ms: u64) -> Command {
     // Of the client's own deadline, so that a repeated submission has the same one.
     let fingerprint = checked.fingerprint();
     let ValidSubmission { mut spec, payload, .. } = checked;
-    spec.postpone_deadline(log_lead_ms);
+    spec.postpone_deadline(clock_skew_ms);
     Command::Submit(Box::new(Submit { id, spec, payload, fingerprint, source }))
 }
 
@@ -364,7 +365,7 @@ fn created(reply: Reply) -> Result<bool, Problem> {
 
 /// Blocking, because the job may be in the archive. The state is read once per job instead of through one view for all,
 /// because `apply` must copy what it changes while a view exists.
-fn job_body(client: &Client, id: JobId) -> Result<JobBody, Problem> {
+fn job_body(client: &consensus::Handle, id: JobId) -> Result<JobBody, Problem> {
     let body = |state: &State| state.job(id).map(|job| JobBody::of(state, job));
     if let Some(body) = client.read(body) {
         return Ok(body);
@@ -416,10 +417,10 @@ mod tests {
 
     #[test]
     fn deadlines_follow_a_log_that_is_ahead_and_repeated_submissions_stay_the_same() {
-        let submitted = |log_lead_ms| {
+        let submitted = |clock_skew_ms| {
             let text = r#"{"type":"sha256","payload":"aGk=","deadline":"2030-01-01T00:00:00Z"}"#;
             let checked = decode::json::<Submission>(text.as_bytes()).unwrap().check(16).unwrap();
-            match command(JobId([1; 16]), checked, Source::Api, log_lead_ms) {
+            match command(JobId([1; 16]), checked, Source::Api, clock_skew_ms) {
                 Command::Submit(submit) => (submit.spec.deadline.unwrap(), submit.fingerprint),
                 other => panic!("no submission: {other:?}"),
             }

@@ -7,7 +7,7 @@ use ciro_domain::apply::Position;
 use ciro_domain::journal::Sink;
 use ciro_domain::kafka::{DeadLetter, Header, Ingest, IntakeItem, Item, Partition};
 use ciro_domain::sink_backlog::{Backlog, Limit};
-use ciro_domain::{Command, Record, State, Timestamp};
+use ciro_domain::{Command, LogEntry, State, Timestamp};
 use ciro_kafka::{Start, Topics};
 use serde_json::{Value, json};
 use utoipa::PartialSchema as _;
@@ -42,7 +42,7 @@ fn letter(offset: u64) -> DeadLetter {
 
 fn apply(state: &mut State, commands: Vec<Command>) {
     let position = Position { index: state.applied() + 1, term: 1 };
-    let replies = state.apply(position, &Record { at: Timestamp(1_764_000_001_000), commands });
+    let replies = state.apply(position, &LogEntry { at: Timestamp(1_764_000_001_000), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
 }
 

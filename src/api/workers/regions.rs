@@ -76,7 +76,7 @@ pub fn sort_key(worker: &Worker, by_region: bool) -> [u8; SORT_KEY_BYTES] {
 mod tests {
     use ciro_domain::apply::Position;
     use ciro_domain::worker::{Capabilities, Liveness, Location};
-    use ciro_domain::{Command, PeerId, Record, Timestamp};
+    use ciro_domain::{Command, LogEntry, PeerId, Timestamp};
 
     use super::*;
 
@@ -90,7 +90,7 @@ mod tests {
         let mut commands: Vec<Command> = (1..).zip(regions).map(register).collect();
         commands.push(Command::SetVerdict { worker: PeerId([1; 32]), verdict: Liveness::Offline });
         let mut state = State::default();
-        let replies = state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1), commands });
+        let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
         assert!(replies.iter().all(Result::is_ok));
         state
     }

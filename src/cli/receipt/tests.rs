@@ -12,7 +12,7 @@ use ciro_base::wire;
 use ciro_domain::apply::Position;
 use ciro_domain::auction::{self, Bid, Bidder, PackedEvidence, Win};
 use ciro_domain::bid_proof::{Head, Leaf, Proof, Tree};
-use ciro_domain::command::{Complete, Record, Submit};
+use ciro_domain::command::{Complete, LogEntry, Submit};
 use ciro_domain::job::{Input, JobSpec, Source};
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, Job, JobId, Price, State, Timestamp, fixtures};
@@ -45,7 +45,7 @@ fn done(redundancy: u8) -> State {
 
 fn apply(state: &mut State, commands: Vec<Command>) {
     let index = state.applied() + 1;
-    let replies = state.apply(Position { index, term: 1 }, &Record { at: Timestamp(index * 1_000), commands });
+    let replies = state.apply(Position { index, term: 1 }, &LogEntry { at: Timestamp(index * 1_000), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
 }
 

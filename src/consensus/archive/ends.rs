@@ -62,7 +62,7 @@ impl Found<'_> {
 }
 
 impl Archive {
-    /// See [`crate::Client::ended`].
+    /// See [`crate::Handle::ended`].
     pub fn ended(&self, view: &State, wanted: &Ends) -> Result<Vec<Archived>, Unreadable> {
         let Ends { range, order, .. } = wanted;
         let bounds = |segment: &Segment| (EndKey::first_at(segment.first), EndKey::first_at(segment.last.after_ms(1)));

@@ -9,7 +9,7 @@ use ciro_base::tasks::Tasks;
 use ciro_domain::apply::Position;
 use ciro_domain::archive::Retain;
 use ciro_domain::ends::{EndKey, Order};
-use ciro_domain::{Command, JobState, Record, State, Timestamp};
+use ciro_domain::{Command, JobState, LogEntry, State, Timestamp};
 use nix::errno::Errno;
 
 use crate::archive::files::Error;
@@ -22,7 +22,7 @@ fn open(dir: &Path) -> Archive {
 
 fn apply(archive: &Archive, state: &mut State, commands: Vec<Command>) {
     let index = state.applied() + 1;
-    let replies = state.apply(Position { index, term: 1 }, &Record { at: Timestamp(index), commands });
+    let replies = state.apply(Position { index, term: 1 }, &LogEntry { at: Timestamp(index), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     archive.queue_segments(state);
 }
@@ -85,7 +85,7 @@ fn ends_are_read_in_order_although_segments_overlap() {
     for turn in 0..30 {
         let (at, n) = (Timestamp(10 + turn / 7), turn * 11 % 31);
         let commands = vec![submission(n), Command::Cancel { job: job(n), reason: String::new() }];
-        state.apply(Position { index: state.applied() + 1, term: 1 }, &Record { at, commands });
+        state.apply(Position { index: state.applied() + 1, term: 1 }, &LogEntry { at, commands });
         archive.queue_segments(&mut state);
         all.push(EndKey { at, id: job(n) });
         if turn == 20 {

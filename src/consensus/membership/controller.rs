@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::ALIVE;
 use crate::Leadership;
-use crate::client::Client;
 use crate::context::NodeContext;
+use crate::handle::Handle;
 use crate::leadership::transfer;
 use crate::trackers::followers::is_late;
 use crate::trackers::hand_over::Reason;
@@ -34,7 +34,7 @@ const MOVE_LIMIT: Duration = Duration::from_secs(5);
 pub(crate) const CLOSE: u64 = 500;
 
 /// Runs until Raft ends.
-pub(crate) async fn watch(client: Client) {
+pub(crate) async fn watch(client: Handle) {
     let context = client.context.clone();
     let mut watched: Option<(u64, Reported)> = None;
     loop {
@@ -57,7 +57,7 @@ pub(crate) async fn watch(client: Client) {
     }
 }
 
-async fn step(client: &Client, term: u64, seen: &Metrics) {
+async fn step(client: &Handle, term: u64, seen: &Metrics) {
     let context = &client.context;
     let ready = |node: NodeId| is_ready(context, seen, node);
     if let Some(act) = missing(client).or_else(|| replacement(client, ready)) {
@@ -110,7 +110,7 @@ fn can_commit(context: &NodeContext, seen: &Metrics, voters: &BTreeSet<NodeId>) 
 }
 
 /// Records the data directory of a member, if this node knows it and the replicated state does not.
-fn missing(client: &Client) -> Option<MembershipCommand> {
+fn missing(client: &Handle) -> Option<MembershipCommand> {
     let context = &client.context;
     let unmet: Vec<NodeId> = client.read(|state| {
         state.members().raft_members().filter(|(_, known)| known.incarnation.is_none()).map(|(node, _)| node).collect()
@@ -121,7 +121,7 @@ fn missing(client: &Client) -> Option<MembershipCommand> {
     unmet.into_iter().find_map(|node| Some(MembershipCommand::Met { node, incarnation: known(&node)? }))
 }
 
-fn replacement(client: &Client, ready: impl Fn(NodeId) -> bool) -> Option<MembershipCommand> {
+fn replacement(client: &Handle, ready: impl Fn(NodeId) -> bool) -> Option<MembershipCommand> {
     let context = &client.context;
     let after = context.options.autopilot?.max(context.dead_after());
     let dead = |node: NodeId| context.followers.silence(node).is_some_and(|silence| silence >= after);

@@ -27,9 +27,9 @@ use tokio::time::sleep;
 use super::formation_rules::{FormationState, NewNode, Step};
 use super::join::logged;
 use crate::Error;
-use crate::client::Client;
 use crate::codec::{decode, encode};
 use crate::context::NodeContext;
+use crate::handle::Handle;
 use crate::messages::{self, Frame};
 
 /// Interval of rounds. Together with join requests it stays below the rate limit of their lane.
@@ -88,7 +88,7 @@ pub(super) struct FormationAnswer {
 }
 
 /// Runs until this node's log has a membership.
-pub(crate) async fn run(client: Client) {
+pub(crate) async fn run(client: Handle) {
     let context = &client.context;
     let Some(formation) = context.options.formation.clone() else { return };
     // Raft answers once it has published the membership that its log has.
@@ -222,7 +222,7 @@ impl Round {
 }
 
 /// Answers a [`FormationRequest`].
-pub(super) async fn serve(client: &Client, peer: NodeId, request: FormationRequest) -> Result<Bytes, Error> {
+pub(super) async fn serve(client: &Handle, peer: NodeId, request: FormationRequest) -> Result<Bytes, Error> {
     let context = &client.context;
     let formation = context.options.formation.as_ref();
     let Some(formation) = formation.filter(|formation| formation.proof(peer, context.node) == request.proof) else {
@@ -251,7 +251,7 @@ pub(super) async fn serve(client: &Client, peer: NodeId, request: FormationReque
 }
 
 /// Adds the node unless the cluster has it, and returns the members.
-async fn admit(client: &Client, node: NodeId, address: String) -> Result<Vec<(NodeId, String)>, String> {
+async fn admit(client: &Handle, node: NodeId, address: String) -> Result<Vec<(NodeId, String)>, String> {
     let metrics = client.context.metrics();
     let members: Vec<_> = metrics.membership_config.nodes().map(|(id, address)| (*id, address.clone())).collect();
     // A founding member is needed for the first election, so it gets its answer without a leader.

@@ -18,8 +18,8 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::client::Client;
 use crate::context::{NodeContext, is_loopback};
+use crate::handle::Handle;
 use crate::handshake::WAY_OUT;
 use crate::messages::{self, Answer, JoinRequest};
 
@@ -36,7 +36,7 @@ const JOIN_REQUEST_LIMIT: Duration = Duration::from_secs(3);
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// Runs until Raft ends.
-pub(crate) async fn follow(client: Client) {
+pub(crate) async fn follow(client: Handle) {
     let context = client.context.clone();
     // Raft answers once it has published the membership that its log has. Before, a member would look like a newcomer,
     // and could use its invitation to another cluster.
@@ -50,7 +50,7 @@ pub(crate) async fn follow(client: Client) {
 }
 
 struct JoinState {
-    client: Client,
+    client: Handle,
     /// Position of the next node to ask.
     turn: usize,
     /// Since when no leader has been heard.

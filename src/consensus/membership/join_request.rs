@@ -14,8 +14,8 @@ use ciro_mesh::Lane;
 use openraft::async_runtime::WatchReceiver;
 
 use super::formation::{self, FormationRequest};
-use crate::client::Client;
 use crate::context::{NodeContext, Route};
+use crate::handle::Handle;
 use crate::messages::{self, Answer, ForwardedJoinRequest, Frame, JoinRequest};
 use crate::{Error, Leadership, linearizable_read};
 
@@ -26,7 +26,7 @@ pub(crate) const JOIN_REQUESTS_MAX: usize = 32;
 const LIMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Answers a join request, here or through the leader.
-pub(crate) async fn serve(client: &Client, peer: NodeId, body: &[u8]) -> Result<Bytes, Error> {
+pub(crate) async fn serve(client: &Handle, peer: NodeId, body: &[u8]) -> Result<Bytes, Error> {
     let context = &client.context;
     let (kind, body) = body.split_first().ok_or_else(|| Error::Setup("empty request".into()))?;
     if *kind == FormationRequest::KIND {
@@ -63,7 +63,7 @@ fn is_inside(context: &NodeContext) -> bool {
     metrics.borrow_watched().membership_config.membership().get_node(&context.node).is_some()
 }
 
-async fn ask(client: &Client, peer: NodeId, join_request: JoinRequest) -> Answer {
+async fn ask(client: &Handle, peer: NodeId, join_request: JoinRequest) -> Answer {
     let limit = Duration::from_millis(join_request.limit_ms).min(LIMIT_MAX);
     match client.context.route() {
         Route::Here { .. } => judge(client, peer, &join_request).await,
@@ -78,7 +78,7 @@ async fn ask(client: &Client, peer: NodeId, join_request: JoinRequest) -> Answer
 
 /// On the leader. The asking node stops after a refusal, so a refusal is sent only after a quorum has confirmed this
 /// leader.
-pub(crate) async fn judge(client: &Client, peer: NodeId, join_request: &JoinRequest) -> Answer {
+pub(crate) async fn judge(client: &Handle, peer: NodeId, join_request: &JoinRequest) -> Answer {
     let answer = weigh(client, peer, join_request).await;
     if matches!(answer, Answer::Welcome(_) | Answer::Later(_)) {
         return answer;
@@ -90,7 +90,7 @@ pub(crate) async fn judge(client: &Client, peer: NodeId, join_request: &JoinRequ
     }
 }
 
-async fn weigh(client: &Client, peer: NodeId, join_request: &JoinRequest) -> Answer {
+async fn weigh(client: &Handle, peer: NodeId, join_request: &JoinRequest) -> Answer {
     let context = &client.context;
     let Leadership::Leading { term } = *context.leadership.borrow() else {
         return Answer::Later("the leader has just changed".into());
@@ -151,7 +151,7 @@ fn deny(denied: MembershipError, known: Option<&MemberRecord>) -> Answer {
     }
 }
 
-fn welcome(client: &Client) -> Answer {
+fn welcome(client: &Handle) -> Answer {
     let raft_members = |state: &ciro_domain::State| {
         state.members().raft_members().map(|(node, known)| (node, known.address.to_string())).collect()
     };

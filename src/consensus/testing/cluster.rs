@@ -12,8 +12,8 @@ use ciro_domain::job::{Input, JobSpec, Source};
 use ciro_domain::{Command, Digest, JobId, NodeId, PeerId, State, Timestamp, feature_level, fixtures};
 use ciro_storage::{OpenOptions, Store};
 
-use crate::codec::{Blob, Encoded, Proposal, encode, record};
-use crate::{Client, Error, Joining, Leadership, Options, Raft, Role, start_over};
+use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};
+use crate::{Error, Handle, Joining, Leadership, Options, Raft, Role, start_over};
 
 use super::hub::Hub;
 
@@ -128,14 +128,14 @@ impl Cluster {
         &self.nodes[&id].raft
     }
 
-    pub fn client(&self, id: NodeId) -> Client {
+    pub fn client(&self, id: NodeId) -> Handle {
         self.nodes[&id].raft.client()
     }
 
     /// Commits a command of an earlier leader, whose clock showed `at`.
     pub async fn submit_as_earlier_leader(&self, at: Timestamp, command: &Command) {
         let encoded = Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
-        let proposal = Proposal(Blob(record(feature_level::FIRST, at, [&encoded].into_iter()).unwrap()));
+        let proposal = EncodedEntry(Blob(record(feature_level::FIRST, at, [&encoded].into_iter()).unwrap()));
         let (leader, _) = self.leader().await;
         self.client(leader).context.raft.client_write(proposal).await.unwrap();
     }

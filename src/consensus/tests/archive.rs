@@ -15,7 +15,7 @@ use openraft::EntryPayload;
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 
 use crate::Options;
-use crate::codec::{Blob, Encoded, Proposal, encode, record};
+use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};
 use crate::messages::SegmentRead;
 use crate::snapshot::{Directory, File, install};
 use crate::state_machine::Machine;
@@ -239,7 +239,7 @@ fn apply(machine: &mut Machine, index: u64, commands: &[Command]) {
     let part = |command| Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
     let parts: Vec<Encoded> = commands.iter().map(part).collect();
     let record = record(feature_level::FIRST, Timestamp(index), parts.iter()).unwrap();
-    let payload = EntryPayload::Normal(Proposal(Blob(record)));
+    let payload = EntryPayload::Normal(EncodedEntry(Blob(record)));
     let entry = Entry { log_id: LogId::new(LogTerm::new(1), index), payload };
     machine.apply_one(entry, clock::instant()).unwrap();
 }

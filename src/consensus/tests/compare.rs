@@ -1,7 +1,7 @@
 //! Nodes with different states: a node with a wrong state stops, and the others continue.
 
 use ciro_base::clock;
-use ciro_domain::Record;
+use ciro_domain::LogEntry;
 use ciro_domain::apply::Position;
 use ciro_mesh::Lane;
 use tokio::time::timeout;
@@ -9,28 +9,28 @@ use tokio::time::timeout;
 use crate::divergence::{Divergence, compare};
 use crate::testing::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
 use crate::trackers::state_hashes::MARK_EVERY;
-use crate::{Client, Options};
+use crate::{Handle, Options};
 
 /// A job that only the wrong state has.
 const WRONG: u64 = 1_000_000;
 
 /// Changes this node's state without a log entry, as a build that decides differently would.
-fn falsify(client: &Client) {
+fn falsify(client: &Handle) {
     client.context.applied.falsify(|state| {
         let position = Position { index: state.applied(), term: state.applied_term() };
-        state.apply(position, &Record { at: state.now(), commands: vec![submission(WRONG)] });
+        state.apply(position, &LogEntry { at: state.now(), commands: vec![submission(WRONG)] });
     });
 }
 
 /// Submits `jobs` more jobs, each in a log entry of its own.
-async fn write(client: &Client, written: &mut u64, jobs: u64) {
+async fn write(client: &Handle, written: &mut u64, jobs: u64) {
     for _ in 0..jobs {
         client.submit(submission(*written), LIMIT).await.unwrap().1.unwrap();
         *written += 1;
     }
 }
 
-fn is_accused(client: &Client) -> bool {
+fn is_accused(client: &Handle) -> bool {
     client.context.failure.borrow().is_some()
 }
 

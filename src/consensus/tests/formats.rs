@@ -18,7 +18,7 @@ use openraft::vote::RaftLeaderId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{Blob, Encoded, Proposal, decode, encode, record};
+use crate::codec::{Blob, Encoded, EncodedEntry, decode, encode, record};
 use crate::membership::change::{Change, Changed};
 use crate::messages::MemberHealth;
 use crate::messages::{
@@ -98,7 +98,7 @@ fn entries() -> Vec<Entry> {
     vec![
         Entry { log_id: log_id(1, 1), payload: openraft::EntryPayload::Membership(membership) },
         Entry { log_id: log_id(2, 2), payload: openraft::EntryPayload::Blank },
-        Entry { log_id: log_id(2, 3), payload: openraft::EntryPayload::Normal(Proposal(Blob(data))) },
+        Entry { log_id: log_id(2, 3), payload: openraft::EntryPayload::Normal(EncodedEntry(Blob(data))) },
     ]
 }
 

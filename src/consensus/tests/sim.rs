@@ -38,14 +38,14 @@ use self::disk::{Disk, Log, Machine};
 use self::runtime::{Instant, Runtime, run};
 use self::voter::Voter;
 use self::wire::Wires;
-use crate::codec::{Blob, Encoded, Proposal, encode, record};
+use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};
 use crate::testing::cluster::{has, options, submission};
 use crate::{Options, startup};
 
 openraft::declare_raft_types!(
     /// The types of `consensus::types`, with another runtime.
     Simulated:
-        D = Proposal,
+        D = EncodedEntry,
         R = Vec<Reply>,
         NodeId = NodeId,
         Node = String,
@@ -282,7 +282,7 @@ impl World {
         });
         let Some(now) = self.time_of(incarnation.node()) else { return };
         let commands = Encoded { count: 1, bytes: Blob(encode(&submission(job)).unwrap().into()) };
-        let data = Proposal(Blob(record(FIRST, now, [commands].iter()).unwrap()));
+        let data = EncodedEntry(Blob(record(FIRST, now, [commands].iter()).unwrap()));
         let written = Runtime::timeout(LIMIT, raft.client_write(data)).await;
         let Some(response) = written.ok().and_then(Result::ok).filter(|_| !incarnation.is_over()) else { return };
         assert!(matches!(response.data[..], [Ok(_)]), "{:?}", response.data);

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub(crate) const TOLERATED: Duration = Duration::from_secs(2);
 
 /// The log's clock may be ahead of a member's time by this many milliseconds although no clock was wrong.
-const ORDINARY_LEAD_MS: u64 = 10_000;
+const ORDINARY_SKEW_MS: u64 = 10_000;
 
 /// How long a clock that jumped ahead must stay there to be accepted.
 const SETTLED: Duration = Duration::from_secs(60);
@@ -110,12 +110,21 @@ impl Known {
     }
 }
 
-/// The time by which clients mean deadlines, and by how many milliseconds the log's clock is ahead of it. `log`: the
-/// time in the log; `agreed`: the members' time. The log's clock never goes back, so it stays ahead after a clock was
-/// wrong.
-pub(crate) fn real_time(log: Timestamp, agreed: Timestamp) -> (Timestamp, u64) {
-    let lead_ms = log.since(agreed);
-    if lead_ms > ORDINARY_LEAD_MS { (agreed, lead_ms) } else { (log, 0) }
+/// The time by which clients mean deadlines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RealTime {
+    pub now: Timestamp,
+    /// How far the log's clock is ahead. It never goes back, so this is more than 0 after a clock was wrong. Then the
+    /// deadlines of new jobs must be postponed by as much.
+    pub clock_skew_ms: u64,
+}
+
+/// `log`: the time in the log; `agreed`: the members' time.
+pub(crate) fn real_time(log: Timestamp, agreed: Timestamp) -> RealTime {
+    match log.since(agreed) {
+        clock_skew_ms if clock_skew_ms > ORDINARY_SKEW_MS => RealTime { now: agreed, clock_skew_ms },
+        _ => RealTime { now: log, clock_skew_ms: 0 },
+    }
 }
 
 fn differ(one: Timestamp, other: Timestamp) -> bool {
@@ -182,7 +191,10 @@ mod tests {
 
     #[test]
     fn a_log_that_is_far_ahead_does_not_tell_the_real_time() {
-        let real_time = |log, agreed| real_time(Timestamp(log), Timestamp(agreed));
+        let real_time = |log, agreed| {
+            let RealTime { now, clock_skew_ms } = real_time(Timestamp(log), Timestamp(agreed));
+            (now, clock_skew_ms)
+        };
         assert_eq!(real_time(NOON + HOUR, NOON), (Timestamp(NOON), HOUR));
         assert_eq!(real_time(NOON + 2_000, NOON), (Timestamp(NOON + 2_000), 0), "an ordinary difference");
         assert_eq!(real_time(NOON, NOON + HOUR), (Timestamp(NOON), 0), "the log's clock is behind");

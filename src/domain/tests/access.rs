@@ -8,7 +8,7 @@ use crate::access::{
     WorkerInvitation,
 };
 use crate::apply::Position;
-use crate::command::{Applied, Command, Record, Rejection, Reply};
+use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
 use crate::feature_level::{ACCESS, FIRST};
 use crate::ids::Digest;
 use crate::kafka::Partition;
@@ -58,7 +58,7 @@ impl Log {
 
     fn raw(&mut self, command: Command) -> Reply {
         let position = Position { index: self.state.applied() + 1, term: 1 };
-        let reply = self.state.apply(position, &Record { at: Timestamp(self.at), commands: vec![command] }).remove(0);
+        let reply = self.state.apply(position, &LogEntry { at: Timestamp(self.at), commands: vec![command] }).remove(0);
         check(&self.state);
         reply
     }
@@ -240,7 +240,7 @@ fn access_is_part_of_the_snapshot_and_unknown_to_the_first_level() {
 
     let mut first = State::default();
     let command = Command::Access(AccessCommand::Optional);
-    let record = Record { at: Timestamp(1), commands: vec![command] };
+    let record = LogEntry { at: Timestamp(1), commands: vec![command] };
     let reply = first.apply(Position { index: 1, term: 1 }, &record).remove(0);
     assert!(matches!(reply, Err(Rejection::Invalid(why)) if why.contains("feature level 2")));
     assert_eq!((first.level(), first.format()), (FIRST, 11));

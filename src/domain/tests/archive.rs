@@ -5,7 +5,7 @@ use super::fixture::{SMALL, bytes, check, complete, job, register, reread, spec,
 use crate::apply::Position;
 use crate::archive::{Archived, Damage, HEAD, LENGTH_MAX, Retain, SealedSegment, Segment, head, index, record};
 use crate::chain::{ChainCommand, Confirmation, Item, Policy, Stage};
-use crate::command::{Applied, Command, Record, Rejection, Reply};
+use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
 use crate::ids::{Digest, JobId, Price};
 use crate::job::{JobSpec, JobState};
 use crate::journal::Sink;
@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 
 fn apply(state: &mut State, command: Command) -> Reply {
     let index = state.applied() + 1;
-    let record = Record { at: Timestamp(1_000 * index), commands: vec![command] };
+    let record = LogEntry { at: Timestamp(1_000 * index), commands: vec![command] };
     let reply = state.apply(Position { index, term: 1 }, &record).remove(0);
     check(state);
     reply

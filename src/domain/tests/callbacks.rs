@@ -3,7 +3,7 @@
 use super::fixture::{SMALL, check, complete, fail, job, keep, register, reread, spec, submit, worker};
 use crate::apply::Position;
 use crate::callback::{CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback};
-use crate::command::{Applied, Command, Record, Reply};
+use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::ids::{Digest, Price};
 use crate::job::{JobSpec, JobState};
 use crate::state::{Limits, State};
@@ -15,7 +15,7 @@ const ROOMY: Limits = Limits { backlog: 50, backlog_bytes: 1 << 20, finished: 50
 fn apply(state: &mut State, command: Command) -> Reply {
     let position = Position { index: state.applied() + 1, term: 1 };
     let at = Timestamp(1_000 * position.index);
-    let reply = state.apply(position, &Record { at, commands: vec![command] }).remove(0);
+    let reply = state.apply(position, &LogEntry { at, commands: vec![command] }).remove(0);
     check(state);
     reply
 }

@@ -6,7 +6,7 @@ use crate::chain::{
     Block, Bounds, Call, ChainCommand, Confirmation, FELTS_MAX, Felt, Item, Landed, PENDING_MAX, Payment, Policy,
     SettlementTarget, SettlementTerms, Stage, SubmittedJob, TRACKED_MAX, Transaction, U256,
 };
-use crate::command::{Applied, Command, Record, Rejection, Reply};
+use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
 use crate::feature_level::ACCESS;
 use crate::ids::{JobId, Price};
 use crate::job::{JobState, Source};
@@ -49,7 +49,7 @@ impl Cluster {
 
     pub fn apply(&mut self, command: Command) -> Reply {
         let position = Position { index: self.0.applied() + 1, term: 1 };
-        let record = Record { at: Timestamp(1_000 + position.index), commands: vec![command] };
+        let record = LogEntry { at: Timestamp(1_000 + position.index), commands: vec![command] };
         let reply = self.0.apply(position, &record).remove(0);
         check(&reread(&self.0));
         reply

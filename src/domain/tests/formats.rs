@@ -18,7 +18,7 @@ use crate::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Righ
 use crate::apply::Position;
 use crate::archive::{Retain, head, seal};
 use crate::chain::{Block, ChainCommand, Stage};
-use crate::command::{Command, Record};
+use crate::command::{Command, LogEntry};
 use crate::feature_level::{ACCESS, FIRST};
 use crate::ids::Digest;
 use crate::kafka::Partition;
@@ -207,7 +207,7 @@ fn state_of_level2() -> State {
     let undone = |command: &Command| matches!(kind(command), "access optional" | "access open_admission");
     let commands = [Command::RaiseLevel { to: ACCESS }].into_iter();
     let commands = commands.chain(of_level2().into_iter().filter(|command| !undone(command))).collect();
-    state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1_700_000_000_000), commands });
+    state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1_700_000_000_000), commands });
     state
 }
 

@@ -14,7 +14,7 @@ use goldenscript::{ArgumentConsumer, Command as Line};
 
 use super::fixture::{check, complete, fail, job, keep, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::command::{Applied, Command, Record, Reply};
+use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::ids::{JobId, Price, WorkerId};
 use crate::job::{Job, JobState};
 use crate::journal::{Event, Sink};
@@ -128,7 +128,7 @@ impl Story {
     fn apply(&mut self, command: Command) -> String {
         let seen = self.state.journal().last_seq();
         let position = Position { index: self.state.applied() + 1, term: 1 };
-        let replies = self.state.apply(position, &Record { at: Timestamp(self.at), commands: vec![command] });
+        let replies = self.state.apply(position, &LogEntry { at: Timestamp(self.at), commands: vec![command] });
         check(&self.state);
         let mut out = String::new();
         for reply in &replies {

@@ -1,11 +1,11 @@
 //! Tests of the history's name.
 
 use crate::apply::Position;
-use crate::command::Record;
+use crate::command::LogEntry;
 use crate::{State, Timestamp};
 
-fn record(at: u64) -> Record {
-    Record { at: Timestamp(at), commands: vec![] }
+fn record(at: u64) -> LogEntry {
+    LogEntry { at: Timestamp(at), commands: vec![] }
 }
 
 #[test]

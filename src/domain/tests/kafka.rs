@@ -2,7 +2,7 @@
 
 use super::fixture::{SMALL, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::command::{Applied, Command, Record, Rejection, Reply, Submit};
+use crate::command::{Applied, Command, LogEntry, Rejection, Reply, Submit};
 use crate::ids::{JobId, Price};
 use crate::job::JobState;
 use crate::journal::{Event, Sink};
@@ -49,7 +49,7 @@ fn poison(offset: u64) -> IntakeItem {
 
 fn apply(state: &mut State, command: Command) -> Reply {
     let position = Position { index: state.applied() + 1, term: 1 };
-    let record = Record { at: Timestamp(1_000 + position.index), commands: vec![command] };
+    let record = LogEntry { at: Timestamp(1_000 + position.index), commands: vec![command] };
     let reply = state.apply(position, &record).remove(0);
     check(&reread(state));
     reply

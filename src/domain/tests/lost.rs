@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::fixture::{job, register, spec, submit, worker};
 use crate::apply::Position;
 use crate::auction::{Bid, Bidder};
-use crate::command::{Command, Record};
+use crate::command::{Command, LogEntry};
 use crate::ids::{Price, WorkerId};
 use crate::job::{JobSpec, Requirements};
 use crate::matching::CurrentLoad;
@@ -15,7 +15,7 @@ use crate::unplaced::{BIDS_MAX, UnplacedRound, Why, lost, single_changes};
 
 fn state(commands: Vec<Command>) -> State {
     let mut state = State::default();
-    let replies = state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1_000), commands });
+    let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1_000), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     state
 }

@@ -8,7 +8,7 @@ use proptest::prelude::{Just, ProptestConfig, Strategy, prop, prop_assert, prop_
 use super::fixture::{check, complete, fail, job, register, spec, submit, worker};
 use crate::apply::Position;
 use crate::auction::{Bid, Bidder, Evidence, Fate, PackedEvidence, Win, award, passed_over, verify};
-use crate::command::{Command, Record};
+use crate::command::{Command, LogEntry};
 use crate::ids::{JobId, Price, WorkerId};
 use crate::job::{Job, JobSpec};
 use crate::matching::{CurrentLoad, count_obstacles, fits, misfits};
@@ -20,7 +20,7 @@ use crate::worker::{Location, Worker};
 
 fn state(commands: Vec<Command>) -> State {
     let mut state = State::default();
-    let replies = state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1_000), commands });
+    let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1_000), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     state
 }
@@ -58,7 +58,7 @@ fn the_newest_finished_jobs_keep_the_evidence_of_their_award() {
         let evidence = PackedEvidence::of(win.evidence.clone());
         let (job, worker, price) = (win.job, win.worker, win.price);
         let assign = Command::Assign { job, attempt: 1, worker, price, lease_ms: 30_000, evidence };
-        let record = Record { at: Timestamp(n * 1_000), commands: vec![assign, complete(job, 1, worker, b"done")] };
+        let record = LogEntry { at: Timestamp(n * 1_000), commands: vec![assign, complete(job, 1, worker, b"done")] };
         assert!(state.apply(Position { index: n, term: 1 }, &record).iter().all(Result::is_ok));
         check(&state);
     }
@@ -178,10 +178,10 @@ fn a_worker_that_failed_a_job_gets_it_again_only_without_other_bids() {
         lease_ms: 30_000,
         evidence: None,
     };
-    let record = Record { at: Timestamp(2_000), commands: vec![assign, fail(job(0), 1, worker(1), true)] };
+    let record = LogEntry { at: Timestamp(2_000), commands: vec![assign, fail(job(0), 1, worker(1), true)] };
     assert!(state.apply(Position { index: 2, term: 1 }, &record).iter().all(Result::is_ok));
     let later = state.job(job(0)).unwrap().next_attempt_at;
-    state.apply(Position { index: 3, term: 1 }, &Record { at: later, commands: vec![] });
+    state.apply(Position { index: 3, term: 1 }, &LogEntry { at: later, commands: vec![] });
     let second = |w, price| Bid { attempt: 2, ..bid(0, w, price, 0) };
     assert_eq!(winner(&clear(&state, &[second(1, 1), second(2, 900)]), job(0)), Some(worker(2)));
     assert_eq!(winner(&clear(&state, &[second(1, 1)]), job(0)), Some(worker(1)));
@@ -199,7 +199,7 @@ fn a_worker_loses_reputation_for_failures_only_if_a_better_one_completes_the_job
         let (price, evidence) = (Price(1), None);
         let assign = Command::Assign { job: id, attempt, worker: by, price, lease_ms: 30_000, evidence };
         let end = if fails { fail(id, attempt, by, true) } else { complete(id, attempt, by, b"done") };
-        let record = Record { at: Timestamp(index * 60_000), commands: vec![assign, end] };
+        let record = LogEntry { at: Timestamp(index * 60_000), commands: vec![assign, end] };
         let replies = state.apply(Position { index, term: 1 }, &record);
         assert!(replies.iter().all(Result::is_ok), "{replies:?}");
         state.worker(worker(1)).unwrap().reputation
@@ -220,7 +220,7 @@ fn a_retried_job_prefers_workers_that_have_not_failed_it() {
     let (worker_id, price, evidence) = (worker(1), Price(1), None);
     let assign = Command::Assign { job: job(0), attempt: 1, worker: worker_id, price, lease_ms: 30_000, evidence };
     let commands = vec![assign, fail(job(0), 1, worker_id, true), Command::Retry { job: job(0) }];
-    let replies = state.apply(Position { index: 2, term: 1 }, &Record { at: Timestamp(2_000), commands });
+    let replies = state.apply(Position { index: 2, term: 1 }, &LogEntry { at: Timestamp(2_000), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     let again = |w, price| Bid { attempt: 2, ..bid(0, w, price, 0) };
     assert_eq!(winner(&clear(&state, &[again(1, 1), again(2, 900)]), job(0)), Some(worker(2)));
@@ -288,7 +288,7 @@ fn slots_and_bids_are_released_when_a_run_ends() {
         let mut index = 1;
         let mut apply = |state: &mut State, command: &Command| {
             index += 1;
-            let record = Record { at: Timestamp(index * 1_000), commands: vec![command.clone()] };
+            let record = LogEntry { at: Timestamp(index * 1_000), commands: vec![command.clone()] };
             state.apply(Position { index, term: 1 }, &record).remove(0).is_ok()
         };
         let room = |state: &State| state.free_slots(state.worker(worker(1)).unwrap());
@@ -382,7 +382,7 @@ proptest! {
             job: win.job, attempt: win.attempt, worker: win.worker, price: win.price, lease_ms: 1_000,
             evidence: PackedEvidence::of(win.evidence.clone()),
         };
-        let record = Record { at: Timestamp(2_000), commands: wins.iter().map(assign).collect() };
+        let record = LogEntry { at: Timestamp(2_000), commands: wins.iter().map(assign).collect() };
         assert!(state.apply(Position { index: 2, term: 1 }, &record).iter().all(Result::is_ok));
     }
 }

@@ -14,7 +14,7 @@ use crate::apply::Position;
 use crate::archive::Retain;
 use crate::callback::CallbackOutcome;
 use crate::chain::{Block, ChainCommand, Confirmation, Item as ChainItem, Landed, Policy, SettlementTerms, Stage};
-use crate::command::{Command, Record, Rejection, Reply};
+use crate::command::{Command, LogEntry, Rejection, Reply};
 use crate::ids::{JobId, Price};
 use crate::invariants::check_step;
 use crate::job::{Job, JobState, Retry};
@@ -27,9 +27,9 @@ use crate::worker::Liveness;
 /// Numbers that become one record: the step of the clock, and the commands.
 pub(super) type Draft = (i16, Vec<[u8; 6]>);
 
-pub(super) fn record(state: &State, (step, drafts): &Draft) -> Record {
+pub(super) fn record(state: &State, (step, drafts): &Draft) -> LogEntry {
     let at = state.now().0.saturating_add_signed(i64::from(*step)).max(1_000);
-    Record { at: Timestamp(at), commands: drafts.iter().map(|draft| command(state, draft)).collect() }
+    LogEntry { at: Timestamp(at), commands: drafts.iter().map(|draft| command(state, draft)).collect() }
 }
 
 fn command(state: &State, &[kind, which, who, nudge, a, b]: &[u8; 6]) -> Command {
@@ -228,7 +228,7 @@ fn draft_submit(state: &State, job: JobId, a: u8, b: u8) -> Command {
 }
 
 /// Applies all records of a case, with a check after each. Returns the state and the records.
-fn play(drafts: &[Draft]) -> (State, Vec<Record>) {
+fn play(drafts: &[Draft]) -> (State, Vec<LogEntry>) {
     let mut state = State::within(SMALL);
     let mut records = Vec::new();
     for (index, draft) in (1..).zip(drafts) {
@@ -260,7 +260,7 @@ fn position(index: u64) -> Position {
     Position { index, term: 1 + index / 10 }
 }
 
-fn apply_all(state: &mut State, records: &[Record]) -> Vec<Reply> {
+fn apply_all(state: &mut State, records: &[LogEntry]) -> Vec<Reply> {
     let from = state.applied() + 1;
     (from..).zip(records).flat_map(|(index, record)| state.apply(position(index), record)).collect()
 }

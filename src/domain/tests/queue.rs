@@ -5,7 +5,7 @@ use proptest::prelude::{ProptestConfig, any, prop, prop_assert, prop_assert_eq, 
 use super::fixture::{check, complete, register, spec, submit, worker};
 use crate::apply::Position;
 use crate::chain::{Confirmation, Policy, SettlementTerms};
-use crate::command::{Command, Record, Rejection, Submit};
+use crate::command::{Command, LogEntry, Rejection, Submit};
 use crate::fair_queueing::EVEN_AWARDS;
 use crate::ids::{JobId, Price};
 use crate::job::{Job, JobSpec, Requirements, Source};
@@ -24,7 +24,7 @@ fn id(n: u64) -> JobId {
 
 fn apply(state: &mut State, at: u64, commands: Vec<Command>) {
     let position = Position { index: state.applied() + 1, term: 1 };
-    let replies = state.apply(position, &Record { at: Timestamp(at), commands });
+    let replies = state.apply(position, &LogEntry { at: Timestamp(at), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
 }
 
@@ -111,7 +111,7 @@ fn the_number_of_different_requirements_is_limited_per_client_and_in_total() {
     let mut may = |state: &mut State, spec: &JobSpec| {
         submitted += 1;
         let position = Position { index: state.applied() + 1, term: 1 };
-        let record = Record { at: Timestamp(2), commands: vec![submit(id(submitted), spec.clone(), b"")] };
+        let record = LogEntry { at: Timestamp(2), commands: vec![submit(id(submitted), spec.clone(), b"")] };
         let taken = state.apply(position, &record)[0].is_ok();
         check(state);
         taken
@@ -130,7 +130,8 @@ fn a_single_client_gets_most_of_the_backlog_but_not_all() {
     let mut offer = |state: &mut State, client: &str, source| {
         submitted += 1;
         let Command::Submit(one) = submit(id(submitted), of(client, 5), b"") else { unreachable!() };
-        let record = Record { at: Timestamp(2), commands: vec![Command::Submit(Box::new(Submit { source, ..*one }))] };
+        let record =
+            LogEntry { at: Timestamp(2), commands: vec![Command::Submit(Box::new(Submit { source, ..*one }))] };
         let position = Position { index: state.applied() + 1, term: 1 };
         state.apply(position, &record).remove(0)
     };

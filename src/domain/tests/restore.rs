@@ -6,7 +6,7 @@ use super::chain::{Cluster, item, landed, target};
 use super::fixture::{bytes, check, complete, fail, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
 use crate::chain::{ChainCommand, Confirmation, Policy, Stage};
-use crate::command::{Command, Record, Rejection, Reply};
+use crate::command::{Command, LogEntry, Rejection, Reply};
 use crate::ids::{Digest, JobId, Price, WorkerId};
 use crate::job::{JobSpec, JobState};
 use crate::journal::Sink;
@@ -23,7 +23,7 @@ fn assign(job: JobId, attempt: u32, worker: WorkerId) -> Command {
 
 fn apply(state: &mut State, at: u64, commands: Vec<Command>) -> Vec<Reply> {
     let position = Position { index: state.applied() + 1, term: state.applied_term().max(1) };
-    let replies = state.apply(position, &Record { at: Timestamp(at), commands });
+    let replies = state.apply(position, &LogEntry { at: Timestamp(at), commands });
     check(state);
     replies
 }

@@ -4,7 +4,7 @@ use proptest::prelude::{ProptestConfig, any, prop, proptest};
 
 use super::fixture::{bytes, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::command::{Command, Record};
+use crate::command::{Command, LogEntry};
 use crate::ids::Price;
 use crate::job::JobSpec;
 use crate::journal::Sink;
@@ -41,7 +41,7 @@ fn populated() -> State {
         Command::Cancel { job: job(5), reason: "no longer wanted".to_owned() },
         Command::Delivered { sink: Sink::Kafka, through: 3 },
     ];
-    let replies = state.apply(Position { index: 1, term: 1 }, &Record { at: Timestamp(1_000), commands });
+    let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1_000), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     check(&state);
     state

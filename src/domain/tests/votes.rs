@@ -6,7 +6,7 @@ use super::fixture::{check, complete, job, register, spec, submit, worker};
 use crate::apply::Position;
 use crate::auction::{Bid, Bidder, Fate, PackedEvidence, Win, award, verify};
 use crate::chain::Felt;
-use crate::command::{Command, Record};
+use crate::command::{Command, LogEntry};
 use crate::ids::{Price, WorkerId};
 use crate::job::{Job, JobSpec};
 use crate::score::{Nearness, Policy};
@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 
 fn apply(state: &mut State, at: u64, commands: Vec<Command>) {
     let index = state.applied() + 1;
-    let replies = state.apply(Position { index, term: 1 }, &Record { at: Timestamp(at), commands });
+    let replies = state.apply(Position { index, term: 1 }, &LogEntry { at: Timestamp(at), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     check(state);
 }

@@ -12,6 +12,7 @@
 //! * No job runs before it is reserved in the contract: until then its client can take the payment back.
 
 use ciro_chain::{self as chain, Event, EventKind, Handle, JobStatus, Spec};
+use ciro_consensus::RealTime;
 use ciro_domain::chain::{Felt, Policy, SettlementTerms, Stage, SubmittedJob, U256};
 use ciro_domain::command::Submit;
 use ciro_domain::job::Source;
@@ -49,11 +50,11 @@ pub(super) async fn new_jobs(
             let ours = restored || term.context.client.read(|state| is_reserved(state, job.id));
             questions.push(spec(chain.clone(), job.id, is_open(details.state, ours)));
         }
-        let (now, log_lead_ms) = term.context.client.real_time();
+        let RealTime { now, clock_skew_ms } = term.context.client.real_time();
         for (job, spec) in jobs.iter().zip(try_join_all(questions).await?) {
             let mut submit = spec.and_then(|spec| submit(chain, job, &spec, now));
             if let Some(submit) = &mut submit {
-                submit.spec.postpone_deadline(log_lead_ms);
+                submit.spec.postpone_deadline(clock_skew_ms);
             }
             arrivals.push(SubmittedJob { job: job.id, submit: submit.map(Box::new) });
         }

@@ -51,7 +51,7 @@ mod tests {
     use ciro_domain::command::Submit;
     use ciro_domain::ends::Order;
     use ciro_domain::job::Source;
-    use ciro_domain::{Command, Digest, JobId, Record, fixtures};
+    use ciro_domain::{Command, Digest, JobId, LogEntry, fixtures};
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 
@@ -101,7 +101,7 @@ mod tests {
             [Command::Submit(Box::new(submit)), Command::Cancel { job: id, reason: String::new() }]
         };
         let commands = (0..rng.random_range(0..8)).flat_map(|_| job(JobId(rng.random()))).collect();
-        state.apply(Position { index: state.applied() + 1, term: 1 }, &Record { at, commands });
+        state.apply(Position { index: state.applied() + 1, term: 1 }, &LogEntry { at, commands });
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::metrics;
-use ciro_consensus::{Client, Ends};
+use ciro_consensus::{self as consensus, Ends};
 use ciro_database::{Batch, Cluster, Columns, Connection, Day, Error, ErrorKind, Handle, Include, Row, Source};
 use ciro_domain::access::ClientId;
 use ciro_domain::archive::Archived;
@@ -120,7 +120,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn client(&self) -> &'a Client {
+    fn client(&self) -> &'a consensus::Handle {
         &self.term.context.client
     }
 
@@ -183,7 +183,13 @@ impl<'a> Writer<'a> {
 }
 
 /// Reads the jobs after the cursor, and makes their rows. Blocking.
-fn prepare(client: &Client, source: &Source, cursor: Cursor, most: usize, include: Include) -> Result<Prepared, Error> {
+fn prepare(
+    client: &consensus::Handle,
+    source: &Source,
+    cursor: Cursor,
+    most: usize,
+    include: Include,
+) -> Result<Prepared, Error> {
     let view = client.view();
     let bytes_max = if include.input || include.output { include.bytes_max } else { 0 };
     let most = most.min(BYTES_MAX / bytes_max.max(1)).max(1);

@@ -35,7 +35,7 @@ pub(super) struct Rules<'a> {
     /// The time in the log.
     pub now: Timestamp,
     /// How far the log's clock is ahead of the real time, in milliseconds.
-    pub log_lead_ms: u64,
+    pub clock_skew_ms: u64,
     /// The smallest payment that the contract accepts for a job, if known.
     pub min_payment: Option<u128>,
     /// Whether a job from Kafka may spend the money that it would spend.
@@ -114,7 +114,7 @@ impl ParsedRecord {
         let none = || parse(&self.record, rules.submission_limits, rules.now).0;
         let mut item = self.item.take().unwrap_or_else(none);
         if let IntakeItem::Job(submit) = &mut item {
-            submit.spec.postpone_deadline(rules.log_lead_ms);
+            submit.spec.postpone_deadline(rules.clock_skew_ms);
             let traceparent = self.record.headers.iter().find(|header| &*header.name == "traceparent");
             if let Some(parent) = traceparent.and_then(|header| header.value.as_ref()) {
                 traces::submitted(parent, [submit.id], rules.now);
@@ -176,7 +176,7 @@ fn parts(record: &Record) -> Parts<'_> {
 
 /// Checks the conditions for a new job that change with time.
 fn still_valid(submit: &Submit, rules: &Rules) -> Result<(), Rejected> {
-    let is_past = |deadline: &Timestamp| deadline.after_ms(rules.log_lead_ms) <= rules.now;
+    let is_past = |deadline: &Timestamp| deadline.after_ms(rules.clock_skew_ms) <= rules.now;
     if let Some(deadline) = submit.spec.deadline.filter(is_past) {
         let message = format!("deadline must be in the future: {} is past", json_format::time(deadline));
         return Err(Rejected::new(code::EXPIRED, message));

@@ -277,7 +277,7 @@ impl<'a> Session<'a> {
         let rules = Rules {
             submission_limits: duty.submission_limits,
             now: client.log_now(),
-            log_lead_ms: client.real_time().1,
+            clock_skew_ms: client.real_time().clock_skew_ms,
             min_payment,
             may_pay: &may_pay,
             known: &known,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::{gauges, metrics};
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_consensus::testing::cluster::{Cluster, submission, wait_until};
 use ciro_domain::kafka::{Intake, Partition};
 use ciro_domain::{Command, JobId, State, Timestamp};
@@ -31,7 +31,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 struct Stage {
     broker: Broker,
     cluster: Cluster,
-    client: Client,
+    client: consensus::Handle,
     term: u64,
     handle: Handle,
     tasks: Tasks,

@@ -126,7 +126,7 @@ mod tests {
     use ciro_domain::job::{Input, Requirements, Retry, Source};
     use ciro_domain::score::{Policy, Scale};
     use ciro_domain::worker::{Capabilities, Location};
-    use ciro_domain::{Command, Digest, JobSpec, PeerId, Price, Record};
+    use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, Price};
 
     use super::*;
 
@@ -162,7 +162,7 @@ mod tests {
     fn apply(state: &mut State, commands: Vec<Command>) {
         let position = Position { index: state.applied() + 1, term: 1 };
         let at = state.now().after_ms(1_000);
-        let replies = state.apply(position, &Record { at, commands });
+        let replies = state.apply(position, &LogEntry { at, commands });
         assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     }
 

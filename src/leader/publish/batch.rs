@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::job::Cause;
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::kafka::{OutputTopic, QueuedDeadLetter};
@@ -150,7 +150,7 @@ impl Batch {
 
     /// Loads the details of jobs that are not in memory from the archive. Entries that then exceed the batch's size are
     /// left for the next one.
-    pub async fn load_archived_jobs(&mut self, client: &Client) {
+    pub async fn load_archived_jobs(&mut self, client: &consensus::Handle) {
         for place in 0..self.items.len() {
             let Some(Item { at, fact: Fact::Ended(ended), .. }) = self.items.get_mut(place) else { continue };
             if ended.details.is_some() || client.read(|state| state.job(ended.job).is_some()) {

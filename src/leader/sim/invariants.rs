@@ -11,7 +11,7 @@ use ciro_domain::job::Cause;
 use ciro_domain::journal::{Entry, Event, Sink};
 use ciro_domain::kafka::{IntakeItem, OutputTopic};
 use ciro_domain::worker::{Liveness, WorkerState};
-use ciro_domain::{Command, JobId, JobState, Record, State, WorkerId, fixtures, invariants};
+use ciro_domain::{Command, JobId, JobState, LogEntry, State, WorkerId, fixtures, invariants};
 
 use super::faults::Defect;
 use super::workers::seal;
@@ -108,7 +108,7 @@ impl Checks {
         self.seen.refused_awards += replies.iter().filter(|reply| reply.is_err()).count() as u64;
     }
 
-    fn replies(&mut self, state: &State, record: &Record, replies: &[Reply]) {
+    fn replies(&mut self, state: &State, record: &LogEntry, replies: &[Reply]) {
         for (command, reply) in record.commands.iter().zip(replies) {
             match (command, reply) {
                 (Command::Submit(submit), reply) => self.submitted(submit, reply),
@@ -138,7 +138,7 @@ impl Checks {
 
     /// If an operator drops the registration of a job on chain, no settlement is expected for it. Its effects in the
     /// same record are checked before.
-    fn dropped(&mut self, record: &Record, replies: &[Reply]) {
+    fn dropped(&mut self, record: &LogEntry, replies: &[Reply]) {
         for (command, reply) in record.commands.iter().zip(replies) {
             let Command::Chain(ChainCommand::Drop { seq }) = command else { continue };
             let job = self.parked.get(seq).filter(|_| reply.is_ok());

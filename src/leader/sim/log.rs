@@ -1,4 +1,4 @@
-//! A model of the replicated log, with the contract of `consensus::Client`.
+//! A model of the replicated log, with the contract of `consensus::Handle`.
 //!
 //! Records have one order, and each has its term. Committed records survive all crashes. Of the uncommitted proposals,
 //! a new leader commits a prefix in their old term and discards the rest; no client is told which. Proposals of a node
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Applied, Reply};
-use ciro_domain::{Command, Digest, Record, Timestamp};
+use ciro_domain::{Command, Digest, LogEntry, Timestamp};
 use rand::Rng as _;
 
 use super::faults::Defect;
@@ -46,7 +46,7 @@ struct Proposal {
 pub(super) struct Entry {
     pub term: u64,
     /// `None` for the blank entry of a new leader.
-    pub record: Option<Record>,
+    pub record: Option<LogEntry>,
     /// For each client request: its id, its origin, and the number of its replies.
     parts: Vec<(u64, (usize, u32), usize)>,
     replies: Vec<Reply>,
@@ -175,7 +175,7 @@ impl World {
     }
 
     fn append(&mut self, term: u64, proposals: Vec<Proposal>) {
-        let mut record = Record::default();
+        let mut record = LogEntry::default();
         let mut parts = Vec::new();
         for proposal in proposals {
             assert!(

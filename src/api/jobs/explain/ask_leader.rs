@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_base::tasks::Tasks;
-use ciro_consensus::Client;
+use ciro_consensus as consensus;
 use ciro_domain::{JobId, JobState, NodeId, State};
 use ciro_mesh::Lane;
 use tracing::debug;
@@ -61,7 +61,7 @@ impl ExplainService {
     }
 }
 
-pub fn leads(client: &Client) -> bool {
+pub fn leads(client: &consensus::Handle) -> bool {
     let summary = client.summary();
     summary.leader == Some(summary.node)
 }

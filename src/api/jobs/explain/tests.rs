@@ -2,7 +2,7 @@
 
 use ciro_domain::apply::Position;
 use ciro_domain::chain::{Confirmation, Policy, SettlementTerms};
-use ciro_domain::command::{Command, Record, Submit};
+use ciro_domain::command::{Command, LogEntry, Submit};
 use ciro_domain::job::{JobError, JobSpec, Requirements, Source};
 use ciro_domain::matching::CurrentLoad;
 use ciro_domain::worker::{Capabilities, Location};
@@ -48,7 +48,7 @@ fn register_with(n: u16, cpu_cores: u32) -> Command {
 
 fn apply(state: &mut State, commands: Vec<Command>) {
     let position = Position { index: state.applied() + 1, term: 1 };
-    let replies = state.apply(position, &Record { at: Timestamp(1_000 + position.index), commands });
+    let replies = state.apply(position, &LogEntry { at: Timestamp(1_000 + position.index), commands });
     assert!(replies.iter().all(Result::is_ok));
 }
 

@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::{OWNER, open_store};
-use crate::codec::{Blob, Encoded, Proposal, encode, record};
+use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};
 use crate::log_store::LogStore;
 use crate::state_machine::Machine;
 use crate::stores;
@@ -84,7 +84,7 @@ impl Plan {
         }
         let part = |command: &Command| Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
         let parts: Vec<Encoded> = commands.iter().map(part).collect();
-        let data = Proposal(Blob(
+        let data = EncodedEntry(Blob(
             record(ciro_domain::feature_level::FIRST, Timestamp(1_000_000 + self.index), parts.iter()).unwrap(),
         ));
         Entry { log_id: log_id(self.term, self.index), payload: EntryPayload::Normal(data) }

@@ -27,7 +27,7 @@ fn rules(now: u64, known: &dyn Fn(JobId) -> bool) -> Rules<'_> {
     Rules {
         submission_limits: 1_000.into(),
         now: Timestamp(now),
-        log_lead_ms: 0,
+        clock_skew_ms: 0,
         min_payment: None,
         may_pay: &|_| Ok(()),
         known,
@@ -138,7 +138,7 @@ fn a_job_past_its_deadline_is_a_dead_letter_unless_it_is_a_repeat() {
     let letter = as_letter(early.take_item(&rules(1_000, &|_| false)));
     assert_eq!((&*letter.code, early.dead_letter_code()), ("expired", Some("expired")));
     assert_eq!(&*letter.message, "deadline must be in the future: 1970-01-01T00:00:01.000Z is past");
-    let ahead = Rules { log_lead_ms: 3_600_000, ..rules(3_600_999, &|_| false) };
+    let ahead = Rules { clock_skew_ms: 3_600_000, ..rules(3_600_999, &|_| false) };
     let IntakeItem::Job(job) = entry().take_item(&ahead) else { panic!("the deadline is ahead in real time") };
     assert_eq!(job.spec.deadline, Some(Timestamp(3_601_000)), "an hour later, like the log");
     let known = |job| job == JobId::from_key("kafka", "k1");
@@ -161,7 +161,7 @@ fn a_job_that_the_contract_would_refuse_is_a_dead_letter_unless_it_is_a_repeat()
         ParsedRecord::of(record(1, GOOD), submission_limits, Timestamp(5)).take_item(&Rules {
             submission_limits,
             now: Timestamp(9),
-            log_lead_ms: 0,
+            clock_skew_ms: 0,
             min_payment,
             may_pay: &|_| Ok(()),
             known,

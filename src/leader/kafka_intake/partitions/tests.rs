@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use ciro_base::clock;
 use ciro_domain::apply::Position;
-use ciro_domain::command::Record as Logged;
+use ciro_domain::command::LogEntry as Logged;
 use ciro_domain::journal::Sink;
 use ciro_domain::sink_backlog::{Backlog, Limit};
 use ciro_domain::{JobId, State};
@@ -55,7 +55,7 @@ fn batch_at(buffers: &mut PartitionBuffers, bounds: Bounds, at: Instant) -> Vec<
         &Rules {
             submission_limits: 1_000.into(),
             now: NOW,
-            log_lead_ms: 0,
+            clock_skew_ms: 0,
             min_payment: None,
             may_pay: &|_| Ok(()),
             known: &|_: JobId| false,

@@ -1,7 +1,7 @@
 //! A state to apply commands to, and the records that follow from it.
 
 use ciro_domain::apply::Position;
-use ciro_domain::command::{Complete, Fail, Record, Submit};
+use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
 use ciro_domain::job::{JobSpec, Retry, Source};
 use ciro_domain::kafka::{DeadLetter, Header, Ingest, Item as Taken, Partition};
 use ciro_domain::worker::{Capabilities, Location};
@@ -32,7 +32,7 @@ impl World {
     /// Applies one log entry. Every command must be accepted.
     pub fn apply(&mut self, commands: Vec<Command>) {
         let position = Position { index: self.state.applied() + 1, term: 1 };
-        let record = Record { at: Timestamp(START + position.index), commands };
+        let record = LogEntry { at: Timestamp(START + position.index), commands };
         for reply in self.state.apply(position, &record) {
             reply.unwrap();
         }

@@ -2,7 +2,7 @@
 
 use ciro_domain::apply::Position;
 use ciro_domain::chain::Policy;
-use ciro_domain::command::Record;
+use ciro_domain::command::LogEntry;
 use ciro_domain::job::{JobSpec, Source};
 use ciro_domain::journal::Sink;
 use ciro_domain::{Command, Price, Timestamp};
@@ -48,7 +48,7 @@ fn ten_thousand_stages_that_nobody_puts_right_are_in_nobodys_way() {
     let cursor = world.state.journal().cursor(Sink::Chain);
     let position = Position { index: world.state.applied() + 1, term: 1 };
     let park = Command::Chain(ChainCommand::Park { parked: next.parked.clone(), through: next.through });
-    let reply = world.state.apply(position, &Record { at: Timestamp(START), commands: vec![park] }).remove(0);
+    let reply = world.state.apply(position, &LogEntry { at: Timestamp(START), commands: vec![park] }).remove(0);
     assert_eq!(reply, Err(Rejection::LettersFull { limit: most as u64 }));
     assert_eq!(world.state.journal().cursor(Sink::Chain), cursor, "it is still to be planned");
 

@@ -6,7 +6,7 @@ use ciro_domain::chain::{
     Block, Bounds, ChainCommand, Confirmation, Felt, Item, Landed, Policy, SettlementTarget, SettlementTerms, Stage,
     Transaction,
 };
-use ciro_domain::command::{Complete, Fail, Record, Submit};
+use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
 use ciro_domain::job::{JobSpec, Retry, Source};
 use ciro_domain::journal::Sink;
 use ciro_domain::worker::{Capabilities, Location};
@@ -59,7 +59,7 @@ impl World {
     /// Applies one log entry. The command must be accepted.
     pub fn apply(&mut self, command: Command) {
         let position = Position { index: self.state.applied() + 1, term: 1 };
-        let record = Record { at: Timestamp(START + position.index), commands: vec![command] };
+        let record = LogEntry { at: Timestamp(START + position.index), commands: vec![command] };
         self.state.apply(position, &record).remove(0).unwrap();
     }
 

@@ -471,6 +471,6 @@ impl World {
     fn try_apply(&mut self, command: Command) {
         let position = ciro_domain::apply::Position { index: self.state.applied() + 1, term: 1 };
         let at = ciro_domain::Timestamp(super::fixture::START + position.index);
-        drop(self.state.apply(position, &ciro_domain::command::Record { at, commands: vec![command] }));
+        drop(self.state.apply(position, &ciro_domain::command::LogEntry { at, commands: vec![command] }));
     }
 }

@@ -8,7 +8,7 @@ use ciro_chain::calls;
 use ciro_chain::testing::endpoint;
 use ciro_domain::apply::Position;
 use ciro_domain::chain::{Block, Confirmation, Felt, Landed, SettlementTarget, Stage, Transaction};
-use ciro_domain::command::Record;
+use ciro_domain::command::LogEntry;
 use ciro_domain::{Command, Timestamp};
 
 use super::*;
@@ -75,7 +75,7 @@ fn lead(world: &mut World, chain: &mut Chain, seconds: u64) {
                 Request::Record(acts, answer) => {
                     let position = Position { index: world.state.applied() + 1, term: 1 };
                     let commands = acts.into_iter().map(Command::Chain).collect();
-                    let record = Record { at: Timestamp(START + position.index), commands };
+                    let record = LogEntry { at: Timestamp(START + position.index), commands };
                     let _ = answer.send(Ok(world.state.apply(position, &record)));
                 }
                 Request::Send(transaction, answer) => {

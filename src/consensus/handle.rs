@@ -21,7 +21,7 @@ use super::first_entry;
 use super::leadership::transfer;
 use super::proposal::Scope;
 use super::proposal_queue::{CommandBatch, ProposalQueue, RECORD_BYTES};
-use super::trackers::clocks;
+use super::trackers::clocks::{self, RealTime};
 use super::trackers::hand_over::HandedOver;
 use super::{
     ArchiveView, Committed, Ends, Error, Leadership, NodeSummary, SegmentFile, Status, StorageView, Unreadable,
@@ -33,12 +33,12 @@ const COMMAND_BYTES: usize = 2 << 20;
 
 /// Access to the replicated log and state. Cheap to clone.
 #[derive(Clone)]
-pub struct Client {
+pub struct Handle {
     pub(super) context: Arc<NodeContext>,
     pub(super) proposals: ProposalQueue,
 }
 
-impl Client {
+impl Handle {
     /// Commits one command, on the leader directly or forwarded over one hop. It is applied here on return.
     ///
     /// # Errors
@@ -82,7 +82,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::submit_as_leader`].
+    /// As [`Handle::submit_as_leader`].
     pub async fn append_tick(&self, term: u64, limit: Duration) -> Result<(), Error> {
         let commands = Encoded { count: 0, bytes: Blob(Bytes::new()) };
         let nothing = CommandBatch { commands, has_callers: true, submits: false, urgent: true };
@@ -90,6 +90,7 @@ impl Client {
     }
 
     /// Commits the commands. Those of a client's request get their caller, if the cluster's feature level has callers.
+    /// The API's router stores the caller in the task that runs the handler: see [`caller`].
     async fn commit(&self, mut commands: Vec<Command>, scope: Scope, limit: Duration) -> Result<Committed, Error> {
         let deadline = clock::instant() + limit;
         self.check_room(commands.iter().any(is_submit))?;
@@ -101,8 +102,7 @@ impl Client {
                 commands = with_caller(commands, caller);
             }
             match self.commit_all(&commands, missing.is_none(), scope, deadline).await {
-                // The level was raised meanwhile, so the commands had no effect without their caller.
-                Err(Error::NoLeader) if missing.is_some() && self.read(State::level) >= ACCESS => {}
+                Err(Error::LevelRaised) => {}
                 done => return done,
             }
         }
@@ -154,9 +154,7 @@ impl Client {
         self.context.log_now()
     }
 
-    /// The time by which clients mean deadlines, and by how many milliseconds the log's clock is ahead of it. That is
-    /// more than 0 only after a clock was wrong. Then the deadlines of new jobs must be postponed by as much.
-    pub fn real_time(&self) -> (Timestamp, u64) {
+    pub fn real_time(&self) -> RealTime {
         clocks::real_time(self.context.log_now(), self.context.wall_clocks.now())
     }
 
