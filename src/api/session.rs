@@ -5,7 +5,7 @@
 //! in time, also across nodes and fail-overs, at the cost of an ordinary stale read.
 //!
 //! A token is opaque to clients. It contains a version, the id of the cluster's history
-//! ([`ciro_domain::State::history`]) and an index of its log. Acknowledged writes are never lost, so an index is
+//! ([`ciro_domain::State::cluster_id`]) and an index of its log. Acknowledged writes are never lost, so an index is
 //! valid as long as the history exists. A token from another history is refused.
 //!
 //! Invariants
@@ -37,14 +37,14 @@ const VERSION: u8 = 1;
 /// How far a client has seen, and in which history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// 0 if the token was made before the history had an id.
-    pub history: u64,
+    /// 0 if the token was made before the cluster had an id.
+    pub cluster_id: u64,
     pub index: u64,
 }
 
 impl Token {
-    fn is_foreign_to(self, history: u64) -> bool {
-        self.history != 0 && history != 0 && self.history != history
+    fn is_foreign_to(self, cluster_id: u64) -> bool {
+        self.cluster_id != 0 && cluster_id != 0 && self.cluster_id != cluster_id
     }
 }
 
@@ -52,7 +52,7 @@ impl Token {
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = vec![VERSION];
-        bytes.extend_from_slice(&self.history.to_be_bytes());
+        bytes.extend_from_slice(&self.cluster_id.to_be_bytes());
         bytes.extend(self.index.to_be_bytes().into_iter().skip_while(|byte| *byte == 0));
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -69,12 +69,12 @@ impl FromStr for Token {
         if *version != VERSION {
             return Err("this node does not support its version");
         }
-        let (history, index) = rest.split_first_chunk().ok_or(NONE)?;
+        let (cluster_id, index) = rest.split_first_chunk().ok_or(NONE)?;
         if index.len() > size_of::<u64>() || index.first() == Some(&0) {
             return Err(NONE);
         }
         let index = index.iter().fold(0, |index, byte| index << 8 | u64::from(*byte));
-        Ok(Self { history: u64::from_be_bytes(*history), index })
+        Ok(Self { cluster_id: u64::from_be_bytes(*cluster_id), index })
     }
 }
 
@@ -115,7 +115,7 @@ pub async fn follow(api: &Api, seen: Token, wait: bool) -> Result<(), Problem> {
 }
 
 fn known(api: &Api, seen: Token) -> Result<(), Problem> {
-    if seen.is_foreign_to(api.client().read(|state| state.history())) {
+    if seen.is_foreign_to(api.client().read(|state| state.cluster_id())) {
         let problem = Problem::new(Code::ForeignSession, format!("{NAME} is from another cluster"));
         return Err(problem.field(NAME));
     }
@@ -125,8 +125,8 @@ fn known(api: &Api, seen: Token) -> Result<(), Problem> {
 /// The token for a response, from the state of this node (`here`) and the token of the request (`seen`).
 pub fn next(here: Token, seen: Option<Token>) -> Token {
     match seen {
-        Some(seen) if !seen.is_foreign_to(here.history) => {
-            Token { history: here.history.max(seen.history), index: here.index.max(seen.index) }
+        Some(seen) if !seen.is_foreign_to(here.cluster_id) => {
+            Token { cluster_id: here.cluster_id.max(seen.cluster_id), index: here.index.max(seen.index) }
         }
         _ => here,
     }
@@ -135,7 +135,7 @@ pub fn next(here: Token, seen: Option<Token>) -> Token {
 /// Whether a token has a lower index than another one of the same history.
 pub fn is_older(token: &str, other: &str) -> bool {
     match (token.parse::<Token>(), other.parse::<Token>()) {
-        (Ok(token), Ok(other)) => !token.is_foreign_to(other.history) && token.index < other.index,
+        (Ok(token), Ok(other)) => !token.is_foreign_to(other.cluster_id) && token.index < other.index,
         _ => false,
     }
 }
@@ -155,12 +155,12 @@ mod tests {
     #[test]
     fn tokens_are_short_and_survive_a_round_trip() {
         for index in [0, 1, 255, 256, 1 << 40, u64::MAX] {
-            let token = Token { history: 0x1234_5678_9abc_def0, index };
+            let token = Token { cluster_id: 0x1234_5678_9abc_def0, index };
             let text = token.to_string();
             assert_eq!(text.parse(), Ok(token), "{text}");
             assert!(text.len() <= 23, "{text}");
         }
-        assert_eq!(Token { history: 1, index: 300 }.to_string(), "AQAAAAAAAAABASw");
+        assert_eq!(Token { cluster_id: 1, index: 300 }.to_string(), "AQAAAAAAAAABASw");
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn tokens_of_one_history_have_an_order() {
-        let token = |history, index| Token { history, index }.to_string();
+        let token = |cluster_id, index| Token { cluster_id, index }.to_string();
         assert!(is_older(&token(1, 5), &token(1, 6)));
         assert!(!is_older(&token(1, 6), &token(1, 6)));
         assert!(!is_older(&token(2, 5), &token(1, 6)), "the other token is from before a restore");
@@ -188,15 +188,15 @@ mod tests {
 
     #[test]
     fn a_session_never_goes_back() {
-        let here = Token { history: 9, index: 100 };
+        let here = Token { cluster_id: 9, index: 100 };
         let next = |seen: Token| super::next(here, Some(seen));
-        assert_eq!(next(Token { history: 9, index: 70 }), here);
-        assert_eq!(next(Token { history: 9, index: 170 }), Token { history: 9, index: 170 });
-        assert_eq!(next(Token { history: 0, index: 3 }), here, "a token from before the history had an id");
-        assert_eq!(next(Token { history: 8, index: 170 }), here, "a token of another cluster is ignored");
+        assert_eq!(next(Token { cluster_id: 9, index: 70 }), here);
+        assert_eq!(next(Token { cluster_id: 9, index: 170 }), Token { cluster_id: 9, index: 170 });
+        assert_eq!(next(Token { cluster_id: 0, index: 3 }), here, "a token from before the cluster had an id");
+        assert_eq!(next(Token { cluster_id: 8, index: 170 }), here, "a token of another cluster is ignored");
         assert_eq!(super::next(here, None), here);
-        let young = Token { history: 0, index: 1 };
-        let seen = Token { history: 9, index: 170 };
+        let young = Token { cluster_id: 0, index: 1 };
+        let seen = Token { cluster_id: 9, index: 170 };
         assert_eq!(super::next(young, Some(seen)), seen, "a node that has applied nothing keeps the client's token");
     }
 }

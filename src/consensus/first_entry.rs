@@ -28,13 +28,13 @@ pub(super) fn commands(context: &NodeContext) -> io::Result<(Option<Encoded>, u3
 
 /// Whether this is a new cluster that still has to require tokens.
 pub(super) fn is_due(context: &NodeContext) -> bool {
-    context.options.new_cluster_requires_tokens && context.applied.read(State::history) == 0
+    context.options.new_cluster_requires_tokens && context.applied.read(State::cluster_id) == 0
 }
 
 /// Whether nothing was applied yet, or only entries from before the node was admitted to its cluster. A later one may
 /// require tokens.
 pub(super) fn is_before_admission(state: &State, node: NodeId) -> bool {
-    state.history() == 0 || state.members().known(node).is_none()
+    state.cluster_id() == 0 || state.members().known(node).is_none()
 }
 
 /// Whether the log has an entry behind `applied` that requires tokens. A node that starts does not know yet whether it

@@ -130,7 +130,7 @@ fn without_texts(archived: &Archived) -> Archived {
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {
         run.award.evidence = None;
-        if let Some(ciro_domain::run::Vote::Failure(error)) = run.ballot.as_mut().and_then(|it| it.vote.as_mut()) {
+        if let Some(ciro_domain::run::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut()) {
             error.detail.clear();
         }
     }

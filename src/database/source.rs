@@ -41,9 +41,9 @@ pub struct Cluster {
 impl Cluster {
     /// `None` before the cluster's first log entry.
     pub fn of(state: &State) -> Option<Self> {
-        (state.history() != 0).then(|| Self {
+        (state.cluster_id() != 0).then(|| Self {
             origin: format!("{:08x}", state.origin()),
-            life: format!("{:016x}", state.history()),
+            life: format!("{:016x}", state.cluster_id()),
             now: state.now(),
             removed: state.archive().removed_total(),
         })

@@ -8,8 +8,8 @@
 //!
 //! * Deterministic: only the state and the record are read.
 //! * The clock never runs backwards, whatever time a record has.
-//! * Every change of a job goes through [`Step::change`], which updates the indexes. Every change of its
-//!   state or workers goes through [`Step::transition`], which also writes history and journal.
+//! * Every change of a job goes through [`Applier::change`], which updates the indexes. Every change of its
+//!   state or workers goes through [`Applier::transition`], which also writes history and journal.
 
 mod access;
 mod callbacks;
@@ -62,16 +62,16 @@ impl State {
         self.now = self.now.max(record.at);
         let jobs = &self.jobs;
         self.index.promote(self.now, &mut self.shares, |id| jobs.get(&id));
-        let mut step = Step { state: self, position, touched: Touched::default() };
-        step.decay_reputations();
-        let replies: Vec<Reply> = record.commands.iter().map(|command| step.command(command)).collect();
-        step.strip_evidence();
-        step.archive();
-        let touched = step.touched;
+        let mut applier = Applier { state: self, position, touched: Touched::default() };
+        applier.decay_reputations();
+        let replies: Vec<Reply> = record.commands.iter().map(|command| applier.command(command)).collect();
+        applier.strip_evidence();
+        applier.archive();
+        let touched = applier.touched;
         self.journal.trim(self.limits.journal_keep, self.limits.journal_max);
         self.advance(position, record.at, &touched, &replies);
-        if self.history == 0 {
-            self.history = name_of(&self.hash);
+        if self.cluster_id == 0 {
+            self.cluster_id = name_of(&self.hash);
         }
         replies
     }
@@ -160,8 +160,8 @@ fn absorb(hash: &mut Hasher, buffer: &mut Vec<u8>, value: &impl Serialize) {
     hash.update(buffer);
 }
 
-/// The application of one record.
-struct Step<'a> {
+/// Applies the commands of one log entry, and records what they touch.
+struct Applier<'a> {
     state: &'a mut State,
     position: Position,
     touched: Touched,
@@ -187,7 +187,7 @@ struct Touched {
     tokens: BTreeSet<TokenId>,
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     fn command(&mut self, command: &Command) -> Reply {
         validate::command(command).map_err(Rejection::Invalid)?;
         match command {
@@ -200,7 +200,7 @@ impl Step<'_> {
             Command::UnregisterWorker { worker } => self.unregister(*worker),
             Command::Drain { worker } => self.set_draining(*worker, true),
             Command::Resume { worker } => self.set_draining(*worker, false),
-            Command::SetVerdict { worker, verdict } => self.set_verdict(*worker, *verdict),
+            Command::SetLiveness { worker, liveness } => self.set_liveness(*worker, *liveness),
             Command::Assign { job, attempt, worker, price, lease_ms, evidence } => {
                 self.assign(*job, *attempt, *worker, *price, *lease_ms, evidence.as_ref())
             }

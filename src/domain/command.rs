@@ -54,9 +54,9 @@ pub enum Command {
     },
     /// Changes the liveness of a worker. When it goes offline, its jobs are offered to others at once; it may continue
     /// those that it had started if it returns first.
-    SetVerdict {
+    SetLiveness {
         worker: WorkerId,
-        verdict: Liveness,
+        liveness: Liveness,
     },
     /// Awards a job. `attempt` must be the job's next attempt number.
     Assign {

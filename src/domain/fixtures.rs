@@ -94,7 +94,7 @@ const SMALL: Limits = Limits {
     segment_bytes: 8_000,
     ballot_bytes: 4_000,
     evidence_bytes: 1_500,
-    retired: 200,
+    idempotency_keys: 200,
     workers: 8,
     journal_keep: 40,
     journal_max: 400,

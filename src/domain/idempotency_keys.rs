@@ -21,15 +21,15 @@ pub(super) struct IdempotencyKeys {
 impl IdempotencyKeys {
     /// `None` if two entries are of the same job.
     pub fn from_parts(by_age: Map<u64, Key>) -> Option<Self> {
-        let mut retired = Self { by_age: Map::default(), ages: Map::default(), next: 0 };
+        let mut idempotency_keys = Self { by_age: Map::default(), ages: Map::default(), next: 0 };
         for (age, (id, _, _)) in by_age.iter() {
-            if retired.ages.insert(*id, *age).is_some() {
+            if idempotency_keys.ages.insert(*id, *age).is_some() {
                 return None;
             }
-            retired.next = age.checked_add(1)?;
+            idempotency_keys.next = age.checked_add(1)?;
         }
-        retired.by_age = by_age;
-        Some(retired)
+        idempotency_keys.by_age = by_age;
+        Some(idempotency_keys)
     }
 
     pub fn len(&self) -> usize {

@@ -130,7 +130,7 @@ pub(super) fn keeps_payload(job: &Job) -> bool {
     job.spec.input.uri.is_none() && !matches!(job.state, JobState::Completed | JobState::Cancelled)
 }
 
-/// Approximate bytes that a job takes beyond its fixed part: input or output, texts, history.
+/// Approximate bytes that a job takes beyond its fixed part: input or output, text_bytes, history.
 fn weight(job: &Job) -> usize {
     let payload = if keeps_payload(job) { job.spec.input.size } else { 0 };
     let output = job.outcome.as_ref().and_then(Outcome::inline_size).unwrap_or(0);
@@ -140,7 +140,7 @@ fn weight(job: &Job) -> usize {
     let records = job.runs.iter().filter(|run| run.vote().is_some()).count() * VOTE_BYTES;
     let votes =
         if job.state.is_final() { records } else { records + job.undecided().map(|(_, size)| size).sum::<usize>() };
-    bytes.saturating_add(votes + evidence + error + texts(&job.spec) + job.history.len() * TRANSITION_BYTES)
+    bytes.saturating_add(votes + evidence + error + text_bytes(&job.spec) + job.history.len() * TRANSITION_BYTES)
 }
 
 fn evidence(run: &Run) -> usize {
@@ -154,7 +154,7 @@ fn ballots(job: &Job) -> usize {
     records.saturating_add(job.undecided().map(|(_, size)| size).sum())
 }
 
-pub(super) fn texts(spec: &JobSpec) -> usize {
+pub(super) fn text_bytes(spec: &JobSpec) -> usize {
     let lists = [&spec.tags, &spec.requirements.required_frameworks, &spec.requirements.preferred_regions];
     let options = [&spec.client_address, &spec.callback_url, &spec.input.uri];
     let listed: usize = lists.iter().flat_map(|list| list.iter()).map(|text| text.len() + size_of::<u64>() * 3).sum();

@@ -70,7 +70,7 @@ fn check_runs(state: &State, job: &Job) {
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
     assert_eq!(workers.len(), job.runs.len(), "{} runs twice on one worker", job.id);
     assert!(job.runs.len() <= job.redundancy());
-    assert!(job.runs.iter().all(|run| run.ballot.is_some() == (job.spec.redundancy > 1 || run.is_disconnected())));
+    assert!(job.runs.iter().all(|run| run.voting.is_some() == (job.spec.redundancy > 1 || run.is_disconnected())));
     assert!(job.runs.is_sorted_by(|a, b| a.attempt < b.attempt));
     assert!(job.runs.iter().all(|run| run.attempt <= job.attempt));
     let kept = state.ballots.iter().filter(|((id, _), _)| *id == job.id).count();
@@ -97,7 +97,7 @@ fn check_worker(state: &State, worker: &Worker) {
 }
 
 fn check_queues(state: &State) {
-    let wanting = |job: &&Arc<Job>| job.needs_run() && state.takes_votes(job);
+    let wanting = |job: &&Arc<Job>| job.needs_run() && state.has_vote_capacity(job);
     let pending: Vec<_> = state.jobs.iter().map(|(_, job)| job).filter(wanting).collect();
     let far = Timestamp(u64::MAX);
     let undated = pending.iter().filter(|job| job.spec.deadline.is_none()).count();
@@ -127,7 +127,7 @@ fn held_back(state: &State) -> usize {
     let wanting = state.jobs.iter().map(|(_, job)| job).filter(|job| job.needs_run());
     let open = wanting.filter(|job| job.next_attempt_at <= state.now);
     let late = |job: &Job| job.spec.deadline.is_some_and(|deadline| deadline <= state.now);
-    open.filter(|job| late(job) || !state.takes_votes(job)).count()
+    open.filter(|job| late(job) || !state.has_vote_capacity(job)).count()
 }
 
 fn check_sums(state: &State) {
@@ -142,9 +142,9 @@ fn check_sums(state: &State) {
     assert!(state.workers.len() <= limits.workers);
     assert!(state.index.evidence_bytes <= limits.evidence_bytes);
     assert_eq!(state.index.evidenced.first().is_none(), state.index.evidence_bytes == 0);
-    assert!(state.retired.len() <= limits.retired);
-    assert!(state.retired.iter().all(|(_, (id, _, _))| id.is_from_key() && state.job(*id).is_none()));
-    assert!(state.retired.iter().all(|(_, (id, _, _))| state.remembers(*id)));
+    assert!(state.idempotency_keys.len() <= limits.idempotency_keys);
+    assert!(state.idempotency_keys.iter().all(|(_, (id, _, _))| id.is_from_key() && state.job(*id).is_none()));
+    assert!(state.idempotency_keys.iter().all(|(_, (id, _, _))| state.remembers(*id)));
     let voted: usize = state.ballots.iter().map(|(_, bytes)| bytes.len()).sum();
     assert!(voted <= state.index.ballot_bytes && voted <= state.index.backlog_bytes, "votes are not counted");
     let kept: usize = state.outputs.iter().map(|(_, bytes)| bytes.len()).sum();

@@ -193,7 +193,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         let start = start(self.pass(client), self.virtual_now);
         self.virtual_now = self.virtual_now.max(start);
         self.passes.insert(client, start.saturating_add(1));
-        if !self.state.takes_votes(job) || !(self.wanted)(job) {
+        if !self.state.has_vote_capacity(job) || !(self.wanted)(job) {
             return None;
         }
         self.awards = self.awards.wrapping_add(1);

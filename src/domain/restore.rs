@@ -87,7 +87,7 @@ impl State {
         self.hash = Digest::of(&seed);
         // Log indexes that clients got from the old cluster are not valid here.
         let salt = self.hash.0.iter().take(8).fold(0, |salt, byte| salt << 8 | u64::from(*byte));
-        self.begin_history(salt);
+        self.renew_cluster_id(salt);
         self.skip(position);
         Ok(self)
     }

@@ -42,7 +42,7 @@ pub struct Run {
     pub attempt: u32,
     pub award: Award,
     /// Only with redundancy, or while disconnected.
-    pub ballot: Option<Box<RunVote>>,
+    pub voting: Option<Box<RunVote>>,
 }
 
 /// The additional data of a run with redundancy, or of one that is disconnected.
@@ -78,7 +78,7 @@ pub enum Tally {
 
 impl Run {
     pub fn vote(&self) -> Option<&Vote> {
-        self.ballot.as_ref()?.vote.as_ref()
+        self.voting.as_ref()?.vote.as_ref()
     }
 
     /// The output that the run voted for.
@@ -90,12 +90,12 @@ impl Run {
     }
 
     pub fn voted_at(&self) -> Option<Timestamp> {
-        self.vote().and(self.ballot.as_ref()?.waits_since)
+        self.vote().and(self.voting.as_ref()?.waits_since)
     }
 
     /// Whether the run is disconnected: its worker is offline, and its place is open to others.
     pub fn is_disconnected(&self) -> bool {
-        self.ballot.as_ref().is_some_and(|ballot| ballot.vote.is_none() && ballot.waits_since.is_some())
+        self.voting.as_ref().is_some_and(|voting| voting.vote.is_none() && voting.waits_since.is_some())
     }
 }
 
@@ -210,12 +210,12 @@ impl Job {
         let same = |ours: &str, theirs: &str| !ours.is_empty() && ours == theirs;
         let (there, payee) = (&worker.location, worker.capabilities.payout_address);
         let near = |run: &Run| {
-            let ballot = run.ballot.as_ref().filter(|_| !run.is_disconnected())?;
+            let voting = run.voting.as_ref().filter(|_| !run.is_disconnected())?;
             Some(if payee.is_some() && payee == paid_to(run.award.worker) {
                 Nearness::Operator
-            } else if same(&ballot.region, &there.region) {
+            } else if same(&voting.region, &there.region) {
                 Nearness::Region
-            } else if same(&ballot.country, &there.country) {
+            } else if same(&voting.country, &there.country) {
                 Nearness::Country
             } else {
                 Nearness::Apart

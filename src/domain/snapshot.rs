@@ -128,7 +128,7 @@ struct Head {
     payloads: u64,
     outputs: u64,
     entries: u64,
-    retired: u64,
+    idempotency_keys: u64,
     shares: u64,
     /// Virtual time and number of awards, see [`super::fair_queueing`].
     virtual_now: u64,
@@ -146,7 +146,7 @@ struct Head {
     hold: Option<(u32, u32)>,
     /// Newest segment, newest removed segment, number of jobs removed, number of segments.
     archive: [u64; 4],
-    history: u64,
+    cluster_id: u64,
     rules: Rules,
 }
 
@@ -166,7 +166,7 @@ impl State {
         writer.section(Section::Payloads, self.payloads.iter().map(|(id, bytes)| (id, Slice(bytes))))?;
         writer.section(Section::Outputs, self.outputs.iter().map(|(id, bytes)| (id, Slice(bytes))))?;
         writer.section(Section::Journal, self.journal.entries())?;
-        writer.section(Section::Retired, self.retired.iter())?;
+        writer.section(Section::Retired, self.idempotency_keys.iter())?;
         writer.section(Section::Shares, self.shares.passes())?;
         writer.section(Section::Ballots, self.ballots.iter().map(|(key, bytes)| (key, Slice(bytes))))?;
         writer.section(Section::Letters, self.kafka.letters_after(None))?;
@@ -229,7 +229,7 @@ impl State {
         let payloads = reader.map(Section::Payloads, head.payloads, bytes_of)?;
         let outputs = reader.map(Section::Outputs, head.outputs, bytes_of)?;
         let entries = reader.map(Section::Journal, head.entries, |entry: Entry| (entry.seq, entry))?;
-        let retired = reader.map(Section::Retired, head.retired, |entry: (u64, Key)| entry)?;
+        let idempotency_keys = reader.map(Section::Retired, head.idempotency_keys, |entry: (u64, Key)| entry)?;
         let passes = reader.map(Section::Shares, head.shares, |share: (Client, u64)| share)?;
         let ballots = reader.map(Section::Ballots, head.ballots, ballot_of)?;
         let letters = reader.map(Section::Letters, head.letters, |dead: QueuedDeadLetter| (dead.id, dead))?;
@@ -246,7 +246,8 @@ impl State {
         if kafka.letters_after(None).any(|dead| dead.id > head.journal_last_seq) {
             return Err(damaged("a dead letter is newer than the journal"));
         }
-        let retired = IdempotencyKeys::from_parts(retired).ok_or_else(|| damaged("a forgotten job is listed twice"))?;
+        let idempotency_keys =
+            IdempotencyKeys::from_parts(idempotency_keys).ok_or_else(|| damaged("a forgotten job is listed twice"))?;
         let journal = Journal::from_parts(head.journal_last_seq, head.cursors, entries, head.passed)
             .ok_or_else(|| damaged("journal does not fit its numbers"))?;
         check_jobs(&jobs, &workers, head.now)?;
@@ -266,7 +267,7 @@ impl State {
             applied: head.applied,
             applied_term: head.applied_term,
             hash: head.hash,
-            history: head.history,
+            cluster_id: head.cluster_id,
             submitted_total: head.submitted_total,
             reopened_total: head.reopened_total,
             ended_total: head.ended_total,
@@ -276,7 +277,7 @@ impl State {
             payloads,
             outputs,
             ballots,
-            retired,
+            idempotency_keys,
             workers,
             rules: head.rules,
             journal,
@@ -312,7 +313,7 @@ impl State {
             payloads: count(self.payloads.len()),
             outputs: count(self.outputs.len()),
             entries: count(self.journal.len()),
-            retired: count(self.retired.len()),
+            idempotency_keys: count(self.idempotency_keys.len()),
             shares: count(self.shares.len()),
             virtual_now: self.shares.now(),
             awards: self.shares.awards(),
@@ -339,7 +340,7 @@ impl State {
                 self.archive.removed_total(),
                 count(self.archive.segment_count()),
             ],
-            history: self.history,
+            cluster_id: self.cluster_id,
             rules: self.rules,
         }
     }
@@ -431,11 +432,11 @@ fn runs_fit(job: &Job) -> bool {
     let attempts = job.runs.is_sorted_by(|a, b| a.attempt < b.attempt)
         && job.runs.last().is_none_or(|run| run.attempt <= job.attempt);
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
-    let compared = job.spec.redundancy > 1;
+    let is_redundant = job.spec.redundancy > 1;
     attempts
         && workers.len() == job.runs.len()
         && job.runs.len() <= job.redundancy()
-        && job.runs.iter().all(|run| run.ballot.is_some() == (compared || run.is_disconnected()))
+        && job.runs.iter().all(|run| run.voting.is_some() == (is_redundant || run.is_disconnected()))
 }
 
 /// Checks that all stored clients have unfinished jobs.

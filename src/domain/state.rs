@@ -54,7 +54,7 @@ pub struct Limits {
     /// Finished jobs in memory. With one segment more than this, the oldest that all sinks have are archived; at
     /// twice this number submissions are refused.
     pub finished: usize,
-    /// Bytes of finished jobs in memory: outputs, inputs of failed jobs, texts, history. Handled like `finished`.
+    /// Bytes of finished jobs in memory: outputs, inputs of failed jobs, text_bytes, history. Handled like `finished`.
     pub finished_bytes: usize,
     /// Bytes of undecided votes. At the limit no further job with redundancy is started.
     pub ballot_bytes: usize,
@@ -64,7 +64,7 @@ pub struct Limits {
     pub segment_jobs: usize,
     pub segment_bytes: usize,
     /// Idempotency keys kept of jobs that left memory. Once a key is dropped, a retry with it is a new job.
-    pub retired: usize,
+    pub idempotency_keys: usize,
     /// Registered workers. At the limit the one offline the longest is removed; if none is offline, registration fails.
     pub workers: usize,
     /// Journal entries kept for readers without a cursor.
@@ -93,7 +93,7 @@ pub const LIMITS: Limits = Limits {
     evidence_bytes: 4 << 20,
     segment_jobs: 1_024,
     segment_bytes: 4 << 20,
-    retired: 2_000_000,
+    idempotency_keys: 2_000_000,
     workers: 20_000,
     journal_keep: KEEP,
     journal_max: JOURNAL_MAX,
@@ -114,7 +114,7 @@ pub struct State {
     pub(super) applied_term: u64,
     pub(super) hash: Digest,
     /// Identifies this cluster's history; 0 before the first record.
-    pub(super) history: u64,
+    pub(super) cluster_id: u64,
     pub(super) submitted_total: u64,
     /// How often a failed job was retried by command.
     pub(super) reopened_total: u64,
@@ -125,7 +125,7 @@ pub struct State {
     pub(super) outputs: Map<JobId, Arc<[u8]>>,
     /// Outputs of undecided jobs with redundancy, one copy of each.
     pub(super) ballots: Map<(JobId, Digest), Arc<[u8]>>,
-    pub(super) retired: IdempotencyKeys,
+    pub(super) idempotency_keys: IdempotencyKeys,
     pub(super) workers: Map<WorkerId, Arc<Worker>>,
     pub(super) rules: Rules,
     pub(super) journal: Journal,
@@ -158,7 +158,7 @@ impl State {
             applied: 0,
             applied_term: 0,
             hash: Digest::default(),
-            history: 0,
+            cluster_id: 0,
             submitted_total: 0,
             reopened_total: 0,
             ended_total: [0; 6],
@@ -166,7 +166,7 @@ impl State {
             payloads: Map::default(),
             outputs: Map::default(),
             ballots: Map::default(),
-            retired: IdempotencyKeys::default(),
+            idempotency_keys: IdempotencyKeys::default(),
             workers: Map::default(),
             rules: Rules::default(),
             journal: Journal::default(),
@@ -207,29 +207,29 @@ impl State {
         self.hash
     }
 
-    /// Identifies the history of this state: equal on all nodes of a cluster, and different from any other cluster's.
+    /// The cluster's id: equal on all its nodes, and different from any other cluster's.
     /// It is derived from the first record, whose time no other cluster shares, and changes only with
-    /// [`Self::begin_history`]. 0 before the first record.
-    pub fn history(&self) -> u64 {
-        self.history
+    /// [`Self::renew_cluster_id`]. 0 before the first record.
+    pub fn cluster_id(&self) -> u64 {
+        self.cluster_id
     }
 
-    /// The part of [`Self::history`] that stays when a new cluster is made from this state, since both have a common
+    /// The part of [`Self::cluster_id`] that stays when a new cluster is made from this state, since both have a common
     /// past. 0 before the first record.
     pub fn origin(&self) -> u32 {
-        u32::try_from(self.history >> 32).unwrap_or_default()
+        u32::try_from(self.cluster_id >> 32).unwrap_or_default()
     }
 
-    /// Starts a new history with the same [`Self::origin`], for a new cluster that is made from an old one's state. The
+    /// Takes a new id with the same [`Self::origin`], for a new cluster that is made from an old one's state. The
     /// two differ from here on, so indexes that clients got from the old cluster do not apply to the new one. `salt`
     /// must be the same on all nodes, and different each time.
-    pub fn begin_history(&mut self, salt: u64) {
-        let mut bytes = self.history.to_be_bytes().to_vec();
+    pub fn renew_cluster_id(&mut self, salt: u64) {
+        let mut bytes = self.cluster_id.to_be_bytes().to_vec();
         bytes.extend_from_slice(&salt.to_be_bytes());
         bytes.extend_from_slice(&self.hash.0);
         let name = name_of(&Digest::of(&bytes));
-        let begun = self.history != 0;
-        self.history = if begun { (u64::from(self.origin()) << 32) | (name & u64::from(u32::MAX)) } else { name };
+        let begun = self.cluster_id != 0;
+        self.cluster_id = if begun { (u64::from(self.origin()) << 32) | (name & u64::from(u32::MAX)) } else { name };
     }
 
     pub fn job(&self, id: JobId) -> Option<&Arc<Job>> {
@@ -238,14 +238,14 @@ impl State {
 
     /// Whether the job is in memory, or its idempotency key is still known: then a submission with it is no new job.
     pub fn remembers(&self, id: JobId) -> bool {
-        self.jobs.contains(&id) || self.retired.get(id).is_some()
+        self.jobs.contains(&id) || self.idempotency_keys.get(id).is_some()
     }
 
     /// [`Self::remembers`], for the id of a key that was used through the API without a token. Where all callers have
     /// tokens, the jobs are not searched: that would take 1 % of a node's time.
     pub fn remembers_anonymous(&self, id: JobId) -> bool {
         let is_anonymous = || self.job(id).is_some_and(|job| job.source == Source::Api);
-        (self.index.anonymous > 0 && is_anonymous()) || self.retired.get(id).is_some()
+        (self.index.anonymous > 0 && is_anonymous()) || self.idempotency_keys.get(id).is_some()
     }
 
     /// Jobs after `cursor` in id order, which for UUIDv7 is by age.
@@ -282,7 +282,7 @@ impl State {
 
     /// Whether another run of the job may be awarded within the limit on undecided votes. Jobs that have begun may
     /// always go on.
-    pub(super) fn takes_votes(&self, job: &Job) -> bool {
+    pub(super) fn has_vote_capacity(&self, job: &Job) -> bool {
         job.spec.redundancy <= 1 || !job.runs.is_empty() || self.index.ballot_bytes < self.limits.ballot_bytes
     }
 

@@ -98,7 +98,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::UnregisterWorker { .. }
         | Command::Drain { .. }
         | Command::Resume { .. }
-        | Command::SetVerdict { .. }
+        | Command::SetLiveness { .. }
         | Command::Started { .. }
         | Command::Expire { .. }
         | Command::Decline { .. }

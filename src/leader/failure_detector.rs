@@ -96,7 +96,7 @@ impl Duty for FailureDetector {
             match self.judge(heartbeats, limit, now, worker, old) {
                 Need::Nothing => {}
                 Need::Ask => self.ask(term, now, worker),
-                Need::Tell(verdict) => commands.push(Command::SetVerdict { worker, verdict }),
+                Need::Tell(liveness) => commands.push(Command::SetLiveness { worker, liveness }),
             }
         }
         term.record(Self::NAME, commands).await.map(drop)

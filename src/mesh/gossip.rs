@@ -78,15 +78,15 @@ impl TopicSubscriptionFilter for TopicFilter {
 }
 
 /// A gossip message with a valid signature by `source`. It is forwarded only after [`Validation::accept`]; dropping it
-/// without a verdict ignores it.
+/// without a validation ignores it.
 pub struct Gossip {
     pub topic: Topic,
     pub source: PeerId,
     pub body: Bytes,
-    pub verdict: Validation,
+    pub validation: Validation,
 }
 
-/// The reader's verdict on a message.
+/// The reader's validation on a message.
 pub struct Validation {
     case: Option<Case>,
 }
@@ -98,7 +98,7 @@ struct Case {
     topic: Topic,
 }
 
-/// A verdict on its way back to gossipsub.
+/// A validation on its way back to gossipsub.
 pub(super) struct ValidationResult {
     pub id: MessageId,
     /// The peer that forwarded the message to this node.

@@ -187,7 +187,7 @@ fn on_gossip(
     registered: impl Fn(WorkerId) -> bool,
     message: Gossip,
 ) {
-    let Gossip { topic, source, body, verdict } = message;
+    let Gossip { topic, source, body, validation } = message;
     match topic {
         Topic::Heartbeats => {
             let registered = registered(source);
@@ -201,27 +201,27 @@ fn on_gossip(
             let reaches_all = beat.as_ref().is_some_and(|beat| reach_tracker.reaches_all(beat.reach));
             let heard = beat.and_then(|beat| LastHeartbeat::from_proto(beat, clock::now(), clock::instant()));
             match heard.map(|heard| heartbeats.record(source, heard, registered)) {
-                None => verdict.reject(),
-                Some(true) if reaches_all => verdict.ignore(),
-                Some(true) => verdict.accept(),
-                Some(false) => verdict.ignore(),
+                None => validation.reject(),
+                Some(true) if reaches_all => validation.ignore(),
+                Some(true) => validation.accept(),
+                Some(false) => validation.ignore(),
             }
         }
         Topic::Bids => match wire::decode::<proto::Bids>(body) {
-            None => verdict.reject(),
-            Some(bids) if bids.bids.len() > wire::ANNOUNCED_MAX => verdict.reject(),
+            None => validation.reject(),
+            Some(bids) if bids.bids.len() > wire::ANNOUNCED_MAX => validation.reject(),
             Some(bids) => {
                 let reaches_all = reach_tracker.reaches_all(bids.reach);
                 bid_inbox.deliver(BidMessage { worker: source, bids });
-                if reaches_all || !registered(source) { verdict.ignore() } else { verdict.accept() }
+                if reaches_all || !registered(source) { validation.ignore() } else { validation.accept() }
             }
         },
         Topic::Announcements => match wire::decode::<proto::Announcement>(body) {
             // Notices of a restarted node or a shared key are rare, and workers may lack them.
-            Some(notice) if notice.uptime_ms > 0 || notice.shared_key.is_some() => verdict.accept(),
-            Some(_) if reach_tracker.may_forward(clock::instant()) => verdict.accept(),
-            Some(_) => verdict.ignore(),
-            None => verdict.reject(),
+            Some(notice) if notice.uptime_ms > 0 || notice.shared_key.is_some() => validation.accept(),
+            Some(_) if reach_tracker.may_forward(clock::instant()) => validation.accept(),
+            Some(_) => validation.ignore(),
+            None => validation.reject(),
         },
     }
 }

@@ -170,17 +170,17 @@ impl Agent {
 
     /// Checks an announcement. Returns it with its sender.
     fn on_announcement(&mut self, gossip: Gossip) -> Option<(PeerId, Announcement)> {
-        let Gossip { topic, source, body, verdict } = gossip;
+        let Gossip { topic, source, body, validation } = gossip;
         if topic != Topic::Announcements {
             return None;
         }
         let announcement = wire::decode::<Announcement>(body).filter(|it| it.jobs.len() <= wire::ANNOUNCED_MAX);
         let Some(announcement) = announcement else {
-            verdict.reject();
+            validation.reject();
             return None;
         };
         // Not forwarded: coordinators reach each other, and every worker would send it to all of them again.
-        verdict.ignore();
+        validation.ignore();
         if announcement.uptime_ms > 0 {
             self.parts.mesh.close_stale_connections(source, Duration::from_millis(announcement.uptime_ms.into()));
             return None;

@@ -296,9 +296,9 @@ mod tests {
         let state = log(1, register(1));
         assert_eq!(refuse_stranger(&state, worker, 1), None);
         assert!(is_known(&state, &register(1)) && !is_known(&state, &register(2)), "changed data must be registered");
-        let state = log(2, Command::SetVerdict { worker, verdict: Liveness::Unhealthy });
+        let state = log(2, Command::SetLiveness { worker, liveness: Liveness::Unhealthy });
         assert!(is_known(&state, &register(1)), "a registration must not change an unhealthy worker");
-        let state = log(3, Command::SetVerdict { worker, verdict: Liveness::Offline });
+        let state = log(3, Command::SetLiveness { worker, liveness: Liveness::Offline });
         assert!(!is_known(&state, &register(1)), "the return of an offline worker must be registered");
     }
 

@@ -223,7 +223,7 @@ mod tests {
     fn results_of_a_worker_that_was_offline_may_still_count() {
         let mut log = Log::new(1);
         log.apply(Command::Started { job: JOB, attempt: 1, worker: ANN });
-        log.apply(Command::SetVerdict { worker: ANN, verdict: Liveness::Offline });
+        log.apply(Command::SetLiveness { worker: ANN, liveness: Liveness::Offline });
         assert_eq!(log.check(&result(JOB, 1, ANN)), ReportCheck::AskLog);
         log.apply(result(JOB, 1, ANN));
     }

@@ -119,7 +119,7 @@ impl Freeloader {
 
     fn bid(&mut self, gossip: Gossip) {
         let announcement: Option<proto::Announcement> = wire::decode(gossip.body);
-        gossip.verdict.accept();
+        gossip.validation.accept();
         let Some(proto::Announcement { term, seq, jobs, .. }) = announcement else { return };
         let bid = |job: proto::OpenJob| proto::Bid { job: job.id, attempt: job.attempt, ..Default::default() };
         let bids = jobs.into_iter().map(bid).collect();

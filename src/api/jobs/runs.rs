@@ -49,7 +49,7 @@ impl RunBody {
     }
 
     fn of(job: &Job, run: &Run) -> Self {
-        let (award, ballot) = (&run.award, run.ballot.as_deref());
+        let (award, voting) = (&run.award, run.voting.as_deref());
         let told = run.vote().filter(|_| job.state.is_final());
         let (output, error) = match told {
             Some(Vote::Output(outcome)) => (Some(outcome.output_sha256.to_string()), None),
@@ -61,8 +61,8 @@ impl RunBody {
             attempt: run.attempt,
             worker_id: award.worker.to_string(),
             state: state(job, run),
-            region: ballot.map_or_else(String::new, |ballot| ballot.region.clone()),
-            country: ballot.map_or_else(String::new, |ballot| ballot.country.clone()),
+            region: voting.map_or_else(String::new, |voting| voting.region.clone()),
+            country: voting.map_or_else(String::new, |voting| voting.country.clone()),
             price: award.price.to_string(),
             owed: job.owed(run).map(|price| price.to_string()),
             assigned_at: json_format::time(award.assigned_at),

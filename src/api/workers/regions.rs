@@ -88,7 +88,7 @@ mod tests {
             version: String::new(),
         };
         let mut commands: Vec<Command> = (1..).zip(regions).map(register).collect();
-        commands.push(Command::SetVerdict { worker: PeerId([1; 32]), verdict: Liveness::Offline });
+        commands.push(Command::SetLiveness { worker: PeerId([1; 32]), liveness: Liveness::Offline });
         let mut state = State::default();
         let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
         assert!(replies.iter().all(Result::is_ok));

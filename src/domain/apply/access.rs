@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Step;
+use super::Applier;
 use crate::access::{
     ADMITTED_MAX, AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, Identity, LASTING_MS, NewToken,
     REMEMBERED_MS, Right, TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX, audited,
@@ -13,7 +13,7 @@ use crate::ids::{Digest, WorkerId};
 use crate::membership::MembershipCommand;
 use crate::reputation::is_banned;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Applies a client's command if its caller may still write, and adds operators' actions to the audit.
     pub(super) fn by_client(&mut self, caller: Caller, command: &Command) -> Reply {
         self.check_access_level()?;

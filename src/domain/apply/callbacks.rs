@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use super::{Step, cut_to};
+use super::{Applier, cut_to};
 use crate::callback::{Callback, CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback, ResultSummary};
 use crate::command::{Applied, Reply};
 use crate::ids::JobId;
 use crate::job::{Job, JobError, JobState};
 use crate::journal::Event;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Creates the callback of a job that has just ended, if it has a callback URL.
     pub(super) fn create_callback(&mut self, id: JobId) {
         let Some(notice) = self.notice(id).map(Arc::new) else { return };

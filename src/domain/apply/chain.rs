@@ -6,7 +6,7 @@ mod outcomes;
 
 use std::sync::Arc;
 
-use super::Step;
+use super::Applier;
 use crate::chain::{
     ChainCommand, Felt, Item, LINKS_MAX, PENDING_MAX, Settlement, SettlementTarget, Stage, StageTransaction,
     TRACKED_MAX, TRIES_MAX, TrackedNonce, Transaction, counts_on_l1,
@@ -16,7 +16,7 @@ use crate::ids::JobId;
 use crate::job::{Job, JobState};
 use crate::journal::Sink;
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn chain(&mut self, act: &ChainCommand) -> Reply {
         self.touched.chain = true;
         match act {

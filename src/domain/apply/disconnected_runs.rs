@@ -7,7 +7,7 @@
 //!
 //! Otherwise the run is lost: that counts as a failure of the job, and in the worker's reputation.
 
-use super::Step;
+use super::Applier;
 use crate::command::{Rejection, Reply};
 use crate::ids::{JobId, WorkerId};
 use crate::job::{Cause, Job, JobError};
@@ -16,14 +16,14 @@ use crate::run::Run;
 /// Error code of a job whose worker went offline.
 pub(super) const LOST: &str = "worker_lost";
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Marks a run as disconnected, so that its place is open to others.
     pub(super) fn disconnect_run(&mut self, id: JobId, attempt: u32, error: JobError) -> Reply {
         let now = self.state.now;
         self.transition(id, Some(attempt), Cause::WorkerLost, |job| {
             job.error = Some(error.into());
             if let Some(run) = run_of(job, attempt) {
-                run.ballot.get_or_insert_default().waits_since = Some(now);
+                run.voting.get_or_insert_default().waits_since = Some(now);
             }
             job.state = job.state_of_runs();
         })
@@ -38,10 +38,10 @@ impl Step<'_> {
             if job.error.as_ref().is_some_and(|error| error.code == LOST) {
                 job.error = None;
             }
-            let compared = job.spec.redundancy > 1;
+            let is_redundant = job.spec.redundancy > 1;
             if let Some(run) = run_of(job, attempt) {
-                run.ballot = run.ballot.take().filter(|_| compared);
-                run.ballot.iter_mut().for_each(|ballot| ballot.waits_since = None);
+                run.voting = run.voting.take().filter(|_| is_redundant);
+                run.voting.iter_mut().for_each(|voting| voting.waits_since = None);
             }
             job.state = job.state_of_runs();
         });
@@ -49,7 +49,7 @@ impl Step<'_> {
     }
 
     /// Makes room for another run: if there is none, the oldest disconnected run is lost.
-    pub(super) fn free_slot(&mut self, id: JobId) -> Result<(), Rejection> {
+    pub(super) fn evict_disconnected_run(&mut self, id: JobId) -> Result<(), Rejection> {
         let job = self.job(id)?;
         let full = job.runs.len() >= job.redundancy();
         let Some(run) = job.runs.iter().find(|run| full && run.is_disconnected()) else { return Ok(()) };

@@ -1,9 +1,9 @@
 //! Raising the feature level, one step at a time.
 
-use super::Step;
+use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
 
-impl Step<'_> {
+impl Applier<'_> {
     /// The proposer must have checked that every member knows the level.
     pub(super) fn raise_level(&mut self, to: u32) -> Reply {
         let level = self.state.level;

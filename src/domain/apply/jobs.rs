@@ -1,17 +1,17 @@
 //! Commands on jobs: submission, award, attempts, end.
 //!
-//! Every message about an attempt carries its number. [`Step::current_run`] rejects those about attempts that are
+//! Every message about an attempt carries its number. [`Applier::current_run`] rejects those about attempts that are
 //! not in force.
 
 use std::sync::Arc;
 
-use super::{Step, cut, give_up};
+use super::{Applier, cut, give_up};
 use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
 use crate::command::{Applied, Complete, Fail, Rejection, Reply, Submit};
 use crate::fair_queueing::{client, share};
 use crate::ids::{Digest, JobId, Price, WorkerId};
-use crate::index::{IndexEntries, texts};
+use crate::index::{IndexEntries, text_bytes};
 use crate::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::journal::Event;
 use crate::matching::misfits;
@@ -25,7 +25,7 @@ use crate::worker::{Liveness, Worker};
 /// Delay after a declined assignment, so that a full worker is not asked in a tight loop.
 const DECLINE_DELAY_MS: u64 = 200;
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn submit(&mut self, submit: &Submit) -> Reply {
         let id = submit.id;
         if let Some(job) = self.state.jobs.get(&id) {
@@ -36,7 +36,7 @@ impl Step<'_> {
                 Err(Rejection::Conflict { job: id })
             };
         }
-        match self.state.retired.get(id) {
+        match self.state.idempotency_keys.get(id) {
             Some((known, _)) if known != submit.fingerprint => return Err(Rejection::Conflict { job: id }),
             Some((_, segment)) if self.state.archive.keeps(segment) => {
                 return Ok(Applied::Submitted { job: id, created: false });
@@ -44,7 +44,7 @@ impl Step<'_> {
             Some(_) => return Err(Rejection::Forgotten { job: id }),
             None => {}
         }
-        let bytes = submit.payload.as_ref().map_or(0, Vec::len) + texts(&submit.spec);
+        let bytes = submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec);
         self.room_for(submit.source, &submit.spec, bytes)?;
         // Jobs from the chain are already paid for, and later payments are read only after they are accepted.
         if submit.source != Source::Chain {
@@ -157,7 +157,7 @@ impl Step<'_> {
             return Err(Rejection::Finished { job: id, state: job.state });
         }
         let overdue = job.spec.deadline.is_some_and(|deadline| deadline <= now);
-        if !job.needs_run() || job.next_attempt_at > now || overdue || !self.state.takes_votes(job) {
+        if !job.needs_run() || job.next_attempt_at > now || overdue || !self.state.has_vote_capacity(job) {
             return Err(Rejection::NotOpen { job: id });
         }
         let next = next_attempt(job);
@@ -172,18 +172,18 @@ impl Step<'_> {
             .map_err(Rejection::Invalid)?;
         let known = self.state.workers.get(&worker).ok_or(Rejection::UnknownWorker(worker))?;
         self.check_available(known, job).map_err(|why| Rejection::NotAvailable { worker, why })?;
-        let compared = job.spec.redundancy > 1;
+        let is_redundant = job.spec.redundancy > 1;
         let (region, country) = (known.location.region.clone(), known.location.country.clone());
-        let ballot = compared.then(|| Box::new(RunVote { region, country, ..RunVote::default() }));
+        let voting = is_redundant.then(|| Box::new(RunVote { region, country, ..RunVote::default() }));
         let evidence = evidence.cloned();
         let lease_until = now.after_ms(lease_ms);
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
-        self.free_slot(id)?;
+        self.evict_disconnected_run(id)?;
         self.transition(id, Some(attempt), Cause::Awarded, |job| {
             job.attempt = attempt;
             // Most jobs never have a second run.
             job.runs.reserve_exact(1);
-            job.runs.push(Run { attempt, award, ballot });
+            job.runs.push(Run { attempt, award, voting });
             job.state = job.state_of_runs();
         })
     }
@@ -307,7 +307,7 @@ impl Step<'_> {
 
     pub(super) fn fail(&mut self, fail: &Fail) -> Reply {
         let (job, _) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
-        let compared = job.spec.redundancy > 1;
+        let is_redundant = job.spec.redundancy > 1;
         let failures = job.failures.saturating_add(1);
         let delay = retry_delay_ms(&job.spec.retry, fail.job, rounds(job, failures));
         let hopeless = !fail.retryable && self.fails_permanently(job, fail.worker);
@@ -320,7 +320,7 @@ impl Step<'_> {
             self.rate(fail.worker, fail.job, fact);
         }
         // With redundancy a single worker cannot end a job.
-        if compared && !fail.retryable {
+        if is_redundant && !fail.retryable {
             return self.vote(fail.job, fail.attempt, Vote::Failure(error), &[]);
         }
         self.attempt_failed(fail.job, fail.attempt, cause, error, more.then_some(delay))

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use super::Step;
+use super::Applier;
 use crate::command::{Applied, Rejection, Reply, Submit};
 use crate::journal::{Event, Sink};
 use crate::kafka::{DeadLetter, Ingest, Ingested, Intake, IntakeItem, OutputTopic, Partition, QueuedDeadLetter};
 use crate::validate;
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn ingest(&mut self, ingest: &Ingest) -> Reply {
         self.same_cluster(&ingest.cluster)?;
         let mut intake = self.intake(&ingest.partition)?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Position, Step, Touched};
+use super::{Applier, Position, Touched};
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::NodeId;
 use crate::membership::{Members, MembershipCommand};
@@ -34,7 +34,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn member(&mut self, act: &MembershipCommand) -> Reply {
         let changed = self.state.members.act(act, self.state.now).map_err(Rejection::Member)?;
         self.touched.members |= changed;

@@ -16,7 +16,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Step;
+use super::Applier;
 use crate::ids::WorkerId;
 use crate::job::{Cause, Job, JobState, Transition};
 use crate::matching::fits;
@@ -38,7 +38,7 @@ impl Job {
     }
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Whether the job fails for good when `worker` gives it up.
     pub(super) fn fails_permanently(&self, job: &Job, worker: WorkerId) -> bool {
         let may_try = |other: &Arc<Worker>| {

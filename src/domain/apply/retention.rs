@@ -1,6 +1,6 @@
 //! Archiving and removal of finished jobs.
 
-use super::Step;
+use super::Applier;
 use crate::archive::{Archived, Retain, seal};
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
@@ -14,7 +14,7 @@ pub const SEALED_MAX: u64 = 4;
 /// Maximum number of jobs that one command removes from memory.
 const EXPIRED_MAX: usize = 2_000;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Seals the oldest finished jobs that exceed the limits, as far as there are enough for a segment.
     pub(super) fn archive(&mut self) {
         for _ in 0..SEALED_MAX {
@@ -28,10 +28,11 @@ impl Step<'_> {
 
     /// Removes a finished job from memory, but keeps its idempotency key. `segment` is the job's segment; 0: none.
     fn take(&mut self, id: JobId, segment: u64) -> Option<Archived> {
-        let State { limits, jobs, payloads, outputs, retired, index, shares, now, chain, .. } = &mut *self.state;
+        let State { limits, jobs, payloads, outputs, idempotency_keys, index, shares, now, chain, .. } =
+            &mut *self.state;
         let job = jobs.remove(&id)?;
         index.change(Some(&IndexEntries::of(&job, *now)), None, shares);
-        retired.add(id, job.fingerprint, segment, limits.retired);
+        idempotency_keys.add(id, job.fingerprint, segment, limits.idempotency_keys);
         let settlement = chain.settlement(id).cloned();
         chain.forget(id);
         self.touched.jobs.insert(id);

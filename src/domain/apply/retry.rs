@@ -7,10 +7,10 @@
 //! A job whose deadline has passed cannot be retried. The other failed jobs ([`Job::is_dead`]) are listed by
 //! `dead=true`.
 
-use super::Step;
+use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
-use crate::index::{keeps_payload, texts};
+use crate::index::{keeps_payload, text_bytes};
 use crate::job::{Cause, Job, JobState};
 
 impl Job {
@@ -20,7 +20,7 @@ impl Job {
     }
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn retry(&mut self, id: JobId) -> Reply {
         let now = self.state.now;
         let job = self.job(id)?;
@@ -42,7 +42,7 @@ impl Step<'_> {
         };
         let payload = if keeps_payload(job) { usize::try_from(job.spec.input.size).unwrap_or(usize::MAX) } else { 0 };
         let (source, spec) = (job.source, job.spec.clone());
-        self.room_for(source, &spec, payload.saturating_add(texts(&spec)))?;
+        self.room_for(source, &spec, payload.saturating_add(text_bytes(&spec)))?;
         self.room_for_client(source, &spec)?;
         let reply = self.transition(id, None, Cause::Reopened, |job| {
             job.state = JobState::Pending;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::Step;
+use super::Applier;
 use super::jobs::{rounds, start};
 use crate::command::Reply;
 use crate::ids::{Digest, JobId};
@@ -16,7 +16,7 @@ use crate::retry_delay::retry_delay_ms;
 use crate::run::{Run, Tally, Vote};
 use crate::time::Timestamp;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Records the vote of a run, and decides the job if possible. `output` has the bytes of an inline output.
     pub(super) fn vote(&mut self, id: JobId, attempt: u32, vote: Vote, output: &[u8]) -> Reply {
         let now = self.state.now;
@@ -117,9 +117,9 @@ impl Step<'_> {
 
 fn cast(job: &mut Job, attempt: u32, vote: Vote, now: Timestamp) {
     let run = job.runs.iter_mut().find(|run| run.attempt == attempt);
-    if let Some(ballot) = run.and_then(|run| run.ballot.as_mut()) {
-        ballot.vote = Some(vote);
-        ballot.waits_since = Some(now);
+    if let Some(voting) = run.and_then(|run| run.voting.as_mut()) {
+        voting.vote = Some(vote);
+        voting.waits_since = Some(now);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Step;
+use super::Applier;
 use super::disconnected_runs::LOST;
 use crate::access::AccessError;
 use crate::chain::Felt;
@@ -17,7 +17,7 @@ use crate::worker::{Capabilities, Liveness, Location, REPUTATION_START, Worker, 
 /// Reason given when a worker leaves.
 const UNREGISTERED: &str = "it was unregistered";
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Registers a worker. A known worker keeps its jobs, draining, reputation and counters.
     pub(super) fn register(
         &mut self,
@@ -117,7 +117,7 @@ impl Step<'_> {
         self.change_standing(id, |worker| worker.draining = draining)
     }
 
-    pub(super) fn set_verdict(&mut self, id: WorkerId, verdict: Liveness) -> Reply {
+    pub(super) fn set_liveness(&mut self, id: WorkerId, verdict: Liveness) -> Reply {
         let was = self.worker(id)?.verdict;
         if was == verdict {
             return Ok(Applied::Unchanged);

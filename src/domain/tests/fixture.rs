@@ -25,7 +25,7 @@ pub(super) const SMALL: Limits = Limits {
     evidence_bytes: 300,
     segment_jobs: 2,
     segment_bytes: 600,
-    retired: 3,
+    idempotency_keys: 3,
     workers: 3,
     journal_keep: 10,
     journal_max: 40,

@@ -41,7 +41,7 @@ fn kind(command: &Command) -> &'static str {
         Command::UnregisterWorker { .. } => "unregister_worker",
         Command::Drain { .. } => "drain",
         Command::Resume { .. } => "resume",
-        Command::SetVerdict { .. } => "set_verdict",
+        Command::SetLiveness { .. } => "set_verdict",
         Command::Assign { .. } => "assign",
         Command::Started { .. } => "started",
         Command::Renew { .. } => "renew",

@@ -74,7 +74,7 @@ impl Story {
                     "offline" => Liveness::Offline,
                     other => return Err(format!("no verdict {other}").into()),
                 };
-                Command::SetVerdict { worker, verdict }
+                Command::SetLiveness { worker, liveness: verdict }
             }
             "rules" => Command::SetRules(Rules { completed: args.lookup_parse("completed")?.unwrap_or(15), ..RULES }),
             "retry" => Command::Retry { job: job_arg(args)? },
@@ -286,7 +286,7 @@ impl Story {
                 "finished_bytes" => limits.finished_bytes = value,
                 "ballot_bytes" => limits.ballot_bytes = value,
                 "evidence_bytes" => limits.evidence_bytes = value,
-                "retired" => limits.retired = value,
+                "idempotency_keys" => limits.idempotency_keys = value,
                 "workers" => limits.workers = value,
                 "journal_keep" => limits.journal_keep = value,
                 "journal_max" => limits.journal_max = value,

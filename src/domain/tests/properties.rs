@@ -57,9 +57,9 @@ fn command(state: &State, &[kind, which, who, nudge, a, b]: &[u8; 6]) -> Command
         8 if a % 6 == 0 => Command::UnregisterWorker { worker },
         8 => Command::Drain { worker },
         9 => Command::Resume { worker },
-        10 => Command::SetVerdict {
+        10 => Command::SetLiveness {
             worker,
-            verdict: [Liveness::Online, Liveness::Unhealthy, Liveness::Offline][a as usize % 3],
+            liveness: [Liveness::Online, Liveness::Unhealthy, Liveness::Offline][a as usize % 3],
         },
         11..=14 => {
             Command::Assign { job, attempt: next, worker, price: Price(u128::from(b) / 2), lease_ms, evidence: None }

@@ -231,7 +231,7 @@ fn cut(message: &str) -> &str {
 /// The maximum encoded size of an item in a command.
 fn encoded(item: &IntakeItem) -> usize {
     match item {
-        IntakeItem::Job(submit) => JOB_BYTES + submit.payload.as_ref().map_or(0, Vec::len) + texts(&submit.spec),
+        IntakeItem::Job(submit) => JOB_BYTES + submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec),
         IntakeItem::Letter(letter) => {
             let topic = letter.partition.topic.len();
             LETTER_OVERHEAD + letter.size() + topic + letter.headers.len() * HEADER_OVERHEAD
@@ -239,7 +239,7 @@ fn encoded(item: &IntakeItem) -> usize {
     }
 }
 
-fn texts(spec: &JobSpec) -> usize {
+fn text_bytes(spec: &JobSpec) -> usize {
     let lists = [&spec.tags, &spec.requirements.required_frameworks, &spec.requirements.preferred_regions];
     let listed: usize = lists.into_iter().flatten().map(|text| text.len() + 5).sum();
     let one = |text: &Option<Box<str>>| text.as_ref().map_or(0, |text| text.len());

@@ -170,7 +170,7 @@ impl WorkerDuties {
             match self.failure_detector.judge(input.heartbeats, OFFLINE_AFTER, input.now, worker.id, worker.verdict) {
                 Need::Nothing => {}
                 Need::Ask => asked.push(worker.id),
-                Need::Tell(verdict) => commands.push(Command::SetVerdict { worker: worker.id, verdict }),
+                Need::Tell(liveness) => commands.push(Command::SetLiveness { worker: worker.id, liveness }),
             }
         }
         (commands, asked)

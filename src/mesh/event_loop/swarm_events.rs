@@ -262,7 +262,7 @@ impl EventLoop {
             topic,
             source,
             body: message.data.into(),
-            verdict: Validation::new(judged, id, from, topic),
+            validation: Validation::new(judged, id, from, topic),
         });
         if !handed_out {
             count(&self.shared.topic(topic).dropped, 1);

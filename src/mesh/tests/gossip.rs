@@ -18,7 +18,7 @@ async fn hear(node: &mut Node, topic: Topic) -> Gossip {
         if gossip.topic == topic {
             return gossip;
         }
-        gossip.verdict.ignore();
+        gossip.validation.ignore();
     }
 }
 
@@ -41,7 +41,7 @@ async fn the_first_messages_between_coordinator_and_worker_arrive() {
     assert_eq!((heard.source, &heard.body[..]), (w.id(), &b"alive"[..]));
     let heard = hear(&mut w, Topic::Announcements).await;
     assert_eq!((heard.source, &heard.body[..]), (c.id(), &b"job"[..]));
-    heard.verdict.accept();
+    heard.validation.accept();
     say(&w, Topic::Bids, b"bid");
     assert_eq!(hear(&mut c, Topic::Bids).await.source, w.id());
 }
@@ -71,7 +71,7 @@ async fn announcements_reach_every_worker_and_bids_every_coordinator() {
     say(&a, Topic::Announcements, b"jobs");
     // Coordinators forward only what they accepted.
     for coordinator in [&mut b, &mut c] {
-        hear(coordinator, Topic::Announcements).await.verdict.accept();
+        hear(coordinator, Topic::Announcements).await.validation.accept();
     }
     for worker in &mut workers {
         let heard = hear(worker, Topic::Announcements).await;
@@ -81,7 +81,7 @@ async fn announcements_reach_every_worker_and_bids_every_coordinator() {
     say(&workers[1], Topic::Bids, b"bids");
     let heard = hear(&mut b, Topic::Bids).await;
     assert_eq!(heard.source, bidder);
-    heard.verdict.accept();
+    heard.validation.accept();
     for coordinator in [&mut a, &mut c] {
         assert_eq!(hear(coordinator, Topic::Bids).await.source, bidder);
     }
@@ -120,7 +120,7 @@ async fn a_flood_is_limited_and_counted() {
     let mut c = node(1, coordinator()).await;
     let w = node(20, worker(&[&c])).await;
     say(&w, Topic::Heartbeats, b"first");
-    hear(&mut c, Topic::Heartbeats).await.verdict.accept();
+    hear(&mut c, Topic::Heartbeats).await.validation.accept();
     for n in 0u32..300 {
         let body = Bytes::copy_from_slice(&n.to_be_bytes());
         w.handle.publish(Topic::Heartbeats, body).unwrap();
@@ -129,7 +129,7 @@ async fn a_flood_is_limited_and_counted() {
     eventually("messages over the rate are ignored", || ignored() >= 90).await;
     let mut passed = 0;
     while let Ok(gossip) = c.inbox.as_mut().unwrap().gossip.try_recv() {
-        gossip.verdict.accept();
+        gossip.validation.accept();
         passed += 1;
     }
     assert!((15..=60).contains(&passed), "{passed} passed");
@@ -167,7 +167,7 @@ async fn a_peer_that_sends_many_invalid_messages_is_disconnected() {
     for _ in 0..5 {
         heard.push(hear(&mut c, Topic::Bids).await);
     }
-    heard.into_iter().for_each(|gossip| gossip.verdict.reject());
+    heard.into_iter().for_each(|gossip| gossip.validation.reject());
     let noted = || c.handle.peers().iter().find(|peer| peer.id == w.id()).map(|peer| (peer.connected, peer.offences));
     eventually("the sender is disconnected", || noted().is_some_and(|(connected, _)| !connected)).await;
     assert!(noted().is_some_and(|(_, offences)| (1..=5).contains(&offences)), "{:?}", noted());

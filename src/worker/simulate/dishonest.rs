@@ -85,7 +85,7 @@ impl DishonestWorker {
     /// Bids a price of zero for every job.
     fn bid(&mut self, gossip: Gossip) {
         let announcement = wire::decode::<proto::Announcement>(gossip.body);
-        gossip.verdict.ignore();
+        gossip.validation.ignore();
         let Some(proto::Announcement { term, seq, jobs, .. }) = announcement else { return };
         let bid = |job: proto::OpenJob| proto::Bid { job: job.id, attempt: job.attempt, ..Default::default() };
         let bids = jobs.into_iter().take(wire::ANNOUNCED_MAX).map(bid).collect();

@@ -296,8 +296,8 @@ async fn serve(inbox: Inbox, events: mpsc::Sender<Heard>, state: Arc<Mutex<State
                     None => unanswered.push(reply),
                 }
             }
-            Some(Gossip { topic, body, verdict, .. }) = gossip.recv() => {
-                verdict.accept();
+            Some(Gossip { topic, body, validation, .. }) = gossip.recv() => {
+                validation.accept();
                 let heard = match topic {
                     Topic::Bids => Heard::Bids(wire::decode(body).expect("bids")),
                     Topic::Heartbeats => Heard::Beat(wire::decode(body).expect("a heartbeat")),

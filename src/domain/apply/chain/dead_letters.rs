@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::apply::{Step, cut};
+use crate::apply::{Applier, cut};
 use crate::chain::{DeadLetter, ESCROW_LOW, Felt, Item, RetryItem, SettlementTarget, Stage, TrackedNonce, U256};
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
@@ -12,7 +12,7 @@ use crate::job::{Cause, JobError, JobState, Source};
 /// Error code of a job whose registration failed for good.
 pub(super) const UNREGISTERED: &str = "registration_failed";
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn park(&mut self, parked: &[(Item, Box<str>, Box<str>)], through: u64) -> Reply {
         let items: Vec<Item> = parked.iter().map(|(item, ..)| item.clone()).collect();
         self.check_items_due(&items, through)?;

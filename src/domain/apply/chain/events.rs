@@ -1,15 +1,15 @@
 //! Events of the contract: submitted jobs and payments.
 
 use super::not_planned;
-use crate::apply::Step;
+use crate::apply::Applier;
 use crate::chain::{Block, PAYMENTS_MAX, Payment, Settlement, SubmittedJob, TAIL_MAX, U256};
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
-use crate::index::texts;
+use crate::index::text_bytes;
 use crate::job::Source;
 use crate::validate;
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn followed(&mut self, from: u64, to: Block, arrivals: &[SubmittedJob], payments: &[Payment]) -> Reply {
         let next = self.state.chain.next_block();
         if next.is_some_and(|next| next != from) || to.number < from {
@@ -36,7 +36,7 @@ impl Step<'_> {
         if !new.is_empty() && self.state.index.active.len() + new.len() > limit {
             return Err(Rejection::BacklogFull { limit: u64::try_from(limit).unwrap_or(u64::MAX) });
         }
-        let bytes = new.iter().map(|submit| texts(&submit.spec)).sum();
+        let bytes = new.iter().map(|submit| text_bytes(&submit.spec)).sum();
         new.iter().try_for_each(|submit| self.room_for(submit.source, &submit.spec, bytes))
     }
 

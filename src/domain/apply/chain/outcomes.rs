@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::not_planned;
-use crate::apply::{Step, cut};
+use crate::apply::{Applier, cut};
 use crate::chain::{
     Block, Confirmation, Felt, Item, Landed, RetryItem, Stage, StageTransaction, TrackedNonce, Transaction, U256,
 };
@@ -14,7 +14,7 @@ use crate::job::Source;
 /// Number of different revert reasons that are counted separately.
 const REASONS_MAX: usize = 32;
 
-impl Step<'_> {
+impl Applier<'_> {
     pub(super) fn landed(&mut self, nonce: u64, landed: &Landed) -> Reply {
         let slot = self.slot(nonce)?;
         let Some(transaction) = slot.tries.iter().find(|known| known.hash == landed.hash).cloned() else {

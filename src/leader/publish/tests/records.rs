@@ -121,8 +121,8 @@ fn events_of_a_worker_are_in_order_and_have_its_key() {
         assign(1, 1, 1),
         Command::Drain { worker: w },
         Command::Resume { worker: w },
-        Command::SetVerdict { worker: w, verdict: Liveness::Unhealthy },
-        Command::SetVerdict { worker: w, verdict: Liveness::Offline },
+        Command::SetLiveness { worker: w, liveness: Liveness::Unhealthy },
+        Command::SetLiveness { worker: w, liveness: Liveness::Offline },
         register(1),
     ]);
     let lives: Vec<Message> = world.messages().into_iter().filter(|message| message.topic == "workers").collect();
