@@ -82,6 +82,8 @@ pub struct Context {
     /// For TLS on the API's port.
     pub certificates: Certificates,
     pub heartbeats: ciro_base::soft_state::Heartbeats,
+    /// The last rounds in which jobs found no worker.
+    pub lost_bids: ciro_base::soft_state::UnplacedRounds,
     /// Signs receipts.
     pub identity: mesh::Identity,
     pub info: NodeInfo,

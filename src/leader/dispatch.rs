@@ -69,6 +69,15 @@ pub(super) struct AssignmentBatch {
     pub doubtful: bool,
 }
 
+/// Whether an assignment must be sent now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    No,
+    Yes,
+    /// Yes, but the delivery may fail: see [`DOUBTFUL_MAX`].
+    Doubtful,
+}
+
 /// A delivery that has ended.
 pub(super) struct CompletedDelivery {
     pub worker: WorkerId,
@@ -128,11 +137,15 @@ pub(super) fn choose(
     for (job, run) in state.undelivered_runs().filter(|(_, run)| run.award.lease_until > at) {
         let (award, key) = (&run.award, (job.id, run.attempt));
         waiting.insert(key);
-        let Some(doubts) = sent.doubts(key, award.worker, now) else { continue };
-        let (batches, most) = if doubts { (&mut doubtful, doubtful_max) } else { (&mut batches, most) };
+        let due = sent.due(key, award.worker, now);
+        let (batches, most) = match due {
+            Due::No => continue,
+            Due::Yes => (&mut batches, most),
+            Due::Doubtful => (&mut doubtful, doubtful_max),
+        };
         let payload = state.payload(job.id).cloned();
         let item = Item { job: Arc::clone(job), attempt: key.1, payload, lease_ms: award.lease_until.since(at) };
-        pack(batches, award.worker, item, most, doubts);
+        pack(batches, award.worker, item, most, due == Due::Doubtful);
     }
     sent.forget(&waiting, now);
     doubtful.truncate(most - batches.len());
@@ -269,15 +282,16 @@ impl DeliveryLog {
         self.silent.insert(worker, (now + pause, pause));
     }
 
-    /// Whether a delivery that is due now is doubtful. `None`: it is not due.
-    fn doubts(&self, key: Key, worker: WorkerId, now: Instant) -> Option<bool> {
+    fn due(&self, key: Key, worker: WorkerId, now: Instant) -> Due {
         if self.silent.get(&worker).is_some_and(|(until, _)| *until > now) {
-            return None;
+            return Due::No;
         }
         let lately = |at: &Instant| now.saturating_duration_since(*at) < ANSWERED_LATELY;
         match self.attempts.get(&key) {
-            None => Some(!self.answered.get(&worker).is_some_and(lately)),
-            Some(ended) => ended.filter(|at| now.saturating_duration_since(*at) >= RESEND_AFTER).map(|_| true),
+            None if self.answered.get(&worker).is_some_and(lately) => Due::Yes,
+            None => Due::Doubtful,
+            Some(Some(ended)) if now.saturating_duration_since(*ended) >= RESEND_AFTER => Due::Doubtful,
+            Some(_) => Due::No,
         }
     }
 
@@ -313,17 +327,17 @@ mod tests {
             sent.attempts.insert(KEY, None);
             sent.end(completed(false), now);
             let until = now + Duration::from_millis(millis);
-            assert_eq!(sent.doubts(new, WORKER, until - Duration::from_millis(1)), None);
-            assert!(sent.doubts(new, OTHER, now).is_some(), "others are not");
-            assert_eq!(sent.doubts(KEY, WORKER, until), Some(true));
-            assert_eq!(sent.doubts(new, WORKER, until), Some(true), "it may be silent still");
+            assert_eq!(sent.due(new, WORKER, until - Duration::from_millis(1)), Due::No);
+            assert_ne!(sent.due(new, OTHER, now), Due::No, "others are not");
+            assert_eq!(sent.due(KEY, WORKER, until), Due::Doubtful);
+            assert_eq!(sent.due(new, WORKER, until), Due::Doubtful, "it may be silent still");
             now = until;
         }
         sent.end(completed(true), now);
-        assert_eq!(sent.doubts(new, WORKER, now), Some(false), "it answered");
-        assert_eq!(sent.doubts(KEY, WORKER, now), None, "a moment ago");
-        assert_eq!(sent.doubts(new, WORKER, now + ANSWERED_LATELY), Some(true), "long ago");
-        assert_eq!(sent.doubts(new, OTHER, now), Some(true), "nothing was ever sent to it");
+        assert_eq!(sent.due(new, WORKER, now), Due::Yes, "it answered");
+        assert_eq!(sent.due(KEY, WORKER, now), Due::No, "a moment ago");
+        assert_eq!(sent.due(new, WORKER, now + ANSWERED_LATELY), Due::Doubtful, "long ago");
+        assert_eq!(sent.due(new, OTHER, now), Due::Doubtful, "nothing was ever sent to it");
     }
 
     #[test]
@@ -331,10 +345,10 @@ mod tests {
         let (mut sent, now) = (DeliveryLog::default(), clock::instant());
         sent.attempts.insert(KEY, None);
         sent.forget(&BTreeSet::new(), now);
-        assert_eq!(sent.doubts(KEY, WORKER, now + RESEND_AFTER), None, "under way");
+        assert_eq!(sent.due(KEY, WORKER, now + RESEND_AFTER), Due::No, "under way");
         sent.end(completed(true), now);
         sent.forget(&BTreeSet::from([KEY]), now);
-        assert_eq!(sent.doubts(KEY, WORKER, now + RESEND_AFTER), Some(true));
+        assert_eq!(sent.due(KEY, WORKER, now + RESEND_AFTER), Due::Doubtful);
         sent.forget(&BTreeSet::new(), now);
         assert!(sent.attempts.is_empty());
     }

@@ -49,7 +49,7 @@ mod worker_rpc;
 use std::future::Future;
 use std::time::Duration;
 
-use ciro_base::soft_state::Heartbeats;
+use ciro_base::soft_state::{Heartbeats, UnplacedRounds};
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_chain as chain;
@@ -112,6 +112,8 @@ pub struct Context {
     pub client: consensus::Handle,
     pub mesh: mesh::Handle,
     pub heartbeats: Heartbeats,
+    /// The last rounds in which jobs found no worker.
+    pub lost_bids: UnplacedRounds,
     pub options: Options,
     /// Multiaddrs of the coordinators, sent to workers with each announcement.
     pub coordinators: Vec<String>,

@@ -39,7 +39,7 @@ use ciro_domain::auction::Win;
 use ciro_domain::{JobId, State};
 use ciro_mesh::{Audience, KEEP_MAX, Topic};
 use fanout::TimeToAward;
-use pauses::{Gathering, Idle};
+use pauses::{Idle, Linger};
 use pending_awards::{Commits, CompletedCommit};
 use planner::{PlannerInput, RoundResult};
 use round::Round;
@@ -49,7 +49,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>) {
     let mut applied = term.context.client.applied();
-    term.context.heartbeats.lost_bids.clear();
+    term.context.lost_bids.clear();
     let mut market = Market::new(term);
     let mut commits = Commits::default();
     loop {
@@ -70,7 +70,7 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
         if awarded {
             continue;
         }
-        let tick = market.gathering.patience(market.term.context.options.tick);
+        let tick = market.linger.next_scan_in(market.term.context.options.tick);
         tokio::select! {
             commit = commits.next_completed() => market.on_commit(commit),
             _ = applied.changed() => {}
@@ -83,7 +83,7 @@ struct Market {
     term: TermContext,
     auctioneer: Auctioneer,
     time_to_award: TimeToAward,
-    gathering: Gathering,
+    linger: Linger,
 }
 
 /// Outcome of a round.
@@ -100,7 +100,7 @@ impl Market {
     /// as late, not invented.
     fn new(term: TermContext) -> Self {
         let auctioneer = Auctioneer::new(term.number, term.context.client.log_now().0, term.context.options.window);
-        Self { term, auctioneer, time_to_award: TimeToAward::default(), gathering: Gathering::default() }
+        Self { term, auctioneer, time_to_award: TimeToAward::default(), linger: Linger::default() }
     }
 
     async fn round(&mut self, inbox: &mut mpsc::Receiver<BidMessage>) -> Outcome {
@@ -126,15 +126,15 @@ impl Market {
         let OpenRound { round, answers, .. } = open;
         metrics::auction_closed(started.elapsed(), round.jobs.len(), bids.len(), wins.len());
         for (job, note) in round.unplaced(&wins, bids.iter().chain(&overpriced), answers.len()) {
-            self.term.context.heartbeats.lost_bids.note(job, note);
+            self.term.context.lost_bids.note(job, note);
         }
         if wins.is_empty() { Outcome::Announced } else { Outcome::Awarded(wins) }
     }
 
     /// Picks the jobs and workers of a round, or returns why none can be opened.
     fn plan(&mut self) -> Result<Round, Idle> {
-        // Reset here, and restored below if it continues.
-        let mut gathering = std::mem::take(&mut self.gathering);
+        // Lingering ends with every return but its own.
+        let mut linger = std::mem::take(&mut self.linger);
         let now = clock::instant();
         let context = self.term.context.clone();
         let at = context.client.log_now();
@@ -154,9 +154,9 @@ impl Market {
                 context.client.read(|state| planner.plan(state, &input))
             }
         })?;
-        if round.scarce_room().is_some_and(|room| gathering.goes_on(room, self.auctioneer.planner.slots(), now)) {
-            self.gathering = gathering;
-            return Err(Idle::Gathering);
+        if round.scarce_slots().is_some_and(|free| linger.continues(free, self.auctioneer.planner.slots(), now)) {
+            self.linger = linger;
+            return Err(Idle::Linger);
         }
         Ok(round)
     }
@@ -173,12 +173,15 @@ impl Market {
     /// Addresses of the members, for workers: as in the replicated state, and as configured.
     fn coordinators(&self) -> Vec<String> {
         let super::Context { client, coordinators, .. } = &self.term.context;
-        let raft_members: Vec<(String, String)> = client.read(|state| {
+        let members: Vec<(String, String)> = client.read(|state| {
             state.members().raft_members().map(|(node, known)| (node.to_string(), known.address.to_string())).collect()
         });
-        let member = |told: &&String| raft_members.iter().any(|(node, at)| told.ends_with(node) && at != *told);
-        let told = coordinators.iter().filter(member).cloned();
-        raft_members.iter().map(|(_, at)| at.clone()).chain(told).take(KEEP_MAX).collect()
+        let is_second_address = |configured: &&String| {
+            members.iter().any(|(node, address)| configured.ends_with(node) && address != *configured)
+        };
+        let configured = coordinators.iter().filter(is_second_address).cloned();
+        let replicated = members.iter().map(|(_, address)| address.clone());
+        replicated.chain(configured).take(KEEP_MAX).collect()
     }
 
     /// Collects bids until all asked workers have answered or the window is over.
@@ -200,8 +203,8 @@ impl Market {
     fn pause(&self, outcome: &Outcome, took: Duration) -> (&'static str, Duration) {
         let pace = fanout::pace(self.auctioneer.recipients);
         match outcome {
-            // Gathering is over within milliseconds.
-            Outcome::NotAnnounced(idle @ Idle::Gathering) => (idle.reason(), took),
+            // Lingering is over within milliseconds.
+            Outcome::NotAnnounced(idle @ Idle::Linger) => (idle.reason(), took),
             Outcome::NotAnnounced(idle) => {
                 let most = if self.auctioneer.pending_awards.is_empty() { PAUSE_MAX } else { pace };
                 (idle.reason(), pauses::after_scan(took).min(most))

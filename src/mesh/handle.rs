@@ -362,7 +362,7 @@ impl Handle {
 
     /// Adds addresses to dial and keep connected: a worker learns of coordinators that its configuration does not name.
     /// Unusable addresses are ignored. Beyond [`super::KEEP_MAX`] the oldest ones are dropped.
-    pub fn keep(&self, addresses: Vec<String>) {
+    pub fn add_peers(&self, addresses: Vec<String>) {
         let mut wanted = HashSet::new();
         for text in addresses.iter().take(super::KEEP_MAX) {
             match parse_persistent(text) {

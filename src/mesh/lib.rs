@@ -43,7 +43,7 @@ use std::collections::BTreeSet;
 
 use ciro_domain::{NodeId, PeerId, Timestamp};
 
-/// Most addresses kept by [`Handle::keep`]. Beyond it those that were named longest ago are dropped.
+/// Most addresses kept by [`Handle::add_peers`]. Beyond it those that were named longest ago are dropped.
 pub const KEEP_MAX: usize = 64;
 
 #[derive(Clone, Debug, thiserror::Error)]

@@ -15,12 +15,13 @@ mod peers;
 mod restart_notice;
 mod route;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_api as api;
 use ciro_backup as backup;
-use ciro_base::soft_state::Heartbeats;
+use ciro_base::soft_state::{Heartbeats, UnplacedRounds};
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, egress, telemetry};
 use ciro_chain as chain;
@@ -141,9 +142,7 @@ async fn start(
     let cluster_key = peers::key(&config)?;
     let ignored_join: Vec<NodeId> =
         plan.iter().filter(|_| !new).flat_map(|plan| plan.joining.peers.clone()).filter(|peer| *peer != id).collect();
-    let bind = config.api.bind;
-    let listener = TcpListener::bind(bind).await.map_err(|source| Error::Bind { address: bind.to_string(), source })?;
-    let api_address = listener.local_addr().map_err(|source| Error::Bind { address: bind.to_string(), source })?;
+    let (listener, api_address) = listen(config.api.bind).await?;
 
     // This node may be elected as soon as Raft runs, so everything that leader duties need is started before.
     let kafka = start_kafka(&config, id, &groups.mesh).map_err(Error::Kafka)?;
@@ -162,10 +161,12 @@ async fn start(
     let (bid_inbox, explain) = (leadership::BidInbox::default(), api::ExplainService::default());
     route::start(inbox, &raft, &mesh, &heartbeats, &bid_inbox, &explain, &groups.mesh);
 
+    let lost_bids = UnplacedRounds::default();
     let leader = leader::Context {
         client: raft.client(),
         mesh: mesh.clone(),
         heartbeats: heartbeats.clone(),
+        lost_bids: lost_bids.clone(),
         options: config.leader_options(),
         coordinators: config.coordinator_addresses(&mesh.addresses()),
         kafka: kafka.clone(),
@@ -180,6 +181,7 @@ async fn start(
         mesh: mesh.clone(),
         certificates: certificate::open(&config, &identity).map_err(Error::Certificate)?,
         heartbeats,
+        lost_bids,
         identity,
         info: node_info(&config, ignored_join),
         limits: config.api_limits(),
@@ -198,6 +200,14 @@ async fn start(
     groups.api.spawn("api", api::serve(listener, admin_socket(&config), context, groups.api.clone()));
     groups.api.spawn_until_stopped("ready", announced);
     Ok(raft)
+}
+
+/// Opens the API's port. Returns its address too, because the configured port may be 0.
+async fn listen(bind: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
+    let failed = |source| Error::Bind { address: bind.to_string(), source };
+    let listener = TcpListener::bind(bind).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok((listener, address))
 }
 
 fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {

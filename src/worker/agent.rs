@@ -3,6 +3,7 @@
 //! It reads messages from the mesh, takes assignments, checks leases, and sends heartbeats and bids. It never waits for
 //! a disk, a process or a coordinator; other tasks do (`attempt`, `reporter`, `registrar`).
 
+mod coordinator_gossip;
 mod coordinator_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
 
+use self::coordinator_gossip::CoordinatorGossip;
 use super::Settings;
 use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
@@ -168,38 +170,37 @@ impl Agent {
         }
     }
 
-    /// Checks an announcement. Returns it with its sender.
+    /// Handles gossip of a coordinator. Returns it with its sender if it announces a round.
     fn on_announcement(&mut self, gossip: Gossip) -> Option<(PeerId, Announcement)> {
         let Gossip { topic, source, body, validation } = gossip;
         if topic != Topic::Announcements {
             return None;
         }
-        let announcement = wire::decode::<Announcement>(body).filter(|it| it.jobs.len() <= wire::ANNOUNCED_MAX);
-        let Some(announcement) = announcement else {
+        let Some(message) = CoordinatorGossip::decode(body) else {
             validation.reject();
             return None;
         };
         // Not forwarded: coordinators reach each other, and every worker would send it to all of them again.
         validation.ignore();
-        if announcement.uptime_ms > 0 {
-            self.parts.mesh.close_stale_connections(source, Duration::from_millis(announcement.uptime_ms.into()));
-            return None;
-        }
-        if let Some(shared) = announcement.shared_key {
-            if shared.worker == self.parts.mesh.id().0.as_slice() {
-                self.on_shared_key(&shared);
+        match message {
+            CoordinatorGossip::Restarted { uptime } => self.parts.mesh.close_stale_connections(source, uptime),
+            CoordinatorGossip::SharedKey(shared) => self.on_shared_key(&shared),
+            CoordinatorGossip::Round(announcement) => {
+                let addresses = self.parts.coordinators.learn(source, &announcement.coordinators);
+                if !addresses.is_empty() {
+                    self.parts.mesh.add_peers(addresses);
+                }
+                return Some((source, announcement));
             }
-            return None;
         }
-        let told = self.parts.coordinators.learn(source, &announcement.coordinators);
-        if !told.is_empty() {
-            self.parts.mesh.keep(told);
-        }
-        Some((source, announcement))
+        None
     }
 
     /// Handles the report that another process uses this worker's key. The coordinators decide which process continues.
     fn on_shared_key(&mut self, shared: &SharedKey) {
+        if shared.worker != self.parts.mesh.id().0.as_slice() {
+            return;
+        }
         let own = self.heartbeat_timer.started_ms();
         self.displaced |= shared.ends_ms == own;
         if shared.goes_on_ms == own {

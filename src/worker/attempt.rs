@@ -58,7 +58,7 @@ impl AttemptRunner {
         let done = Done {
             key,
             kind,
-            took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::Kept { .. }).then_some(took),
+            took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. }).then_some(took),
             scope: match &ended {
                 AttemptResult::Failed(failure) => failure.scope,
                 _ => FailureScope::Job,
@@ -133,7 +133,7 @@ impl AttemptRunner {
                 let output = proto::Output { inline: bytes, exit_code, duration_ms, ..proto::Output::default() };
                 report::Outcome::Output(self.signed(key, sha256, output))
             }
-            AttemptResult::Kept { sha256, size, exit_code } => {
+            AttemptResult::StoredOnWorker { sha256, size, exit_code } => {
                 info!(%job, attempt, bytes = size, duration_ms, "done, the output is stored on this worker");
                 let output = proto::Output { kept_size: size, exit_code, duration_ms, ..proto::Output::default() };
                 report::Outcome::Output(self.signed(key, sha256, output))

@@ -98,7 +98,7 @@ impl Coordinators {
             if !self.any(|peer| mesh.is_connected(peer)) {
                 let (peers, addresses): (BTreeSet<_>, _) = mesh::find(&hosts).await.into_iter().unzip();
                 self.lock().configured.extend(peers);
-                mesh.keep(addresses);
+                mesh.add_peers(addresses);
             }
         }
     }

@@ -107,7 +107,7 @@ pub enum AttemptResult {
         exit_code: i32,
     },
     /// The output is in the worker's store.
-    Kept {
+    StoredOnWorker {
         sha256: Digest,
         size: u64,
         exit_code: i32,

@@ -35,7 +35,7 @@ fn answer(reply: &Reply) -> proto::WorkerReply {
 }
 
 /// The refusal for a worker that is not admitted.
-pub(super) fn refuse_outsider(client: &consensus::Handle, worker: WorkerId) -> Option<proto::WorkerReply> {
+pub(super) fn refuse_not_admitted(client: &consensus::Handle, worker: WorkerId) -> Option<proto::WorkerReply> {
     if client.read(|state| state.access().admits(worker)) {
         return None;
     }
@@ -134,7 +134,7 @@ mod tests {
     use ciro_domain::{JobId, PeerId, Price, fixtures};
 
     use super::*;
-    use crate::refuse_stranger;
+    use crate::refuse_unregistered;
 
     const WORKER: WorkerId = PeerId([2; 32]);
     const OTHER: WorkerId = PeerId([3; 32]);
@@ -171,9 +171,9 @@ mod tests {
     #[test]
     fn the_jobs_of_a_dismissed_worker_go_to_others() {
         let mut state = closed();
-        assert_eq!((removals(&state), refuse_stranger(&state, WORKER, 1)), (vec![], None));
+        assert_eq!((removals(&state), refuse_unregistered(&state, WORKER, 1)), (vec![], None));
         apply(&mut state, vec![Command::Access(AccessCommand::DismissWorker { worker: WORKER })]);
-        assert!(refuse_stranger(&state, WORKER, 1).is_some(), "its results no longer count");
+        assert!(refuse_unregistered(&state, WORKER, 1).is_some(), "its results no longer count");
         let commands = removals(&state);
         assert_eq!(commands.len(), 2);
         apply(&mut state, commands);

@@ -42,6 +42,9 @@ const STOPPING: &str = "worker_stopping";
 
 const MALFORMED: &str = "malformed request";
 
+/// An offence, as a label of `ciro_mesh_offences_total`.
+const REPORT_OF_OTHER_WORKERS_RUN: &str = "anothers_run";
+
 /// Answers one request of a worker. `blame` is called for each offence.
 ///
 /// # Errors
@@ -57,7 +60,7 @@ pub async fn serve(
     let reply = match request.body.ok_or(MALFORMED)? {
         Body::Register(register) => {
             let register = parse_register(worker, register)?;
-            match admission::refuse_outsider(client, worker) {
+            match admission::refuse_not_admitted(client, worker) {
                 Some(reply) => reply,
                 None => take_register(client, register).await,
             }
@@ -66,7 +69,7 @@ pub async fn serve(
             let invitation = admission::parse_invitation(&redeem.invitation).ok_or(MALFORMED)?;
             admission::redeem(client, worker, invitation, blame).await
         }
-        Body::Leave(proto::Leave {}) => match client.read(|state| refuse_stranger(state, worker, 1)) {
+        Body::Leave(proto::Leave {}) => match client.read(|state| refuse_unregistered(state, worker, 1)) {
             Some(reply) => reply,
             None => take_leave(client, worker).await,
         },
@@ -127,10 +130,10 @@ fn is_known(state: &State, register: &Command) -> bool {
 /// Refuses an unregistered worker as the log would. Anybody can create a key and sign with it, so such requests never
 /// enter the log. The worker reacts by registering, which also helps if this node only lags behind. A worker that is no
 /// longer admitted gets the same answer: it keeps its results, and learns the cause when it registers.
-fn refuse_stranger(state: &State, worker: WorkerId, items: usize) -> Option<proto::WorkerReply> {
+fn refuse_unregistered(state: &State, worker: WorkerId, items: usize) -> Option<proto::WorkerReply> {
     let refusal = Err(Rejection::UnknownWorker(worker));
-    let stranger = state.worker(worker).is_none() || !state.access().admits(worker);
-    stranger.then(|| proto::WorkerReply { items: vec![item(&refusal); items], error: String::new() })
+    let is_unregistered = state.worker(worker).is_none() || !state.access().admits(worker);
+    is_unregistered.then(|| proto::WorkerReply { items: vec![item(&refusal); items], error: String::new() })
 }
 
 /// `None` if a report is malformed, or if there are several for one attempt.
@@ -150,7 +153,7 @@ async fn take_reports(
     reports: Vec<Command>,
     blame: impl Fn(&'static str),
 ) -> proto::WorkerReply {
-    if let Some(reply) = client.read(|state| refuse_stranger(state, worker, reports.len())) {
+    if let Some(reply) = client.read(|state| refuse_unregistered(state, worker, reports.len())) {
         return reply;
     }
     let begun = clock::instant();
@@ -164,7 +167,7 @@ async fn take_reports(
         checks = check_all();
     }
     if checks.iter().any(ReportCheck::is_forged) {
-        blame("anothers_run");
+        blame(REPORT_OF_OTHER_WORKERS_RUN);
     }
     let answers: Vec<Option<Reply>> = checks.into_iter().map(ReportCheck::answer).collect();
     let open = reports.into_iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(report, _)| report);
@@ -284,7 +287,7 @@ mod tests {
             let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
             parse_register(worker, register).unwrap()
         };
-        let refused = refuse_stranger(&state, worker, 2).expect("the worker is not registered");
+        let refused = refuse_unregistered(&state, worker, 2).expect("the worker is not registered");
         assert_eq!(refused.items, vec![wire::refused("unknown_worker"); 2]);
         assert!(!is_known(&state, &register(1)));
 
@@ -294,7 +297,7 @@ mod tests {
             state.clone()
         };
         let state = log(1, register(1));
-        assert_eq!(refuse_stranger(&state, worker, 1), None);
+        assert_eq!(refuse_unregistered(&state, worker, 1), None);
         assert!(is_known(&state, &register(1)) && !is_known(&state, &register(2)), "changed data must be registered");
         let state = log(2, Command::SetLiveness { worker, liveness: Liveness::Unhealthy });
         assert!(is_known(&state, &register(1)), "a registration must not change an unhealthy worker");

@@ -106,8 +106,6 @@ impl LastHeartbeat {
 
 #[derive(Clone, Default)]
 pub struct Heartbeats {
-    /// The last rounds in which jobs found no worker.
-    pub lost_bids: super::UnplacedRounds,
     inner: Arc<Mutex<Inner>>,
 }
 

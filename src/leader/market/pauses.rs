@@ -3,7 +3,7 @@
 //! They are a trade-off. The slot of a short job stays empty until the next round, so scans should
 //! follow each other quickly. But a round and a log entry for every single slot cost more CPU time
 //! per job, which lowers throughput where the CPU is the limit. So a round waits a moment for
-//! slots that come free together ([`Gathering`]). Before changing a pause, compare jobs per second
+//! slots that come free together ([`Linger`]). Before changing a pause, compare jobs per second
 //! and CPU time per job.
 //!
 //! Waiting for the next log entry, or for the tick without one, is not counted.
@@ -29,11 +29,11 @@ const ALL_SLOTS: Duration = Duration::from_millis(10);
 pub(crate) enum Idle {
     /// No job is open.
     NoJob,
-    /// No worker has room, or too few have while awards are under way.
+    /// No worker has free_slots, or too few have while awards are under way.
     NoRoom,
     /// More slots are coming free just now.
-    Gathering,
-    /// Workers have room, but for none of the jobs that may be announced now.
+    Linger,
+    /// Workers have free_slots, but for none of the jobs that may be announced now.
     NoMatch,
     /// The announcement could not be sent.
     Unsent,
@@ -44,7 +44,7 @@ impl Idle {
         match self {
             Self::NoJob => "no_job",
             Self::NoRoom => "no_room",
-            Self::Gathering => "gathering",
+            Self::Linger => "gathering",
             Self::NoMatch => "no_match",
             Self::Unsent => "unsent",
         }
@@ -65,32 +65,32 @@ pub(crate) async fn rest(reason: &'static str, length: Duration) {
 
 /// Free slots that a round waits for, while more jobs wait than there are slots.
 #[derive(Default)]
-pub(super) struct Gathering(Option<Gathered>);
+pub(super) struct Linger(Option<Lingering>);
 
-struct Gathered {
+struct Lingering {
     since: Instant,
-    room: u32,
+    free_slots: u32,
     /// When the last slot came free.
     grew: Instant,
 }
 
-impl Gathering {
-    /// Whether a round with `room` free slots of `all` waits for more.
-    pub(super) fn goes_on(&mut self, room: u32, all: u32, now: Instant) -> bool {
-        let gathered = self.0.get_or_insert(Gathered { since: now, room, grew: now });
-        if room > gathered.room {
-            (gathered.room, gathered.grew) = (room, now);
+impl Linger {
+    /// Whether a round with `free_slots` free slots of `all` waits for more.
+    pub(super) fn continues(&mut self, free_slots: u32, all: u32, now: Instant) -> bool {
+        let lingering = self.0.get_or_insert(Lingering { since: now, free_slots, grew: now });
+        if free_slots > lingering.free_slots {
+            (lingering.free_slots, lingering.grew) = (free_slots, now);
         }
         let waits = |since, limit| now.saturating_duration_since(since) < limit;
-        let goes_on = room < all && waits(gathered.grew, NEXT_SLOT) && waits(gathered.since, ALL_SLOTS);
-        if !goes_on {
+        let continues = free_slots < all && waits(lingering.grew, NEXT_SLOT) && waits(lingering.since, ALL_SLOTS);
+        if !continues {
             self.0 = None;
         }
-        goes_on
+        continues
     }
 
     /// How long to wait before the next scan, if no entry is applied before.
-    pub(crate) fn patience(&self, otherwise: Duration) -> Duration {
+    pub(super) fn next_scan_in(&self, otherwise: Duration) -> Duration {
         if self.0.is_some() { NEXT_SLOT } else { otherwise }
     }
 }
@@ -111,12 +111,12 @@ mod tests {
     fn a_round_waits_while_places_come_free_but_not_for_long() {
         let start = clock::instant();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut gathering = Gathering::default();
-        assert!(gathering.goes_on(1, 6, at(0)) && gathering.goes_on(3, 6, at(1)) && gathering.goes_on(3, 6, at(2)));
-        assert!(!gathering.goes_on(3, 6, at(3)), "no other came free for two milliseconds");
-        assert!(gathering.goes_on(1, 6, at(4)), "the next round waits for itself");
-        assert!(!gathering.goes_on(6, 6, at(5)), "there are no more");
-        assert!((0..10).all(|ms| gathering.goes_on(1 + ms, 99, at(6 + u64::from(ms)))));
-        assert!(!gathering.goes_on(11, 99, at(16)), "there is always another");
+        let mut linger = Linger::default();
+        assert!(linger.continues(1, 6, at(0)) && linger.continues(3, 6, at(1)) && linger.continues(3, 6, at(2)));
+        assert!(!linger.continues(3, 6, at(3)), "no other came free for two milliseconds");
+        assert!(linger.continues(1, 6, at(4)), "the next round waits for itself");
+        assert!(!linger.continues(6, 6, at(5)), "there are no more");
+        assert!((0..10).all(|ms| linger.continues(1 + ms, 99, at(6 + u64::from(ms)))));
+        assert!(!linger.continues(11, 99, at(16)), "there is always another");
     }
 }

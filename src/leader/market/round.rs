@@ -65,7 +65,7 @@ impl Round {
     }
 
     /// The number of free slots, if there are more jobs than that.
-    pub(super) fn scarce_room(&self) -> Option<u32> {
+    pub(super) fn scarce_slots(&self) -> Option<u32> {
         let room = self.room();
         (self.jobs.len() > room as usize).then_some(room)
     }

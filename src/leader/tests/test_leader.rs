@@ -40,6 +40,7 @@ pub(super) async fn start(dir: &Path, tasks: &Tasks) -> (TermContext, Raft) {
         client,
         mesh,
         heartbeats,
+        lost_bids: Default::default(),
         options,
         coordinators,
         kafka: None,

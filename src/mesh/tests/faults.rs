@@ -221,7 +221,7 @@ async fn a_worker_remembers_coordinators_that_it_learns_of() {
     let w = node(20, worker(&[&a])).await;
     w.connected_to(a.id()).await;
     assert!(!w.handle.is_connected(b.id()));
-    w.handle.keep(vec!["nonsense".to_owned(), addresses(&[&b])[0].clone()]);
+    w.handle.add_peers(vec!["nonsense".to_owned(), addresses(&[&b])[0].clone()]);
     w.connected_to(b.id()).await;
 }
 
@@ -231,8 +231,8 @@ async fn a_worker_remembers_the_newest_coordinators() {
     let w = node(20, worker(&[&a])).await;
     w.connected_to(a.id()).await;
     // As many addresses as are kept; nobody listens on them.
-    w.handle.keep((100..200).map(|n| format!("/ip4/127.0.0.1/tcp/1/p2p/{}", id(n))).collect());
-    w.handle.keep(addresses(&[&b]));
+    w.handle.add_peers((100..200).map(|n| format!("/ip4/127.0.0.1/tcp/1/p2p/{}", id(n))).collect());
+    w.handle.add_peers(addresses(&[&b]));
     w.connected_to(b.id()).await;
 }
 

@@ -115,7 +115,7 @@ impl Sink<'_> {
 
 fn kept(stored: Result<(ciro_domain::Digest, u64), blob_store::Error>, exit_code: i32) -> AttemptResult {
     match stored {
-        Ok((sha256, size)) => AttemptResult::Kept { sha256, size, exit_code },
+        Ok((sha256, size)) => AttemptResult::StoredOnWorker { sha256, size, exit_code },
         Err(error) => AttemptResult::Failed(no_place(&error)),
     }
 }

@@ -57,7 +57,7 @@ struct LostBody {
 /// The last round in which this attempt was not assigned. Only the leader's copy is valid: another node may still have
 /// one from an earlier term.
 pub fn heard(context: &Context, job: &Job) -> Option<UnplacedRound> {
-    let round = context.heartbeats.lost_bids.get(job.id)?;
+    let round = context.lost_bids.get(job.id)?;
     (round.attempt == job.attempt.saturating_add(1)).then_some(round)
 }
 
