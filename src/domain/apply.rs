@@ -224,7 +224,7 @@ impl Applier<'_> {
             Command::Member(act) => self.member(act),
             Command::RaiseLevel { to } => self.raise_level(*to),
             Command::SetRules(rules) => self.set_rules(rules),
-            Command::StickIntake { partition, next } => self.stick_intake(partition, *next),
+            Command::MarkPartitionStuck { partition, next } => self.mark_partition_stuck(partition, *next),
             Command::ByClient { caller, command } => self.by_client(*caller, command),
             Command::Access(act) => self.access(act),
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),

@@ -143,7 +143,7 @@ pub enum Command {
     /// Changes how much each fact changes a reputation.
     SetRules(Rules),
     /// Kafka does not have the next offset; see [`super::kafka::Intake::stuck`].
-    StickIntake {
+    MarkPartitionStuck {
         partition: Partition,
         next: u64,
     },

@@ -69,7 +69,7 @@ pub fn command(command: &Command) -> CheckResult {
         Command::Complete(complete) => self::complete(complete),
         Command::Fail(fail) => self::fail(fail),
         Command::Ingest(ingest) => self::ingest(ingest),
-        Command::SeekIntake { partition, next } | Command::StickIntake { partition, next } => {
+        Command::SeekIntake { partition, next } | Command::MarkPartitionStuck { partition, next } => {
             self::partition(partition)?;
             range("next", *next, 0, OFFSET_MAX)
         }
@@ -150,7 +150,7 @@ fn ingest(ingest: &Ingest) -> CheckResult {
     ensure(ingest.items.last().is_none_or(|item| item.offset < ingest.next), || {
         "next is not behind the last item".to_owned()
     })?;
-    ingest.items.iter().try_for_each(|item| match &item.taken {
+    ingest.items.iter().try_for_each(|item| match &item.content {
         IntakeItem::Job(_) => Ok(()),
         IntakeItem::Letter(letter) => self::letter(letter),
     })

@@ -27,7 +27,7 @@ pub use writer::Writer;
 
 use ciro_base::tasks::Tasks;
 
-use super::{Error, Handle, Options, WatermarkStatus};
+use super::{Error, Handle, Options, PublishedSeqStatus};
 
 impl Handle {
     /// Starts probing the brokers, reachable or not.
@@ -62,23 +62,24 @@ impl Handle {
         Writer::new(self)
     }
 
-    /// Creates a writer, fences its predecessors and aborts their open transaction. Also returns the watermark: the
-    /// number that the last committed transaction stored. `journal` is the journal whose numbers this writer stores.
+    /// Creates a writer, fences its predecessors and aborts their open transaction. Also returns the published sequence
+    /// number: the number that the last committed transaction stored. `journal` is the journal whose numbers this
+    /// writer stores.
     ///
     /// # Errors
     ///
     /// [`Error::Down`], [`Error::NoTopic`] for the progress topic, [`Error::Refused`].
-    pub async fn exact_writer(&self, journal: &str) -> Result<(TransactionalWriter, WatermarkStatus), Error> {
+    pub async fn exact_writer(&self, journal: &str) -> Result<(TransactionalWriter, PublishedSeqStatus), Error> {
         TransactionalWriter::new(self, journal).await
     }
 
-    /// The watermark, as [`Self::exact_writer`] returns it, but without fencing other writers.
+    /// The published sequence number, as [`Self::exact_writer`] returns it, but without fencing other writers.
     ///
     /// # Errors
     ///
     /// [`Error::Down`], [`Error::NoTopic`] for the progress topic, [`Error::Refused`].
-    pub async fn watermark(&self) -> Result<WatermarkStatus, Error> {
-        transactional_writer::watermark(self).await
+    pub async fn published_seq(&self) -> Result<PublishedSeqStatus, Error> {
+        transactional_writer::published_seq(self).await
     }
 
     fn tasks(&self) -> &Tasks {

@@ -43,14 +43,14 @@ pub struct View {
     /// `host:port` of each broker.
     pub brokers: Vec<String>,
     /// The partitions of the configured topics that exist, by topic and number.
-    pub marks: Vec<OffsetRange>,
+    pub watermarks: Vec<OffsetRange>,
     /// The configured topics that do not exist.
     pub missing: Vec<String>,
     /// Why Kafka is down, or a problem while it is up.
     pub last_error: Option<String>,
     /// The alarms of this node's duties; only a leader has any.
     pub alarms: Vec<DutyAlarm>,
-    /// When `marks` was updated.
+    /// When `watermarks` was updated.
     pub as_of: Option<Timestamp>,
 }
 
@@ -60,7 +60,7 @@ impl View {
             state,
             cluster_id: None,
             brokers: vec![],
-            marks: vec![],
+            watermarks: vec![],
             missing: vec![],
             last_error: None,
             alarms: vec![],
@@ -75,6 +75,6 @@ impl View {
 
     /// The offset after a partition's last record.
     pub fn high(&self, partition: &Partition) -> Option<u64> {
-        self.marks.iter().find(|marks| marks.partition == *partition).map(|marks| marks.high)
+        self.watermarks.iter().find(|watermarks| watermarks.partition == *partition).map(|watermarks| watermarks.high)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A [`Handle`] is a node's access to Kafka. It checks the brokers every few seconds, on leader and followers alike,
 //! and provides the result as a [`View`]. The leader's duties get their clients from it: a [`Reader`], a [`Writer`], or
-//! a [`TransactionalWriter`], which commits records and a watermark together.
+//! a [`TransactionalWriter`], which commits records and a published sequence number together.
 //!
 //! Invariants
 //!
@@ -34,7 +34,7 @@ pub use catch_panic::is_guarded;
 pub use connection::{OffsetRange, State, View};
 pub use error::Error;
 pub use options::{Delivery, Intake, Mode, Options, Protocol, Security, Start, Timing, Topics};
-pub use record::{HEADERS_MAX, Message, Record, RecordPosition, TopicState, Watermark, WatermarkStatus};
+pub use record::{HEADERS_MAX, Message, PublishedSeq, PublishedSeqStatus, Record, RecordPosition, TopicState};
 
 #[cfg(feature = "kafka")]
 pub use client::{Reader, TransactionalWriter, Writer, broker};

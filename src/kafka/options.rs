@@ -64,7 +64,8 @@ impl Topics {
         format!("{}.dlq", self.jobs)
     }
 
-    /// The topic for whose only partition the watermark of [`Delivery::ExactlyOnce`] is committed. It stays empty.
+    /// The topic for whose only partition the published sequence number of [`Delivery::ExactlyOnce`] is committed. It
+    /// stays empty.
     pub fn progress(&self) -> String {
         format!("{}.progress", self.results)
     }
@@ -189,7 +190,7 @@ impl Options {
         format!("{}.intake", self.cluster_name)
     }
 
-    /// The group that the watermark is committed for.
+    /// The group that the published sequence number is committed for.
     pub fn journal_group(&self) -> String {
         format!("{}.journal", self.cluster_name)
     }

@@ -72,18 +72,18 @@ pub struct TopicState {
 
 /// The last journal entry whose records were published, according to the last committed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watermark {
+pub struct PublishedSeq {
     /// The journal's name; empty if unknown.
     pub journal: String,
     pub through: u64,
 }
 
-/// The watermark stored in a Kafka cluster.
+/// The published sequence number stored in a Kafka cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatermarkStatus {
+pub struct PublishedSeqStatus {
     pub cluster_id: String,
-    /// `None` if there was no transaction yet, or the watermark has expired.
-    pub watermark: Option<Watermark>,
+    /// `None` if there was no transaction yet, or the published sequence number has expired.
+    pub published_seq: Option<PublishedSeq>,
 }
 
 fn size(key: Option<&[u8]>, value: Option<&[u8]>, headers: &[Header]) -> usize {

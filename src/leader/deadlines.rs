@@ -5,14 +5,14 @@ use std::time::Duration;
 use ciro_consensus as consensus;
 use ciro_domain::{Command, JobId};
 
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 /// Most jobs ended in one step; the others follow in the next.
 const BATCH: usize = 1_000;
 
 pub(super) struct Deadlines;
 
-impl Duty for Deadlines {
+impl PeriodicDuty for Deadlines {
     const NAME: &'static str = "deadlines";
 
     fn period(&self, _: &Options) -> Duration {

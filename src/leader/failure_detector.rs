@@ -29,7 +29,7 @@ use ciro_domain::{Command, WorkerId};
 use tracing::info;
 
 use super::pending_requests::PendingRequests;
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 /// Factor on the limit for a worker that this process has never heard.
 const NEVER_HEARD: u32 = 3;
@@ -73,7 +73,7 @@ pub(super) struct FailureDetector {
     differing: BTreeMap<WorkerId, Instant>,
 }
 
-impl Duty for FailureDetector {
+impl PeriodicDuty for FailureDetector {
     const NAME: &'static str = "failure_detector";
 
     fn period(&self, _: &Options) -> Duration {

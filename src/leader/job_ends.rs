@@ -10,7 +10,7 @@ use ciro_consensus as consensus;
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::{Job, State};
 
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 /// Events that are read while the state is locked.
 const AT_ONCE: usize = 256;
@@ -37,7 +37,7 @@ impl JobEnds {
     }
 }
 
-impl Duty for JobEnds {
+impl PeriodicDuty for JobEnds {
     const NAME: &'static str = "job_ends";
 
     fn period(&self, _: &Options) -> Duration {

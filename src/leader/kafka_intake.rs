@@ -50,7 +50,7 @@ use ciro_domain::access::KafkaRights;
 use ciro_kafka as kafka;
 use ciro_submission::SubmissionLimits;
 use error::IntakeError;
-use partitions::Bounds;
+use partitions::BatchLimits;
 use session::Session;
 
 /// Upper limits for the records and bytes in one commit, whatever the configuration says.
@@ -65,7 +65,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// The inputs of this duty.
-pub(super) struct Duty {
+pub(super) struct KafkaIntake {
     client: consensus::Handle,
     term: u64,
     handle: kafka::Handle,
@@ -82,7 +82,7 @@ pub(super) struct Duty {
 pub(super) async fn run(term: TermContext, tasks: Tasks) {
     let Some(handle) = term.context.kafka else { return };
     let submission_limits = term.context.options.submission_limits;
-    let duty = Duty {
+    let duty = KafkaIntake {
         client: term.context.client,
         term: term.number,
         handle,
@@ -95,7 +95,7 @@ pub(super) async fn run(term: TermContext, tasks: Tasks) {
     duty.run().await;
 }
 
-impl Duty {
+impl KafkaIntake {
     async fn run(self) {
         let alarm = self.handle.alarm("ingest");
         let mut reader = None;
@@ -142,10 +142,11 @@ impl Duty {
         self.client.read(|state| state.requires_tokens().then(|| state.access().kafka().clone()))
     }
 
-    fn bounds(&self) -> Bounds {
+    fn batch_limits(&self) -> BatchLimits {
         let intake = &self.handle.options().intake;
-        let (each, bytes) = (intake.batch_records.clamp(1, RECORDS_MAX), intake.batch_bytes.clamp(1, BYTES_MAX));
-        Bounds { each, records: RECORDS_MAX, bytes }
+        let (per_partition, bytes) =
+            (intake.batch_records.clamp(1, RECORDS_MAX), intake.batch_bytes.clamp(1, BYTES_MAX));
+        BatchLimits { per_partition, records: RECORDS_MAX, bytes }
     }
 }
 

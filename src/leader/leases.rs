@@ -30,7 +30,7 @@ use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
 
 use super::pending_requests::PendingRequests;
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 /// Most renewals in one message to a worker.
 const RENEWALS_MAX: usize = wire::ITEMS_MAX;
@@ -87,7 +87,7 @@ enum Need {
     FailLost,
 }
 
-impl Duty for Leases {
+impl PeriodicDuty for Leases {
     const NAME: &'static str = "leases";
 
     fn period(&self, options: &Options) -> Duration {

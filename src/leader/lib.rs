@@ -211,7 +211,7 @@ fn event_id(network: &str, seq: u64) -> String {
 }
 
 /// A leader duty that repeats one step as long as the term lasts.
-trait Duty: Send + 'static {
+trait PeriodicDuty: Send + 'static {
     const NAME: &'static str;
 
     fn period(&self, options: &Options) -> Duration;
@@ -220,7 +220,7 @@ trait Duty: Send + 'static {
     fn step(&mut self, term: &TermContext) -> impl Future<Output = Result<(), consensus::Error>> + Send;
 }
 
-fn drive<D: Duty>(tasks: &Tasks, term: &TermContext, mut duty: D) {
+fn drive<D: PeriodicDuty>(tasks: &Tasks, term: &TermContext, mut duty: D) {
     let term = term.clone();
     tasks.spawn_until_stopped(D::NAME, async move {
         loop {

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use ciro_consensus as consensus;
 
-use super::{COMMIT_LIMIT, Duty, Options, TermContext};
+use super::{COMMIT_LIMIT, Options, PeriodicDuty, TermContext};
 
 pub(super) struct LogTick;
 
-impl Duty for LogTick {
+impl PeriodicDuty for LogTick {
     const NAME: &'static str = "log_tick";
 
     fn period(&self, _: &Options) -> Duration {

@@ -6,9 +6,9 @@
 //! the cursor is committed in the background, see [`cursor`].
 //!
 //! * `at_least_once`: the cursor moves after the brokers have acknowledged a batch.
-//! * `exactly_once`: one transaction holds the records and the watermark, which is the number of the last entry. A new
-//!   writer fences its predecessor and continues after the watermark or the cursor, whichever is further, see
-//!   [`watermark`].
+//! * `exactly_once`: one transaction holds the records and the published sequence number, which is the number of the
+//!   last entry. A new writer fences its predecessor and continues after the published sequence number or the cursor,
+//!   whichever is further, see [`published_seq`].
 //!
 //! If a leader dies while it publishes a batch, its successor continues as follows:
 //!
@@ -16,8 +16,8 @@
 //!   duplicates the acknowledged records, under the same `ce_id`s. With `exactly_once`, the open transaction is
 //!   aborted, so `read_committed` consumers see each record once.
 //! * All was acknowledged, but the cursor had not moved: with `at_least_once`, the successor sends the whole batch
-//!   again, under the same `ce_id`s. With `exactly_once`, the watermark covers the batch, so the successor only moves
-//!   the cursor.
+//!   again, under the same `ce_id`s. With `exactly_once`, the published sequence number covers the batch, so the
+//!   successor only moves the cursor.
 //! * The cursor had moved: nothing is sent again.
 //!
 //! A deposed leader may go on sending. With `at_least_once`, this causes duplicates under the same `ce_id`s, and its
@@ -46,6 +46,7 @@ mod cursor;
 mod dead_letters;
 mod form;
 mod headers;
+mod published_seq;
 mod record;
 mod sender;
 #[cfg(test)]
@@ -53,7 +54,6 @@ mod sender;
 pub(crate) mod sim;
 #[cfg(test)]
 mod tests;
-mod watermark;
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -66,7 +66,7 @@ use ciro_consensus::Leadership;
 use ciro_domain::State;
 use ciro_domain::journal::Sink;
 use ciro_domain::kafka::OutputTopic;
-use ciro_kafka::{Delivery, Error, Handle, Message, Watermark, WatermarkStatus};
+use ciro_kafka::{Delivery, Error, Handle, Message, PublishedSeq, PublishedSeqStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
@@ -102,7 +102,7 @@ enum StopReason {
     Failed(Error),
     /// Next time one record is sent in a smaller form, or the batch is smaller.
     Shrunk(Error),
-    /// Kafka has a watermark of another journal under this cluster's name: nothing may be sent.
+    /// Kafka has a published sequence number of another journal under this cluster's name: nothing may be sent.
     Foreign { mark: u64, newest: u64 },
     /// Another Kafka cluster answers than the one that the log knows.
     OtherCluster { known: String, found: String },
@@ -187,7 +187,7 @@ impl<'a> Publisher<'a> {
             StopReason::Foreign { mark, newest } => {
                 self.alarms.note(AlarmKind::PublishingFails, None);
                 self.alarms.foreign(mark, newest, &self.encoder.cluster);
-                self.wait_for_watermark(newest).await;
+                self.wait_for_published_seq(newest).await;
                 self.alarms.note(AlarmKind::ForeignRecords, None);
                 return;
             }
@@ -221,19 +221,20 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Waits until the watermark of another journal was removed. `newest` is the last entry of this journal when the
-    /// watermark was found to be foreign; the journal may have grown past the watermark since, which does not make it
-    /// this journal's. The watermark is only read, because a new writer would fence that of the other cluster.
-    async fn wait_for_watermark(&self, newest: u64) {
+    /// Waits until the published sequence number of another journal was removed. `newest` is the last entry of this
+    /// journal when the published sequence number was found to be foreign; the journal may have grown past the
+    /// published sequence number since, which does not make it this journal's. The published sequence number is only
+    /// read, because a new writer would fence that of the other cluster.
+    async fn wait_for_published_seq(&self, newest: u64) {
         let name = self.journal();
-        let is_ours = |mark: Watermark| watermark::is_ours(&mark, &name, newest);
-        while !self.kafka.watermark().await.is_ok_and(|status| status.watermark.is_none_or(is_ours)) {
+        let is_ours = |mark: PublishedSeq| published_seq::is_ours(&mark, &name, newest);
+        while !self.kafka.published_seq().await.is_ok_and(|status| status.published_seq.is_none_or(is_ours)) {
             tokio::time::sleep(BACKOFF_MAX).await;
         }
     }
 
     fn journal(&self) -> String {
-        self.term.context.client.read(watermark::name)
+        self.term.context.client.read(published_seq::name)
     }
 
     /// Waits while a topic is known to be missing. Sending meanwhile would only add duplicates to the other topics.
@@ -276,14 +277,14 @@ impl<'a> Publisher<'a> {
             return Ok(sender);
         }
         self.confirm_leadership().await;
-        // The watermark is read first: opening a writer would fence that of another cluster that rightly publishes
-        // there.
-        self.published_through(&self.kafka.watermark().await?)?;
+        // The published sequence number is read first: opening a writer would fence that of another cluster that
+        // rightly publishes there.
+        self.published_through(&self.kafka.published_seq().await?)?;
         let (sender, status) = Sender::exactly_once(&self.kafka, &self.journal()).await?;
         let mark = self.published_through(&status)?;
         // Entries that were sent without moving the cursor, by a predecessor or in a transaction of unknown outcome.
         if mark > begin {
-            info!(cursor = begin, watermark = mark, "continuing after the last published event");
+            info!(cursor = begin, published_seq = mark, "continuing after the last published event");
         }
         while cursor::cursor(self.term).unwrap_or(0) < mark {
             cursor::commit(self.term, mark).await;
@@ -292,12 +293,12 @@ impl<'a> Publisher<'a> {
         Ok(sender)
     }
 
-    /// The last published entry according to Kafka, if this is the right Kafka cluster and the watermark is of this
-    /// journal.
-    fn published_through(&self, status: &WatermarkStatus) -> Result<u64, StopReason> {
+    /// The last published entry according to Kafka, if this is the right Kafka cluster and the published sequence
+    /// number is of this journal.
+    fn published_through(&self, status: &PublishedSeqStatus) -> Result<u64, StopReason> {
         self.check_kafka_cluster(&status.cluster_id)?;
-        let mark = status.watermark.as_ref();
-        let read = self.term.context.client.read(|state| watermark::through(mark, state));
+        let mark = status.published_seq.as_ref();
+        let read = self.term.context.client.read(|state| published_seq::through(mark, state));
         read.map_err(|newest| StopReason::Foreign { mark: mark.map_or(0, |mark| mark.through), newest })
     }
 
@@ -449,7 +450,7 @@ impl<'a> Publisher<'a> {
         self.reduced_forms.lock().insert(seq, form);
     }
 
-    /// Waits for further entries, and renews the watermark before it expires.
+    /// Waits for further entries, and renews the published sequence number before it expires.
     async fn wait_for_entries(&self, sender: &mut Sender, through: u64) -> Result<(), Error> {
         if let Some(limit) = sender.renewal_in(clock::instant()).filter(|_| through > 0) {
             if tokio::time::timeout(limit, self.wait_for_work(through)).await.is_err() {

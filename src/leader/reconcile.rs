@@ -21,7 +21,7 @@ use ciro_domain::{Job, JobId, State, WorkerId};
 use tracing::debug;
 
 use super::pending_requests::PendingRequests;
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 /// Shortest pause between two stops to the same worker.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
@@ -41,7 +41,7 @@ pub(super) struct Reconcile {
     sends: PendingRequests<()>,
 }
 
-impl Duty for Reconcile {
+impl PeriodicDuty for Reconcile {
     const NAME: &'static str = "reconcile";
 
     fn period(&self, _: &Options) -> Duration {

@@ -10,11 +10,11 @@ use ciro_domain::reputation::Rules;
 use ciro_domain::{Command, State};
 use tracing::info;
 
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 pub(super) struct ReputationRules;
 
-impl Duty for ReputationRules {
+impl PeriodicDuty for ReputationRules {
     const NAME: &'static str = "reputation_rules";
 
     fn period(&self, _: &Options) -> Duration {

@@ -13,7 +13,7 @@ use ciro_domain::archive::Retain;
 use ciro_domain::{Applied, Command, State, Timestamp};
 use tracing::info;
 
-use super::{Duty, Options, TermContext};
+use super::{Options, PeriodicDuty, TermContext};
 
 /// Jobs leave memory in batches: a fraction of those that stay, within bounds. Smaller batches would make many small
 /// files.
@@ -102,7 +102,7 @@ impl Retention {
 
 pub(super) struct RetentionDuty;
 
-impl Duty for RetentionDuty {
+impl PeriodicDuty for RetentionDuty {
     const NAME: &'static str = "retention";
 
     fn period(&self, _: &Options) -> Duration {

@@ -33,7 +33,7 @@ async fn kafka_results_are_skipped_by_a_restored_cluster_if_the_operator_says_so
     assert!(repeats.results < UNDELIVERED as usize, "the new cluster repeated delivered results");
 }
 
-/// No option is needed: the watermark in Kafka shows what was delivered after the backup.
+/// No option is needed: the published sequence number in Kafka shows what was delivered after the backup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "scripts/test.sh --all: beside kafka_delivery_is_exactly_once_when_the_leader_dies"]
 async fn kafka_results_come_exactly_once_from_a_cluster_and_its_restored_copy() {

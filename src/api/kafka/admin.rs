@@ -144,7 +144,7 @@ pub fn may_seek(summary: &Summary, partition: &Partition, next: u64) -> Result<(
             Problem::new(Code::Conflict, format!("partition {number} of {topic} is not read by this cluster"));
         return Err(problem.hint("GET /kafka/status lists the partitions that this cluster reads."));
     };
-    match reading.marks {
+    match reading.watermarks {
         Some((low, high)) if !(low..=high).contains(&next) => {
             let detail = format!("{topic} partition {number} has the offsets {low} to {high}, not {next}");
             Err(Problem::new(Code::Conflict, detail).field("offset").hint("Choose an offset in that range."))

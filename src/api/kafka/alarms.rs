@@ -75,14 +75,14 @@ fn other_cluster(summary: &Summary) -> Option<String> {
     })
 }
 
-/// Only offsets before the low watermark are certainly gone: the watermarks are a few seconds old, and the low one never
-/// falls.
+/// Only offsets before the low watermark are certainly gone: the watermarks are a few seconds old, and the low one
+/// never falls.
 fn records_gone(summary: &Summary) -> Option<String> {
     if summary.own.as_ref()?.cluster_id != summary.recorded_cluster {
         return None;
     }
     let (partition, next, low) = summary.readings.iter().find_map(|reading| {
-        let (next, (low, _)) = (reading.intake?.next, reading.marks?);
+        let (next, (low, _)) = (reading.intake?.next, reading.watermarks?);
         (next < low).then_some((&reading.partition, next, low))
     })?;
     let (topic, number) = (&partition.topic, partition.number);
@@ -101,7 +101,7 @@ fn out_of_range(summary: &Summary) -> Option<String> {
     let (partition, next) = of_jobs.find_map(|reading| {
         let next = reading.intake.filter(|intake| intake.stuck)?.next;
         // `records_gone` says more about offsets before the low watermark.
-        let is_gone = reading.marks.is_some_and(|(low, _)| next < low);
+        let is_gone = reading.watermarks.is_some_and(|(low, _)| next < low);
         (!is_gone).then_some((&reading.partition, next))
     })?;
     let (topic, number) = (&partition.topic, partition.number);

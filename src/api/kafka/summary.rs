@@ -31,7 +31,7 @@ pub struct LocalView {
     pub cluster_id: Option<String>,
     pub brokers: Vec<String>,
     /// Low and high watermark of each partition of all configured topics.
-    pub marks: BTreeMap<Partition, (u64, u64)>,
+    pub watermarks: BTreeMap<Partition, (u64, u64)>,
     /// Configured topics that do not exist.
     pub missing: Vec<String>,
     pub last_error: Option<String>,
@@ -48,7 +48,7 @@ pub struct Reading {
     /// Replicated; `None` if no record of the partition was ever read.
     pub intake: Option<Intake>,
     /// Low and high watermark.
-    pub marks: Option<(u64, u64)>,
+    pub watermarks: Option<(u64, u64)>,
     /// The first offset to read in a partition that was never read, if this node knows it.
     pub begin: Option<u64>,
 }
@@ -56,7 +56,7 @@ pub struct Reading {
 impl Reading {
     /// Number of unread records; `None` if this node does not know it.
     pub fn lag(&self) -> Option<u64> {
-        let (_, high) = self.marks?;
+        let (_, high) = self.watermarks?;
         Some(high.saturating_sub(self.intake.map(|intake| intake.next).or(self.begin)?))
     }
 
@@ -161,18 +161,21 @@ impl Summary {
 fn readings(own: Option<&LocalView>, state: &State) -> Vec<Reading> {
     let mut all: BTreeMap<Partition, Reading> = BTreeMap::new();
     for (partition, intake) in state.kafka().intake() {
-        let reading = Reading { partition: partition.clone(), intake: Some(*intake), marks: None, begin: None };
+        let reading = Reading { partition: partition.clone(), intake: Some(*intake), watermarks: None, begin: None };
         all.insert(partition.clone(), reading);
     }
     let Some(own) = own else { return all.into_values().collect() };
-    for (partition, marks) in &own.marks {
+    for (partition, watermarks) in &own.watermarks {
         // With `Start::Latest`, reading begins at the end that the leader sees first, which this node does not know.
-        let begin = (own.from == kafka::Start::Earliest).then_some(marks.0);
+        let begin = (own.from == kafka::Start::Earliest).then_some(watermarks.0);
         match all.get_mut(partition) {
-            Some(reading) => reading.marks = Some(*marks),
+            Some(reading) => reading.watermarks = Some(*watermarks),
             None if *partition.topic == *own.topics.jobs => {
                 let partition = partition.clone();
-                all.insert(partition.clone(), Reading { partition, intake: None, marks: Some(*marks), begin });
+                all.insert(
+                    partition.clone(),
+                    Reading { partition, intake: None, watermarks: Some(*watermarks), begin },
+                );
             }
             None => {}
         }
@@ -191,7 +194,11 @@ fn own(handle: &kafka::Handle) -> LocalView {
         from: options.intake.from,
         cluster_id: view.cluster_id,
         brokers: view.brokers,
-        marks: view.marks.into_iter().map(|marks| (marks.partition, (marks.low, marks.high))).collect(),
+        watermarks: view
+            .watermarks
+            .into_iter()
+            .map(|watermarks| (watermarks.partition, (watermarks.low, watermarks.high)))
+            .collect(),
         missing: view.missing,
         last_error: view.last_error,
         duty_alarms: view.alarms,

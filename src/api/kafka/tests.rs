@@ -49,7 +49,7 @@ fn apply(state: &mut State, commands: Vec<Command>) {
 /// Three letters at the offsets 10, 11 and 12 of partition 0; nothing was published.
 fn state() -> State {
     let mut state = State::default();
-    let items = (10..13).map(|offset| Item { offset, taken: IntakeItem::Letter(Box::new(letter(offset))) }).collect();
+    let items = (10..13).map(|offset| Item { offset, content: IntakeItem::Letter(Box::new(letter(offset))) }).collect();
     let ingest = Ingest { cluster: "lkc-1".to_owned(), partition: partition(0), from: 10, items, next: 20 };
     apply(&mut state, vec![Command::Ingest(Box::new(ingest))]);
     state
@@ -69,7 +69,7 @@ fn own() -> LocalView {
         cluster_id: Some("lkc-1".to_owned()),
         brokers: vec!["127.0.0.1:9092".to_owned()],
         from: Start::Earliest,
-        marks: BTreeMap::from([
+        watermarks: BTreeMap::from([
             (partition(0), (0, 50)),
             (partition(1), (5, 8)),
             (Partition { topic: "ciro.results".into(), number: 0 }, (0, 7)),
@@ -168,7 +168,7 @@ fn letters_are_listed_in_pages_and_shown_byte_for_byte() {
 fn letters_are_found_by_code_and_topic() {
     let mut state = state();
     let other = DeadLetter { code: "empty".into(), ..letter(20) };
-    let items = vec![Item { offset: 20, taken: IntakeItem::Letter(Box::new(other)) }];
+    let items = vec![Item { offset: 20, content: IntakeItem::Letter(Box::new(other)) }];
     let ingest = Ingest { cluster: "lkc-1".to_owned(), partition: partition(0), from: 20, items, next: 21 };
     apply(&mut state, vec![Command::Ingest(Box::new(ingest)), Command::ReplayLetter { letter: 2 }]);
     let found = |name: &'static str, value: &str| {
@@ -192,7 +192,7 @@ fn letters_are_found_by_code_and_topic() {
 fn a_value_that_was_left_out_shows_its_size_and_that_it_is_gone() {
     let mut state = State::default();
     let large = DeadLetter { value: None, left_out: 9_000_000, code: "too_large".into(), ..letter(0) };
-    let items = vec![Item { offset: 0, taken: IntakeItem::Letter(Box::new(large)) }];
+    let items = vec![Item { offset: 0, content: IntakeItem::Letter(Box::new(large)) }];
     let ingest = Ingest { cluster: "lkc-1".to_owned(), partition: partition(0), from: 0, items, next: 1 };
     apply(&mut state, vec![Command::Ingest(Box::new(ingest))]);
     let whole = json!(dead_letters::whole_of(&state, 1).unwrap());
@@ -222,7 +222,7 @@ fn each_alarm_is_raised_by_its_cause_alone() {
     assert_eq!(of(|own| own.missing = vec!["ciro.results".to_owned()]), ["topic_missing"]);
     assert_eq!(of(|own| own.cluster_id = Some("lkc-2".to_owned())), ["other_cluster"]);
     assert_eq!(of(|own| own.duty_alarms = vec![example()]), ["duty"]);
-    assert_eq!(of(|own| own.marks = BTreeMap::from([(partition(0), (21, 50))])), ["records_gone"]);
+    assert_eq!(of(|own| own.watermarks = BTreeMap::from([(partition(0), (21, 50))])), ["records_gone"]);
     let with = |change: &dyn Fn(&mut Summary)| {
         let mut summary = Summary::from_parts(None, &state);
         change(&mut summary);
@@ -253,10 +253,10 @@ fn events_that_wait_for_long_are_an_alarm_on_followers_too() {
 #[test]
 fn an_offset_that_was_not_there_is_an_alarm_on_every_node_until_somebody_seeks() {
     let mut state = state();
-    apply(&mut state, vec![Command::StickIntake { partition: partition(0), next: 20 }]);
+    apply(&mut state, vec![Command::MarkPartitionStuck { partition: partition(0), next: 20 }]);
     let with = |state: &State, low| {
-        let marks = BTreeMap::from([(partition(0), (low, 50))]);
-        codes(&Summary::from_parts(Some(LocalView { marks, ..own() }), state))
+        let watermarks = BTreeMap::from([(partition(0), (low, 50))]);
+        codes(&Summary::from_parts(Some(LocalView { watermarks, ..own() }), state))
     };
     assert_eq!(with(&state, 0), ["out_of_range"], "also when there is such an offset by now");
     assert_eq!(with(&state, 21), ["records_gone"]);

@@ -65,11 +65,11 @@ pub async fn run(args: Tail, remote: &Remote) -> Result<(), Failure> {
 
 /// The first offset to read in each partition.
 fn begin(survey: &TopicState, from: From) -> BTreeMap<Partition, u64> {
-    let start = |marks: &ciro_kafka::OffsetRange| match from {
-        From::Beginning => marks.low,
-        From::End => marks.high,
+    let start = |watermarks: &ciro_kafka::OffsetRange| match from {
+        From::Beginning => watermarks.low,
+        From::End => watermarks.high,
     };
-    survey.partitions.iter().map(|marks| (marks.partition.clone(), start(marks))).collect()
+    survey.partitions.iter().map(|watermarks| (watermarks.partition.clone(), start(watermarks))).collect()
 }
 
 async fn assign(reader: &mut Reader, next: &BTreeMap<Partition, u64>) -> Result<(), Failure> {
@@ -118,8 +118,10 @@ mod tests {
 
     #[test]
     fn reading_begins_where_it_was_told_in_every_partition() {
-        let marks = |number, low, high| OffsetRange { partition: Partition { topic: "t".into(), number }, low, high };
-        let survey = TopicState { cluster_id: "c".to_owned(), partitions: vec![marks(0, 3, 9), marks(1, 0, 0)] };
+        let watermarks =
+            |number, low, high| OffsetRange { partition: Partition { topic: "t".into(), number }, low, high };
+        let survey =
+            TopicState { cluster_id: "c".to_owned(), partitions: vec![watermarks(0, 3, 9), watermarks(1, 0, 0)] };
         let offsets = |from| begin(&survey, from).into_values().collect::<Vec<_>>();
         assert_eq!((offsets(From::Beginning), offsets(From::End)), (vec![3, 0], vec![9, 0]));
         assert_eq!(args(&[]).from, From::End);

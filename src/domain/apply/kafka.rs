@@ -24,7 +24,7 @@ impl Applier<'_> {
             if item.offset < intake.next {
                 continue;
             }
-            let taken = match &item.taken {
+            let taken = match &item.content {
                 IntakeItem::Job(submit) => self.take_job(submit, &mut intake),
                 IntakeItem::Letter(letter) => self.take_letter(letter, &mut intake),
             };
@@ -116,7 +116,7 @@ impl Applier<'_> {
     }
 
     /// Marks a partition as stuck, unless an operator has moved its offset. The reply has the current offset.
-    pub(super) fn stick_intake(&mut self, partition: &Partition, next: u64) -> Reply {
+    pub(super) fn mark_partition_stuck(&mut self, partition: &Partition, next: u64) -> Reply {
         let Some(intake) = self.state.kafka.intake.get_mut(partition) else { return Ok(Applied::Unchanged) };
         if intake.next == next {
             intake.stuck = true;
@@ -135,6 +135,8 @@ impl Applier<'_> {
         Ok(Applied::Ingested(Ingested { next: 0, refused: None }))
     }
 
+    /// Replies `Unchanged` although it stores the epochs. Replies are part of the state's hash, so this one can not
+    /// change.
     pub(super) fn note_epochs(&mut self, epochs: &[(Partition, u64, i32)]) -> Reply {
         self.check_access_level()?;
         let kafka = &mut self.state.kafka;

@@ -66,7 +66,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Retain(Retain::Expire { .. }) => "retain expire",
         Command::RaiseLevel { .. } => "raise_level",
         Command::SetRules(_) => "set_rules",
-        Command::StickIntake { .. } => "stick_intake",
+        Command::MarkPartitionStuck { .. } => "stick_intake",
         Command::ByClient { caller, .. } => match caller.identity {
             Identity::Anonymous => "by anonymous",
             Identity::Token(_) => "by token",

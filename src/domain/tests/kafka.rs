@@ -38,7 +38,7 @@ fn taken(id: JobId, payload: &[u8]) -> IntakeItem {
 
 /// A batch for partition 0 from `offset` on, without gaps.
 fn batch(offset: u64, items: Vec<IntakeItem>) -> Command {
-    let items: Vec<Item> = (offset..).zip(items).map(|(offset, taken)| Item { offset, taken }).collect();
+    let items: Vec<Item> = (offset..).zip(items).map(|(offset, taken)| Item { offset, content: taken }).collect();
     let next = offset + items.len() as u64;
     Command::Ingest(Box::new(Ingest { cluster: "one".to_owned(), partition: partition(0), from: 0, items, next }))
 }
@@ -98,7 +98,7 @@ fn a_seek_is_not_undone_by_records_read_before_it() {
 #[test]
 fn a_stuck_partition_takes_nothing_until_an_operator_seeks() {
     let mut state = State::within(SMALL);
-    let stick = |next| Command::StickIntake { partition: partition(0), next };
+    let stick = |next| Command::MarkPartitionStuck { partition: partition(0), next };
     assert_eq!(apply(&mut state, stick(0)), Ok(Applied::Unchanged), "the partition was never read");
     apply(&mut state, batch(0, vec![taken(job(1), b"a"), poison(1)])).unwrap();
     let is_stuck = |state: &State| state.kafka().intake().next().unwrap().1.stuck;
@@ -175,7 +175,7 @@ fn gaps_are_accepted_and_offsets_of_another_cluster_refused() {
     let number = |number| Command::SeekIntake { partition: partition(number), next: 1 };
     apply(&mut state, number(1)).unwrap();
     assert!(matches!(apply(&mut state, number(2)), Err(Rejection::Invalid(_))));
-    let late = Ingest { items: vec![Item { offset: 3, taken: poison(3) }], next: 3, ..gap };
+    let late = Ingest { items: vec![Item { offset: 3, content: poison(3) }], next: 3, ..gap };
     assert!(matches!(apply(&mut state, Command::Ingest(Box::new(late))), Err(Rejection::Invalid(_))));
 }
 

@@ -113,7 +113,7 @@ fn draft_ingest(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
             _ => unreachable!(),
         },
     };
-    let items: Vec<Item> = (0..b % 4).map(|at| Item { offset: from + u64::from(at), taken: item(at) }).collect();
+    let items: Vec<Item> = (0..b % 4).map(|at| Item { offset: from + u64::from(at), content: item(at) }).collect();
     let next = from + u64::from(b % 4) + u64::from(nudge % 2);
     let cluster = if nudge % 16 == 5 { "two" } else { "one" };
     Command::Ingest(Box::new(Ingest { cluster: cluster.to_owned(), partition, from: 0, items, next }))
@@ -123,7 +123,7 @@ fn draft_ingest(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
 fn draft_stick(state: &State, nudge: u8, b: u8) -> Command {
     let partition = partition(b % 3);
     let next = state.kafka().next_offset(&partition).unwrap_or(0) + u64::from(nudge % 4 / 3);
-    Command::StickIntake { partition, next }
+    Command::MarkPartitionStuck { partition, next }
 }
 
 /// Changes the number of jobs in memory, or removes some.

@@ -36,7 +36,7 @@ pub(super) fn survey(
     let numbers = shape.partitions.ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
     let cluster_id = cluster_id(consumer.client(), deadline)?;
     let partitions: Vec<_> = numbers.into_iter().map(|number| (topic.to_owned(), number)).collect();
-    Ok(TopicState { cluster_id, partitions: marks(consumer, &partitions, deadline)?.ranges })
+    Ok(TopicState { cluster_id, partitions: watermarks(consumer, &partitions, deadline)?.ranges })
 }
 
 /// Requests a topic's partitions, without creating the topic.
@@ -91,25 +91,25 @@ pub(super) struct Marks {
 }
 
 /// Queries the offsets of partitions, with two requests per broker however many partitions there are.
-pub(super) fn marks(
+pub(super) fn watermarks(
     consumer: &BaseConsumer<ClientCallbacks>,
     partitions: &[(String, i32)],
     deadline: &Deadline,
 ) -> Result<Marks, Error> {
-    let mut marks = Marks::default();
+    let mut watermarks = Marks::default();
     if partitions.is_empty() {
-        return Ok(marks);
+        return Ok(watermarks);
     }
     let low = ends(consumer, partitions, Offset::Beginning, deadline)?;
     let high = ends(consumer, partitions, Offset::End, deadline)?;
     for ((topic, number), (low, high)) in partitions.iter().zip(low.into_iter().zip(high)) {
         let partition = Partition { topic: topic.as_str().into(), number: u32::try_from(*number).unwrap_or_default() };
         match (low, high) {
-            (Some(low), Some(high)) => marks.ranges.push(OffsetRange { partition, low, high: high.max(low) }),
-            _ => marks.leaderless.push(partition),
+            (Some(low), Some(high)) => watermarks.ranges.push(OffsetRange { partition, low, high: high.max(low) }),
+            _ => watermarks.leaderless.push(partition),
         }
     }
-    Ok(marks)
+    Ok(watermarks)
 }
 
 /// The first or last offset of each partition, in the order of `partitions`; `None` if it has no leader.

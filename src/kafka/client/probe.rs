@@ -36,7 +36,7 @@ struct Probe {
 struct ProbeResult {
     cluster_id: String,
     brokers: Vec<String>,
-    marks: Marks,
+    watermarks: Marks,
     missing: Vec<(String, u32)>,
 }
 
@@ -72,7 +72,7 @@ impl Probe {
         // Each request has its own deadline: a slow broker is not an unreachable one.
         let deadline = || Deadline::new(options.timing.request, self.handle.tasks().token().clone());
         let mut found =
-            ProbeResult { cluster_id: String::new(), brokers: vec![], marks: Marks::default(), missing: vec![] };
+            ProbeResult { cluster_id: String::new(), brokers: vec![], watermarks: Marks::default(), missing: vec![] };
         let mut partitions = vec![];
         for (topic, wanted) in options.topics.all(options.delivery) {
             let shape = metadata::shape(&self.consumer, &topic, &deadline())?;
@@ -83,7 +83,7 @@ impl Probe {
             }
         }
         found.cluster_id = metadata::cluster_id(self.consumer.client(), &deadline())?;
-        found.marks = metadata::marks(&self.consumer, &partitions, &deadline())?;
+        found.watermarks = metadata::watermarks(&self.consumer, &partitions, &deadline())?;
         Ok(found)
     }
 
@@ -170,7 +170,7 @@ impl Probe {
 fn connected(found: ProbeResult) -> View {
     let missing: Vec<String> = found.missing.into_iter().map(|(topic, _)| topic).collect();
     let last_error = match missing.as_slice() {
-        [] => leaderless(&found.marks.leaderless),
+        [] => leaderless(&found.watermarks.leaderless),
         [topic] => Some(format!("topic {topic} does not exist")),
         topics => Some(format!("topics {} do not exist", topics.join(", "))),
     };
@@ -178,7 +178,7 @@ fn connected(found: ProbeResult) -> View {
         state: State::Connected,
         cluster_id: Some(found.cluster_id),
         brokers: found.brokers,
-        marks: found.marks.ranges,
+        watermarks: found.watermarks.ranges,
         missing,
         last_error,
         alarms: vec![],

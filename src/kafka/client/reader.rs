@@ -180,7 +180,7 @@ impl Reader {
         // The next record of each partition is read separately and by another reader, because this one may have more
         // errors queued.
         let mut alone = Self::new(&self.handle)?;
-        for OffsetRange { partition, high, .. } in self.marks().await? {
+        for OffsetRange { partition, high, .. } in self.watermarks().await? {
             let Some(next) = self.positions.get(&partition).copied().filter(|next| *next < high) else { continue };
             alone.assign(&[(partition.clone(), next)]).await?;
             match alone.read(1, 1, wait).await {
@@ -284,8 +284,8 @@ impl Reader {
 
     /// Finds the partition with the wrong offset, which librdkafka does not name.
     async fn find_out_of_range(&self) -> Result<Error, Error> {
-        let marks = self.marks().await?;
-        let outside = marks.iter().find_map(|OffsetRange { partition, low, high }| {
+        let watermarks = self.watermarks().await?;
+        let outside = watermarks.iter().find_map(|OffsetRange { partition, low, high }| {
             let (next, low, high) = (*self.positions.get(partition)?, *low, *high);
             (next < low || next > high).then(|| Error::OutOfRange { partition: partition.clone(), next, low, high })
         });
@@ -294,15 +294,16 @@ impl Reader {
         }
         let (options, epochs) = (self.handle.options().clone(), self.epochs.clone());
         let at: Vec<_> = self.positions.iter().map(|(partition, next)| (partition.clone(), *next)).collect();
-        let replaced = self.ask(move |_, deadline| truncation::find(&options, &at, &epochs, &marks, deadline)).await?;
+        let replaced =
+            self.ask(move |_, deadline| truncation::find(&options, &at, &epochs, &watermarks, deadline)).await?;
         Ok(replaced.unwrap_or_else(|| Error::Spent("the read position was lost and is set again".to_owned())))
     }
 
     /// The offsets that the assigned partitions hold.
-    async fn marks(&self) -> Result<Vec<OffsetRange>, Error> {
+    async fn watermarks(&self) -> Result<Vec<OffsetRange>, Error> {
         let partitions: Vec<_> =
             self.positions.keys().map(|partition| (partition.topic.to_string(), signed(partition.number))).collect();
-        self.ask(move |consumer, deadline| Ok(metadata::marks(consumer, &partitions, deadline)?.ranges)).await
+        self.ask(move |consumer, deadline| Ok(metadata::watermarks(consumer, &partitions, deadline)?.ranges)).await
     }
 
     fn callbacks(&self) -> &ClientCallbacks {

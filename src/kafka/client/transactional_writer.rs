@@ -1,12 +1,12 @@
-//! Writes records and the watermark in one transaction.
+//! Writes records and the published sequence number in one transaction.
 //!
-//! The watermark is the number of the last journal entry whose records were written. It is stored as a committed
-//! offset: of a consumer group that only this purpose has, on a topic with one partition, with the journal's name as
-//! metadata. `read_committed` consumers see both records and watermark, or neither. All leaders share one transactional
-//! id, so the brokers let only the newest writer commit.
+//! The published sequence number is the number of the last journal entry whose records were written. It is stored as a
+//! committed offset: of a consumer group that only this purpose has, on a topic with one partition, with the journal's
+//! name as metadata. `read_committed` consumers see both records and published sequence number, or neither. All leaders
+//! share one transactional id, so the brokers let only the newest writer commit.
 //!
 //! After an error, the state of the transaction is unknown, and the writer is dropped. The next writer aborts the open
-//! transaction, or waits until it is committed, and then reads the watermark.
+//! transaction, or waits until it is committed, and then reads the published sequence number.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::context::ClientCallbacks;
 use super::producer::{RecordProducer, ended, hand_over};
 use super::{errors, metadata, settings};
 use crate::catch_panic::guarded;
-use crate::{Error, Handle, Message, Options, Watermark, WatermarkStatus};
+use crate::{Error, Handle, Message, Options, PublishedSeq, PublishedSeqStatus};
 
 /// The only partition of the progress topic.
 const PARTITION: i32 = 0;
@@ -34,7 +34,7 @@ const STEP: Duration = Duration::from_secs(2);
 /// Pause before a step is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Writes records and the watermark in transactions.
+/// Writes records and the published sequence number in transactions.
 pub struct TransactionalWriter {
     handle: Handle,
     line: RecordProducer,
@@ -45,7 +45,7 @@ pub struct TransactionalWriter {
 }
 
 impl TransactionalWriter {
-    pub(super) async fn new(handle: &Handle, journal: &str) -> Result<(Self, WatermarkStatus), Error> {
+    pub(super) async fn new(handle: &Handle, journal: &str) -> Result<(Self, PublishedSeqStatus), Error> {
         let options = handle.options().clone();
         let limit = options.timing.transaction;
         let opened = run_blocking(handle.tasks(), limit, move |deadline| {
@@ -59,27 +59,27 @@ impl TransactionalWriter {
         Ok((Self { handle, line, group, journal, open: false }, standing))
     }
 
-    /// Writes the records and the watermark `through` in one transaction. Without records, it only renews the
-    /// watermark, which expires after 7 days by default.
+    /// Writes the records and the published sequence number `through` in one transaction. Without records, it only
+    /// renews the published sequence number, which expires after 7 days by default.
     ///
     /// # Errors
     ///
-    /// After any error this writer is unusable. Drop it, create a new one, and continue after the watermark that is
-    /// returned with it.
+    /// After any error this writer is unusable. Drop it, create a new one, and continue after the published sequence
+    /// number that is returned with it.
     /// [`Error::Fenced`]: a newer writer exists.
     pub async fn send(&mut self, messages: Vec<Message>, through: u64) -> Result<(), Error> {
         if self.open {
             return Err(Error::Spent("its last transaction is unfinished".to_owned()));
         }
         let (batch, when_over) = Batch::new(&messages)?;
-        let watermark = self.watermark(through)?;
+        let published_seq = self.published_seq(through)?;
         self.open = true;
         self.begin(messages, &batch).await?;
         if !batch.is_empty() {
             ended(when_over, self.handle.options().timing.transaction, self.handle.tasks()).await?;
         }
         batch.outcome(self.line.producer())?;
-        self.commit(watermark).await?;
+        self.commit(published_seq).await?;
         self.open = false;
         Ok(())
     }
@@ -94,18 +94,18 @@ impl TransactionalWriter {
         run_blocking(self.handle.tasks(), limit, work).await
     }
 
-    async fn commit(&self, watermark: TopicPartitionList) -> Result<(), Error> {
+    async fn commit(&self, published_seq: TopicPartitionList) -> Result<(), Error> {
         let (producer, group): (Arc<BaseProducer<ClientCallbacks>>, _) =
             (self.line.producer().clone(), self.group.clone());
         let limit = self.handle.options().timing.transaction;
         let work = move |deadline: &Deadline| {
-            repeat(deadline, |step| producer.send_offsets_to_transaction(&watermark, &group, step))?;
+            repeat(deadline, |step| producer.send_offsets_to_transaction(&published_seq, &group, step))?;
             repeat(deadline, |step| producer.commit_transaction(step))
         };
         run_blocking(self.handle.tasks(), limit, work).await
     }
 
-    fn watermark(&self, through: u64) -> Result<TopicPartitionList, Error> {
+    fn published_seq(&self, through: u64) -> Result<TopicPartitionList, Error> {
         let topic = self.handle.options().topics.progress();
         let mut list = TopicPartitionList::with_capacity(1);
         let offset = Offset::Offset(i64::try_from(through).unwrap_or(i64::MAX));
@@ -123,7 +123,7 @@ impl fmt::Debug for TransactionalWriter {
 }
 
 /// Ignores an open transaction and does not wait for its end: its writer may no longer exist.
-pub(super) async fn watermark(handle: &Handle) -> Result<WatermarkStatus, Error> {
+pub(super) async fn published_seq(handle: &Handle) -> Result<PublishedSeqStatus, Error> {
     let options = handle.options().clone();
     let asked = run_blocking(handle.tasks(), options.timing.request, move |deadline| {
         progress(&options, "read_uncommitted", deadline)
@@ -131,12 +131,12 @@ pub(super) async fn watermark(handle: &Handle) -> Result<WatermarkStatus, Error>
     Ok(asked.await?.1)
 }
 
-/// The status of the watermark. `isolation`: whether to wait for a transaction that may change it.
+/// The status of the published sequence number. `isolation`: whether to wait for a transaction that may change it.
 fn progress(
     options: &Options,
     isolation: &str,
     deadline: &Deadline,
-) -> Result<(ConsumerGroupMetadata, WatermarkStatus), Error> {
+) -> Result<(ConsumerGroupMetadata, PublishedSeqStatus), Error> {
     let topic = options.topics.progress();
     let consumer: BaseConsumer<ClientCallbacks> = settings::consumer(options, Some(&options.journal_group()))
         .set("isolation.level", isolation)
@@ -156,16 +156,16 @@ fn progress(
     let element = found.as_ref().and_then(|found| found.find_partition(&topic, PARTITION));
     let element = element.ok_or_else(|| Error::Down(format!("no answer for {topic}")))?;
     element.error().map_err(|error| errors::of(&error, None, &topic))?;
-    let watermark = match element.offset() {
+    let published_seq = match element.offset() {
         Offset::Offset(offset) => u64::try_from(offset).ok().map(|through| {
             let journal = guarded(|| element.metadata().to_owned()).unwrap_or_default();
-            Watermark { journal, through }
+            PublishedSeq { journal, through }
         }),
         _ => None,
     };
     let cluster_id = metadata::cluster_id(consumer.client(), deadline)?;
     let group = consumer.group_metadata().ok_or_else(|| Error::Spent("the consumer group is missing".to_owned()))?;
-    Ok((group, WatermarkStatus { cluster_id, watermark }))
+    Ok((group, PublishedSeqStatus { cluster_id, published_seq }))
 }
 
 /// Repeats a step until it succeeds, fails for good, or the deadline passes.

@@ -75,7 +75,7 @@ pub(super) fn find(
     options: &Options,
     at: &[(Partition, u64)],
     epochs: &Epochs,
-    marks: &[OffsetRange],
+    watermarks: &[OffsetRange],
     deadline: &Deadline,
 ) -> Result<Option<Error>, Error> {
     let known = known(at, epochs)?;
@@ -92,7 +92,7 @@ pub(super) fn find(
     let is_asked = |one: &Partition| known.find_partition(&one.topic, signed(one.number)).is_some();
     let has_more = |mark: &&OffsetRange| next.get(&mark.partition).is_some_and(|next| *next < mark.high);
     let mut silent: BTreeSet<&Partition> =
-        marks.iter().filter(has_more).map(|mark| &mark.partition).filter(|one| is_asked(one)).collect();
+        watermarks.iter().filter(has_more).map(|mark| &mark.partition).filter(|one| is_asked(one)).collect();
     let begun = clock::instant();
     while !silent.is_empty() || begun.elapsed() < SILENCE {
         let Some(message) = consumer.poll(deadline.step(STEP_MAX)?) else { continue };

@@ -40,9 +40,9 @@ const EXCLUDED_FOR: Duration = Duration::from_secs(60);
 
 /// The maximum size of a commit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
+pub(super) struct BatchLimits {
     /// Records of one partition.
-    pub each: usize,
+    pub per_partition: usize,
     pub records: usize,
     /// Encoded bytes. A single larger record is committed alone.
     pub bytes: usize,
@@ -134,8 +134,8 @@ impl PartitionBuffers {
 
     /// Readable partitions whose next offset differs from the broker's end offset, with the next offset. If that
     /// persists, the topic may have been recreated, which a client with cached metadata may not notice.
-    pub fn not_at_end(&self, marks: &[OffsetRange]) -> Vec<(Partition, u64)> {
-        let behind = marks.iter().filter_map(|OffsetRange { partition, high, .. }| {
+    pub fn not_at_end(&self, watermarks: &[OffsetRange]) -> Vec<(Partition, u64)> {
+        let behind = watermarks.iter().filter_map(|OffsetRange { partition, high, .. }| {
             let buffer = self.buffers.get(partition)?;
             (buffer.is_readable() && !buffer.paused && buffer.read != *high).then(|| (partition.clone(), buffer.read))
         });
@@ -200,8 +200,14 @@ impl PartitionBuffers {
     }
 
     /// The next commands to commit: at most one per partition, so that its reply says how far the partition got.
-    pub fn next_batch(&mut self, cluster: &str, bounds: Bounds, rules: &Rules, at: Instant) -> Vec<(Sent, Command)> {
-        let mut left = bounds;
+    pub fn next_batch(
+        &mut self,
+        cluster: &str,
+        batch_limits: BatchLimits,
+        rules: &Rules,
+        at: Instant,
+    ) -> Vec<(Sent, Command)> {
+        let mut left = batch_limits;
         let mut commands = Vec::new();
         let due =
             |buffer: &PartitionBuffer| (buffer.next < buffer.read || buffer.must_log_stuck()) && !buffer.is_held(at);
@@ -214,7 +220,7 @@ impl PartitionBuffers {
             if buffer.must_log_stuck() {
                 let (partition, next) = (partition.clone(), buffer.next);
                 let sent = Sent { partition: partition.clone(), next, stuck: true };
-                commands.push((sent, Command::StickIntake { partition, next }));
+                commands.push((sent, Command::MarkPartitionStuck { partition, next }));
                 continue;
             }
             let items = buffer.take_items(&mut left, commands.is_empty(), rules);
@@ -318,9 +324,9 @@ impl PartitionBuffers {
 
 impl PartitionBuffer {
     /// Takes the items that fit into a command. The entries stay in the buffer until they are committed.
-    fn take_items(&mut self, left: &mut Bounds, first: bool, rules: &Rules) -> Vec<Item> {
+    fn take_items(&mut self, left: &mut BatchLimits, first: bool, rules: &Rules) -> Vec<Item> {
         let mut items = Vec::new();
-        for entry in self.queue.iter_mut().take(left.each) {
+        for entry in self.queue.iter_mut().take(left.per_partition) {
             let alone = first && items.is_empty();
             if left.records == 0 || (entry.encoded() > left.bytes && !alone) {
                 break;
@@ -330,7 +336,7 @@ impl PartitionBuffer {
             self.bytes += entry.bytes();
             left.records -= 1;
             left.bytes = left.bytes.saturating_sub(entry.encoded());
-            items.push(Item { offset: entry.record.offset, taken });
+            items.push(Item { offset: entry.record.offset, content: taken });
         }
         items
     }

@@ -25,7 +25,7 @@ use super::parse::{ParsedRecord, Rules, with_idempotency_key};
 use super::partitions::{CommitOutcome, PartitionBuffers, Sent};
 use super::stall_detector::StallDetector;
 use super::start_offset::{out_of_range, truncated};
-use super::{Bounds, Duty};
+use super::{BatchLimits, KafkaIntake};
 use crate::COMMIT_LIMIT;
 
 /// The longest time that one read waits for records.
@@ -51,13 +51,13 @@ const PARSE_INLINE_BYTES: usize = 64 << 10;
 const PARSE_INLINE_RECORDS: usize = 64;
 
 pub(super) struct Session<'a> {
-    duty: &'a Duty,
+    duty: &'a KafkaIntake,
     reader: &'a mut Reader,
     alarm: &'a Alarm,
     cluster: String,
     buffers: PartitionBuffers,
     stall_detector: StallDetector,
-    bounds: Bounds,
+    batch_limits: BatchLimits,
     commit: Option<Commit>,
     /// Set while too many jobs are unfinished: nothing is read or committed.
     backpressure: Option<Backpressure>,
@@ -94,7 +94,7 @@ struct Commit {
 
 impl<'a> Session<'a> {
     /// Finds the partitions, and where to begin in each.
-    pub async fn begin(duty: &'a Duty, reader: &'a mut Reader, alarm: &'a Alarm) -> Result<Self, IntakeError> {
+    pub async fn begin(duty: &'a KafkaIntake, reader: &'a mut Reader, alarm: &'a Alarm) -> Result<Self, IntakeError> {
         let now = clock::instant();
         let mut session = Self {
             duty,
@@ -103,7 +103,7 @@ impl<'a> Session<'a> {
             cluster: String::new(),
             buffers: PartitionBuffers::default(),
             stall_detector: StallDetector::default(),
-            bounds: duty.bounds(),
+            batch_limits: duty.batch_limits(),
             commit: None,
             backpressure: None,
             problem: None,
@@ -128,7 +128,7 @@ impl<'a> Session<'a> {
             self.check_state().await?;
             self.update_assignment().await?;
             self.send();
-            let (most, bytes) = (self.bounds.each, self.bounds.bytes);
+            let (most, bytes) = (self.batch_limits.per_partition, self.batch_limits.bytes);
             tokio::select! {
                 biased;
                 answer = answer(&mut self.commit) => self.on_commit(answer)?,
@@ -178,7 +178,8 @@ impl<'a> Session<'a> {
     /// Replaces the client if it has stopped fetching a partition.
     fn replace_stalled_client(&mut self) -> Result<(), IntakeError> {
         let view = self.duty.handle.view();
-        let behind = if view.state == kafka::State::Connected { self.buffers.not_at_end(&view.marks) } else { vec![] };
+        let behind =
+            if view.state == kafka::State::Connected { self.buffers.not_at_end(&view.watermarks) } else { vec![] };
         if let Some(Partition { topic, number }) = self.stall_detector.find(behind, clock::instant()) {
             warn!(
                 topic = &*topic,
@@ -266,7 +267,7 @@ impl<'a> Session<'a> {
         let duty = self.duty;
         let client = &duty.client;
         let room = self.update_backpressure(client.read(State::active_kafka_jobs));
-        let bounds = Bounds { records: self.bounds.records.min(room), ..self.bounds };
+        let batch_limits = BatchLimits { records: self.batch_limits.records.min(room), ..self.batch_limits };
         let known = |job| client.read(|state: &State| state.remembers(job));
         let min_payment = duty.chain.as_ref().and_then(chain::Handle::min_payment);
         let (rights, account) = (duty.rights(), duty.chain.as_ref().map(|chain| chain.options().account));
@@ -282,7 +283,7 @@ impl<'a> Session<'a> {
             may_pay: &may_pay,
             known: &known,
         };
-        let batch = self.buffers.next_batch(&self.cluster, bounds, &rules, now);
+        let batch = self.buffers.next_batch(&self.cluster, batch_limits, &rules, now);
         if batch.is_empty() {
             return;
         }
@@ -308,7 +309,7 @@ impl<'a> Session<'a> {
         };
         metrics::intake_batch(begun.elapsed());
         self.problem = None;
-        self.bounds = self.duty.bounds();
+        self.batch_limits = self.duty.batch_limits();
         let now = self.duty.client.log_now();
         for (sent, reply) in sent.iter().zip(&replies) {
             self.on_reply(sent, reply, now)?;
@@ -344,7 +345,7 @@ impl<'a> Session<'a> {
             // The estimate was too low. Halving the size ends with a single record.
             consensus::Error::TooLarge { size, limit } => {
                 self.problem = Some(format!("a batch has {size} bytes, but a log entry can have at most {limit}"));
-                self.bounds.bytes = (self.bounds.bytes / 2).max(1);
+                self.batch_limits.bytes = (self.batch_limits.bytes / 2).max(1);
             }
             _ => return Err(IntakeError::Unanswered),
         }

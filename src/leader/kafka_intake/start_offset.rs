@@ -22,8 +22,8 @@ pub(super) enum StartOffset {
 ///
 /// A partition that was added to a topic later begins with its first record, whatever the configuration says: somebody
 /// may have written to it before it was discovered.
-pub(super) fn start_offset(known: Option<Intake>, marks: &OffsetRange, from: Start, begun: bool) -> StartOffset {
-    let OffsetRange { low, high, .. } = *marks;
+pub(super) fn start_offset(known: Option<Intake>, watermarks: &OffsetRange, from: Start, begun: bool) -> StartOffset {
+    let OffsetRange { low, high, .. } = *watermarks;
     match (known, from) {
         (Some(Intake { next, .. }), _) if !(low..=high).contains(&next) => StartOffset::OutOfRange { next, low, high },
         (Some(Intake { next, stuck: true, .. }), _) => StartOffset::Stuck(next),
@@ -65,7 +65,7 @@ pub(super) fn truncated(partition: &Partition, next: u64, from: u64) -> String {
 mod tests {
     use super::*;
 
-    fn marks(low: u64, high: u64) -> OffsetRange {
+    fn watermarks(low: u64, high: u64) -> OffsetRange {
         OffsetRange { partition: Partition { topic: "jobs".into(), number: 0 }, low, high }
     }
 
@@ -73,14 +73,20 @@ mod tests {
     fn the_replicated_offset_always_decides_where_to_continue() {
         let at = |next| Some(Intake { next, ..Intake::default() });
         for from in [Start::Earliest, Start::Latest] {
-            assert_eq!(start_offset(at(5), &marks(5, 9), from, true), StartOffset::At(5));
-            assert_eq!(start_offset(at(9), &marks(5, 9), from, true), StartOffset::At(9), "everything was read");
+            assert_eq!(start_offset(at(5), &watermarks(5, 9), from, true), StartOffset::At(5));
+            assert_eq!(start_offset(at(9), &watermarks(5, 9), from, true), StartOffset::At(9), "everything was read");
             let (low, high) = (5, 9);
-            assert_eq!(start_offset(at(4), &marks(5, 9), from, true), StartOffset::OutOfRange { next: 4, low, high });
-            assert_eq!(start_offset(at(10), &marks(5, 9), from, true), StartOffset::OutOfRange { next: 10, low, high });
+            assert_eq!(
+                start_offset(at(4), &watermarks(5, 9), from, true),
+                StartOffset::OutOfRange { next: 4, low, high }
+            );
+            assert_eq!(
+                start_offset(at(10), &watermarks(5, 9), from, true),
+                StartOffset::OutOfRange { next: 10, low, high }
+            );
             let stuck = Some(Intake { next: 9, stuck: true, ..Intake::default() });
             assert_eq!(
-                start_offset(stuck, &marks(5, 9), from, true),
+                start_offset(stuck, &watermarks(5, 9), from, true),
                 StartOffset::Stuck(9),
                 "a topic that has grown past the offset stays stuck"
             );
@@ -89,8 +95,8 @@ mod tests {
 
     #[test]
     fn a_new_partition_begins_where_the_configuration_says_unless_it_was_added_later() {
-        assert_eq!(start_offset(None, &marks(5, 9), Start::Earliest, false), StartOffset::At(5));
-        assert_eq!(start_offset(None, &marks(5, 9), Start::Latest, false), StartOffset::At(9));
-        assert_eq!(start_offset(None, &marks(5, 9), Start::Latest, true), StartOffset::At(5));
+        assert_eq!(start_offset(None, &watermarks(5, 9), Start::Earliest, false), StartOffset::At(5));
+        assert_eq!(start_offset(None, &watermarks(5, 9), Start::Latest, false), StartOffset::At(9));
+        assert_eq!(start_offset(None, &watermarks(5, 9), Start::Latest, true), StartOffset::At(5));
     }
 }

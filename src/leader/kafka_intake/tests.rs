@@ -20,7 +20,7 @@ use ciro_kafka::testing::{hostile, read_two_more};
 use ciro_kafka::{Delivery, Handle, Message, Mode, Options, Security, Start, Timing, Topics};
 use ciro_submission::json_format;
 
-use super::{Duty, session};
+use super::{KafkaIntake, session};
 
 mod access;
 
@@ -88,9 +88,17 @@ impl Stage {
         (tasks, answers)
     }
 
-    fn duty(&self, term: u64) -> Duty {
+    fn duty(&self, term: u64) -> KafkaIntake {
         let (client, handle, tasks) = (self.client.clone(), self.handle.clone(), self.tasks.child());
-        Duty { client, term, handle, tasks, submission_limits: 1_000.into(), chain: None, answers: Arc::default() }
+        KafkaIntake {
+            client,
+            term,
+            handle,
+            tasks,
+            submission_limits: 1_000.into(),
+            chain: None,
+            answers: Arc::default(),
+        }
     }
 
     async fn produce(&self, messages: impl Iterator<Item = Message>) {

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::telemetry::metrics;
-use ciro_kafka::{Error, Handle, Message, TransactionalWriter, WatermarkStatus, Writer};
+use ciro_kafka::{Error, Handle, Message, PublishedSeqStatus, TransactionalWriter, Writer};
 
-/// How often the watermark is renewed at least: brokers delete it after 7 days by default.
+/// How often the published sequence number is renewed at least: brokers delete it after 7 days by default.
 const RENEW_EVERY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) enum Sender {
@@ -15,20 +15,20 @@ pub(super) enum Sender {
         writer: TransactionalWriter,
         /// The Kafka cluster of the writer. Its transactions can commit only there.
         cluster_id: String,
-        /// When this writer last wrote the watermark; `None` if it has not yet.
+        /// When this writer last wrote the published sequence number; `None` if it has not yet.
         marked: Option<Instant>,
     },
 }
 
 impl Sender {
-    /// A sender without a watermark.
+    /// A sender without a published sequence number.
     pub fn at_least_once(kafka: &Handle) -> Result<Self, Error> {
         kafka.writer().map(Self::AtLeastOnce)
     }
 
-    /// Fences earlier writers, aborts their open transactions and returns the current watermark. `journal` is the name
-    /// that new watermarks get.
-    pub async fn exactly_once(kafka: &Handle, journal: &str) -> Result<(Self, WatermarkStatus), Error> {
+    /// Fences earlier writers, aborts their open transactions and returns the current published sequence number.
+    /// `journal` is the name that new published sequence numbers get.
+    pub async fn exactly_once(kafka: &Handle, journal: &str) -> Result<(Self, PublishedSeqStatus), Error> {
         let (writer, status) = kafka.exact_writer(journal).await?;
         Ok((Self::ExactlyOnce { writer, cluster_id: status.cluster_id.clone(), marked: None }, status))
     }
@@ -57,7 +57,8 @@ impl Sender {
         }
     }
 
-    /// Time until the watermark must be written even if there is nothing to send; `None` if there is no watermark.
+    /// Time until the published sequence number must be written even if there is nothing to send; `None` if there is no
+    /// published sequence number.
     pub fn renewal_in(&self, now: Instant) -> Option<Duration> {
         match self {
             Self::AtLeastOnce(_) => None,

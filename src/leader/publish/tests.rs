@@ -5,6 +5,6 @@ mod exactly;
 mod first;
 mod fixture;
 mod letters;
+mod published_seq;
 mod records;
 mod refused;
-mod watermark;

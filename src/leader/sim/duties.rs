@@ -344,7 +344,7 @@ impl World {
             .clients
             .offered(next, self.now)
             .take(usize::try_from(most).unwrap())
-            .map(|(offset, submit)| Item { offset, taken: IntakeItem::Job(Box::new(submit.clone())) })
+            .map(|(offset, submit)| Item { offset, content: IntakeItem::Job(Box::new(submit.clone())) })
             .collect();
         let Some(last) = items.last().map(|item| item.offset) else { return };
         let ingest = Ingest { cluster: "one".to_owned(), partition: PARTITION(), from: next, items, next: last + 1 };

@@ -114,7 +114,7 @@ impl Checks {
                 (Command::Submit(submit), reply) => self.submitted(submit, reply),
                 (Command::Ingest(ingest), Ok(Applied::Ingested(taken))) => {
                     for item in ingest.items.iter().filter(|item| item.offset < taken.next) {
-                        let IntakeItem::Job(submit) = &item.taken else { continue };
+                        let IntakeItem::Job(submit) = &item.content else { continue };
                         // Repeated records below the offset are skipped.
                         self.created.insert(submit.id);
                         assert!(state.remembers(submit.id), "offset {} is passed and its job is unknown", item.offset);

@@ -234,7 +234,7 @@ async fn partitions_are_read_while_another_has_no_leader() {
     assert_eq!((seen.high(&partition("jobs", 0)), seen.high(&partition("jobs", 1))), (Some(3), None));
     let mut reader = stage.reader("jobs", 0).await;
     let survey = reader.survey("jobs").await.unwrap();
-    assert_eq!(survey.partitions.iter().map(|marks| marks.partition.number).collect::<Vec<_>>(), [0]);
+    assert_eq!(survey.partitions.iter().map(|watermarks| watermarks.partition.number).collect::<Vec<_>>(), [0]);
     assert_eq!(read(&mut reader, 3).await.len(), 3);
     stage.order("leader jobs 1 1");
     view(&stage.handle, |view| view.last_error.is_none() && view.high(&partition("jobs", 1)) == Some(0)).await;
@@ -263,8 +263,8 @@ async fn a_missing_topic_is_distinguished_from_an_unreachable_broker() {
     stage.produce("jobs", 0..5).await;
     let survey = reader.survey("jobs").await.unwrap();
     assert_eq!(Some(survey.cluster_id), seen.cluster_id);
-    let marks: Vec<_> = survey.partitions.iter().map(|m| (m.partition.number, m.low, m.high)).collect();
-    assert_eq!(marks, [(0, 0, 5), (1, 0, 0), (2, 0, 0)]);
+    let watermarks: Vec<_> = survey.partitions.iter().map(|m| (m.partition.number, m.low, m.high)).collect();
+    assert_eq!(watermarks, [(0, 0, 5), (1, 0, 0), (2, 0, 0)]);
     view(&stage.handle, |view| view.high(&partition("jobs", 0)) == Some(5)).await;
 }
 

@@ -90,7 +90,7 @@ async fn a_transactional_writer_needs_the_progress_topic() {
 async fn a_transactional_writer_is_unusable_after_an_error() {
     let stage = Stage::new(&[("results", 1), ("results.progress", 1)]);
     let (mut writer, standing) = stage.handle.exact_writer("ours").await.unwrap();
-    assert_eq!(standing.watermark, None);
+    assert_eq!(standing.published_seq, None);
     writer.send(vec![message("results", "a"), message("results", "b")], 2).await.unwrap();
     writer.send(vec![], 2).await.unwrap();
     let mut reader = stage.reader("results", 0).await;

@@ -228,7 +228,7 @@ fn no_item_is_larger_than_its_estimate() {
             bincode::serde::encode_to_vec(&command, bincode::config::standard()).unwrap().len()
         };
         let taken = entry.item.clone().unwrap();
-        let real = of(vec![Item { offset: record.offset, taken }]) - of(vec![]);
+        let real = of(vec![Item { offset: record.offset, content: taken }]) - of(vec![]);
         assert!(real <= entry.encoded, "{real} bytes, {} estimated: {:?}", entry.encoded, entry.dead_letter_code);
     }
 }

@@ -15,7 +15,7 @@ use super::*;
 
 const GOOD: &[u8] = br#"{"type":"a","payload":"aGk="}"#;
 const NOW: Timestamp = Timestamp(1_000);
-const MANY: Bounds = Bounds { each: 1_000, records: 1_000, bytes: 1 << 20 };
+const MANY: BatchLimits = BatchLimits { per_partition: 1_000, records: 1_000, bytes: 1 << 20 };
 
 static START: LazyLock<Instant> = LazyLock::new(clock::instant);
 
@@ -48,10 +48,10 @@ fn buffers(partitions: u32) -> PartitionBuffers {
     buffers
 }
 
-fn batch_at(buffers: &mut PartitionBuffers, bounds: Bounds, at: Instant) -> Vec<(Sent, Command)> {
+fn batch_at(buffers: &mut PartitionBuffers, batch_limits: BatchLimits, at: Instant) -> Vec<(Sent, Command)> {
     buffers.next_batch(
         "k",
-        bounds,
+        batch_limits,
         &Rules {
             submission_limits: 1_000.into(),
             now: NOW,
@@ -64,8 +64,8 @@ fn batch_at(buffers: &mut PartitionBuffers, bounds: Bounds, at: Instant) -> Vec<
     )
 }
 
-fn batch(buffers: &mut PartitionBuffers, bounds: Bounds) -> Vec<(Sent, Command)> {
-    batch_at(buffers, bounds, after(0))
+fn batch(buffers: &mut PartitionBuffers, batch_limits: BatchLimits) -> Vec<(Sent, Command)> {
+    batch_at(buffers, batch_limits, after(0))
 }
 
 fn offsets(command: &Command) -> Vec<u64> {
@@ -86,8 +86,13 @@ fn apply(state: &mut State, command: Command) -> Reply {
 }
 
 /// Applies everything that is due, once.
-fn round(buffers: &mut PartitionBuffers, state: &mut State, bounds: Bounds, at: Instant) -> Vec<CommitOutcome> {
-    let batch = batch_at(buffers, bounds, at);
+fn round(
+    buffers: &mut PartitionBuffers,
+    state: &mut State,
+    batch_limits: BatchLimits,
+    at: Instant,
+) -> Vec<CommitOutcome> {
+    let batch = batch_at(buffers, batch_limits, at);
     batch.into_iter().map(|(sent, command)| buffers.on_reply(&sent, &apply(state, command), NOW, at)).collect()
 }
 
@@ -120,19 +125,19 @@ fn a_commit_is_bounded_in_records_and_bytes_and_partitions_take_turns() {
     let mut buffers = buffers(2);
     buffers.push(entries(0, 0..10));
     buffers.push(entries(1, 0..10));
-    let few = Bounds { records: 4, ..MANY };
+    let few = BatchLimits { records: 4, ..MANY };
     let firsts: Vec<u32> = (0..2).map(|_| batch(&mut buffers, few)[0].0.partition.number).collect();
     assert_ne!(firsts[0], firsts[1]);
     let counts =
         |batch: Vec<(Sent, Command)>| batch.iter().map(|(_, command)| offsets(command).len()).collect::<Vec<_>>();
-    assert_eq!(counts(batch(&mut buffers, Bounds { each: 3, records: 5, ..MANY })), [3, 2]);
+    assert_eq!(counts(batch(&mut buffers, BatchLimits { per_partition: 3, records: 5, ..MANY })), [3, 2]);
 
     let mut buffers = super::tests::buffers(1);
     buffers.push(entries(0, 0..10));
     let one = entry(0, 0, GOOD).encoded();
-    assert_eq!(offsets(&batch(&mut buffers, Bounds { bytes: one * 3, ..MANY })[0].1), [0, 1, 2]);
+    assert_eq!(offsets(&batch(&mut buffers, BatchLimits { bytes: one * 3, ..MANY })[0].1), [0, 1, 2]);
     assert_eq!(
-        offsets(&batch(&mut buffers, Bounds { bytes: 1, ..MANY })[0].1),
+        offsets(&batch(&mut buffers, BatchLimits { bytes: 1, ..MANY })[0].1),
         [0],
         "a single record is sent whatever its size"
     );
@@ -164,7 +169,7 @@ fn offsets_without_a_record_are_committed_after_the_records_before_them() {
     buffers.push(entries(0, 0..3));
     reach(&mut buffers, 4);
     let next = |state: &State| state.kafka().next_offset(&partition(0));
-    round(&mut buffers, &mut state, Bounds { records: 2, ..MANY }, after(0));
+    round(&mut buffers, &mut state, BatchLimits { records: 2, ..MANY }, after(0));
     assert_eq!(next(&state), Some(2), "the offset does not pass records that were not sent");
     round(&mut buffers, &mut state, MANY, after(0));
     assert_eq!(next(&state), Some(4));
@@ -315,7 +320,10 @@ fn a_stuck_partition_stays_stuck_for_the_next_leader_until_a_seek() {
         "the records read before are committed first"
     );
     // This is committed even while too many jobs are unfinished.
-    assert_eq!(round(&mut buffers, &mut state, Bounds { records: 0, ..MANY }, after(0)), [CommitOutcome::Accepted]);
+    assert_eq!(
+        round(&mut buffers, &mut state, BatchLimits { records: 0, ..MANY }, after(0)),
+        [CommitOutcome::Accepted]
+    );
     assert_eq!(known(&state).map(|intake| (intake.next, intake.stuck)), Some((2, true)));
     assert!(batch(&mut buffers, MANY).is_empty(), "reported once");
     assert!(!buffers.compare(&partition(0), known(&state)));
@@ -394,8 +402,8 @@ fn an_unexpected_reply_restarts_intake() {
 }
 
 proptest! {
-    /// Records are read in random pieces and committed within random bounds, replies get lost, and a successor reads
-    /// batches again: every record is committed exactly once and in order.
+    /// Records are read in random pieces and committed within random batch_limits, replies get lost, and a successor
+    /// reads batches again: every record is committed exactly once and in order.
     #[test]
     fn every_record_is_committed_once(
         steps in prop::collection::vec((any::<bool>(), 1_u64..9, 1_usize..6, 0_u8..4), 1..60),
@@ -412,7 +420,7 @@ proptest! {
                 buffers.push((read..until).map(|offset| entry(0, offset, value(offset))).collect());
                 read = until;
             }
-            let batch = batch(&mut buffers, Bounds { records: most, ..MANY });
+            let batch = batch(&mut buffers, BatchLimits { records: most, ..MANY });
             for (sent, command) in batch {
                 // 0: the command was lost. 2: it was applied, but the reply was lost.
                 let answer = if fate == 0 { None } else { Some(apply(&mut state, command)) };

@@ -36,13 +36,13 @@ impl Session<'_> {
         self.cluster = survey.cluster_id;
         let begun = offsets.keys().any(|partition| *partition.topic == *options.topics.jobs);
         let mut new = Vec::new();
-        for marks in survey.partitions {
-            if self.buffers.knows(&marks.partition) {
+        for watermarks in survey.partitions {
+            if self.buffers.knows(&watermarks.partition) {
                 continue;
             }
-            let known = offsets.get(&marks.partition).copied();
-            let partition = marks.partition.clone();
-            match start_offset(known, &marks, options.intake.from, begun) {
+            let known = offsets.get(&watermarks.partition).copied();
+            let partition = watermarks.partition.clone();
+            match start_offset(known, &watermarks, options.intake.from, begun) {
                 StartOffset::At(at) => {
                     if known.is_none() {
                         new.push((partition.clone(), at));
@@ -65,10 +65,11 @@ impl Session<'_> {
 
     /// Whether a broker seems to have fewer records than were read. One that has just become leader may, for a moment.
     fn is_behind(&self, survey: &TopicState) -> bool {
-        let beyond =
-            |state: &State, marks: &OffsetRange| state.kafka().next_offset(&marks.partition) > Some(marks.high);
-        let new = || survey.partitions.iter().filter(|marks| !self.buffers.knows(&marks.partition));
-        self.duty.client.read(|state| new().any(|marks| beyond(state, marks)))
+        let beyond = |state: &State, watermarks: &OffsetRange| {
+            state.kafka().next_offset(&watermarks.partition) > Some(watermarks.high)
+        };
+        let new = || survey.partitions.iter().filter(|watermarks| !self.buffers.knows(&watermarks.partition));
+        self.duty.client.read(|state| new().any(|watermarks| beyond(state, watermarks)))
     }
 
     /// Writes to the log where new partitions begin, so that later leaders begin there too, also if that is `latest`.
@@ -99,6 +100,8 @@ impl Session<'_> {
     pub(super) fn has_new_partitions(&self) -> bool {
         let jobs = &self.duty.handle.options().topics.jobs;
         let view = self.duty.handle.view();
-        view.marks.iter().any(|marks| *marks.partition.topic == **jobs && !self.buffers.knows(&marks.partition))
+        view.watermarks
+            .iter()
+            .any(|watermarks| *watermarks.partition.topic == **jobs && !self.buffers.knows(&watermarks.partition))
     }
 }

@@ -43,7 +43,7 @@ async fn while_tokens_are_required_jobs_spend_only_what_kafka_may() {
         max_escrow: None,
         payer: None,
     };
-    let duty = Duty {
+    let duty = KafkaIntake {
         submission_limits: SubmissionLimits { settlement: Some(defaults), ..1_000.into() },
         ..stage.duty(stage.term)
     };

@@ -2,14 +2,14 @@
 
 use ciro_domain::Command;
 use ciro_domain::journal::Sink;
-use ciro_kafka::{Error, Watermark};
+use ciro_kafka::{Error, PublishedSeq};
 
 use super::delivery::{Bench, counted, until};
 use super::fixture::outlet;
 use crate::publish::batch::Batch;
 use crate::publish::form::RecordForm;
+use crate::publish::published_seq;
 use crate::publish::record::RecordEncoder;
-use crate::publish::watermark;
 
 async fn bench() -> Bench {
     let bench = Bench::exactly_once(std::env::var("CIRO_TEST_KAFKA").unwrap()).await;
@@ -18,21 +18,21 @@ async fn bench() -> Bench {
     bench
 }
 
-/// The name of the bench's journal in watermarks.
+/// The name of the bench's journal in published sequence numbers.
 fn journal(bench: &Bench) -> String {
-    bench.term.context.client.read(watermark::name)
+    bench.term.context.client.read(published_seq::name)
 }
 
-/// Writes the watermark of another journal under this cluster's name.
+/// Writes the published sequence number of another journal under this cluster's name.
 async fn foreign(bench: &Bench, through: u64) {
     let (mut writer, _) = bench.kafka.exact_writer("another").await.unwrap();
     writer.send(vec![], through).await.unwrap();
 }
 
-/// Resets the watermark, which has the same effect as deleting the group.
+/// Resets the published sequence number, which has the same effect as deleting the group.
 async fn removed(bench: &Bench) {
     let (mut writer, standing) = bench.kafka.exact_writer("").await.unwrap();
-    assert_eq!(standing.watermark.unwrap().journal, "another");
+    assert_eq!(standing.published_seq.unwrap().journal, "another");
     writer.send(vec![], 0).await.unwrap();
 }
 
@@ -46,12 +46,12 @@ fn results(bench: &Bench) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs CIRO_TEST_KAFKA"]
-async fn records_that_a_dead_leader_committed_are_not_sent_again_and_the_watermark_moves_the_cursor() {
+async fn records_that_a_dead_leader_committed_are_not_sent_again_and_the_published_seq_moves_the_cursor() {
     let bench = bench().await;
     bench.cancelled(0..100).await;
     // A predecessor that died after its transaction, before it moved the cursor.
     let (mut writer, standing) = bench.kafka.exact_writer(&journal(&bench)).await.unwrap();
-    assert_eq!(standing.watermark, None);
+    assert_eq!(standing.published_seq, None);
     let mut batch = Batch::after(0);
     while bench.term.context.client.read(|state| batch.extend(state)) {}
     let outlet = RecordEncoder { topics: bench.kafka.options().topics.clone(), ..outlet() };
@@ -89,7 +89,7 @@ async fn a_fenced_leader_continues_with_a_new_writer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs CIRO_TEST_KAFKA"]
-async fn the_watermark_of_another_journal_is_rejected_even_after_our_journal_grew_past_it() {
+async fn the_published_seq_of_another_journal_is_rejected_even_after_our_journal_grew_past_it() {
     let bench = bench().await;
     bench.cancelled(0..10).await;
     foreign(&bench, 30).await;
@@ -107,7 +107,7 @@ async fn the_watermark_of_another_journal_is_rejected_even_after_our_journal_gre
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs CIRO_TEST_KAFKA"]
-async fn publishing_begins_once_the_watermark_of_another_journal_is_removed() {
+async fn publishing_begins_once_the_published_seq_of_another_journal_is_removed() {
     let bench = bench().await;
     bench.cancelled(0..10).await;
     foreign(&bench, 1_000).await;
@@ -127,14 +127,14 @@ async fn publishing_begins_once_the_watermark_of_another_journal_is_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs CIRO_TEST_KAFKA"]
-async fn a_leader_without_new_records_renews_the_watermark() {
+async fn a_leader_without_new_records_renews_the_published_seq() {
     let bench = bench().await;
     bench.cancelled(0..10).await;
     bench.submit(vec![Command::Delivered { sink: Sink::Kafka, through: 20 }]).await;
-    let written = Watermark { journal: journal(&bench), through: 20 };
+    let written = PublishedSeq { journal: journal(&bench), through: 20 };
     bench
-        .run_until("the watermark", &bench.term, async || {
-            bench.kafka.watermark().await.is_ok_and(|standing| standing.watermark.as_ref() == Some(&written))
+        .run_until("the published sequence number", &bench.term, async || {
+            bench.kafka.published_seq().await.is_ok_and(|standing| standing.published_seq.as_ref() == Some(&written))
         })
         .await;
     assert_eq!(bench.held(&results(&bench)).await, 0);

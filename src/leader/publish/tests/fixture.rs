@@ -148,6 +148,6 @@ pub fn letter(offset: u64, headers: Vec<Header>) -> DeadLetter {
 /// `cluster`: id of the Kafka cluster that the dead letter was read from.
 pub fn ingest(cluster: &str, letter: DeadLetter) -> Command {
     let (partition, offset) = (letter.partition.clone(), letter.offset);
-    let items = vec![Taken { offset, taken: kafka::IntakeItem::Letter(Box::new(letter)) }];
+    let items = vec![Taken { offset, content: kafka::IntakeItem::Letter(Box::new(letter)) }];
     Command::Ingest(Box::new(Ingest { cluster: cluster.to_owned(), partition, from: offset, items, next: offset + 1 }))
 }

@@ -1,23 +1,23 @@
-//! Which watermarks are accepted, and when the watermark is written.
+//! Which published sequence numbers are accepted, and when the published sequence number is written.
 
 use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_domain::Digest;
 use ciro_domain::restore::Sinks;
-use ciro_kafka::Watermark;
+use ciro_kafka::PublishedSeq;
 
 use super::delivery::{Bench, SEND};
 use super::fixture::{World, submit};
+use crate::publish::published_seq::{name, through};
 use crate::publish::sender::Sender;
-use crate::publish::watermark::{name, through};
 
-fn mark(journal: &str, through: u64) -> Option<Watermark> {
-    Some(Watermark { journal: journal.to_owned(), through })
+fn mark(journal: &str, through: u64) -> Option<PublishedSeq> {
+    Some(PublishedSeq { journal: journal.to_owned(), through })
 }
 
 #[test]
-fn a_watermark_of_another_journal_is_rejected_even_below_the_newest_entry() {
+fn a_published_seq_of_another_journal_is_rejected_even_below_the_newest_entry() {
     let state = World::after((0..9).map(submit)).state;
     let ours = name(&state);
     assert_eq!(through(None, &state), Ok(0));
@@ -25,11 +25,11 @@ fn a_watermark_of_another_journal_is_rejected_even_below_the_newest_entry() {
     for foreign in [mark("another", 4), mark("", 4), mark(&ours, 10)] {
         assert_eq!(through(foreign.as_ref(), &state), Err(9), "{foreign:?}");
     }
-    assert_eq!(through(mark("", 0).as_ref(), &state), Ok(0), "an operator reset the watermark");
+    assert_eq!(through(mark("", 0).as_ref(), &state), Ok(0), "an operator reset the published sequence number");
 }
 
 #[test]
-fn a_restored_cluster_continues_after_the_watermark_of_its_predecessor() {
+fn a_restored_cluster_continues_after_the_published_seq_of_its_predecessor() {
     let old = World::after((0..9).map(submit)).state;
     // The old cluster published five more entries after the backup.
     let told = mark(&name(&old), 14);
@@ -41,14 +41,14 @@ fn a_restored_cluster_continues_after_the_watermark_of_its_predecessor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_writer_renews_the_watermark_at_once_and_then_daily() {
+async fn a_new_writer_renews_the_published_seq_at_once_and_then_daily() {
     const DAY: Duration = Duration::from_secs(24 * 3_600);
     let bench = Bench::with(&["jobs", "workers", "results", "results.progress"], SEND).await;
     let (mut sender, _) = Sender::exactly_once(&bench.kafka, "ours").await.unwrap();
     assert_eq!(
         sender.renewal_in(clock::instant()),
         Some(Duration::ZERO),
-        "the age of the current watermark is unknown"
+        "the age of the current published sequence number is unknown"
     );
     let before = clock::instant();
     sender.send(vec![], 7).await.unwrap();
