@@ -385,7 +385,7 @@ fn is_urgent(command: &Command) -> bool {
 pub(super) fn is_submit(command: &Command) -> bool {
     match command {
         Command::Submit(_) | Command::Ingest(_) => true,
-        Command::Chain(ChainCommand::Followed { arrivals, .. }) => !arrivals.is_empty(),
+        Command::Chain(ChainCommand::EventsRead { jobs, .. }) => !jobs.is_empty(),
         Command::ByClient { command, .. } => is_submit(command),
         _ => false,
     }

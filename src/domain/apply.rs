@@ -139,9 +139,9 @@ impl State {
     /// change.
     fn absorb_chain(&self, hash: &mut Hasher, buffer: &mut Vec<u8>) {
         absorb(hash, buffer, &self.chain.counters);
-        for (nonce, slot) in self.chain.tracked() {
-            let hashes: Vec<_> = slot.tries.iter().map(|known| known.hash).collect();
-            absorb(hash, buffer, &(nonce, hashes, &slot.landed));
+        for (nonce, tracked_nonce) in self.chain.tracked() {
+            let hashes: Vec<_> = tracked_nonce.tries.iter().map(|known| known.hash).collect();
+            absorb(hash, buffer, &(nonce, hashes, &tracked_nonce.landed));
         }
         for retry in self.chain.retries() {
             absorb(hash, buffer, &(retry.item.seq, retry.tries));

@@ -1,7 +1,7 @@
 //! Replicated state of settlement on chain: prepared transactions, their outcomes, and stages that could not be
 //! settled.
 //!
-//! Each journal entry about a job that is to be settled becomes an [`Item`]: one stage of the settlement, with the
+//! Each journal entry about a job that is to be settled becomes an [`JobStage`]: one stage of the settlement, with the
 //! contract calls for it. Items are put into a [`Transaction`], which is logged with its nonce, hash and calls
 //! **before** it is sent. So a new leader can look it up by its hash, or send the same transaction again. Its
 //! outcome is logged as well.
@@ -146,7 +146,7 @@ impl Stage {
 
 /// One stage of one job, with its contract calls. The contract ignores repeated calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
+pub struct JobStage {
     /// Sequence number of the journal entry that the item is about.
     pub seq: u64,
     pub job: JobId,
@@ -156,7 +156,7 @@ pub struct Item {
     pub payees: Vec<(WorkerId, Felt)>,
 }
 
-impl Item {
+impl JobStage {
     /// The job's id in the contract; `None` for a registration, which does not name it. All other calls about a job
     /// begin with its id, and the last call of an item is about its job.
     pub fn chain_job(&self) -> Option<U256> {
@@ -193,7 +193,7 @@ pub struct Transaction {
     pub epoch: u64,
     /// Calls before those of the items: the check of the epoch.
     pub lead: Vec<Call>,
-    pub items: Vec<Item>,
+    pub items: Vec<JobStage>,
     pub bounds: Bounds,
 }
 
@@ -245,24 +245,38 @@ impl TrackedNonce {
         self.tries.last()
     }
 
-    pub fn items(&self) -> &[Item] {
+    pub fn items(&self) -> &[JobStage] {
         self.newest().map_or(&[], |transaction| &transaction.items)
     }
 }
 
 /// An item whose transaction was reverted or never landed, to be planned again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetryItem {
-    pub item: Item,
+pub struct StageToRetry {
+    pub item: JobStage,
     /// Number of transactions that it was in.
     pub tries: u32,
     pub reason: Box<str>,
 }
 
-/// A parked item: it is not settled until its obstacle is gone, or until an operator retries it.
+/// A stage that is being parked. The fields are those of [`ParkedStage`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeadLetter {
-    pub item: Item,
+pub struct StageToPark {
+    pub item: JobStage,
+    pub code: Box<str>,
+    pub reason: Box<str>,
+}
+
+impl JobStage {
+    pub fn parking(self, code: impl Into<Box<str>>, reason: impl Into<Box<str>>) -> StageToPark {
+        StageToPark { item: self, code: code.into(), reason: reason.into() }
+    }
+}
+
+/// A parked stage: it is not settled until its obstacle is gone, or until an operator retries it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParkedStage {
+    pub item: JobStage,
     pub at: Timestamp,
     /// A stable code for programs.
     pub code: Box<str>,
@@ -364,7 +378,7 @@ pub enum ChainCommand {
     /// A foreign transaction used the nonce: the items are planned again.
     Abandon { nonce: u64 },
     /// Parks items from the retries, or about journal entries up to `through`.
-    Park { parked: Vec<(Item, Box<str>, Box<str>)>, through: u64 },
+    Park { parked: Vec<StageToPark>, through: u64 },
     /// Retries a parked item, and the later ones of the same job: on an operator's command, or because its obstacle is
     /// gone.
     Retry { seq: u64 },
@@ -373,7 +387,7 @@ pub enum ChainCommand {
     /// An operator accepts another target. Items of pending transactions are planned again.
     Reset { target: SettlementTarget },
     /// The contract's events in the blocks from `from` to `to`.
-    Followed { from: u64, to: Block, arrivals: Vec<SubmittedJob>, payments: Vec<Payment> },
+    EventsRead { from: u64, to: Block, jobs: Vec<SubmittedJob>, payments: Vec<Payment> },
     /// The chain was reorganized: events are read again from block `to`.
     Rewind { to: u64 },
     /// These blocks are accepted on L1, so all their transactions are final.
@@ -381,7 +395,7 @@ pub enum ChainCommand {
     /// A finished transaction is no longer on the chain: its items are planned again. Since [`ACCESS`].
     ///
     /// [`ACCESS`]: super::feature_level::ACCESS
-    Replan { transaction: Felt, items: Vec<Item> },
+    Replan { transaction: Felt, items: Vec<JobStage> },
     /// The contract may have lost payout addresses, so payments register them again. Since [`ACCESS`].
     ///
     /// [`ACCESS`]: super::feature_level::ACCESS

@@ -295,9 +295,9 @@ pub enum Rejection {
     /// The queue is full of dead letters that are not published yet.
     #[error("the dead-letter queue is full: its limit is {limit}")]
     LettersFull { limit: u64 },
-    #[error("the books are of {known}, not of {found}")]
+    #[error("the cluster settles with {known}, not with {found}")]
     OtherChain { known: String, found: String },
-    #[error("epoch {sent} is stale, the chain's books are at {current}")]
+    #[error("epoch {sent} is stale, the current epoch is {current}")]
     StaleEpoch { sent: u64, current: u64 },
     /// The settlement state has changed since the sender read it.
     #[error("transaction not planned: {0}")]

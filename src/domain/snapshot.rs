@@ -30,7 +30,7 @@ use super::attempt_fence::AttemptFence;
 use super::byte_serde::{Owned, Slice};
 use super::callback::{Callbacks, PendingCallback};
 use super::chain::{
-    ChainCounters, ChainState, DeadLetter, Felt, FinishedTransaction, RECENT_MAX, RetryItem, Settlement, TAIL_MAX,
+    ChainCounters, ChainState, Felt, FinishedTransaction, ParkedStage, RECENT_MAX, Settlement, StageToRetry, TAIL_MAX,
     TRACKED_MAX, TRIES_MAX, TrackedNonce,
 };
 use super::cow_map::Map;
@@ -83,8 +83,8 @@ enum Section {
     Shares = 9,
     Ballots = 10,
     Letters = 11,
-    Lane = 12,
-    Again = 13,
+    TrackedNonces = 12,
+    Retries = 13,
     Parked = 14,
     Settlements = 15,
     Payees = 16,
@@ -202,8 +202,8 @@ impl State {
 
     fn write_chain<W: Write>(&self, writer: &mut Writer<'_, W>) -> Result<(), Error> {
         let chain = &self.chain;
-        writer.section(Section::Lane, chain.tracked.iter())?;
-        writer.section(Section::Again, chain.retries())?;
+        writer.section(Section::TrackedNonces, chain.tracked.iter())?;
+        writer.section(Section::Retries, chain.retries())?;
         writer.section(Section::Parked, chain.parked_after(None))?;
         writer.section(Section::Settlements, chain.settlements.iter())?;
         writer.section(Section::Payees, chain.payees.iter())?;
@@ -368,13 +368,14 @@ fn read_chain<R: Read>(
     jobs: &Map<JobId, Arc<Job>>,
 ) -> Result<ChainState, Error> {
     let [tracked, retries, parked, settlements, payees, recent] = counts;
-    let tracked = reader.map(Section::Lane, tracked, |slot: (u64, Arc<TrackedNonce>)| slot)?;
-    let retries = reader.map(Section::Again, retries, |retry: Arc<RetryItem>| (retry.item.seq, retry))?;
-    let parked = reader.map(Section::Parked, parked, |parked: Arc<DeadLetter>| (parked.item.seq, parked))?;
+    let tracked =
+        reader.map(Section::TrackedNonces, tracked, |tracked_nonce: (u64, Arc<TrackedNonce>)| tracked_nonce)?;
+    let retries = reader.map(Section::Retries, retries, |retry: Arc<StageToRetry>| (retry.item.seq, retry))?;
+    let parked = reader.map(Section::Parked, parked, |parked: Arc<ParkedStage>| (parked.item.seq, parked))?;
     let settlements = reader.map(Section::Settlements, settlements, |of: (JobId, Arc<Settlement>)| of)?;
     let payees = reader.map(Section::Payees, payees, |payee: (WorkerId, Felt)| payee)?;
     let recent = reader.map(Section::Recent, recent, |closed: Arc<FinishedTransaction>| (closed.number, closed))?;
-    let tracked = tracked.iter().map(|(nonce, slot)| (*nonce, Arc::clone(slot))).collect();
+    let tracked = tracked.iter().map(|(nonce, tracked_nonce)| (*nonce, Arc::clone(tracked_nonce))).collect();
     let ledger =
         ChainState { counters, tracked, retries, parked, settlements, payees, recent, ..ChainState::default() };
     Ok(ledger.with_arrivals().with_l1_waits(jobs))
@@ -385,16 +386,16 @@ fn check_rest(callbacks: &Callbacks, members: &Members, newest: u64) -> Result<(
     if callbacks.iter().any(|notice| notice.event > newest || !notice.state.is_final()) {
         return Err(damaged("a notice of no end"));
     }
-    if members.is_sound() { Ok(()) } else { Err(damaged("the books of the membership contradict themselves")) }
+    if members.is_sound() { Ok(()) } else { Err(damaged("the membership is inconsistent")) }
 }
 
 /// Checks the nonces, that items are about known journal entries, and that settlements are of known jobs.
 fn check_chain(chain: &ChainState, jobs: &Map<JobId, Arc<Job>>, newest: u64) -> Result<(), Error> {
-    let slots = chain.tracked().all(|(nonce, slot)| {
-        !slot.tries.is_empty()
-            && slot.tries.len() <= TRIES_MAX
-            && slot.tries.iter().all(|known| known.nonce == nonce)
-            && slot.items().iter().all(|item| item.seq <= newest)
+    let tracked_nonces = chain.tracked().all(|(nonce, tracked_nonce)| {
+        !tracked_nonce.tries.is_empty()
+            && tracked_nonce.tries.len() <= TRIES_MAX
+            && tracked_nonce.tries.iter().all(|known| known.nonce == nonce)
+            && tracked_nonce.items().iter().all(|item| item.seq <= newest)
     });
     let items =
         chain.retries().map(|retry| retry.item.seq).chain(chain.parked_after(None).map(|parked| parked.item.seq));
@@ -402,10 +403,10 @@ fn check_chain(chain: &ChainState, jobs: &Map<JobId, Arc<Job>>, newest: u64) -> 
     let bounded =
         chain.tracked.len() <= TRACKED_MAX && chain.recent.len() <= RECENT_MAX && chain.tail().len() <= TAIL_MAX;
     let known = chain.settlements.iter().all(|(job, _)| jobs.contains(job));
-    if slots && entries && bounded && known {
+    if tracked_nonces && entries && bounded && known {
         Ok(())
     } else {
-        Err(damaged("the books of the chain contradict themselves"))
+        Err(damaged("the settlement state is inconsistent"))
     }
 }
 

@@ -9,7 +9,7 @@
 use super::access::{AccessCommand, Accounts, NAME_MAX as NAME_BYTES, is_name};
 use super::auction::{PackedEvidence, SEALED_MAX};
 use super::callback::CallbackOutcome;
-use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, Item};
+use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, JobStage, StageToPark};
 use super::command::{Command, Complete, Fail, Submit};
 use super::ids::Digest;
 use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry};
@@ -170,7 +170,7 @@ fn chain(act: &ChainCommand) -> CheckResult {
         }
         ChainCommand::Park { parked, .. } => {
             ensure(parked.len() <= CALLS_MAX, || format!("{} items, at most {CALLS_MAX}", parked.len()))?;
-            parked.iter().try_for_each(|(item, code, reason)| {
+            parked.iter().try_for_each(|StageToPark { item, code, reason }| {
                 name("code", code)?;
                 text("reason", reason, TEXT_MAX)?;
                 chain_item(item)
@@ -180,8 +180,8 @@ fn chain(act: &ChainCommand) -> CheckResult {
             ensure(items.len() <= CALLS_MAX, || format!("{} items, at most {CALLS_MAX}", items.len()))?;
             items.iter().try_for_each(chain_item)
         }
-        ChainCommand::Followed { arrivals, payments, .. } => {
-            let events = arrivals.len() + payments.len();
+        ChainCommand::EventsRead { jobs, payments, .. } => {
+            let events = jobs.len() + payments.len();
             ensure(events <= ITEMS_MAX, || format!("{events} events, at most {ITEMS_MAX}"))
         }
         ChainCommand::AcceptedL1 { blocks } => {
@@ -191,7 +191,7 @@ fn chain(act: &ChainCommand) -> CheckResult {
     }
 }
 
-fn chain_item(item: &Item) -> CheckResult {
+fn chain_item(item: &JobStage) -> CheckResult {
     let felts = felts(&item.calls);
     ensure(item.calls.len() <= CALLS_MAX && felts <= FELTS_MAX, || {
         format!("{} calls and {felts} felts in an item", item.calls.len())

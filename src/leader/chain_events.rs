@@ -124,7 +124,7 @@ impl ChainEvents {
             return Ok(false);
         }
         // The version decides whether a block's events become jobs, and no block is read twice.
-        let Some(generation) = self.chain.view().generation() else { return Ok(false) };
+        let Some(version) = self.chain.view().generation() else { return Ok(false) };
         let head = self.chain.head().await?;
         if !self.is_last_block_on_chain(head).await? {
             return Ok(false);
@@ -138,7 +138,7 @@ impl ChainEvents {
             return Ok(false);
         }
         let Some(read) = self.read(next, head).await? else { return Ok(true) };
-        self.take(generation, from, read).await?;
+        self.take(version, from, read).await?;
         Ok(self.last.is_some_and(|last| last.number < head.number))
     }
 
@@ -170,21 +170,21 @@ impl ChainEvents {
     /// Commits the relevant events, or just the progress after many blocks.
     async fn take(
         &mut self,
-        generation: ContractVersion,
+        version: ContractVersion,
         from: u64,
         (to, events): (Block, Vec<Event>),
     ) -> Result<(), Error> {
         let payments = self.payments(&events);
         let ended = self.ended(&events);
-        let arrivals = match generation {
+        let jobs = match version {
             ContractVersion::Full => submitted_jobs::new_jobs(&self.term, &self.chain, &events).await?,
             _ => vec![],
         };
         let many = to.number.saturating_sub(from) >= BLOCKS || self.chain_state(|chain| chain.next_block().is_none());
-        let nothing = arrivals.is_empty() && payments.is_empty() && ended.is_empty();
+        let nothing = jobs.is_empty() && payments.is_empty() && ended.is_empty();
         if !nothing || many {
-            let (taken, paid) = (arrivals.len(), payments.len());
-            self.record_events((from, to), arrivals, &payments, &ended).await?;
+            let (taken, paid) = (jobs.len(), payments.len());
+            self.record_events((from, to), jobs, &payments, &ended).await?;
             if taken > 0 || paid > 0 {
                 info!(block = to.number, jobs = taken, payments = paid, "read events of the contract");
             }
@@ -198,16 +198,16 @@ impl ChainEvents {
     async fn record_events(
         &mut self,
         (from, to): (u64, Block),
-        mut arrivals: Vec<SubmittedJob>,
+        mut jobs: Vec<SubmittedJob>,
         payments: &[Payment],
         ended: &[JobId],
     ) -> Result<(), Error> {
         loop {
-            let followed = ChainCommand::Followed { from, to, arrivals: arrivals.clone(), payments: payments.to_vec() };
+            let events_read = ChainCommand::EventsRead { from, to, jobs: jobs.clone(), payments: payments.to_vec() };
             let cancelled = ended.iter().map(|job| Command::Cancel { job: *job, reason: CANCELLED.to_owned() });
-            match self.record(std::iter::once(Command::Chain(followed)).chain(cancelled).collect()).await {
+            match self.record(std::iter::once(Command::Chain(events_read)).chain(cancelled).collect()).await {
                 Err(Error::Refused(Rejection::ClientFull { client }))
-                    if leave_out_jobs(&mut arrivals, client.as_deref()) =>
+                    if leave_out_jobs(&mut jobs, client.as_deref()) =>
                 {
                     let client = client.as_deref();
                     warn!(client, block = to.number, "jobs on chain refused: the client has too many");
@@ -229,8 +229,8 @@ impl ChainEvents {
         else {
             return Ok(());
         };
-        let followed = ChainCommand::Followed { from, to, arrivals: vec![], payments: vec![] };
-        self.record(vec![Command::Chain(followed)]).await
+        let events_read = ChainCommand::EventsRead { from, to, jobs: vec![], payments: vec![] };
+        self.record(vec![Command::Chain(events_read)]).await
     }
 
     async fn record(&mut self, commands: Vec<Command>) -> Result<(), Error> {
@@ -325,11 +325,11 @@ impl ChainEvents {
 const CANCELLED: &str = "cancelled or expired on chain";
 
 /// Leaves out the jobs of a client, as if they could not be run. Returns whether there were any.
-fn leave_out_jobs(arrivals: &mut [SubmittedJob], client: Option<&str>) -> bool {
+fn leave_out_jobs(jobs: &mut [SubmittedJob], client: Option<&str>) -> bool {
     let mut any = false;
-    for arrival in arrivals {
-        if arrival.submit.as_ref().is_some_and(|submit| submit.spec.client_address.as_deref() == client) {
-            arrival.submit = None;
+    for submitted in jobs {
+        if submitted.submit.as_ref().is_some_and(|submit| submit.spec.client_address.as_deref() == client) {
+            submitted.submit = None;
             any = true;
         }
     }

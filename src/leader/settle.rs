@@ -59,7 +59,6 @@ mod stage_calls;
 mod tests;
 mod vanished;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -76,7 +75,9 @@ use super::{RETRY_DELAY, TermContext};
 
 use self::alarms::{AlarmKind, Alarms};
 use self::confirmations::Watched;
+use self::dead_letters::ParkingState;
 use self::environment::{Environment, Live};
+use self::epoch::EpochState;
 use self::escrow_budget::EscrowBudget;
 use self::gas_estimates::GasEstimates;
 use self::l1_finality::L1Finality;
@@ -129,12 +130,7 @@ struct Settler<E> {
     env: Arc<E>,
     options: Options,
     alarms: Alarms,
-    /// Whether this leader has raised the epoch.
-    epoch_raised: bool,
-    /// How often in a row another sender had a higher epoch.
-    superseded: u32,
-    /// When this leader may raise its own epoch again after that.
-    raise_epoch_after: Option<Instant>,
+    epoch: EpochState,
     send_history: SendHistory,
     /// The next transaction was logged while the last one was being sent, so the next turn follows at once.
     prepared_ahead: bool,
@@ -143,18 +139,20 @@ struct Settler<E> {
     gas_estimates: Option<GasEstimates>,
     /// Limit of calls in a transaction while a larger one can not be paid or estimated.
     call_limit: Option<usize>,
-    /// How often each item was in a reverted transaction in this term.
-    reverts: BTreeMap<u64, u32>,
-    /// Since when the chain's answers contradict what the replicated state knows of the contract.
-    doubtful_since: Option<Instant>,
+    parking: ParkingState,
     /// Tokens for escrow. `None`: unknown, or the contract takes no token.
     funds: Option<EscrowBudget>,
     payouts: Payouts,
-    /// Up to this entry there is nothing to settle, even if that is not logged yet.
-    skipped: u64,
-    skipped_at: Option<Instant>,
-    unparked_at: Option<Instant>,
+    skipped: Skipped,
     polled: u32,
+}
+
+/// Journal entries without anything to settle.
+#[derive(Default)]
+struct Skipped {
+    /// Up to this entry there is nothing to settle, even if that is not logged yet.
+    through: u64,
+    logged_at: Option<Instant>,
 }
 
 /// Runs as long as the term lasts. May be dropped at any await.
@@ -210,7 +208,7 @@ impl Settler<Live> {
 
     /// Completes when there is an item that the last turn did not see.
     async fn wait_for_work(&self) {
-        let news = |state: &State| state.journal().last_seq() > self.skipped || state.chain().retries_len() > 0;
+        let news = |state: &State| state.journal().last_seq() > self.skipped.through || state.chain().retries_len() > 0;
         self.env.term.context.client.wait_until(news).await;
     }
 }
@@ -221,22 +219,17 @@ impl<E: Environment> Settler<E> {
             env,
             options,
             alarms: Alarms::new(alarm),
-            epoch_raised: false,
-            superseded: 0,
-            raise_epoch_after: None,
+            epoch: EpochState::default(),
             send_history: SendHistory::default(),
             prepared_ahead: false,
             watched: Watched::default(),
             l1: L1Finality::default(),
             gas_estimates: None,
             call_limit: None,
-            reverts: BTreeMap::new(),
-            doubtful_since: None,
+            parking: ParkingState::default(),
             funds: None,
             payouts: Payouts::default(),
-            skipped: 0,
-            skipped_at: None,
-            unparked_at: None,
+            skipped: Skipped::default(),
             polled: 0,
         }
     }
@@ -247,13 +240,16 @@ impl<E: Environment> Settler<E> {
         if self.is_other_target() {
             return self.idle_step().await;
         }
-        let checked = self.check_transactions().await;
+        // Errors of the chain are returned later: entries are skipped, and alarms raised, even if it does not answer.
+        let sent = match self.check_transactions().await {
+            Ok(pending) => self.send_due(pending).await,
+            Err(error) => Err(error),
+        };
         let refreshed = self.refresh_funds().await;
         let context = self.context();
         let mut plan = self.plan(context).await;
-        // Entries are skipped even if the chain does not answer.
         self.skip_idle(&plan).await?;
-        checked?;
+        sent?;
         self.check_l1().await?;
         if let Some(pause) = self.ensure_ready(context).await? {
             return Ok(pause);
@@ -284,7 +280,7 @@ impl<E: Environment> Settler<E> {
     /// lost and be paid twice. What the configured contract supports is irrelevant too, so [`ContractVersion::Full`] is
     /// assumed.
     async fn idle_step(&mut self) -> Result<Pause, Error> {
-        let context = SettlementContext { generation: ContractVersion::Full, ..self.context() };
+        let context = SettlementContext { version: ContractVersion::Full, ..self.context() };
         let plan = self.plan(context).await;
         self.skip_idle(&plan).await?;
         Ok(self.ensure_ready(context).await?.unwrap_or(Pause::None))
@@ -301,16 +297,16 @@ impl<E: Environment> Settler<E> {
 
     fn context(&self) -> SettlementContext {
         let options = &self.options;
-        let generation = match options.generation {
+        let version = match options.generation {
             ContractVersion::Auto => self.env.view().generation().unwrap_or(ContractVersion::Full),
             known => known,
         };
         let escrow_limit = self.funds.map_or(u128::MAX, |funds| funds.escrow_limit());
-        SettlementContext { contract: options.contract, account: options.account, generation, escrow_limit }
+        SettlementContext { contract: options.contract, account: options.account, version, escrow_limit }
     }
 
     fn leading_calls(&self, context: SettlementContext, epoch: u64) -> Vec<Call> {
-        match context.generation {
+        match context.version {
             ContractVersion::SubmissionOnly => vec![],
             _ => vec![chain::calls::assert_epoch(context.contract, epoch)],
         }
@@ -334,7 +330,7 @@ impl<E: Environment> Settler<E> {
         if !retry.is_empty() {
             return retry;
         }
-        let mut plan = Plan::after(self.planned().max(self.skipped));
+        let mut plan = Plan::after(self.planned().max(self.skipped.through));
         while self.extend(&mut plan, context) {
             tokio::task::yield_now().await;
         }
@@ -352,7 +348,7 @@ impl<E: Environment> Settler<E> {
             if state.chain().retries_len() == 0 {
                 return Plan::default();
             }
-            Plan::retry(state, &context, limits, &self.reverts)
+            Plan::retry(state, &context, limits, &self.parking.reverts)
         })
     }
 
@@ -376,11 +372,11 @@ impl<E: Environment> Settler<E> {
         if plan.is_retry || through <= cursor {
             return Ok(());
         }
-        self.skipped = self.skipped.max(through);
-        let late = self.skipped_at.is_none_or(|at| self.env.elapsed(at) >= SKIP_INTERVAL);
+        self.skipped.through = self.skipped.through.max(through);
+        let late = self.skipped.logged_at.is_none_or(|at| self.env.elapsed(at) >= SKIP_INTERVAL);
         if through - cursor >= SKIP_ENTRIES || late {
             self.env.record(vec![ChainCommand::Skip { through }]).await?;
-            self.skipped_at = Some(self.env.now());
+            self.skipped.logged_at = Some(self.env.now());
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The chain's dead letters, the parked stages of jobs that can not be settled: list, show, retry and drop them.
 
 use ciro_domain::access::Right;
-use ciro_domain::chain::{Call, ChainCommand, DeadLetter};
+use ciro_domain::chain::{Call, ChainCommand, ParkedStage};
 use ciro_domain::{Command, State};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -77,7 +77,7 @@ pub struct ParkedBody {
 }
 
 impl ParkedBody {
-    pub fn of(parked: &DeadLetter) -> Self {
+    pub fn of(parked: &ParkedStage) -> Self {
         Self {
             id: parked.item.seq.to_string(),
             job_id: parked.item.job.to_string(),

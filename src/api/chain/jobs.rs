@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ciro_domain::chain::{Payment, RetryItem, U256};
+use ciro_domain::chain::{Payment, StageToRetry, U256};
 use ciro_domain::{Job, State};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -81,8 +81,8 @@ pub struct AgainBody {
 }
 
 impl AgainBody {
-    fn of(again: &RetryItem) -> Self {
-        let RetryItem { item, tries, reason } = again;
+    fn of(again: &StageToRetry) -> Self {
+        let StageToRetry { item, tries, reason } = again;
         Self { id: item.seq.to_string(), stage: item.stage.as_str(), tries: *tries, reason: reason.to_string() }
     }
 }

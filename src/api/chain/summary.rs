@@ -9,7 +9,7 @@
 
 use ciro_base::clock;
 use ciro_chain as chain;
-use ciro_domain::chain::{DeadLetter, ESCROW_LOW, SettlementTarget, Totals};
+use ciro_domain::chain::{ESCROW_LOW, ParkedStage, SettlementTarget, Totals};
 use ciro_domain::journal::Sink;
 use ciro_domain::sink_backlog::Backlog;
 use ciro_domain::{JobState, State, Timestamp};
@@ -32,7 +32,7 @@ impl LocalView {
 }
 
 /// Whether a parked registration continues once the account is funded. The job must not have failed meanwhile.
-fn awaits_funds(state: &State, parked: &DeadLetter) -> bool {
+fn awaits_funds(state: &State, parked: &ParkedStage) -> bool {
     let job = || state.job(parked.item.job);
     &*parked.code == ESCROW_LOW && job().is_none_or(|job| !matches!(job.state, JobState::Failed | JobState::Cancelled))
 }
@@ -89,7 +89,7 @@ impl Summary {
             next_nonce: ledger.next_nonce(),
             waiting,
             watched: (ledger.tracked().count() as u64).saturating_sub(waiting),
-            waiting_since: ledger.pending().map(|(_, slot)| slot.prepared_at).min(),
+            waiting_since: ledger.pending().map(|(_, tracked_nonce)| tracked_nonce.prepared_at).min(),
             again: ledger.retries_len() as u64,
             parked: ledger.parked_len() as u64,
             escrow_low: ledger.parked_after(None).filter(|parked| awaits_funds(state, parked)).count() as u64,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ciro_chain::{self as chain, ContractVersion, Event, EventKind, Options, Signer, Timing, View, worker_felt};
 use ciro_domain::apply::Position;
 use ciro_domain::chain::{
-    Block, Bounds, Call, ChainCommand, Confirmation, Felt, Item, Landed, Payment, Policy, SettlementTarget,
+    Block, Bounds, Call, ChainCommand, Confirmation, Felt, JobStage, Landed, Payment, Policy, SettlementTarget,
     SettlementTerms, Stage, Transaction, U256,
 };
 use ciro_domain::command::{Reply, Submit};
@@ -63,12 +63,12 @@ fn submit(state: &mut State, id: JobId, policy: Policy) {
     apply(state, Command::Submit(Box::new(submit))).unwrap();
 }
 
-fn item(seq: u64, job: JobId) -> Item {
+fn item(seq: u64, job: JobId) -> JobStage {
     let call = Call { to: felt(CONTRACT), selector: felt(0x5e1), calldata: vec![felt(1), felt(seq)] };
-    Item { seq, job, stage: Stage::Register, calls: vec![call], payees: vec![] }
+    JobStage { seq, job, stage: Stage::Register, calls: vec![call], payees: vec![] }
 }
 
-fn transaction(nonce: u64, hash: u64, items: Vec<Item>) -> Box<Transaction> {
+fn transaction(nonce: u64, hash: u64, items: Vec<JobStage>) -> Box<Transaction> {
     let lead = vec![Call { to: felt(CONTRACT), selector: felt(0xe), calldata: vec![felt(1)] }];
     let bounds = Bounds { l2_gas: 10, l2_gas_price: 7, ..Bounds::default() };
     Box::new(Transaction { nonce, hash: felt(hash), epoch: 1, lead, items, bounds })
@@ -99,7 +99,7 @@ pub(crate) fn state() -> State {
         act(&mut state, ChainCommand::Landed { nonce, landed: outcome });
     }
     act(&mut state, ChainCommand::Prepare { transaction: transaction(7, 0x207, vec![item(3, job(3))]), through: 3 });
-    let parked = vec![(item(4, job(4)), "payment_too_low".into(), "the contract takes no less than 50".into())];
+    let parked = vec![item(4, job(4)).parking("payment_too_low", "the contract takes no less than 50")];
     act(&mut state, ChainCommand::Park { parked, through: 4 });
     state
 }
@@ -322,7 +322,7 @@ fn a_job_tells_its_settlement_in_full() {
     assert_eq!(of(&state, 3)["awaits_chain"], false);
     let to = Block { number: 9, hash: felt(1) };
     let payments = vec![Payment { job: U256::of(job(1)), block: 9, payee: felt(5), amount: 39 }];
-    act(&mut state, ChainCommand::Followed { from: 9, to, arrivals: vec![], payments });
+    act(&mut state, ChainCommand::EventsRead { from: 9, to, jobs: vec![], payments });
     let paid = of(&state, 1);
     assert_eq!(paid["settlement"]["paid"], "39");
     assert_eq!(paid["payments"], json!([{"payee": "0x5", "amount": "39", "block": 9}]));

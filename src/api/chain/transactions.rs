@@ -89,14 +89,14 @@ pub enum AnyTransaction<'a> {
 impl AnyTransaction<'_> {
     fn prepared_at(&self) -> Timestamp {
         match self {
-            Self::Open(_, slot) => slot.prepared_at,
+            Self::Open(_, tracked_nonce) => tracked_nonce.prepared_at,
             Self::Closed(closed) => closed.prepared_at,
         }
     }
 
     pub fn landed_at(&self) -> Option<Timestamp> {
         match self {
-            Self::Open(_, slot) => slot.landed.as_ref().and(slot.landed_at),
+            Self::Open(_, tracked_nonce) => tracked_nonce.landed.as_ref().and(tracked_nonce.landed_at),
             Self::Closed(closed) => closed.landed.as_ref().and(closed.landed_at),
         }
     }
@@ -116,7 +116,7 @@ impl AnyTransaction<'_> {
 
     fn state(&self) -> &'static str {
         let landed = match self {
-            Self::Open(_, slot) => slot.landed.as_ref(),
+            Self::Open(_, tracked_nonce) => tracked_nonce.landed.as_ref(),
             Self::Closed(closed) => closed.landed.as_ref(),
         };
         match (landed, self) {
@@ -129,14 +129,14 @@ impl AnyTransaction<'_> {
 
     fn is_of(&self, job: JobId) -> bool {
         match self {
-            Self::Open(_, slot) => slot.items().iter().any(|item| item.job == job),
+            Self::Open(_, tracked_nonce) => tracked_nonce.items().iter().any(|item| item.job == job),
             Self::Closed(closed) => closed.jobs.contains(&job),
         }
     }
 
     fn body(&self) -> TransactionBody {
         match self {
-            Self::Open(nonce, slot) => open(*nonce, slot, self.state()),
+            Self::Open(nonce, tracked_nonce) => open(*nonce, tracked_nonce, self.state()),
             Self::Closed(closed) => shut(closed, self.state()),
         }
     }
@@ -144,17 +144,20 @@ impl AnyTransaction<'_> {
 
 /// All transactions, newest first.
 pub fn known(ledger: &ChainState) -> Vec<AnyTransaction<'_>> {
-    let open = ledger.tracked().map(|(nonce, slot)| AnyTransaction::Open(nonce, slot));
+    let open = ledger.tracked().map(|(nonce, tracked_nonce)| AnyTransaction::Open(nonce, tracked_nonce));
     let mut all: Vec<AnyTransaction> = open.chain(ledger.recent_after(None).map(AnyTransaction::Closed)).collect();
     all.sort_by_key(|one| std::cmp::Reverse(one.key()));
     all
 }
 
-fn open(nonce: u64, slot: &TrackedNonce, state: &'static str) -> TransactionBody {
-    let sent = slot.landed.as_ref().and_then(|landed| slot.tries.iter().find(|known| known.hash == landed.hash));
-    let sent = sent.or(slot.newest());
+fn open(nonce: u64, tracked_nonce: &TrackedNonce, state: &'static str) -> TransactionBody {
+    let sent = tracked_nonce
+        .landed
+        .as_ref()
+        .and_then(|landed| tracked_nonce.tries.iter().find(|known| known.hash == landed.hash));
+    let sent = sent.or(tracked_nonce.newest());
     let mut jobs: Vec<JobId> = Vec::new();
-    for item in slot.items() {
+    for item in tracked_nonce.items() {
         if jobs.last() != Some(&item.job) {
             jobs.push(item.job);
         }
@@ -163,10 +166,16 @@ fn open(nonce: u64, slot: &TrackedNonce, state: &'static str) -> TransactionBody
         hash: sent.map(|sent| sent.hash.to_string()).unwrap_or_default(),
         epoch: sent.map_or(0, |sent| sent.epoch),
         calls: sent.map_or(0, |sent| sent.calls().count()),
-        tries: slot.tries.iter().map(|known| known.hash.to_string()).collect(),
-        log_index: Some(slot.prepared_index),
+        tries: tracked_nonce.tries.iter().map(|known| known.hash.to_string()).collect(),
+        log_index: Some(tracked_nonce.prepared_index),
         closed: false,
-        ..outcome(nonce, state, &jobs, (slot.prepared_at, slot.landed_at), slot.landed.as_ref())
+        ..outcome(
+            nonce,
+            state,
+            &jobs,
+            (tracked_nonce.prepared_at, tracked_nonce.landed_at),
+            tracked_nonce.landed.as_ref(),
+        )
     }
 }
 

@@ -1,6 +1,6 @@
 //! Creates, estimates and sends transactions.
 
-use ciro_domain::chain::{Bounds, Call, Item, Transaction};
+use ciro_domain::chain::{Bounds, Call, JobStage, Transaction};
 use starknet_core::types::{BroadcastedInvokeTransactionV3, BroadcastedTransaction, FeeEstimate};
 use starknet_providers::Provider as _;
 
@@ -20,7 +20,7 @@ impl Handle {
         nonce: u64,
         epoch: u64,
         lead: Vec<Call>,
-        items: Vec<Item>,
+        items: Vec<JobStage>,
         bounds: Bounds,
     ) -> Result<Transaction, Error> {
         let mut transaction = Transaction { nonce, hash: Default::default(), epoch, lead, items, bounds };
@@ -70,7 +70,7 @@ impl Handle {
     /// # Errors
     ///
     /// [`EstimateError`]
-    pub async fn estimate(&self, nonce: u64, lead: &[Call], items: &[Item]) -> Result<Estimate, EstimateError> {
+    pub async fn estimate(&self, nonce: u64, lead: &[Call], items: &[JobStage]) -> Result<Estimate, EstimateError> {
         match self.estimate_at(nonce, lead, items).await {
             Err(EstimateError::Refused(refused)) if refused.kind == RejectionKind::NonceUsed => {
                 let next = self.nonce().await?;
@@ -80,7 +80,7 @@ impl Handle {
         }
     }
 
-    async fn estimate_at(&self, nonce: u64, lead: &[Call], items: &[Item]) -> Result<Estimate, EstimateError> {
+    async fn estimate_at(&self, nonce: u64, lead: &[Call], items: &[JobStage]) -> Result<Estimate, EstimateError> {
         let owner = self.owner()?;
         let calls = lead.iter().chain(items.iter().flat_map(|item| &item.calls));
         let prepared = prepared(&owner, nonce, calls, &Bounds::default())?;

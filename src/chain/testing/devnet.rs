@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::chain::{Bounds, Call, Felt, Item, Landed, Stage, Transaction, U256};
+use ciro_domain::chain::{Bounds, Call, Felt, JobStage, Landed, Stage, Transaction, U256};
 use ciro_domain::{JobId, PeerId, WorkerId};
 use serde_json::{Value, json};
 
@@ -149,7 +149,7 @@ pub struct Site {
 
 impl Site {
     /// Sends calls, and waits until the transaction is accepted.
-    pub async fn settle(&self, epoch: u64, items: Vec<Item>) -> (Transaction, Landed) {
+    pub async fn settle(&self, epoch: u64, items: Vec<JobStage>) -> (Transaction, Landed) {
         let lead = vec![calls::assert_epoch(self.deployed.contract, epoch)];
         let nonce = self.handle.nonce().await.unwrap();
         let estimate = self.handle.estimate(nonce, &lead, &items).await.unwrap();
@@ -186,6 +186,6 @@ pub fn worker(number: u8) -> WorkerId {
     PeerId([number; 32])
 }
 
-pub fn item(seq: u64, job: JobId, stage: Stage, calls: Vec<Call>) -> Item {
-    Item { seq, job, stage, calls, payees: vec![] }
+pub fn item(seq: u64, job: JobId, stage: Stage, calls: Vec<Call>) -> JobStage {
+    JobStage { seq, job, stage, calls, payees: vec![] }
 }

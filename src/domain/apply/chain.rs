@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::chain::{
-    ChainCommand, Felt, Item, LINKS_MAX, PENDING_MAX, Settlement, SettlementTarget, Stage, StageTransaction,
+    ChainCommand, Felt, JobStage, LINKS_MAX, PENDING_MAX, Settlement, SettlementTarget, Stage, StageTransaction,
     TRACKED_MAX, TRIES_MAX, TrackedNonce, Transaction, counts_on_l1,
 };
 use crate::command::{Applied, Rejection, Reply};
@@ -31,7 +31,7 @@ impl Applier<'_> {
             ChainCommand::Retry { seq } => self.retry_parked(*seq),
             ChainCommand::Drop { seq } => self.drop_parked(*seq),
             ChainCommand::Reset { target } => self.reset_chain(target),
-            ChainCommand::Followed { from, to, arrivals, payments } => self.followed(*from, *to, arrivals, payments),
+            ChainCommand::EventsRead { from, to, jobs, payments } => self.events_read(*from, *to, jobs, payments),
             ChainCommand::Rewind { to } => self.rewind(*to),
             ChainCommand::AcceptedL1 { blocks } => self.accepted_l1(blocks),
             ChainCommand::Replan { transaction, items } => self.replan(*transaction, items),
@@ -62,29 +62,29 @@ impl Applier<'_> {
             return Err(Rejection::StaleEpoch { sent: transaction.epoch, current });
         }
         match self.state.chain.tracked.get(&transaction.nonce) {
-            Some(slot) => self.add_version(Arc::clone(slot), transaction),
+            Some(tracked_nonce) => self.add_version(Arc::clone(tracked_nonce), transaction),
             None => self.track_nonce(transaction, through),
         }
     }
 
     /// Adds another transaction to a pending nonce. The items must be the same.
-    fn add_version(&mut self, slot: Arc<TrackedNonce>, transaction: &Transaction) -> Reply {
+    fn add_version(&mut self, tracked_nonce: Arc<TrackedNonce>, transaction: &Transaction) -> Reply {
         let nonce = transaction.nonce;
-        if slot.landed.is_some() {
+        if tracked_nonce.landed.is_some() {
             return Err(not_planned(format!("nonce {nonce} is used")));
         }
-        if slot.tries.iter().any(|known| known.hash == transaction.hash) {
+        if tracked_nonce.tries.iter().any(|known| known.hash == transaction.hash) {
             return Ok(Applied::Unchanged);
         }
-        if slot.tries.len() >= TRIES_MAX {
+        if tracked_nonce.tries.len() >= TRIES_MAX {
             return Err(not_planned(format!("nonce {nonce} was tried {TRIES_MAX} times")));
         }
-        if slot.items() != transaction.items {
+        if tracked_nonce.items() != transaction.items {
             return Err(not_planned(format!("nonce {nonce} is planned for other items")));
         }
-        let mut slot = TrackedNonce::clone(&slot);
-        slot.tries.push(transaction.clone());
-        self.state.chain.tracked.insert(nonce, Arc::new(slot));
+        let mut tracked_nonce = TrackedNonce::clone(&tracked_nonce);
+        tracked_nonce.tries.push(transaction.clone());
+        self.state.chain.tracked.insert(nonce, Arc::new(tracked_nonce));
         self.link(transaction);
         Ok(Applied::ChainUpdated)
     }
@@ -108,7 +108,7 @@ impl Applier<'_> {
         for item in &transaction.items {
             self.state.chain.retries.remove(&item.seq);
         }
-        let slot = TrackedNonce {
+        let tracked_nonce = TrackedNonce {
             tries: vec![transaction.clone()],
             prepared_at: self.state.now,
             prepared_index: self.position.index,
@@ -116,14 +116,14 @@ impl Applier<'_> {
             landed_at: None,
             given_back: false,
         };
-        self.state.chain.tracked.insert(transaction.nonce, Arc::new(slot));
+        self.state.chain.tracked.insert(transaction.nonce, Arc::new(tracked_nonce));
         self.state.chain.counters.next_nonce = Some(transaction.nonce.saturating_add(1));
         self.link(transaction);
         self.plan_through(through)
     }
 
     /// Whether every item may be planned now: it is in the retries, or about an entry after the position of planning.
-    fn check_items_due(&self, items: &[Item], through: u64) -> Result<(), Rejection> {
+    fn check_items_due(&self, items: &[JobStage], through: u64) -> Result<(), Rejection> {
         let cursor = self.planned_through(through)?;
         let mut last = None;
         for item in items {
@@ -141,9 +141,9 @@ impl Applier<'_> {
     }
 
     /// Refuses to refund jobs that were reopened or completed since.
-    fn check_refunds(&self, items: &[Item]) -> Result<(), Rejection> {
+    fn check_refunds(&self, items: &[JobStage]) -> Result<(), Rejection> {
         let lost = |state: JobState| matches!(state, JobState::Failed | JobState::Cancelled);
-        let goes_on = |item: &&Item| self.state.jobs.get(&item.job).is_some_and(|job| !lost(job.state));
+        let goes_on = |item: &&JobStage| self.state.jobs.get(&item.job).is_some_and(|job| !lost(job.state));
         match items.iter().filter(|item| item.stage == Stage::Refund).find(goes_on) {
             Some(item) => Err(not_planned(format!("job {} was reopened", item.job))),
             None => Ok(()),
@@ -224,10 +224,12 @@ impl Applier<'_> {
         if !job.awaits_chain || (reached.is_some() && reached >= wanted) {
             return Some(false);
         }
-        let of_it = |item: &Item| item.job == id && item.stage == Stage::Register;
+        let of_it = |item: &JobStage| item.job == id && item.stage == Stage::Register;
         let open = chain.retries().any(|retry| of_it(&retry.item))
             || chain.parked_after(None).any(|parked| of_it(&parked.item))
-            || chain.tracked().any(|(_, slot)| !slot.given_back && slot.items().iter().any(of_it));
+            || chain
+                .tracked()
+                .any(|(_, tracked_nonce)| !tracked_nonce.given_back && tracked_nonce.items().iter().any(of_it));
         // A job that failed for another reason will still be registered.
         let dropped = job.error.as_ref().is_some_and(|error| error.code == dead_letters::UNREGISTERED);
         (open || !dropped).then_some(true)
@@ -235,7 +237,7 @@ impl Applier<'_> {
 
     /// Whether the escrow of a job was returned, or will be.
     pub(super) fn is_refunded(&self, job: JobId) -> bool {
-        let refund = |item: &Item| item.job == job && item.stage == Stage::Refund;
+        let refund = |item: &JobStage| item.job == job && item.stage == Stage::Refund;
         let linked = |settlement: &Arc<Settlement>| settlement.links.iter().any(|link| link.stage == Stage::Refund);
         self.state.chain.settlement(job).is_some_and(linked)
             || self.state.chain.retries().any(|retry| refund(&retry.item))

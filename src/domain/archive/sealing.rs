@@ -95,7 +95,7 @@ impl State {
     fn settling(&self) -> impl Fn(JobId) -> bool {
         let chain = &self.chain;
         let again: BTreeSet<JobId> = chain.retries().map(|again| again.item.job).collect();
-        let sent = |of: &Arc<Settlement>| of.links.iter().any(|link| chain.slot(link.nonce).is_some());
+        let sent = |of: &Arc<Settlement>| of.links.iter().any(|link| chain.tracked_nonce(link.nonce).is_some());
         move |id| again.contains(&id) || chain.is_parked(id) || chain.settlement(id).is_some_and(sent)
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Block, Confirmation, DeadLetter, Felt, FinishedTransaction, RECENT_MAX, RetryItem, Settlement, SettlementTarget,
-    TRACKED_MAX, TrackedNonce, U256,
+    Block, Confirmation, Felt, FinishedTransaction, ParkedStage, RECENT_MAX, Settlement, SettlementTarget,
+    StageToRetry, TRACKED_MAX, TrackedNonce, U256,
 };
 use crate::cow_map::Map;
 use crate::ids::{JobId, WorkerId};
@@ -36,8 +36,8 @@ pub struct Totals {
 pub struct ChainState {
     pub(crate) counters: ChainCounters,
     pub(crate) tracked: BTreeMap<u64, Arc<TrackedNonce>>,
-    pub(crate) retries: Map<u64, Arc<RetryItem>>,
-    pub(crate) parked: Map<u64, Arc<DeadLetter>>,
+    pub(crate) retries: Map<u64, Arc<StageToRetry>>,
+    pub(crate) parked: Map<u64, Arc<ParkedStage>>,
     pub(crate) settlements: Map<JobId, Arc<Settlement>>,
     /// Jobs that were submitted through the contract. Computed from `settlements`.
     pub(crate) arrived: Map<U256, JobId>,
@@ -124,20 +124,20 @@ impl ChainState {
 
     /// All tracked nonces, pending or landed.
     pub fn tracked(&self) -> impl Iterator<Item = (u64, &Arc<TrackedNonce>)> {
-        self.tracked.iter().map(|(nonce, slot)| (*nonce, slot))
+        self.tracked.iter().map(|(nonce, tracked_nonce)| (*nonce, tracked_nonce))
     }
 
     /// Tracked nonces whose transaction is not known to have landed.
     pub fn pending(&self) -> impl Iterator<Item = (u64, &Arc<TrackedNonce>)> {
-        self.tracked().filter(|(_, slot)| slot.landed.is_none())
+        self.tracked().filter(|(_, tracked_nonce)| tracked_nonce.landed.is_none())
     }
 
-    pub fn slot(&self, nonce: u64) -> Option<&Arc<TrackedNonce>> {
+    pub fn tracked_nonce(&self, nonce: u64) -> Option<&Arc<TrackedNonce>> {
         self.tracked.get(&nonce)
     }
 
     /// Items to be planned again, in journal order.
-    pub fn retries(&self) -> impl Iterator<Item = &Arc<RetryItem>> {
+    pub fn retries(&self) -> impl Iterator<Item = &Arc<StageToRetry>> {
         self.retries.iter().map(|(_, retry)| retry)
     }
 
@@ -145,11 +145,11 @@ impl ChainState {
         self.retries.len()
     }
 
-    pub fn parked(&self, seq: u64) -> Option<&Arc<DeadLetter>> {
+    pub fn parked(&self, seq: u64) -> Option<&Arc<ParkedStage>> {
         self.parked.get(&seq)
     }
 
-    pub fn parked_after(&self, cursor: Option<u64>) -> impl Iterator<Item = &Arc<DeadLetter>> {
+    pub fn parked_after(&self, cursor: Option<u64>) -> impl Iterator<Item = &Arc<ParkedStage>> {
         self.parked.after(cursor).map(|(_, parked)| parked)
     }
 
@@ -184,10 +184,10 @@ impl ChainState {
     /// The oldest nonce whose transaction is in a closed block. Transactions outside a closed block may still
     /// vanish.
     pub(crate) fn closable(&self) -> Option<u64> {
-        let in_block = |slot: &TrackedNonce| {
-            slot.landed.as_ref().is_some_and(|landed| landed.confirmation > Confirmation::Preconfirmed)
+        let in_block = |tracked_nonce: &TrackedNonce| {
+            tracked_nonce.landed.as_ref().is_some_and(|landed| landed.confirmation > Confirmation::Preconfirmed)
         };
-        self.tracked().find(|(_, slot)| in_block(slot)).map(|(nonce, _)| nonce)
+        self.tracked().find(|(_, tracked_nonce)| in_block(tracked_nonce)).map(|(nonce, _)| nonce)
     }
 
     /// Whether a new nonce must wait until a block is closed.
@@ -256,10 +256,10 @@ impl ChainState {
     }
 
     /// Stops tracking a nonce, and keeps its transaction in `recent`.
-    pub(crate) fn finish(&mut self, nonce: u64, slot: &TrackedNonce) {
+    pub(crate) fn finish(&mut self, nonce: u64, tracked_nonce: &TrackedNonce) {
         self.tracked.remove(&nonce);
-        let hash = slot.landed.as_ref().map(|landed| landed.hash);
-        let sent = slot.tries.iter().find(|known| Some(known.hash) == hash).or(slot.newest());
+        let hash = tracked_nonce.landed.as_ref().map(|landed| landed.hash);
+        let sent = tracked_nonce.tries.iter().find(|known| Some(known.hash) == hash).or(tracked_nonce.newest());
         let Some(sent) = sent else { return };
         self.counters.closed = self.counters.closed.saturating_add(1);
         let mut jobs: Vec<JobId> = sent.items.iter().map(|item| item.job).collect();
@@ -271,9 +271,9 @@ impl ChainState {
             epoch: sent.epoch,
             calls: u32::try_from(sent.calls().count()).unwrap_or(u32::MAX),
             jobs,
-            prepared_at: slot.prepared_at,
-            landed_at: slot.landed_at,
-            landed: slot.landed.clone(),
+            prepared_at: tracked_nonce.prepared_at,
+            landed_at: tracked_nonce.landed_at,
+            landed: tracked_nonce.landed.clone(),
         };
         self.recent.insert(closed.number, Arc::new(closed));
         while self.recent.len() > RECENT_MAX {
@@ -286,12 +286,13 @@ impl ChainState {
     /// are not sent again; landed ones are still tracked.
     pub(crate) fn settled_elsewhere(&mut self) {
         let tracked: Vec<(u64, Arc<TrackedNonce>)> =
-            self.tracked().map(|(nonce, slot)| (nonce, Arc::clone(slot))).collect();
-        for (nonce, slot) in tracked {
-            if slot.landed.is_some() {
-                self.tracked.insert(nonce, Arc::new(TrackedNonce { given_back: true, ..TrackedNonce::clone(&slot) }));
+            self.tracked().map(|(nonce, tracked_nonce)| (nonce, Arc::clone(tracked_nonce))).collect();
+        for (nonce, tracked_nonce) in tracked {
+            if tracked_nonce.landed.is_some() {
+                self.tracked
+                    .insert(nonce, Arc::new(TrackedNonce { given_back: true, ..TrackedNonce::clone(&tracked_nonce) }));
             } else {
-                self.finish(nonce, &slot);
+                self.finish(nonce, &tracked_nonce);
                 self.counters.totals.abandoned = self.counters.totals.abandoned.saturating_add(1);
             }
         }

@@ -4,7 +4,7 @@ use super::chain::{Cluster, item, landed, target};
 use super::fixture::{SMALL, bytes, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
 use crate::archive::{Archived, Damage, HEAD, LENGTH_MAX, Retain, SealedSegment, Segment, head, index, record};
-use crate::chain::{ChainCommand, Confirmation, Item, Policy, Stage};
+use crate::chain::{ChainCommand, Confirmation, JobStage, Policy, Stage};
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
 use crate::ids::{Digest, JobId, Price};
 use crate::job::{JobSpec, JobState};
@@ -207,7 +207,7 @@ fn a_segment_with_an_excessive_length_is_damaged() {
 }
 
 /// A job with settlement that was cancelled, and its two items, which are not planned yet.
-fn settling() -> (Cluster, Vec<Item>) {
+fn settling() -> (Cluster, Vec<JobStage>) {
     let mut cluster = Cluster::new();
     let registered = cluster.submit(job(1), Policy::SettleLater);
     cluster.apply(cancel(1)).unwrap();
@@ -249,7 +249,7 @@ fn a_job_is_archived_after_its_settlement_and_together_with_it() {
     others(&mut cluster, 9, 11);
     assert_eq!(ids(&archived(&mut cluster.0)), [job(6), job(7)], "the job's stage is to be planned again");
 
-    let again: Vec<Item> = cluster.0.chain().retries().map(|again| again.item.clone()).collect();
+    let again: Vec<JobStage> = cluster.0.chain().retries().map(|again| again.item.clone()).collect();
     cluster.prepare(6, 60, again).unwrap();
     cluster.land(6, landed(60, Confirmation::AcceptedL2, None)).unwrap();
     others(&mut cluster, 11, 13);
@@ -267,7 +267,7 @@ fn a_job_is_archived_after_its_settlement_and_together_with_it() {
 fn a_job_with_a_parked_stage_stays_in_memory() {
     let (mut cluster, items) = settling();
     let seq = items[1].seq;
-    let parked = items.into_iter().map(|item| (item, "poison".into(), "why".into())).collect();
+    let parked = items.into_iter().map(|item| item.parking("poison", "why")).collect();
     let through = cluster.last();
     cluster.act(ChainCommand::Park { parked, through }).unwrap();
     others(&mut cluster, 2, 9);

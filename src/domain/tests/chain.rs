@@ -3,7 +3,7 @@
 use super::fixture::{SMALL, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
 use crate::chain::{
-    Block, Bounds, Call, ChainCommand, Confirmation, FELTS_MAX, Felt, Item, Landed, PENDING_MAX, Payment, Policy,
+    Block, Bounds, Call, ChainCommand, Confirmation, FELTS_MAX, Felt, JobStage, Landed, PENDING_MAX, Payment, Policy,
     SettlementTarget, SettlementTerms, Stage, SubmittedJob, TRACKED_MAX, Transaction, U256,
 };
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
@@ -22,12 +22,12 @@ pub(super) fn target(n: u64) -> SettlementTarget {
     SettlementTarget { chain_id: Felt::short(b"SN_TEST").unwrap(), contract: felt(n), account: felt(7) }
 }
 
-pub(super) fn item(seq: u64, job: JobId, stage: Stage) -> Item {
+pub(super) fn item(seq: u64, job: JobId, stage: Stage) -> JobStage {
     let call = Call { to: felt(1), selector: felt(2), calldata: vec![felt(seq)] };
-    Item { seq, job, stage, calls: vec![call], payees: vec![] }
+    JobStage { seq, job, stage, calls: vec![call], payees: vec![] }
 }
 
-pub(super) fn transaction(nonce: u64, hash: u64, epoch: u64, items: Vec<Item>) -> Transaction {
+pub(super) fn transaction(nonce: u64, hash: u64, epoch: u64, items: Vec<JobStage>) -> Transaction {
     Transaction { nonce, hash: felt(hash), epoch, lead: vec![], items, bounds: Bounds::default() }
 }
 
@@ -76,7 +76,7 @@ impl Cluster {
         self.0.journal().last_seq()
     }
 
-    pub fn prepare(&mut self, nonce: u64, hash: u64, items: Vec<Item>) -> Reply {
+    pub fn prepare(&mut self, nonce: u64, hash: u64, items: Vec<JobStage>) -> Reply {
         let (epoch, through) = (self.0.chain().epoch(), self.last());
         self.act(ChainCommand::Prepare { transaction: Box::new(transaction(nonce, hash, epoch, items)), through })
     }
@@ -100,8 +100,8 @@ fn a_planned_transaction_is_found_by_the_next_leader_and_counted_once() {
     assert_eq!(cluster.link(job(1), Stage::Register), Some((felt(50), None)));
     // The leader dies. The next one claims an epoch and finds the transaction in flight.
     assert_eq!(cluster.act(ChainCommand::RaiseEpoch { target: target(1), least: 9 }), Ok(Applied::Epoch(9)));
-    let (nonce, slot) = cluster.0.chain().pending().next().unwrap();
-    assert_eq!((nonce, slot.newest().unwrap().hash, slot.newest().unwrap().epoch), (5, felt(50), 1));
+    let (nonce, tracked_nonce) = cluster.0.chain().pending().next().unwrap();
+    assert_eq!((nonce, tracked_nonce.newest().unwrap().hash, tracked_nonce.newest().unwrap().epoch), (5, felt(50), 1));
     for _ in 0..2 {
         assert!(cluster.land(5, landed(50, Confirmation::AcceptedL2, None)).is_ok());
     }
@@ -150,7 +150,7 @@ fn nonces_are_planned_in_order_and_a_replacement_has_the_same_items() {
     assert!(matches!(cluster.prepare(5, 2, items(second, job(2))), Err(Rejection::NotPlanned(_))), "4 is next");
     assert!(matches!(cluster.prepare(3, 2, items(second, job(2))), Err(Rejection::NotPlanned(_))), "3 is for job 1");
     assert!(cluster.prepare(3, 2, items(first, job(1))).is_ok());
-    assert_eq!(cluster.0.chain().slot(3).unwrap().tries.len(), 2);
+    assert_eq!(cluster.0.chain().tracked_nonce(3).unwrap().tries.len(), 2);
     // The first of the two transactions lands after all.
     assert!(cluster.land(3, landed(1, Confirmation::AcceptedL2, None)).is_ok());
     assert_eq!(cluster.link(job(1), Stage::Register), Some((felt(1), Some(Confirmation::AcceptedL2))));
@@ -267,7 +267,7 @@ fn reverted_items_are_planned_again_except_the_cause_which_is_parked() {
     assert_eq!(cluster.0.chain().retries_len(), 2);
     assert_eq!(cluster.0.chain().totals().reasons.get("SPEC_MISMATCH"), Some(&1));
     let through = cluster.last();
-    let parked = vec![(items[1].clone(), "spec_mismatch".into(), "other arguments".into())];
+    let parked = vec![items[1].clone().parking("spec_mismatch", "other arguments")];
     cluster.act(ChainCommand::Park { parked, through }).unwrap();
     // The job never ran, so nothing is owed.
     let failed = cluster.0.job(job(2)).unwrap();
@@ -300,9 +300,7 @@ fn a_job_whose_registration_was_dropped_cannot_be_retried() {
     cluster.prepare(0, 1, vec![register.clone()]).unwrap();
     cluster.land(0, landed(1, Confirmation::AcceptedL2, Some("… ('SPEC_MISMATCH')"))).unwrap();
     let through = cluster.last();
-    cluster
-        .act(ChainCommand::Park { parked: vec![(register, "spec_mismatch".into(), "why".into())], through })
-        .unwrap();
+    cluster.act(ChainCommand::Park { parked: vec![register.parking("spec_mismatch", "why")], through }).unwrap();
     cluster.act(ChainCommand::Drop { seq }).unwrap();
     assert_eq!(cluster.0.chain().tracked().count(), 1, "the transaction that reverted is still known");
     assert!(matches!(cluster.apply(Command::Retry { job: job(1) }), Err(Rejection::NotPlanned(_))));
@@ -333,7 +331,7 @@ fn transactions_of_an_aborted_block_are_in_flight_again() {
 fn items_of_a_finished_transaction_are_planned_again_once_if_it_vanished() {
     let mut cluster = Cluster::new();
     let seq = cluster.submit(job(1), Policy::SettleLater);
-    let items = vec![Item { payees: vec![(worker(1), felt(9))], ..item(seq, job(1), Stage::Register) }];
+    let items = vec![JobStage { payees: vec![(worker(1), felt(9))], ..item(seq, job(1), Stage::Register) }];
     cluster.prepare(0, 1, items.clone()).unwrap();
     cluster.land(0, landed(1, Confirmation::AcceptedL2, None)).unwrap();
     let replan = |hash| ChainCommand::Replan { transaction: felt(hash), items: items.clone() };
@@ -414,15 +412,15 @@ fn jobs_and_payments_in_blocks_that_are_read_twice_count_once() {
     submit.source = Source::Chain;
     let theirs = U256 { high: 0, low: 4 };
     let unfit = SubmittedJob { job: U256 { high: 0, low: 5 }, submit: None };
-    let arrivals = vec![SubmittedJob { job: theirs, submit: Some(submit) }, unfit];
+    let jobs = vec![SubmittedJob { job: theirs, submit: Some(submit) }, unfit];
     let payment = Payment { job: theirs, block: 12, payee: felt(3), amount: 70 };
-    let read = |from, number, arrivals, payments| ChainCommand::Followed {
+    let read = |from, number, jobs, payments| ChainCommand::EventsRead {
         from,
         to: Block { number, hash: felt(number) },
-        arrivals,
+        jobs,
         payments,
     };
-    cluster.act(read(10, 11, arrivals.clone(), vec![])).unwrap();
+    cluster.act(read(10, 11, jobs.clone(), vec![])).unwrap();
     assert!(cluster.0.job(id).unwrap().awaits_chain, "the job is not reserved yet");
     assert_eq!((cluster.0.chain().totals().arrived, cluster.0.chain().totals().refused), (1, 1));
     cluster.act(read(12, 12, vec![], vec![payment.clone()])).unwrap();
@@ -431,7 +429,7 @@ fn jobs_and_payments_in_blocks_that_are_read_twice_count_once() {
     assert!(matches!(cluster.act(read(12, 12, vec![], vec![payment.clone()])), Err(Rejection::NotPlanned(_))));
     cluster.act(ChainCommand::Rewind { to: 11 }).unwrap();
     assert_eq!(paid(&cluster), 0);
-    cluster.act(read(11, 12, arrivals, vec![payment])).unwrap();
+    cluster.act(read(11, 12, jobs, vec![payment])).unwrap();
     assert_eq!((paid(&cluster), cluster.0.submitted_total()), (70, 1));
 }
 
@@ -461,7 +459,7 @@ fn a_transaction_above_the_limits_of_the_network_is_refused() {
     let mut long = item(seq, job(1), Stage::Register);
     long.calls[0].calldata = vec![felt(1); FELTS_MAX + 1];
     assert!(matches!(cluster.prepare(0, 1, vec![long.clone()]), Err(Rejection::Invalid(_))));
-    let park = ChainCommand::Park { parked: vec![(long, "no".into(), "too long".into())], through: seq };
+    let park = ChainCommand::Park { parked: vec![long.parking("no", "too long")], through: seq };
     assert!(matches!(cluster.act(park), Err(Rejection::Invalid(_))));
     assert!(matches!(cluster.prepare(0, 1, vec![]), Err(Rejection::Invalid(_))));
 }

@@ -108,7 +108,7 @@ fn chain_kind(act: &ChainCommand) -> &'static str {
         ChainCommand::Retry { .. } => "chain retry",
         ChainCommand::Drop { .. } => "chain drop",
         ChainCommand::Reset { .. } => "chain reset",
-        ChainCommand::Followed { .. } => "chain followed",
+        ChainCommand::EventsRead { .. } => "chain followed",
         ChainCommand::Rewind { .. } => "chain rewind",
         ChainCommand::AcceptedL1 { .. } => "chain accepted_l1",
         ChainCommand::Replan { .. } => "chain replan",

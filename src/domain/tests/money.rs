@@ -4,7 +4,7 @@ use super::chain::{Cluster, felt, item, landed, target};
 use super::fixture::{SMALL, complete, fail, job, register, spec, submit, worker};
 use crate::auction::{self, Bid, Bidder};
 use crate::chain::{
-    Block, Call, ChainCommand, Confirmation, ESCROW_LOW, Item, Payment, Policy, SettlementTarget, SettlementTerms,
+    Block, Call, ChainCommand, Confirmation, ESCROW_LOW, JobStage, Payment, Policy, SettlementTarget, SettlementTerms,
     Stage, SubmittedJob, U256,
 };
 use crate::command::{Applied, Command, Rejection, Reply};
@@ -18,17 +18,17 @@ fn claim(cluster: &mut Cluster, target: SettlementTarget) -> Reply {
     cluster.act(ChainCommand::RaiseEpoch { target, least: 0 })
 }
 
-fn park(cluster: &mut Cluster, item: Item, code: &str) -> Reply {
+fn park(cluster: &mut Cluster, item: JobStage, code: &str) -> Reply {
     let through = cluster.last();
-    cluster.act(ChainCommand::Park { parked: vec![(item, code.into(), "why".into())], through })
+    cluster.act(ChainCommand::Park { parked: vec![item.parking(code, "why")], through })
 }
 
 fn award(id: JobId) -> Command {
     Command::Assign { job: id, attempt: 1, worker: worker(1), price: Price(1), lease_ms: 99, evidence: None }
 }
 
-fn read(from: u64, number: u64, arrivals: Vec<SubmittedJob>, payments: Vec<Payment>) -> ChainCommand {
-    ChainCommand::Followed { from, to: Block { number, hash: felt(number) }, arrivals, payments }
+fn read(from: u64, number: u64, jobs: Vec<SubmittedJob>, payments: Vec<Payment>) -> ChainCommand {
+    ChainCommand::EventsRead { from, to: Block { number, hash: felt(number) }, jobs, payments }
 }
 
 /// Job `n`, submitted through the contract under the id `n`.
@@ -94,7 +94,8 @@ fn ids_of_a_contract_are_forgotten_with_it() {
     assert_eq!(theirs(&cluster, 1), Some(job(1)));
     // A parked payment: in the next contract it would go to the job that has this id there.
     let call = Call { to: felt(1), selector: felt(2), calldata: vec![felt(2), felt(0), felt(9)] };
-    let payment = Item { seq: cluster.last(), job: job(2), stage: Stage::Settle, calls: vec![call], payees: vec![] };
+    let payment =
+        JobStage { seq: cluster.last(), job: job(2), stage: Stage::Settle, calls: vec![call], payees: vec![] };
     park(&mut cluster, payment, "no_payout_address").unwrap();
 
     // Only the account changes: the ids stay valid.

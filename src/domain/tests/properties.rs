@@ -13,7 +13,7 @@ use super::kafka::{letter, partition};
 use crate::apply::Position;
 use crate::archive::Retain;
 use crate::callback::CallbackOutcome;
-use crate::chain::{Block, ChainCommand, Confirmation, Item as ChainItem, Landed, Policy, SettlementTerms, Stage};
+use crate::chain::{Block, ChainCommand, Confirmation, JobStage, Landed, Policy, SettlementTerms, Stage};
 use crate::command::{Command, LogEntry, Rejection, Reply};
 use crate::ids::{JobId, Price};
 use crate::invariants::check_step;
@@ -146,7 +146,10 @@ fn draft_chain(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
         1..=6 => draft_prepare(state, nonce, nudge, a, b),
         7..=9 => {
             let reverted = a.is_multiple_of(3).then_some("('NO_ROOM')");
-            let known = chain.slot(nonce).and_then(|slot| slot.newest()).map_or(felt(1), |newest| newest.hash);
+            let known = chain
+                .tracked_nonce(nonce)
+                .and_then(|tracked_nonce| tracked_nonce.newest())
+                .map_or(felt(1), |newest| newest.hash);
             let confirmation = [Confirmation::Preconfirmed, Confirmation::AcceptedL2][usize::from(b / 128)];
             ChainCommand::Landed {
                 nonce,
@@ -159,7 +162,7 @@ fn draft_chain(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
         13 => {
             let items = due(state, usize::from(a % 3));
             let through = items.iter().map(|item| item.seq).fold(cursor, u64::max);
-            let parked = items.into_iter().map(|item| (item, "no".into(), "it is not to be".into())).collect();
+            let parked = items.into_iter().map(|item| item.parking("no", "it is not to be")).collect();
             ChainCommand::Park { parked, through }
         }
         14 => match chain.parked_after(None).nth(usize::from(a % 3)) {
@@ -173,10 +176,10 @@ fn draft_chain(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
             2 => ChainCommand::AcceptedL1 { blocks: chain.next_for_l1(None).into_iter().collect() },
             _ => {
                 let from = chain.next_block().unwrap_or(1);
-                ChainCommand::Followed {
+                ChainCommand::EventsRead {
                     from,
                     to: Block { number: from, hash: felt(from) },
-                    arrivals: vec![],
+                    jobs: vec![],
                     payments: vec![],
                 }
             }
@@ -185,7 +188,7 @@ fn draft_chain(state: &State, which: u8, nudge: u8, a: u8, b: u8) -> Command {
 }
 
 /// Up to `most` items that may be planned.
-fn due(state: &State, most: usize) -> Vec<ChainItem> {
+fn due(state: &State, most: usize) -> Vec<JobStage> {
     let cursor = state.journal().cursor(Sink::Chain).unwrap_or(0);
     let entries = state.journal().after(cursor, 8);
     let new =
@@ -197,8 +200,8 @@ fn draft_prepare(state: &State, nonce: u64, nudge: u8, a: u8, b: u8) -> ChainCom
     let chain = state.chain();
     let epoch = chain.epoch().saturating_sub(u64::from(nudge.is_multiple_of(16)));
     let cursor = state.journal().cursor(Sink::Chain).unwrap_or(0);
-    let (nonce, items) = match chain.slot(nonce) {
-        Some(slot) if nudge % 4 == 1 => (nonce, slot.items().to_vec()),
+    let (nonce, items) = match chain.tracked_nonce(nonce) {
+        Some(tracked_nonce) if nudge % 4 == 1 => (nonce, tracked_nonce.items().to_vec()),
         _ => (chain.next_nonce().unwrap_or(0) + u64::from(nudge % 16 == 2), due(state, usize::from(a % 4))),
     };
     let through = items.iter().map(|item| item.seq).fold(cursor, u64::max);

@@ -221,7 +221,7 @@ fn settling() -> State {
     cluster.prepare(5, 50, vec![register(seq, 2)]).unwrap();
     cluster.land(5, landed(50, Confirmation::AcceptedL2, Some("reverted"))).unwrap();
     let seq = cluster.submit(job(3), Policy::SettleLater);
-    let parked = (register(seq, 3), "poison".into(), "why".into());
+    let parked = register(seq, 3).parking("poison", "why");
     cluster.act(ChainCommand::Park { parked: vec![parked], through: seq }).unwrap();
     let seq = cluster.submit(job(4), Policy::SettleLater);
     cluster.prepare(6, 60, vec![register(seq, 4)]).unwrap();
@@ -243,7 +243,10 @@ fn jobs_that_an_operator_settled_manually_are_not_settled_again() {
         let state = old.clone().restored(&Sinks::from([(Sink::Chain, through)]), 0, Digest::default()).unwrap();
         check(&state);
         assert_eq!(books(&reread(&state)), (0, 0, 0, 2));
-        assert!(state.chain().tracked().all(|(_, slot)| slot.given_back), "accepted transactions are only watched");
+        assert!(
+            state.chain().tracked().all(|(_, tracked_nonce)| tracked_nonce.given_back),
+            "accepted transactions are only watched"
+        );
         assert!(!state.chain().is_parked(job(3)), "later stages of the job are not blocked");
         assert_eq!(state.chain().settlement(job(4)).unwrap().links.len(), 1, "the sent transaction remains known");
         // A leader continues with new jobs.

@@ -41,7 +41,7 @@ pub(super) async fn new_jobs(
     events: &[Event],
 ) -> Result<Vec<SubmittedJob>, chain::Error> {
     let restored = term.context.client.read(State::is_restored);
-    let mut arrivals = vec![];
+    let mut submitted = vec![];
     for jobs in unknown(term, chain.options().contract, events).chunks(REQUESTS_MAX) {
         let ids: Vec<U256> = jobs.iter().map(|job| job.id).collect();
         let details = chain.details(&ids).await?;
@@ -56,10 +56,10 @@ pub(super) async fn new_jobs(
             if let Some(submit) = &mut submit {
                 submit.spec.postpone_deadline(clock_skew_ms);
             }
-            arrivals.push(SubmittedJob { job: job.id, submit: submit.map(Box::new) });
+            submitted.push(SubmittedJob { job: job.id, submit: submit.map(Box::new) });
         }
     }
-    Ok(arrivals)
+    Ok(submitted)
 }
 
 /// A job as described by its event.

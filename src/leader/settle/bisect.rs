@@ -4,13 +4,13 @@
 //! them fail too, and a binary search finds the culprit. Estimates cost nothing.
 
 use ciro_chain::{Estimate, EstimateError};
-use ciro_domain::chain::Item;
+use ciro_domain::chain::JobStage;
 
 /// What the estimates show.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     /// All items succeed together.
-    Fine(Estimate),
+    NoRevert(Estimate),
     Culprit(Culprit),
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Culprit {
 
 /// Estimates what items cost together.
 pub(super) trait Estimator {
-    fn estimate(&mut self, items: &[Item]) -> impl Future<Output = Result<Estimate, EstimateError>> + Send;
+    fn estimate(&mut self, items: &[JobStage]) -> impl Future<Output = Result<Estimate, EstimateError>> + Send;
 }
 
 /// Estimates `items`. If they revert, finds the first that fails, with at most 2 + log2(n) estimates.
@@ -34,9 +34,9 @@ pub(super) trait Estimator {
 /// # Errors
 ///
 /// An estimate failed for another reason than a revert.
-pub(super) async fn find(items: &[Item], estimator: &mut impl Estimator) -> Result<Found, EstimateError> {
+pub(super) async fn find(items: &[JobStage], estimator: &mut impl Estimator) -> Result<Found, EstimateError> {
     let (mut code, mut reason) = match estimator.estimate(items).await {
-        Ok(found) => return Ok(Found::Fine(found)),
+        Ok(found) => return Ok(Found::NoRevert(found)),
         Err(EstimateError::Reverted { code, reason }) => (code, reason),
         Err(error) => return Err(error),
     };

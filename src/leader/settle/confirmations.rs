@@ -55,21 +55,29 @@ impl Watched {
     }
 }
 
+/// The pending transactions, and what to do for each.
+#[derive(Default)]
+pub(super) struct Pending {
+    nonces: Nonces,
+    decisions: Vec<Decision>,
+}
+
 impl<E: Environment> Settler<E> {
-    /// Checks every tracked nonce, and acts on it.
-    pub(super) async fn check_transactions(&mut self) -> Result<(), Error> {
+    /// Checks every tracked nonce and logs the outcomes. Returns the transactions that are still pending.
+    pub(super) async fn check_transactions(&mut self) -> Result<Pending, Error> {
         // If an outcome was logged, checks again: the transactions after it can be sent at once.
-        if self.check_once().await? {
-            self.check_once().await?;
+        match self.check_once().await? {
+            Some(pending) => Ok(pending),
+            None => Ok(self.check_once().await?.unwrap_or_default()),
         }
-        Ok(())
     }
 
-    /// Logs outcomes, or else sends what is due. Returns whether an outcome was logged.
-    async fn check_once(&mut self) -> Result<bool, Error> {
+    /// `None` if an outcome was logged, which outdates the decisions.
+    async fn check_once(&mut self) -> Result<Option<Pending>, Error> {
         let tracked = self.tracked();
         self.send_history.retain(|nonce| tracked.iter().any(|(known, _)| *known == nonce));
-        let (landed, pending): (Nonces, Nonces) = tracked.into_iter().partition(|(_, slot)| slot.landed.is_some());
+        let (landed, pending): (Nonces, Nonces) =
+            tracked.into_iter().partition(|(_, tracked_nonce)| tracked_nonce.landed.is_some());
         self.watched.any = !landed.is_empty();
         let watched = self.check_landed(&landed).await;
         if watched.is_err() {
@@ -79,24 +87,23 @@ impl<E: Environment> Settler<E> {
         watched?;
         if pending.is_empty() {
             self.alarms.note(AlarmKind::TransactionLate, None);
-            return Ok(false);
+            return Ok(Some(Pending::default()));
         }
         let decisions = self.decide_pending(&landed, &pending).await?;
-        let told = self.log_outcomes(&pending, &decisions).await?;
-        if !told {
-            self.send_due(&pending, &decisions).await?;
-        }
-        Ok(told)
+        let is_logged = self.log_outcomes(&pending, &decisions).await?;
+        Ok((!is_logged).then_some(Pending { nonces: pending, decisions }))
     }
 
     fn tracked(&self) -> Nonces {
-        self.read_chain(|chain| chain.tracked().map(|(nonce, slot)| (nonce, Arc::clone(slot))).collect())
+        self.read_chain(|chain| {
+            chain.tracked().map(|(nonce, tracked_nonce)| (nonce, Arc::clone(tracked_nonce))).collect()
+        })
     }
 
     pub(super) fn rules(&self) -> Rules {
         let options = &self.options;
-        // The known contract does not recognise a repeated submission, so an error costs more than waiting.
-        let patience = match self.context().generation {
+        // The submission-only contract does not recognise a repeated submission, so an error costs more than waiting.
+        let patience = match self.context().version {
             ContractVersion::SubmissionOnly => RULES.long_patience,
             _ => RULES.patience,
         };
@@ -107,11 +114,12 @@ impl<E: Environment> Settler<E> {
 
     /// Asks the chain for pending transactions, and decides what to do for each.
     async fn decide_pending(&mut self, landed: &Nonces, pending: &Nonces) -> Result<Vec<Decision>, Error> {
-        let asked: Vec<bool> = pending.iter().map(|(nonce, slot)| self.is_asked_for(*nonce, slot)).collect();
+        let asked: Vec<bool> =
+            pending.iter().map(|(nonce, tracked_nonce)| self.is_asked_for(*nonce, tracked_nonce)).collect();
         let account = if asked.contains(&true) { Some(self.env.nonce().await?) } else { None };
         let mut questions = Vec::with_capacity(pending.len());
-        for ((_, slot), ask) in pending.iter().zip(asked) {
-            questions.push(find_on_chain(&*self.env, slot, ask));
+        for ((_, tracked_nonce), ask) in pending.iter().zip(asked) {
+            questions.push(find_on_chain(&*self.env, tracked_nonce, ask));
         }
         let found = try_join_all(questions).await?;
         let lowest = pending.first().map_or(0, |(nonce, _)| *nonce);
@@ -120,7 +128,7 @@ impl<E: Environment> Settler<E> {
         let gap = missing.is_some();
         let (rules, now) = (self.rules(), self.env.now());
         let mut decisions = Vec::with_capacity(pending.len());
-        for ((nonce, slot), found) in pending.iter().zip(found) {
+        for ((nonce, tracked_nonce), found) in pending.iter().zip(found) {
             let next = account.unwrap_or(*nonce);
             let answers = ChainAnswers {
                 account_nonce: next,
@@ -131,7 +139,7 @@ impl<E: Environment> Settler<E> {
             };
             let contradicted = answers.found.is_none() && (next > *nonce || gap);
             self.send_history.note_contradiction(*nonce, contradicted, now);
-            decisions.push(rules.for_pending(*nonce, slot, &answers, &self.send_history.status(*nonce, now)));
+            decisions.push(rules.for_pending(*nonce, tracked_nonce, &answers, &self.send_history.status(*nonce, now)));
         }
         self.alarm_late(pending);
         if let Some(missing) = missing.filter(|_| decisions.contains(&Decision::Abandon)) {
@@ -141,16 +149,16 @@ impl<E: Environment> Settler<E> {
     }
 
     /// False for a transaction that this leader has just prepared, since nobody can have sent it.
-    fn is_asked_for(&self, nonce: u64, slot: &TrackedNonce) -> bool {
-        let unsent = slot.newest().is_some_and(|newest| self.send_history.is_unsent(nonce, newest.hash));
-        slot.tries.len() > 1 || !unsent
+    fn is_asked_for(&self, nonce: u64, tracked_nonce: &TrackedNonce) -> bool {
+        let unsent = tracked_nonce.newest().is_some_and(|newest| self.send_history.is_unsent(nonce, newest.hash));
+        tracked_nonce.tries.len() > 1 || !unsent
     }
 
     /// Raises an alarm for a transaction that does not land although its last version was sent.
     fn alarm_late(&mut self, pending: &Nonces) {
-        let late = pending.iter().find(|(_, slot)| slot.tries.len() >= TRIES_MAX);
-        let text = late.map(|(nonce, slot)| {
-            let tries = slot.tries.len();
+        let late = pending.iter().find(|(_, tracked_nonce)| tracked_nonce.tries.len() >= TRIES_MAX);
+        let text = late.map(|(nonce, tracked_nonce)| {
+            let tries = tracked_nonce.tries.len();
             format!("the transaction with nonce {nonce} was sent {tries} times with rising fees, but is not in a block")
         });
         self.alarms.note(AlarmKind::TransactionLate, text);
@@ -159,10 +167,10 @@ impl<E: Environment> Settler<E> {
     /// Logs the outcomes. Returns whether there were any.
     async fn log_outcomes(&mut self, tracked: &Nonces, decisions: &[Decision]) -> Result<bool, Error> {
         let mut commands = vec![];
-        for ((nonce, slot), decision) in tracked.iter().zip(decisions) {
+        for ((nonce, tracked_nonce), decision) in tracked.iter().zip(decisions) {
             match decision {
                 Decision::Landed(landed) => {
-                    self.note_landed(*nonce, slot, landed);
+                    self.note_landed(*nonce, tracked_nonce, landed);
                     commands.push(ChainCommand::Landed { nonce: *nonce, landed: landed.clone() });
                 }
                 Decision::Lost => {
@@ -186,47 +194,48 @@ impl<E: Environment> Settler<E> {
         Ok(true)
     }
 
-    fn note_landed(&mut self, nonce: u64, slot: &TrackedNonce, landed: &Landed) {
+    fn note_landed(&mut self, nonce: u64, tracked_nonce: &TrackedNonce, landed: &Landed) {
         let (hash, block) = (landed.hash, landed.block.map(|block| block.number));
-        if slot.landed.is_some() {
+        if tracked_nonce.landed.is_some() {
             debug!(nonce, transaction = %hash, block, confirmation = ?landed.confirmation, "confirmation changed");
             return;
         }
         let Some(reason) = &landed.reverted else {
             info!(nonce, transaction = %hash, block, confirmation = ?landed.confirmation, "landed");
-            self.count_landed(slot);
-            self.reverts.retain(|seq, _| !slot.items().iter().any(|item| item.seq == *seq));
+            self.count_landed(tracked_nonce);
+            self.parking.reverts.retain(|seq, _| !tracked_nonce.items().iter().any(|item| item.seq == *seq));
             self.not_superseded();
             return;
         };
         warn!(nonce, transaction = %hash, block, reason, "transaction reverted: its stages are planned again");
         // The gas limit may have been too low.
         self.gas_estimates = None;
-        for item in slot.items() {
-            let count = self.reverts.entry(item.seq).or_default();
+        for item in tracked_nonce.items() {
+            let count = self.parking.reverts.entry(item.seq).or_default();
             *count = count.saturating_add(1);
         }
     }
 
     /// Measures how long each stage took: from its journal entry, or if that is gone, from its transaction.
-    fn count_landed(&self, slot: &TrackedNonce) {
+    fn count_landed(&self, tracked_nonce: &TrackedNonce) {
         let now = self.env.log_now();
         self.env.read(|state| {
-            for item in slot.items() {
+            for item in tracked_nonce.items() {
                 let entry = state.journal().after(item.seq.saturating_sub(1), 1).into_iter().next();
-                let begun = entry.filter(|entry| entry.seq == item.seq).map_or(slot.prepared_at, |entry| entry.at);
+                let begun =
+                    entry.filter(|entry| entry.seq == item.seq).map_or(tracked_nonce.prepared_at, |entry| entry.at);
                 metrics::chain_settled(Duration::from_millis(now.since(begun)));
             }
         });
     }
 
     /// Sends what is due in order of nonces, up to the first one that no node has confirmed.
-    async fn send_due(&mut self, pending: &Nonces, decisions: &[Decision]) -> Result<(), Error> {
-        for ((nonce, slot), decision) in pending.iter().zip(decisions) {
+    pub(super) async fn send_due(&mut self, pending: Pending) -> Result<(), Error> {
+        for ((nonce, tracked_nonce), decision) in pending.nonces.iter().zip(pending.decisions) {
             let there = match decision {
-                Decision::Send => self.send(*nonce, slot).await?,
+                Decision::Send => self.send(*nonce, tracked_nonce).await?,
                 Decision::Replace => {
-                    self.replace(*nonce, slot).await?;
+                    self.replace(*nonce, tracked_nonce).await?;
                     false
                 }
                 _ => self.send_history.status(*nonce, self.env.now()).accepted,
@@ -247,14 +256,14 @@ impl<E: Environment> Settler<E> {
         let (rules, now) = (self.rules(), self.env.now());
         let account = if due.is_empty() { 0 } else { self.env.nonce().await? };
         let mut questions = Vec::with_capacity(due.len());
-        for (_, slot) in &due {
-            questions.push(find_on_chain(&*self.env, slot, true));
+        for (_, tracked_nonce) in &due {
+            questions.push(find_on_chain(&*self.env, tracked_nonce, true));
         }
         let found = try_join_all(questions).await?;
         let mut found: BTreeMap<u64, Option<Landed>> = due.iter().map(|(nonce, _)| *nonce).zip(found).collect();
         let mut decisions = Vec::with_capacity(landed.len());
-        for (nonce, slot) in landed {
-            let Some(known) = &slot.landed else { continue };
+        for (nonce, tracked_nonce) in landed {
+            let Some(known) = &tracked_nonce.landed else { continue };
             let decision = match found.remove(nonce) {
                 Some(found) => {
                     self.send_history.note_contradiction(*nonce, found.is_none(), now);
@@ -274,7 +283,8 @@ impl<E: Environment> Settler<E> {
 
     /// The landed transactions to ask for now.
     async fn due_landed(&mut self, landed: &Nonces) -> Result<Nonces, Error> {
-        let (closed, recent): (Nonces, Nonces) = landed.iter().cloned().partition(|(_, slot)| in_block(slot).is_some());
+        let (closed, recent): (Nonces, Nonces) =
+            landed.iter().cloned().partition(|(_, tracked_nonce)| in_block(tracked_nonce).is_some());
         let mut due = Nonces::new();
         let now = self.env.now();
         if elapsed(&mut self.watched.recent, RECENT_EVERY, now) {
@@ -293,7 +303,8 @@ impl<E: Environment> Settler<E> {
 
     /// Whether the newest closed block with a transaction of ours is still the same.
     async fn is_unchanged(&self, closed: &Nonces) -> Result<bool, Error> {
-        let newest = closed.iter().filter_map(|(_, slot)| in_block(slot)).max_by_key(|block| block.number);
+        let newest =
+            closed.iter().filter_map(|(_, tracked_nonce)| in_block(tracked_nonce)).max_by_key(|block| block.number);
         match newest {
             Some(block) => Ok(self.env.block_hash(block.number).await? == Some(block.hash)),
             None => Ok(true),
@@ -302,8 +313,8 @@ impl<E: Environment> Settler<E> {
 }
 
 /// The closed block that contains a nonce's transaction.
-fn in_block(slot: &TrackedNonce) -> Option<ciro_domain::chain::Block> {
-    let landed = slot.landed.as_ref()?;
+fn in_block(tracked_nonce: &TrackedNonce) -> Option<ciro_domain::chain::Block> {
+    let landed = tracked_nonce.landed.as_ref()?;
     landed.block.filter(|_| landed.confirmation > Confirmation::Preconfirmed)
 }
 
@@ -317,8 +328,12 @@ pub(super) fn elapsed(since: &mut Option<Instant>, pause: Duration, now: Instant
 }
 
 /// The newest version of a nonce's transaction that the chain knows.
-async fn find_on_chain(env: &impl Environment, slot: &TrackedNonce, ask: bool) -> Result<Option<Landed>, chain::Error> {
-    for try_ in slot.tries.iter().rev().filter(|_| ask) {
+async fn find_on_chain(
+    env: &impl Environment,
+    tracked_nonce: &TrackedNonce,
+    ask: bool,
+) -> Result<Option<Landed>, chain::Error> {
+    for try_ in tracked_nonce.tries.iter().rev().filter(|_| ask) {
         if let Some(landed) = env.status(try_).await? {
             return Ok(Some(landed));
         }

@@ -8,8 +8,9 @@
 //! has seen there, the item is parked only if that answer persists.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
-use ciro_domain::chain::{ChainCommand, ChainState, DeadLetter, ESCROW_LOW, Item, Stage};
+use ciro_domain::chain::{ChainCommand, ChainState, ESCROW_LOW, JobStage, ParkedStage, Stage, StageToPark};
 use ciro_domain::command::Rejection;
 use ciro_domain::job::JobState;
 use ciro_domain::{JobId, State};
@@ -27,11 +28,21 @@ const SCAN_BATCH: usize = 256;
 /// Most items that are retried or dropped at once.
 const RETRIED: usize = 256;
 
+/// What this leader remembers to decide when a stage is parked, and when it is tried again.
+#[derive(Default)]
+pub(super) struct ParkingState {
+    /// How often each stage was in a reverted transaction in this term.
+    pub reverts: BTreeMap<u64, u32>,
+    /// Since when the chain's answers contradict what the replicated state knows of the contract.
+    pub doubtful_since: Option<Instant>,
+    unparked_at: Option<Instant>,
+}
+
 impl<E: Environment> Settler<E> {
     /// Parks the items of a plan. Those whose purpose has been fulfilled meanwhile are dropped. Returns false if there
     /// is no room and nothing can be evicted; then all items stay where they were.
     pub(super) async fn park(&mut self, plan: &Plan) -> Result<bool, Error> {
-        for (item, code, reason) in &plan.parked {
+        for StageToPark { item, code, reason } in &plan.parked {
             let stage = item.stage.as_str();
             debug!(job = %item.job, stage, entry = item.seq, %code, %reason, "stage parked");
         }
@@ -70,29 +81,29 @@ impl<E: Environment> Settler<E> {
     }
 
     /// Whether the chain's answer about an item may come from a node that lags behind.
-    pub(super) fn is_doubtful(&mut self, item: &Item, code: &str) -> bool {
+    pub(super) fn is_doubtful(&mut self, item: &JobStage, code: &str) -> bool {
         if !self.env.read(|state| is_known(state, item, code)) {
             return false;
         }
-        let since = *self.doubtful_since.get_or_insert_with(|| self.env.now());
+        let since = *self.parking.doubtful_since.get_or_insert_with(|| self.env.now());
         let doubtful = self.env.elapsed(since) < self.rules().long_patience;
         if !doubtful {
             // This item is parked, and the next one gets the same time.
-            self.doubtful_since = None;
+            self.parking.doubtful_since = None;
         }
         doubtful
     }
 
     /// Retries payments whose workers have named an address by now, and registrations that can be paid for by now.
     pub(super) async fn unpark(&mut self) -> Result<(), Error> {
-        if self.unparked_at.is_some_and(|at| self.env.elapsed(at) < BLOCKED_PAUSE) {
+        if self.parking.unparked_at.is_some_and(|at| self.env.elapsed(at) < BLOCKED_PAUSE) {
             return Ok(());
         }
         if self.read_chain(|chain| chain.parked_len()) == 0 {
             self.alarms.note(AlarmKind::EscrowLow, None);
             return Ok(());
         }
-        self.unparked_at = Some(self.env.now());
+        self.parking.unparked_at = Some(self.env.now());
         let reserved = self.read_chain(escrow_of_retries);
         let mut scan = ParkedScan { left: self.limits().escrow.saturating_sub(reserved), ..ParkedScan::default() };
         while self.env.read(|state| scan.read_next(state)) {
@@ -102,7 +113,7 @@ impl<E: Environment> Settler<E> {
         self.alarms.note(AlarmKind::EscrowLow, text);
         if scan.due.len() >= RETRIED {
             // There are more, so the next look follows without a pause.
-            self.unparked_at = None;
+            self.parking.unparked_at = None;
         }
         if !scan.due.is_empty() {
             info!(stages = scan.due.len(), "the cause of parked stages is gone: settling them again");
@@ -116,7 +127,7 @@ impl<E: Environment> Settler<E> {
 }
 
 /// Whether the contract says that it lacks something which, by the replicated state, it has.
-fn is_known(state: &State, item: &Item, code: &str) -> bool {
+fn is_known(state: &State, item: &JobStage, code: &str) -> bool {
     let chain = state.chain();
     match code {
         "no_such_job" => chain.settlement(item.job).is_some_and(|known| known.chain_job.is_some()),
@@ -142,7 +153,7 @@ enum EvictionClass {
 }
 
 impl EvictionClass {
-    fn of(state: &State, id: JobId, parked: &[&DeadLetter]) -> Self {
+    fn of(state: &State, id: JobId, parked: &[&ParkedStage]) -> Self {
         let (chain, job) = (state.chain(), state.job(id));
         let is_owed = parked.iter().any(|parked| matches!(parked.item.stage, Stage::Settle | Stage::Refund));
         let is_on_chain = chain.settlement(id).is_some_and(|known| known.chain_job.is_some());
@@ -163,12 +174,12 @@ impl EvictionClass {
 
 /// Chooses parked items to evict: at least `wanted`, from the lowest class, oldest first, and all items of each job.
 fn to_evict(state: &State, wanted: usize) -> Option<(EvictionClass, Vec<u64>)> {
-    let mut jobs: BTreeMap<JobId, Vec<&DeadLetter>> = BTreeMap::new();
+    let mut jobs: BTreeMap<JobId, Vec<&ParkedStage>> = BTreeMap::new();
     for parked in state.chain().parked_after(None) {
         jobs.entry(parked.item.job).or_default().push(parked);
     }
     let classes = jobs.iter().map(|(job, parked)| (EvictionClass::of(state, *job, parked), parked));
-    let mut classes: Vec<(EvictionClass, &Vec<&DeadLetter>)> =
+    let mut classes: Vec<(EvictionClass, &Vec<&ParkedStage>)> =
         classes.filter(|(class, _)| *class < EvictionClass::Owed).collect();
     classes.sort_by_key(|(class, parked)| (*class, parked.first().map(|parked| parked.item.seq)));
     let first = classes.first()?.0;
@@ -190,7 +201,7 @@ fn escrow_of_retries(chain: &ChainState) -> u128 {
 }
 
 /// Escrow of a registration. Only those that our account pays for are parked for lack of money.
-fn amount(item: &Item) -> u128 {
+fn amount(item: &JobStage) -> u128 {
     payment(item).map_or(0, |(amount, _)| amount)
 }
 
@@ -229,7 +240,7 @@ impl ParkedScan {
     }
 
     /// Older registrations come first, but a cheap one need not wait for an expensive one.
-    fn registration(&mut self, state: &State, item: &Item) {
+    fn registration(&mut self, state: &State, item: &JobStage) {
         let escrow = amount(item);
         match registration_need(state, item) {
             RegistrationNeed::Obsolete => {
@@ -264,7 +275,7 @@ enum RegistrationNeed {
     Obsolete,
 }
 
-fn registration_need(state: &State, item: &Item) -> RegistrationNeed {
+fn registration_need(state: &State, item: &JobStage) -> RegistrationNeed {
     let Some(job) = state.job(item.job) else {
         let mut behind = state.chain().parked_after(Some(item.seq));
         let owed = behind.any(|parked| parked.item.job == item.job && parked.item.stage == Stage::Settle);

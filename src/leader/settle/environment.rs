@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_chain::{Error, Estimate, EstimateError, Handle, SendError, Token, View};
 use ciro_consensus as consensus;
-use ciro_domain::chain::{Block, Call, ChainCommand, Felt, Item, Landed, SettlementTarget, Transaction, U256};
+use ciro_domain::chain::{Block, Call, ChainCommand, Felt, JobStage, Landed, SettlementTarget, Transaction, U256};
 use ciro_domain::command::Reply;
 use ciro_domain::{Command, State, Timestamp};
 
@@ -44,7 +44,7 @@ pub(super) trait Environment: Send + Sync + 'static {
         &self,
         nonce: u64,
         lead: &[Call],
-        items: &[Item],
+        items: &[JobStage],
     ) -> impl Future<Output = Result<Estimate, EstimateError>> + Send;
 
     /// [`Handle::transaction`].
@@ -112,7 +112,7 @@ impl Environment for Live {
         self.chain.charge_limit(client).await
     }
 
-    async fn estimate(&self, nonce: u64, lead: &[Call], items: &[Item]) -> Result<Estimate, EstimateError> {
+    async fn estimate(&self, nonce: u64, lead: &[Call], items: &[JobStage]) -> Result<Estimate, EstimateError> {
         self.chain.estimate(nonce, lead, items).await
     }
 

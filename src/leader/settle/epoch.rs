@@ -5,7 +5,7 @@
 //! pending transaction may have raised it. The first leader of a cluster also waits until the log knows the block from
 //! which the contract's events are read.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ciro_chain::ContractVersion;
 use ciro_domain::State;
@@ -26,6 +26,16 @@ const RAISE_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Alarms that [`Settler::ensure_ready`] raises and ends.
 const BLOCKING_ALARMS: [AlarmKind; 4] =
     [AlarmKind::OtherChain, AlarmKind::AccountUnusable, AlarmKind::Paused, AlarmKind::Down];
+
+/// What this leader knows of its epoch.
+#[derive(Default)]
+pub(super) struct EpochState {
+    pub is_raised: bool,
+    /// How often in a row another sender had a higher epoch.
+    times_superseded: u32,
+    /// When this leader may raise its own epoch again after that.
+    raise_after: Option<Instant>,
+}
 
 impl<E: Environment> Settler<E> {
     /// Records the chain, contract and account at the first start, so that the journal keeps entries for settlement. A
@@ -62,25 +72,25 @@ impl<E: Environment> Settler<E> {
         if self.read_chain(|chain| chain.next_block().is_none()) {
             return Ok(Some(Pause::Fixed(POLL)));
         }
-        if self.epoch_raised {
+        if self.epoch.is_raised {
             return Ok(None);
         }
         if self.pending_count() > 0 {
             return Ok(Some(self.until_next_check()));
         }
-        if let Some(left) = self.raise_epoch_after.map(|at| at.saturating_duration_since(self.env.now())) {
+        if let Some(left) = self.epoch.raise_after.map(|at| at.saturating_duration_since(self.env.now())) {
             if !left.is_zero() {
                 return Ok(Some(Pause::Fixed(left.min(BLOCKED_PAUSE))));
             }
-            self.raise_epoch_after = None;
+            self.epoch.raise_after = None;
         }
-        let least = match context.generation {
+        let least = match context.version {
             ContractVersion::SubmissionOnly => 0,
             _ => self.env.epoch().await?.saturating_add(1),
         };
         let epoch = self.raise_epoch(target, least).await?;
         info!(epoch, "settlement begins");
-        self.epoch_raised = true;
+        self.epoch.is_raised = true;
         Ok(None)
     }
 
@@ -94,11 +104,11 @@ impl<E: Environment> Settler<E> {
 
     /// Notes that the contract has a higher epoch of our account, from a later leader or from another cluster.
     pub(super) fn superseded(&mut self) {
-        self.epoch_raised = false;
-        let pause = RAISE_PAUSE_FIRST.saturating_mul(1 << self.superseded.min(6)).min(RAISE_PAUSE_MAX);
-        self.superseded = self.superseded.saturating_add(1);
-        self.raise_epoch_after = Some(self.env.now() + pause);
-        warn!(times = self.superseded, "another sender uses this account with a higher epoch");
+        self.epoch.is_raised = false;
+        let pause = RAISE_PAUSE_FIRST.saturating_mul(1 << self.epoch.times_superseded.min(6)).min(RAISE_PAUSE_MAX);
+        self.epoch.times_superseded = self.epoch.times_superseded.saturating_add(1);
+        self.epoch.raise_after = Some(self.env.now() + pause);
+        warn!(times = self.epoch.times_superseded, "another sender uses this account with a higher epoch");
         let text = "the contract has a higher epoch for this account than this leader: another cluster may use the \
                     same account. Use a separate account for each cluster"
             .to_owned();
@@ -107,7 +117,7 @@ impl<E: Environment> Settler<E> {
 
     /// Notes that a transaction with our epoch has landed.
     pub(super) fn not_superseded(&mut self) {
-        self.superseded = 0;
+        self.epoch.times_superseded = 0;
         self.alarms.note(AlarmKind::EpochTaken, None);
     }
 }

@@ -16,7 +16,7 @@
 use std::time::{Duration, Instant};
 
 use ciro_chain::{State as Connection, Token, calls, fees, gas, keys};
-use ciro_domain::chain::{Bounds, Felt, Item, TrackedNonce, U256};
+use ciro_domain::chain::{Bounds, Felt, JobStage, TrackedNonce, U256};
 
 use super::gas_estimates::at_prices;
 use super::stage_calls::SettlementContext;
@@ -73,23 +73,23 @@ fn shown(number: U256) -> String {
 }
 
 /// Escrow of a registration, and the client who may be charged for it. `None`: another stage.
-pub(super) fn payment(item: &Item) -> Option<(u128, Felt)> {
+pub(super) fn payment(item: &JobStage) -> Option<(u128, Felt)> {
     item.calls.first().and_then(calls::payment)
 }
 
 impl SettlementContext {
     /// What our account pays for an item.
-    pub fn escrow(&self, item: &Item) -> u128 {
+    pub fn escrow(&self, item: &JobStage) -> u128 {
         payment(item).filter(|(_, client)| *client == self.account).map_or(0, |(amount, _)| amount)
     }
 
     /// Whether a client may be charged for the item.
-    pub fn is_charged(&self, item: &Item) -> bool {
+    pub fn is_charged(&self, item: &JobStage) -> bool {
         payment(item).is_some_and(|(amount, client)| client != self.account && amount > 0)
     }
 
     /// Why our account can not pay for the job, whatever else is pending.
-    pub fn escrow_shortage(&self, item: &Item) -> Option<String> {
+    pub fn escrow_shortage(&self, item: &JobStage) -> Option<String> {
         let escrow = self.escrow(item);
         (escrow > self.escrow_limit).then(|| escrow_low_reason(escrow))
     }
@@ -121,9 +121,12 @@ impl<E: Environment> Settler<E> {
         let at = self.env.now();
         let have = self.env.payment_token(token).await?;
         let context = self.context();
-        let of =
-            |slot: &TrackedNonce| slot.items().iter().map(|item| context.escrow(item)).fold(0, u128::saturating_add);
-        let reserved = self.read_chain(|chain| chain.pending().map(|(_, slot)| of(slot)).fold(0, u128::saturating_add));
+        let of = |tracked_nonce: &TrackedNonce| {
+            tracked_nonce.items().iter().map(|item| context.escrow(item)).fold(0, u128::saturating_add)
+        };
+        let reserved = self.read_chain(|chain| {
+            chain.pending().map(|(_, tracked_nonce)| of(tracked_nonce)).fold(0, u128::saturating_add)
+        });
         let fees = (token == keys::fee_token()).then(|| self.kept_for_fees());
         self.funds = Some(EscrowBudget { have, fees, reserved, at });
         Ok(self.funds)
@@ -146,7 +149,7 @@ impl<E: Environment> Settler<E> {
     }
 
     /// Whether a payment reverts because of our account, and not because of the client's.
-    pub(super) async fn is_ours_to_pay(&mut self, item: &Item) -> Result<bool, Error> {
+    pub(super) async fn is_ours_to_pay(&mut self, item: &JobStage) -> Result<bool, Error> {
         let Some((amount, client)) = payment(item) else { return Ok(false) };
         let Some(funds) = self.fetch_funds().await? else { return Ok(false) };
         if client != self.options.account {
@@ -162,7 +165,7 @@ impl<E: Environment> Settler<E> {
         if self.env.view().state != Connection::Connected {
             return false;
         }
-        let seen = self.planned().max(self.skipped);
+        let seen = self.planned().max(self.skipped.through);
         self.env.read(|state| {
             let chain = state.chain();
             state.journal().last_seq() > seen || chain.retries_len() > 0 || chain.parked_len() > 0

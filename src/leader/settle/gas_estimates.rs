@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ciro_chain::GasPrices;
 use ciro_chain::fees::DATA_SLACK;
-use ciro_domain::chain::{Bounds, Item, Stage};
+use ciro_domain::chain::{Bounds, JobStage, Stage};
 
 /// How long an estimate is used.
 const ESTIMATE_MAX_AGE: Duration = Duration::from_secs(60);
@@ -25,8 +25,8 @@ pub(super) struct GasEstimates {
 }
 
 /// Weight of items, in units of one assignment. The calls before them count as one more.
-fn weight(items: &[Item]) -> u64 {
-    let of = |item: &Item| {
+fn weight(items: &[JobStage]) -> u64 {
+    let of = |item: &JobStage| {
         let stage = match item.stage {
             Stage::Register => 3,
             Stage::Assign => 1,
@@ -40,7 +40,7 @@ fn weight(items: &[Item]) -> u64 {
 
 impl GasEstimates {
     /// Learns from the bounds of an estimate. Higher rates count at once, lower ones gradually.
-    pub fn learn(before: Option<Self>, items: &[Item], bounds: &Bounds, now: Instant) -> Self {
+    pub fn learn(before: Option<Self>, items: &[JobStage], bounds: &Bounds, now: Instant) -> Self {
         let weight = weight(items);
         let rate = |gas: u64, before: Option<u64>| gas.div_ceil(weight).max(before.unwrap_or(0) / 8 * 7);
         Self {
@@ -57,7 +57,7 @@ impl GasEstimates {
     }
 
     /// Bounds for these items, at the current prices if those are higher.
-    pub fn bounds(&self, items: &[Item], now: Option<GasPrices>) -> Bounds {
+    pub fn bounds(&self, items: &[JobStage], now: Option<GasPrices>) -> Bounds {
         let weight = weight(items);
         let gas = |rate: u64| rate.saturating_mul(weight).saturating_add(rate.saturating_mul(weight) / 4);
         let raw = Bounds {
@@ -89,13 +89,18 @@ mod tests {
 
     use super::*;
 
-    fn registrations(count: u8) -> Vec<Item> {
-        let item =
-            |n| Item { seq: u64::from(n), job: JobId([n; 16]), stage: Stage::Register, calls: vec![], payees: vec![] };
+    fn registrations(count: u8) -> Vec<JobStage> {
+        let item = |n| JobStage {
+            seq: u64::from(n),
+            job: JobId([n; 16]),
+            stage: Stage::Register,
+            calls: vec![],
+            payees: vec![],
+        };
         (0..count).map(item).collect()
     }
 
-    /// Data gas that starknet-devnet needed for submissions to the known contract: 256 for three.
+    /// Data gas that starknet-devnet needed for submissions to the submission-only contract: 256 for three.
     #[test]
     fn few_calls_have_enough_after_many_were_estimated() {
         let used = Bounds { l1_gas: 0, l2_gas: 82_000_000, l1_data_gas: 315, ..Bounds::default() };

@@ -93,7 +93,7 @@ impl Rules {
     pub fn for_pending(
         &self,
         nonce: u64,
-        slot: &TrackedNonce,
+        tracked_nonce: &TrackedNonce,
         answers: &ChainAnswers,
         status: &SendStatus,
     ) -> Decision {
@@ -101,7 +101,7 @@ impl Rules {
             return Decision::Landed(Box::new(landed.clone()));
         }
         // The chain would wait for the nonce before.
-        if answers.orphan && status.unsent && slot.tries.len() == 1 {
+        if answers.orphan && status.unsent && tracked_nonce.tries.len() == 1 {
             return Decision::Abandon;
         }
         if answers.account_nonce > nonce {
@@ -111,12 +111,12 @@ impl Rules {
             return if lasts(status.contradicted, self.long_patience) { Decision::Abandon } else { Decision::Wait };
         }
         let (Some(first), Some(last)) = (status.first_sent, status.last_sent) else { return Decision::Send };
-        let more = slot.tries.len() < TRIES_MAX;
+        let more = tracked_nonce.tries.len() < TRIES_MAX;
         match status.refused {
             Some(Refusal::FeeTooLow) if more => {
                 // Prices change with each block. The pause grows so that some versions are left when a node has seen
                 // the new price.
-                let made = u32::try_from(slot.tries.len()).unwrap_or(u32::MAX);
+                let made = u32::try_from(tracked_nonce.tries.len()).unwrap_or(u32::MAX);
                 let pause = self.retry.saturating_mul(made.saturating_sub(1));
                 return if last >= pause { Decision::Replace } else { Decision::Wait };
             }

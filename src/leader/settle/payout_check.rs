@@ -5,7 +5,7 @@
 //! before a job needs more escrow than any job before, an estimate tests whether the token would transfer that sum.
 
 use ciro_chain::{EstimateError, calls};
-use ciro_domain::chain::{Item, U256};
+use ciro_domain::chain::{JobStage, U256};
 
 use super::escrow_budget::payment;
 use super::fee_budget::{Blame, blame};
@@ -24,7 +24,7 @@ pub(super) struct Payouts {
     refused: Option<(u128, String)>,
 }
 
-fn escrow(item: &Item) -> u128 {
+fn escrow(item: &JobStage) -> u128 {
     payment(item).map_or(0, |(amount, _)| amount)
 }
 
@@ -49,7 +49,7 @@ impl<E: Environment> Settler<E> {
                 return Ok(None);
             }
             let through = if plan.is_retry { plan.through } else { item.seq };
-            let parked = self.park(&Plan::parking((item, PAYOUT_REFUSED.into(), why.into()), vec![], through)).await?;
+            let parked = self.park(&Plan::parking(item.parking(PAYOUT_REFUSED, why), vec![], through)).await?;
             return Ok(Some(if parked { Pause::None } else { Pause::Fixed(BLOCKED_PAUSE) }));
         }
         Ok(None)

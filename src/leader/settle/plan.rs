@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_chain::{calls, gas};
-use ciro_domain::chain::{Call, ChainState, ESCROW_LOW, Item, RetryItem, Stage};
+use ciro_domain::chain::{Call, ChainState, ESCROW_LOW, JobStage, Stage, StageToPark, StageToRetry};
 use ciro_domain::journal::{Entry, Event, Sink};
 use ciro_domain::{Job, JobId, State, Timestamp};
 
@@ -58,15 +58,12 @@ pub(super) struct TransactionLimits {
     pub escrow: u128,
 }
 
-/// An item that can not be settled now, with a code and a reason.
-pub(super) type Park = (Item, Box<str>, Box<str>);
-
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     /// Items of the next transaction, in the order of the journal.
-    pub items: Vec<Item>,
+    pub items: Vec<JobStage>,
     /// Items to park. Items from the journal are either planned or parked, never both in one plan.
-    pub parked: Vec<Park>,
+    pub parked: Vec<StageToPark>,
     /// Parked items that are dropped at once, since their purpose has been fulfilled.
     pub idle: Vec<u64>,
     /// The last entry that is planned or has nothing to settle.
@@ -97,7 +94,7 @@ impl Plan {
     }
 
     /// A plan that only parks one item.
-    pub fn parking(parked: Park, idle: Vec<u64>, through: u64) -> Self {
+    pub fn parking(parked: StageToPark, idle: Vec<u64>, through: u64) -> Self {
         Self { parked: vec![parked], idle, ..Self::after(through) }
     }
 
@@ -107,7 +104,7 @@ impl Plan {
 
     /// There is nothing to settle up to this entry.
     pub fn idle_through(&self) -> u64 {
-        let first = self.items.first().or(self.parked.first().map(|(item, ..)| item));
+        let first = self.items.first().or(self.parked.first().map(|StageToPark { item, .. }| item));
         first.map_or(self.through, |first| first.seq.saturating_sub(1))
     }
 
@@ -159,7 +156,7 @@ impl Plan {
                 }
                 RetryResult::Idle(item) => {
                     plan.idle.push(item.seq);
-                    plan.parked.push((item, JOB_ENDED.into(), "its stage is behind it".into()));
+                    plan.parked.push(item.parking(JOB_ENDED, "its stage is behind it"));
                 }
                 RetryResult::Parked(parked) => {
                     waiting.insert(item.job);
@@ -207,7 +204,7 @@ impl Plan {
         };
         let taken = match result {
             StageResult::Nothing => true,
-            StageResult::Item(Item { job, .. }) | StageResult::Unfit { item: Item { job, .. }, .. }
+            StageResult::Item(JobStage { job, .. }) | StageResult::Unfit { item: JobStage { job, .. }, .. }
                 if waiting.contains(&job) =>
             {
                 false
@@ -246,13 +243,13 @@ impl Plan {
     }
 
     fn is_parking(&self, job: JobId) -> bool {
-        self.parked.iter().any(|(item, ..)| item.job == job)
+        self.parked.iter().any(|StageToPark { item, .. }| item.job == job)
     }
 
     /// Parking and sending are separate commands, so an item is parked only if none is planned.
-    fn park(&mut self, item: Item, code: &str, reason: String) -> bool {
+    fn park(&mut self, item: JobStage, code: &str, reason: String) -> bool {
         if self.items.is_empty() {
-            self.parked.push((item, code.into(), reason.into()));
+            self.parked.push(item.parking(code, reason));
         }
         self.items.is_empty()
     }
@@ -262,7 +259,7 @@ impl Plan {
         state: &State,
         (context, limits): (&SettlementContext, TransactionLimits),
         entry: &Entry,
-        item: Item,
+        item: JobStage,
     ) -> bool {
         if !self.parked.is_empty() || !self.fits(&item, context, limits) {
             return false;
@@ -273,7 +270,7 @@ impl Plan {
         true
     }
 
-    fn fits(&self, item: &Item, context: &SettlementContext, limits: TransactionLimits) -> bool {
+    fn fits(&self, item: &JobStage, context: &SettlementContext, limits: TransactionLimits) -> bool {
         let escrow = context.escrow(item);
         if escrow > 0 && self.escrow.saturating_add(escrow) > limits.escrow {
             return false;
@@ -283,7 +280,7 @@ impl Plan {
         self.items.is_empty() || (calls <= limits.calls && felts <= limits.felts && gas <= limits.gas)
     }
 
-    fn push(&mut self, item: Item, context: &SettlementContext) {
+    fn push(&mut self, item: JobStage, context: &SettlementContext) {
         self.calls += item.calls.len();
         self.felts += felts_of(&item.calls);
         self.gas = self.gas.saturating_add(gas_of(&item.calls));
@@ -301,15 +298,15 @@ fn batch_limit(reverted: u32) -> usize {
 
 /// What to do with an item whose transaction failed.
 enum RetryResult {
-    Item(Item),
+    Item(JobStage),
     /// Nothing is left to do.
-    Idle(Item),
-    Parked(Park),
+    Idle(JobStage),
+    Parked(StageToPark),
 }
 
-fn retry_item(state: &State, context: &SettlementContext, retry: &RetryItem, tries: u32) -> RetryResult {
+fn retry_item(state: &State, context: &SettlementContext, retry: &StageToRetry, tries: u32) -> RetryResult {
     let item = context.with_contract(retry.item.clone());
-    let park = |item: Item, code: &str, reason: String| RetryResult::Parked((item, code.into(), reason.into()));
+    let park = |item: JobStage, code: &str, reason: String| RetryResult::Parked(item.parking(code, reason));
     let (chain, job) = (state.chain(), state.job(item.job).map(AsRef::as_ref));
     // A job that has ended need not be reserved.
     let reserves =
@@ -347,7 +344,7 @@ fn retry_item(state: &State, context: &SettlementContext, retry: &RetryItem, tri
     }
 }
 
-fn is_behind(chain: &ChainState, item: &Item) -> bool {
+fn is_behind(chain: &ChainState, item: &JobStage) -> bool {
     let parked = chain.settlement(item.job).map(|settlement| settlement.parked.as_slice()).unwrap_or_default();
     parked.iter().any(|seq| *seq < item.seq)
 }
@@ -360,7 +357,7 @@ fn is_settled(chain: &ChainState, job: JobId) -> bool {
 
 /// Whether a registration would only lock escrow, because no refund would follow.
 fn is_stranded(chain: &ChainState, job: &Job) -> bool {
-    let refund = |retry: &RetryItem| retry.item.job == job.id && retry.item.stage == Stage::Refund;
+    let refund = |retry: &StageToRetry| retry.item.job == job.id && retry.item.stage == Stage::Refund;
     is_unsuccessful(job) && !chain.retries().any(|retry| refund(retry))
 }
 
@@ -374,7 +371,7 @@ fn behind() -> String {
     "an earlier stage of the job is parked: retry or drop that one".to_owned()
 }
 
-fn calls_of(items: &[Item]) -> usize {
+fn calls_of(items: &[JobStage]) -> usize {
     items.iter().map(|item| item.calls.len()).sum()
 }
 

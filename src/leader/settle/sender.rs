@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ciro_chain::{self as chain, Estimate, EstimateError, RejectionKind, SendError, fees, gas};
 use ciro_domain::chain::{
-    Bounds, Call, ChainCommand, ChainState, ESCROW_LOW, Felt, Item, Stage, TRIES_MAX, TrackedNonce, Transaction,
+    Bounds, Call, ChainCommand, ChainState, ESCROW_LOW, Felt, JobStage, Stage, TRIES_MAX, TrackedNonce, Transaction,
 };
 use ciro_domain::command::Rejection as Refused;
 use tracing::{debug, info, warn};
@@ -31,7 +31,8 @@ const FEE_ALARMS: [AlarmKind; 3] = [AlarmKind::BalanceLow, AlarmKind::FeeTooHigh
 enum Cost {
     /// The plan can be sent within these bounds. It may have lost its last items.
     Bounds(Bounds),
-    Not(Pause),
+    /// Nothing is sent in this turn.
+    Deferred(Pause),
 }
 
 /// Estimates transactions with one nonce.
@@ -43,7 +44,7 @@ struct NonceEstimator<E> {
 }
 
 impl<E: Environment> Estimator for NonceEstimator<E> {
-    async fn estimate(&mut self, items: &[Item]) -> Result<Estimate, EstimateError> {
+    async fn estimate(&mut self, items: &[JobStage]) -> Result<Estimate, EstimateError> {
         self.env.estimate(self.nonce, &self.lead, items).await
     }
 }
@@ -72,7 +73,7 @@ impl<E: Environment> Settler<E> {
         let bounds = if estimated {
             match self.estimate(&mut plan, context, nonce).await? {
                 Cost::Bounds(bounds) => bounds,
-                Cost::Not(pause) => return Ok(pause),
+                Cost::Deferred(pause) => return Ok(pause),
             }
         } else {
             self.predicted_bounds(&plan.items)
@@ -100,7 +101,7 @@ impl<E: Environment> Settler<E> {
             return Ok(planned);
         }
         let nonce = self.env.nonce().await?;
-        if self.read_chain(|chain| chain.slot(nonce).is_some()) {
+        if self.read_chain(|chain| chain.tracked_nonce(nonce).is_some()) {
             return Ok(None);
         }
         if planned.is_some_and(|planned| planned != nonce) {
@@ -109,7 +110,7 @@ impl<E: Environment> Settler<E> {
         Ok(Some(nonce))
     }
 
-    fn predicted_bounds(&self, items: &[Item]) -> Bounds {
+    fn predicted_bounds(&self, items: &[JobStage]) -> Bounds {
         self.gas_estimates.map(|estimates| estimates.bounds(items, self.env.view().gas_prices)).unwrap_or_default()
     }
 
@@ -120,16 +121,16 @@ impl<E: Environment> Settler<E> {
         let lead = self.leading_calls(context, self.read_chain(|chain| chain.epoch()));
         let mut estimator = NonceEstimator { env: Arc::clone(&self.env), nonce, lead };
         match bisect::find(&plan.items, &mut estimator).await {
-            Ok(Found::Fine(estimate)) => {
-                self.doubtful_since = None;
+            Ok(Found::NoRevert(estimate)) => {
+                self.parking.doubtful_since = None;
                 self.gas_estimates =
                     Some(GasEstimates::learn(self.gas_estimates, &plan.items, &estimate.bounds, self.env.now()));
                 Ok(Cost::Bounds(at_prices(&estimate.bounds, self.env.view().gas_prices)))
             }
             Ok(Found::Culprit(culprit)) => self.handle_culprit(plan, culprit).await,
             Err(EstimateError::Failed(error)) => Err(error.into()),
-            Err(EstimateError::Refused(refused)) => Ok(Cost::Not(self.not_estimated(plan, &refused))),
-            Err(EstimateError::Reverted { code, reason }) => Ok(Cost::Not(self.refuses(&code, &reason))),
+            Err(EstimateError::Refused(refused)) => Ok(Cost::Deferred(self.not_estimated(plan, &refused))),
+            Err(EstimateError::Reverted { code, reason }) => Ok(Cost::Deferred(self.refuses(&code, &reason))),
         }
     }
 
@@ -148,31 +149,31 @@ impl<E: Environment> Settler<E> {
     /// Keeps the items before the one that reverts. If there are none, parks that one.
     async fn handle_culprit(&mut self, plan: &mut Plan, culprit: Culprit) -> Result<Cost, Error> {
         let Culprit { fine, code, reason } = culprit;
-        let whom = blame(&code);
-        let Some((fine, estimate)) = fine.filter(|_| matches!(whom, Blame::Item | Blame::Payment)) else {
-            return Ok(Cost::Not(self.refuses(&code, &reason)));
+        let cause = blame(&code);
+        let Some((fine, estimate)) = fine.filter(|_| matches!(cause, Blame::Item | Blame::Payment)) else {
+            return Ok(Cost::Deferred(self.refuses(&code, &reason)));
         };
         if fine > 0 {
             plan.keep(fine);
             return Ok(Cost::Bounds(estimate.bounds));
         }
-        let Some(item) = plan.items.first().cloned() else { return Ok(Cost::Not(Pause::Fixed(BLOCKED_PAUSE))) };
+        let Some(item) = plan.items.first().cloned() else { return Ok(Cost::Deferred(Pause::Fixed(BLOCKED_PAUSE))) };
         if self.is_doubtful(&item, &code) {
-            debug!(job = %item.job, stage = item.stage.as_str(), word = %code, "a call reverts: asking again");
-            return Ok(Cost::Not(Pause::Fixed(POLL_MAX)));
+            debug!(job = %item.job, stage = item.stage.as_str(), %code, "a call reverts: asking again");
+            return Ok(Cost::Deferred(Pause::Fixed(POLL_MAX)));
         }
         let (code, reason) = match payment(&item) {
-            Some((amount, _)) if whom == Blame::Payment && self.is_ours_to_pay(&item).await? => {
+            Some((amount, _)) if cause == Blame::Payment && self.is_ours_to_pay(&item).await? => {
                 (ESCROW_LOW.to_owned(), escrow_low_reason(amount))
             }
             _ => (code, reason),
         };
-        info!(job = %item.job, stage = item.stage.as_str(), word = %code, "a call reverts: its stage is parked");
+        info!(job = %item.job, stage = item.stage.as_str(), %code, "a call reverts: its stage is parked");
         let through = if plan.is_retry { plan.through } else { item.seq };
-        self.reverts.remove(&item.seq);
+        self.parking.reverts.remove(&item.seq);
         let idle = if is_idle(item.stage, &code) { vec![item.seq] } else { vec![] };
-        let parked = self.park(&Plan::parking((item, code.into(), reason.into()), idle, through)).await?;
-        Ok(Cost::Not(if parked { Pause::None } else { Pause::Fixed(BLOCKED_PAUSE) }))
+        let parked = self.park(&Plan::parking(item.parking(code, reason), idle, through)).await?;
+        Ok(Cost::Deferred(if parked { Pause::None } else { Pause::Fixed(BLOCKED_PAUSE) }))
     }
 
     /// The contract refuses even a transaction without items.
@@ -181,7 +182,7 @@ impl<E: Environment> Settler<E> {
             self.superseded();
             return Pause::None;
         }
-        debug!(word = code, reason, "the contract refuses all calls");
+        debug!(code, reason, "the contract refuses all calls");
         let text = format!("nothing is sent: the contract refuses all calls ({code})");
         self.alarms.note(AlarmKind::TransactionRefused, Some(text));
         Pause::Fixed(BLOCKED_PAUSE)
@@ -211,9 +212,11 @@ impl<E: Environment> Settler<E> {
         let options = &self.options;
         let now = self.env.log_now();
         let (spent, reserved) = self.read_chain(|chain| {
-            let most = |slot: &TrackedNonce| slot.newest().map_or(0, |newest| fees::max_cost(&newest.bounds));
+            let most = |tracked_nonce: &TrackedNonce| {
+                tracked_nonce.newest().map_or(0, |newest| fees::max_cost(&newest.bounds))
+            };
             let others = chain.pending().filter(|(pending, _)| Some(*pending) != nonce);
-            let reserved = others.map(|(_, slot)| most(slot)).fold(0, u128::saturating_add);
+            let reserved = others.map(|(_, tracked_nonce)| most(tracked_nonce)).fold(0, u128::saturating_add);
             (chain.spent_in_hour(now.0), reserved)
         });
         FeeBudget {
@@ -250,7 +253,7 @@ impl<E: Environment> Settler<E> {
         &mut self,
         context: SettlementContext,
         nonce: u64,
-        items: Vec<Item>,
+        items: Vec<JobStage>,
         bounds: Bounds,
         through: u64,
     ) -> Result<Felt, Error> {
@@ -260,7 +263,7 @@ impl<E: Environment> Settler<E> {
         let hash = transaction.hash;
         let prepare = ChainCommand::Prepare { transaction: Box::new(transaction), through };
         if let Some(Err(refusal)) = self.env.record(vec![prepare]).await?.into_iter().next() {
-            self.epoch_raised &= !matches!(refusal, Refused::StaleEpoch { .. });
+            self.epoch.is_raised &= !matches!(refusal, Refused::StaleEpoch { .. });
             return Err(refusal.into());
         }
         self.send_history.note_prepared(nonce, hash);
@@ -268,10 +271,10 @@ impl<E: Environment> Settler<E> {
     }
 
     /// Logs another transaction with the same nonce and items, and higher fees.
-    pub(super) async fn replace(&mut self, nonce: u64, slot: &TrackedNonce) -> Result<(), Error> {
-        let Some(newest) = slot.newest() else { return Ok(()) };
+    pub(super) async fn replace(&mut self, nonce: u64, tracked_nonce: &TrackedNonce) -> Result<(), Error> {
+        let Some(newest) = tracked_nonce.newest() else { return Ok(()) };
         let now = self.bounds_now(newest).await;
-        let last = slot.tries.len() + 1 >= TRIES_MAX;
+        let last = tracked_nonce.tries.len() + 1 >= TRIES_MAX;
         let bounds = match self.fee_budget(Some(nonce)).replacement(&newest.bounds, &now, last) {
             Ok(bounds) => bounds,
             Err(short) => {
@@ -283,7 +286,7 @@ impl<E: Environment> Settler<E> {
             }
         };
         let hash = self.log(self.context(), nonce, newest.items.clone(), bounds, 0).await?;
-        warn!(nonce, transaction = %hash, tries = slot.tries.len() + 1, "prepared again with higher fees");
+        warn!(nonce, transaction = %hash, tries = tracked_nonce.tries.len() + 1, "prepared again with higher fees");
         Ok(())
     }
 
@@ -302,8 +305,8 @@ impl<E: Environment> Settler<E> {
     // ------------------------------------------------------------ sending
 
     /// Sends the newest transaction of a nonce. Returns whether a node has it.
-    pub(super) async fn send(&mut self, nonce: u64, slot: &TrackedNonce) -> Result<bool, Error> {
-        let Some(newest) = slot.newest() else { return Ok(false) };
+    pub(super) async fn send(&mut self, nonce: u64, tracked_nonce: &TrackedNonce) -> Result<bool, Error> {
+        let Some(newest) = tracked_nonce.newest() else { return Ok(false) };
         let begun = self.env.now();
         let (env, unsent) = (Arc::clone(&self.env), self.send_history.is_unsent(nonce, newest.hash));
         let (sent, ahead) = tokio::join!(env.send(newest), self.prepare_ahead(unsent));
@@ -342,7 +345,7 @@ impl<E: Environment> Settler<E> {
     async fn prepare_ahead(&mut self, unsent: bool) -> Result<(), Error> {
         let has_room = self.pending_count() == 1 && !self.read_chain(ChainState::is_tracking_full);
         if !unsent
-            || !self.epoch_raised
+            || !self.epoch.is_raised
             || !has_room
             || !self.gas_estimates.is_some_and(|estimates| estimates.are_fresh(self.env.now()))
         {

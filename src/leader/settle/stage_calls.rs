@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use ciro_chain::calls::{self, Outcome};
 use ciro_chain::{ContractVersion, Share};
-use ciro_domain::chain::{Call, ChainState, Felt, Item, Stage, U256};
+use ciro_domain::chain::{Call, ChainState, Felt, JobStage, Stage, U256};
 use ciro_domain::job::{JobState, Source};
 use ciro_domain::{Job, State, WorkerId};
 
@@ -30,7 +30,7 @@ const NO_MAX_PRICE: &str = "no_max_price";
 pub(super) struct SettlementContext {
     pub contract: Felt,
     pub account: Felt,
-    pub generation: ContractVersion,
+    pub version: ContractVersion,
     /// The most that the account can put into escrow for one job, in the payment token's smallest unit.
     pub escrow_limit: u128,
 }
@@ -38,10 +38,10 @@ pub(super) struct SettlementContext {
 /// Result of turning a journal entry into an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StageResult {
-    Item(Item),
+    Item(JobStage),
     /// The item can not be settled now.
     Unfit {
-        item: Item,
+        item: JobStage,
         code: &'static str,
         reason: String,
     },
@@ -62,7 +62,7 @@ pub(super) struct StageRequest<'a> {
 impl SettlementContext {
     /// Whether the contract supports a stage.
     pub fn takes(&self, stage: Stage) -> bool {
-        stage == Stage::Register || self.generation != ContractVersion::SubmissionOnly
+        stage == Stage::Register || self.version != ContractVersion::SubmissionOnly
     }
 
     pub fn item(&self, state: &State, request: StageRequest) -> StageResult {
@@ -122,7 +122,7 @@ impl SettlementContext {
 
     /// The item of a stage that was settled, and then lost by the chain. A payment also registers the addresses that
     /// the contract had, since it may have lost them, too.
-    pub fn item_again(&self, state: &State, request: StageRequest) -> Option<Item> {
+    pub fn item_again(&self, state: &State, request: StageRequest) -> Option<JobStage> {
         let (StageResult::Item(mut item) | StageResult::Unfit { mut item, .. }) = self.item(state, request) else {
             return None;
         };
@@ -138,7 +138,7 @@ impl SettlementContext {
 
     /// Adds calls that register the workers' addresses before a payment. Unknown addresses are looked up again, and so
     /// are those that the contract had when the item was planned and may have lost since.
-    pub fn with_payees(&self, state: &State, mut item: Item) -> StageResult {
+    pub fn with_payees(&self, state: &State, mut item: JobStage) -> StageResult {
         for worker in state.job(item.job).map(|job| paid_workers(job)).unwrap_or_default() {
             if state.chain().payee(worker).is_none() && !has_payee(&item, worker) {
                 item.payees.push((worker, UNKNOWN_ADDRESS));
@@ -172,7 +172,7 @@ impl SettlementContext {
     }
 
     /// The same item for this contract, since it may have been planned for another one.
-    pub fn with_contract(&self, mut item: Item) -> Item {
+    pub fn with_contract(&self, mut item: JobStage) -> JobStage {
         for call in &mut item.calls {
             call.to = self.contract;
         }
@@ -200,7 +200,7 @@ fn payout(state: &State, worker: WorkerId) -> Payout {
 }
 
 /// Whether all workers of a parked payment have named their addresses by now.
-pub(super) fn can_be_paid(state: &State, item: &Item) -> bool {
+pub(super) fn can_be_paid(state: &State, item: &JobStage) -> bool {
     let mut unknown = item.payees.iter().filter(|(_, address)| *address == UNKNOWN_ADDRESS);
     unknown.all(|(worker, _)| payout(state, *worker) != Payout::Unknown)
 }
@@ -220,7 +220,7 @@ fn paid_workers(job: &Job) -> BTreeSet<WorkerId> {
     shares(job, accepted.attempt).iter().filter(|share| share.amount > 0).map(|share| share.worker).collect()
 }
 
-fn has_payee(item: &Item, worker: WorkerId) -> bool {
+fn has_payee(item: &JobStage, worker: WorkerId) -> bool {
     item.payees.iter().any(|(known, _)| *known == worker)
 }
 
@@ -241,8 +241,8 @@ pub(super) fn is_unsuccessful(job: &Job) -> bool {
     matches!(job.state, JobState::Failed | JobState::Cancelled)
 }
 
-fn item(request: StageRequest, calls: Vec<Call>) -> Item {
-    Item { seq: request.seq, job: request.job.id, stage: request.stage, calls, payees: vec![] }
+fn item(request: StageRequest, calls: Vec<Call>) -> JobStage {
+    JobStage { seq: request.seq, job: request.job.id, stage: request.stage, calls, payees: vec![] }
 }
 
 fn single_call(request: StageRequest, call: Call) -> StageResult {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use ciro_domain::chain::{ChainCommand, ChainState, FinishedTransaction, Item};
+use ciro_domain::chain::{ChainCommand, ChainState, FinishedTransaction, JobStage};
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::{JobId, State};
 use tracing::{error, warn};
@@ -83,7 +83,7 @@ fn vanished(chain: &ChainState, nonces: &Range<u64>) -> Vec<Arc<FinishedTransact
 }
 
 /// The items of a closed transaction in the order of the journal, and its jobs that have left memory.
-fn rebuild(state: &State, context: SettlementContext, known: &FinishedTransaction) -> (Vec<Item>, Vec<JobId>) {
+fn rebuild(state: &State, context: SettlementContext, known: &FinishedTransaction) -> (Vec<JobStage>, Vec<JobId>) {
     let (mut items, mut gone) = (BTreeMap::new(), vec![]);
     for id in &known.jobs {
         let Some(job) = state.job(*id) else {

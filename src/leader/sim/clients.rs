@@ -178,7 +178,7 @@ impl World {
         let mut seen = std::collections::BTreeSet::new();
         let parked = self.nodes[node].state.chain().parked_after(None);
         let first = parked.filter(|parked| seen.insert(parked.item.job));
-        let act = |parked: &std::sync::Arc<ciro_domain::chain::DeadLetter>| {
+        let act = |parked: &std::sync::Arc<ciro_domain::chain::ParkedStage>| {
             let (seq, lost) = (parked.item.seq, self.checks.is_lost(parked.item.job));
             let drops = lost && matches!(parked.item.stage, Stage::Register | Stage::Assign);
             Command::Chain(if drops { ChainCommand::Drop { seq } } else { ChainCommand::Retry { seq } })

@@ -93,7 +93,7 @@ impl World {
         }));
         // Nothing is settled before the contract's events are read.
         let to = Block { number: 0, hash: Felt::ZERO };
-        let followed = ChainCommand::Followed { from: 0, to, arrivals: vec![], payments: vec![] };
+        let followed = ChainCommand::EventsRead { from: 0, to, jobs: vec![], payments: vec![] };
         self.submit(node, Some(term), vec![Command::Chain(followed)], |_, _| {});
         for (duty, period) in DUTIES {
             let first = self.between(1, period);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::chain::{ChainCommand, Stage};
+use ciro_domain::chain::{ChainCommand, Stage, StageToPark};
 use ciro_domain::command::{Applied, Rejection, Reply, Submit};
 use ciro_domain::job::Cause;
 use ciro_domain::journal::{Entry, Event, Sink};
@@ -122,8 +122,8 @@ impl Checks {
                 }
                 (_, Err(Rejection::StaleAttempt { .. } | Rejection::Finished { .. })) => self.seen.stale += 1,
                 (Command::Chain(ChainCommand::Park { parked, .. }), Ok(_)) => {
-                    let registers = parked.iter().filter(|(item, ..)| item.stage == Stage::Register);
-                    self.parked.extend(registers.map(|(item, ..)| (item.seq, item.job)));
+                    let registers = parked.iter().filter(|StageToPark { item, .. }| item.stage == Stage::Register);
+                    self.parked.extend(registers.map(|StageToPark { item, .. }| (item.seq, item.job)));
                 }
                 (Command::Assign { worker, .. }, Ok(_)) => {
                     let known = state.worker(*worker);

@@ -37,7 +37,7 @@ fn detail(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> Stri
     }
 }
 
-fn is_registration(again: &ciro_domain::chain::RetryItem, job: &Job) -> bool {
+fn is_registration(again: &ciro_domain::chain::StageToRetry, job: &Job) -> bool {
     again.item.job == job.id && again.item.stage == Stage::Register
 }
 
@@ -47,7 +47,8 @@ fn registration_link(settlement: &Settlement) -> Option<&StageTransaction> {
 
 fn sent(state: &State, view: Option<&View>, job: &Job, link: &StageTransaction, now: Timestamp) -> String {
     let hash = link.hash;
-    let prepared = state.chain().slot(link.nonce).map(|slot| now.since(slot.prepared_at) / 1_000);
+    let prepared =
+        state.chain().tracked_nonce(link.nonce).map(|tracked_nonce| now.since(tracked_nonce.prepared_at) / 1_000);
     let since = prepared.map_or_else(String::new, |secs| format!(", prepared {secs} s ago"));
     match (link.confirmation, job.spec.settlement) {
         (Some(reached), Some(terms)) => {
@@ -125,8 +126,8 @@ mod tests {
         let (mut state, own) = (state(), own());
         act(&mut state, ChainCommand::Retry { seq: 4 });
         let item = state.chain().retries().find(|again| again.item.seq == 4).unwrap().item.clone();
-        let reason = "the job takes 120 of the payment token into escrow, and the account has less".into();
-        act(&mut state, ChainCommand::Park { parked: vec![(item, ESCROW_LOW.into(), reason)], through: 4 });
+        let reason = "the job takes 120 of the payment token into escrow, and the account has less";
+        act(&mut state, ChainCommand::Park { parked: vec![item.parking(ESCROW_LOW, reason)], through: 4 });
         let told = told(&state, Some(&own.view), 4);
         assert!(told.starts_with("the cluster's account needs funds first (escrow_low: the job takes 120"), "{told}");
         assert!(!told.contains("dlq retry"), "the job continues without a retry: {told}");

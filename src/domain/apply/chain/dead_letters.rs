@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::apply::{Applier, cut};
-use crate::chain::{DeadLetter, ESCROW_LOW, Felt, Item, RetryItem, SettlementTarget, Stage, TrackedNonce, U256};
+use crate::chain::{
+    ESCROW_LOW, Felt, JobStage, ParkedStage, SettlementTarget, Stage, StageToPark, StageToRetry, TrackedNonce, U256,
+};
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
 use crate::job::{Cause, JobError, JobState, Source};
@@ -13,17 +15,17 @@ use crate::job::{Cause, JobError, JobState, Source};
 pub(super) const UNREGISTERED: &str = "registration_failed";
 
 impl Applier<'_> {
-    pub(super) fn park(&mut self, parked: &[(Item, Box<str>, Box<str>)], through: u64) -> Reply {
-        let items: Vec<Item> = parked.iter().map(|(item, ..)| item.clone()).collect();
+    pub(super) fn park(&mut self, parked: &[StageToPark], through: u64) -> Reply {
+        let items: Vec<JobStage> = parked.iter().map(|StageToPark { item, .. }| item.clone()).collect();
         self.check_items_due(&items, through)?;
         let (room, limit) = (self.state.chain.parked_len() + items.len(), self.state.limits.letters);
         if room > limit {
             return Err(Rejection::LettersFull { limit: u64::try_from(limit).unwrap_or(u64::MAX) });
         }
-        for (item, code, reason) in parked {
+        for StageToPark { item, code, reason } in parked {
             self.state.chain.retries.remove(&item.seq);
             let parked =
-                DeadLetter { item: item.clone(), at: self.state.now, code: code.clone(), reason: cut(reason).into() };
+                ParkedStage { item: item.clone(), at: self.state.now, code: code.clone(), reason: cut(reason).into() };
             self.state.chain.parked.insert(item.seq, Arc::new(parked));
             self.settlement(item.job, |settlement| settlement.parked.push(item.seq));
             if item.stage == Stage::Register && &**code != ESCROW_LOW {
@@ -44,11 +46,11 @@ impl Applier<'_> {
 
     pub(super) fn retry_parked(&mut self, seq: u64) -> Reply {
         let job = self.state.chain.parked(seq).ok_or(Rejection::UnknownLetter(seq))?.item.job;
-        let behind = |parked: &&Arc<DeadLetter>| parked.item.job == job && parked.item.seq >= seq;
-        let due: Vec<Arc<DeadLetter>> = self.state.chain.parked_after(None).filter(behind).map(Arc::clone).collect();
+        let behind = |parked: &&Arc<ParkedStage>| parked.item.job == job && parked.item.seq >= seq;
+        let due: Vec<Arc<ParkedStage>> = self.state.chain.parked_after(None).filter(behind).map(Arc::clone).collect();
         for parked in due {
             self.state.chain.parked.remove(&parked.item.seq);
-            let retry = RetryItem { item: parked.item.clone(), tries: 0, reason: parked.reason.clone() };
+            let retry = StageToRetry { item: parked.item.clone(), tries: 0, reason: parked.reason.clone() };
             self.state.chain.retries.insert(retry.item.seq, Arc::new(retry));
         }
         self.settlement(job, |settlement| settlement.parked.retain(|parked| *parked < seq));
@@ -68,10 +70,10 @@ impl Applier<'_> {
         if self.state.chain.target() == Some(target) {
             return Ok(Applied::Unchanged);
         }
-        let open = self.state.chain.pending().filter(|(_, slot)| !slot.given_back);
-        let open: Vec<Arc<TrackedNonce>> = open.map(|(_, slot)| Arc::clone(slot)).collect();
-        for slot in &open {
-            self.queue_retries(slot.items(), "another site was accepted");
+        let open = self.state.chain.pending().filter(|(_, tracked_nonce)| !tracked_nonce.given_back);
+        let open: Vec<Arc<TrackedNonce>> = open.map(|(_, tracked_nonce)| Arc::clone(tracked_nonce)).collect();
+        for tracked_nonce in &open {
+            self.queue_retries(tracked_nonce.items(), "another site was accepted");
         }
         let is_there =
             |known: &SettlementTarget| (known.chain_id, known.contract) == (target.chain_id, target.contract);
@@ -116,7 +118,7 @@ impl Applier<'_> {
     }
 
     /// Removes parked items and those to retry, but none of a tracked transaction.
-    fn forget_items(&mut self, is_gone: impl Fn(&Item) -> bool) {
+    fn forget_items(&mut self, is_gone: impl Fn(&JobStage) -> bool) {
         let chain = &mut self.state.chain;
         let retry = chain.retries().map(|retry| &retry.item).filter(|item| is_gone(item)).map(|item| item.seq);
         let retry: Vec<u64> = retry.collect();
@@ -129,23 +131,23 @@ impl Applier<'_> {
     /// Changes the contract in the calls of parked items and those to retry.
     fn redirect(&mut self, to: Felt) {
         let Some(from) = self.state.chain.target().map(|target| target.contract) else { return };
-        let turn = |item: &Item| {
+        let turn = |item: &JobStage| {
             let mut item = item.clone();
             item.calls.iter_mut().filter(|call| call.to == from).for_each(|call| call.to = to);
             item
         };
-        let retry: Vec<RetryItem> = self
+        let retry: Vec<StageToRetry> = self
             .state
             .chain
             .retries()
-            .map(|retry| RetryItem { item: turn(&retry.item), ..RetryItem::clone(retry) })
+            .map(|retry| StageToRetry { item: turn(&retry.item), ..StageToRetry::clone(retry) })
             .collect();
         for retry in retry {
             self.state.chain.retries.insert(retry.item.seq, Arc::new(retry));
         }
         let parked = self.state.chain.parked_after(None);
-        let parked: Vec<DeadLetter> =
-            parked.map(|parked| DeadLetter { item: turn(&parked.item), ..DeadLetter::clone(parked) }).collect();
+        let parked: Vec<ParkedStage> =
+            parked.map(|parked| ParkedStage { item: turn(&parked.item), ..ParkedStage::clone(parked) }).collect();
         for parked in parked {
             self.state.chain.parked.insert(parked.item.seq, Arc::new(parked));
         }

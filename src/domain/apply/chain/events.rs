@@ -10,14 +10,14 @@ use crate::job::Source;
 use crate::validate;
 
 impl Applier<'_> {
-    pub(super) fn followed(&mut self, from: u64, to: Block, arrivals: &[SubmittedJob], payments: &[Payment]) -> Reply {
+    pub(super) fn events_read(&mut self, from: u64, to: Block, jobs: &[SubmittedJob], payments: &[Payment]) -> Reply {
         let next = self.state.chain.next_block();
         if next.is_some_and(|next| next != from) || to.number < from {
             return Err(not_planned(format!("events are read up to block {next:?}, not {from}")));
         }
-        self.room_for_arrivals(arrivals)?;
-        for arrival in arrivals {
-            self.accept_arrival(arrival);
+        self.room_for_jobs(jobs)?;
+        for submitted in jobs {
+            self.accept_arrival(submitted);
         }
         payments.iter().for_each(|payment| self.paid(payment));
         let counters = &mut self.state.chain.counters;
@@ -29,8 +29,8 @@ impl Applier<'_> {
     }
 
     /// Whether there is room for all new jobs: none may be skipped.
-    fn room_for_arrivals(&self, arrivals: &[SubmittedJob]) -> Result<(), Rejection> {
-        let new = arrivals.iter().filter_map(|arrival| arrival.submit.as_deref());
+    fn room_for_jobs(&self, jobs: &[SubmittedJob]) -> Result<(), Rejection> {
+        let new = jobs.iter().filter_map(|submitted| submitted.submit.as_deref());
         let new: Vec<_> = new.filter(|submit| !self.state.remembers(submit.id)).collect();
         let limit = self.state.limits.backlog;
         if !new.is_empty() && self.state.index.active.len() + new.len() > limit {
@@ -54,19 +54,19 @@ impl Applier<'_> {
     }
 
     /// Accepts a job from the contract. If its id belonged to another job, that one was lost in a reorganization.
-    fn accept_arrival(&mut self, arrival: &SubmittedJob) {
-        let id = arrival.submit.as_ref().map(|submit| submit.id);
-        if let Some(ghost) = self.state.chain.arrived(arrival.job).filter(|known| Some(*known) != id) {
+    fn accept_arrival(&mut self, submitted: &SubmittedJob) {
+        let id = submitted.submit.as_ref().map(|submit| submit.id);
+        if let Some(ghost) = self.state.chain.arrived(submitted.job).filter(|known| Some(*known) != id) {
             self.disown(vec![ghost], "the chain took another turn: the contract has another job under its id");
         }
-        let taken = arrival.submit.as_ref().is_some_and(|submit| {
+        let taken = submitted.submit.as_ref().is_some_and(|submit| {
             let known = self.state.remembers(submit.id);
             let accepted = validate::submit(submit).is_ok()
                 && submit.source == Source::Chain
                 && (known || matches!(self.submit(submit), Ok(Applied::Submitted { .. })));
             if accepted && !known {
-                self.state.chain.arrived.insert(arrival.job, submit.id);
-                self.settlement(submit.id, |settlement| settlement.chain_job = Some(arrival.job));
+                self.state.chain.arrived.insert(submitted.job, submit.id);
+                self.settlement(submit.id, |settlement| settlement.chain_job = Some(submitted.job));
             }
             accepted
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::not_planned;
 use crate::apply::{Applier, cut};
 use crate::chain::{
-    Block, Confirmation, Felt, Item, Landed, RetryItem, Stage, StageTransaction, TrackedNonce, Transaction, U256,
+    Block, Confirmation, Felt, JobStage, Landed, Stage, StageToRetry, StageTransaction, TrackedNonce, Transaction, U256,
 };
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
@@ -16,11 +16,11 @@ const REASONS_MAX: usize = 32;
 
 impl Applier<'_> {
     pub(super) fn landed(&mut self, nonce: u64, landed: &Landed) -> Reply {
-        let slot = self.slot(nonce)?;
-        let Some(transaction) = slot.tries.iter().find(|known| known.hash == landed.hash).cloned() else {
+        let tracked_nonce = self.tracked_nonce(nonce)?;
+        let Some(transaction) = tracked_nonce.tries.iter().find(|known| known.hash == landed.hash).cloned() else {
             return Err(not_planned(format!("{} was not prepared for nonce {nonce}", landed.hash)));
         };
-        let known = slot.landed.as_ref();
+        let known = tracked_nonce.landed.as_ref();
         let first = known.is_none();
         if known.is_some_and(|known| known.hash == landed.hash && known.confirmation >= landed.confirmation) {
             return Ok(Applied::Unchanged);
@@ -28,16 +28,16 @@ impl Applier<'_> {
         if known.is_some_and(|known| known.hash != landed.hash) {
             return Err(not_planned(format!("nonce {nonce} landed otherwise")));
         }
-        let mut slot = TrackedNonce::clone(&slot);
+        let mut tracked_nonce = TrackedNonce::clone(&tracked_nonce);
         let mut kept = landed.clone();
         kept.reverted = kept.reverted.as_deref().map(|reason| cut(reason).into());
-        slot.landed = Some(kept);
-        if first && slot.landed_at.replace(self.state.now).is_none() {
+        tracked_nonce.landed = Some(kept);
+        if first && tracked_nonce.landed_at.replace(self.state.now).is_none() {
             self.count_outcome(&transaction, landed);
         }
-        let given_back = slot.given_back;
-        slot.given_back |= landed.reverted.is_some();
-        self.state.chain.tracked.insert(nonce, Arc::new(slot));
+        let given_back = tracked_nonce.given_back;
+        tracked_nonce.given_back |= landed.reverted.is_some();
+        self.state.chain.tracked.insert(nonce, Arc::new(tracked_nonce));
         match &landed.reverted {
             Some(reason) if !given_back => self.queue_retries(&transaction.items, reason),
             Some(_) => {}
@@ -46,9 +46,9 @@ impl Applier<'_> {
         Ok(Applied::ChainUpdated)
     }
 
-    fn slot(&self, nonce: u64) -> Result<Arc<TrackedNonce>, Rejection> {
-        let slot = self.state.chain.tracked.get(&nonce).map(Arc::clone);
-        slot.ok_or_else(|| not_planned(format!("nonce {nonce} is not in flight")))
+    fn tracked_nonce(&self, nonce: u64) -> Result<Arc<TrackedNonce>, Rejection> {
+        let tracked_nonce = self.state.chain.tracked.get(&nonce).map(Arc::clone);
+        tracked_nonce.ok_or_else(|| not_planned(format!("nonce {nonce} is not in flight")))
     }
 
     /// Counts a landed transaction and its fee.
@@ -135,10 +135,10 @@ impl Applier<'_> {
         if registered { self.release_job(id, Confirmation::AcceptedL1) } else { Ok(()) }
     }
 
-    pub(super) fn queue_retries(&mut self, items: &[Item], reason: &str) {
+    pub(super) fn queue_retries(&mut self, items: &[JobStage], reason: &str) {
         for item in items {
             let tries = self.state.chain.retries.get(&item.seq).map_or(0, |retry| retry.tries).saturating_add(1);
-            let retry = RetryItem { item: item.clone(), tries, reason: cut(reason).into() };
+            let retry = StageToRetry { item: item.clone(), tries, reason: cut(reason).into() };
             self.state.chain.retries.insert(item.seq, Arc::new(retry));
         }
     }
@@ -146,18 +146,18 @@ impl Applier<'_> {
     /// A landed transaction is no longer on the chain. It must be sent again unchanged, even if it was reverted,
     /// because later transactions need its nonce to be used. `landed_at` stays, so that it is counted only once.
     pub(super) fn lost(&mut self, nonce: u64) -> Reply {
-        let mut slot = TrackedNonce::clone(&*self.slot(nonce)?);
-        if slot.landed.take().is_none() {
+        let mut tracked_nonce = TrackedNonce::clone(&*self.tracked_nonce(nonce)?);
+        if tracked_nonce.landed.take().is_none() {
             return Ok(Applied::Unchanged);
         }
-        let items = slot.items().to_vec();
-        self.state.chain.tracked.insert(nonce, Arc::new(slot));
+        let items = tracked_nonce.items().to_vec();
+        self.state.chain.tracked.insert(nonce, Arc::new(tracked_nonce));
         self.unconfirm(&items, |link| link.nonce == nonce);
         Ok(Applied::ChainUpdated)
     }
 
     /// Removes the confirmations of these items where their transaction `is_lost`.
-    fn unconfirm(&mut self, items: &[Item], is_lost: impl Fn(&StageTransaction) -> bool) {
+    fn unconfirm(&mut self, items: &[JobStage], is_lost: impl Fn(&StageTransaction) -> bool) {
         for item in items {
             self.settlement(item.job, |settlement| {
                 for link in settlement.links.iter_mut().filter(|link| link.seq == item.seq && is_lost(link)) {
@@ -169,13 +169,13 @@ impl Applier<'_> {
     }
 
     /// Plans the items of a finished transaction again, except those that another transaction settled since.
-    pub(super) fn replan(&mut self, transaction: Felt, items: &[Item]) -> Reply {
+    pub(super) fn replan(&mut self, transaction: Felt, items: &[JobStage]) -> Reply {
         self.check_access_level()?;
-        let is_it = |slot: &TrackedNonce| slot.tries.iter().any(|known| known.hash == transaction);
-        if self.state.chain.tracked().any(|(_, slot)| is_it(slot)) {
+        let is_it = |tracked_nonce: &TrackedNonce| tracked_nonce.tries.iter().any(|known| known.hash == transaction);
+        if self.state.chain.tracked().any(|(_, tracked_nonce)| is_it(tracked_nonce)) {
             return Ok(Applied::Unchanged);
         }
-        let lost: Vec<Item> = items.iter().filter(|item| self.was_settled_by(transaction, item)).cloned().collect();
+        let lost: Vec<JobStage> = items.iter().filter(|item| self.was_settled_by(transaction, item)).cloned().collect();
         if lost.is_empty() {
             return Ok(Applied::Unchanged);
         }
@@ -184,7 +184,7 @@ impl Applier<'_> {
         Ok(Applied::ChainUpdated)
     }
 
-    fn was_settled_by(&self, transaction: Felt, item: &Item) -> bool {
+    fn was_settled_by(&self, transaction: Felt, item: &JobStage) -> bool {
         let Some(settlement) = self.state.chain.settlement(item.job) else { return false };
         let mut links = settlement.links.iter().filter(|link| (link.seq, link.stage) == (item.seq, item.stage));
         let settled = links.any(|link| link.hash == transaction && link.confirmation.is_some());
@@ -198,23 +198,23 @@ impl Applier<'_> {
     }
 
     pub(super) fn close(&mut self, nonce: u64) -> Reply {
-        let slot = self.slot(nonce)?;
-        if slot.landed.is_none() {
+        let tracked_nonce = self.tracked_nonce(nonce)?;
+        if tracked_nonce.landed.is_none() {
             return Err(not_planned(format!("nonce {nonce} has not landed")));
         }
-        self.state.chain.finish(nonce, &slot);
+        self.state.chain.finish(nonce, &tracked_nonce);
         Ok(Applied::ChainUpdated)
     }
 
     pub(super) fn abandon(&mut self, nonce: u64) -> Reply {
-        let slot = self.slot(nonce)?;
-        if slot.landed.is_some() {
+        let tracked_nonce = self.tracked_nonce(nonce)?;
+        if tracked_nonce.landed.is_some() {
             return Err(not_planned(format!("nonce {nonce} has landed")));
         }
-        if !slot.given_back {
-            self.queue_retries(slot.items(), "its nonce was used by another transaction");
+        if !tracked_nonce.given_back {
+            self.queue_retries(tracked_nonce.items(), "its nonce was used by another transaction");
         }
-        self.state.chain.finish(nonce, &slot);
+        self.state.chain.finish(nonce, &tracked_nonce);
         let abandoned = &mut self.state.chain.counters.totals.abandoned;
         *abandoned = abandoned.saturating_add(1);
         Ok(Applied::ChainUpdated)

@@ -79,7 +79,7 @@ async fn blocks_with_more_events_than_a_log_entry_holds_are_read_in_parts() {
     let chain = Handle::for_one_use(options(&[&endpoint]), &tasks).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (term, _raft) = test_leader::start(dir.path(), &tasks).await;
-    let arrivals = (0..1_100).map(|n| {
+    let jobs = (0..1_100).map(|n| {
         let mut submit = submit(n, "0xa", Source::Chain);
         submit.spec.input.uri = Some(format!("https://files.example/{}", "x".repeat(1_970)).into());
         submit.payload = None;
@@ -87,7 +87,7 @@ async fn blocks_with_more_events_than_a_log_entry_holds_are_read_in_parts() {
     });
     let mut follower = ChainEvents::new(term, chain);
     let to = Block { number: 511, hash: Default::default() };
-    let told = follower.record_events((0, to), arrivals.collect(), &[], &[]).await;
+    let told = follower.record_events((0, to), jobs.collect(), &[], &[]).await;
     assert!(matches!(told, Err(Error::Log(consensus::Error::TooLarge { .. }))), "{told:?}");
     assert!(follower.span < SPAN / 2, "{}", follower.span);
     tasks.cancel();

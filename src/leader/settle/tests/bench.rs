@@ -7,7 +7,7 @@ use ciro_chain::deploy::Plan;
 use ciro_chain::testing::devnet::{Devnet, Site, plan};
 use ciro_chain::{Details, EstimateError, Handle, Options as ChainOptions, calls, keys};
 use ciro_consensus::Raft;
-use ciro_domain::chain::{Bounds, Call, ChainCommand, ChainState, Felt, Item, Transaction, U256};
+use ciro_domain::chain::{Bounds, Call, ChainCommand, ChainState, Felt, JobStage, Transaction, U256};
 use ciro_domain::journal::Sink;
 use ciro_domain::{Command, JobId, State};
 use serde_json::json;
@@ -119,7 +119,8 @@ impl Bench {
 
     fn shown(&self) -> String {
         self.read_chain(|chain| {
-            let tracked: Vec<_> = chain.tracked().map(|(nonce, slot)| (nonce, slot.landed.clone())).collect();
+            let tracked: Vec<_> =
+                chain.tracked().map(|(nonce, tracked_nonce)| (nonce, tracked_nonce.landed.clone())).collect();
             let again: Vec<_> = chain.retries().map(|again| (again.item.seq, again.reason.clone())).collect();
             let parked: Vec<_> =
                 chain.parked_after(None).map(|parked| (parked.item.seq, parked.code.clone())).collect();
@@ -145,11 +146,16 @@ impl Bench {
     }
 
     /// Logs a transaction of these items, as a leader does before it sends it.
-    pub async fn prepare(&self, items: Vec<Item>, through: u64) -> Transaction {
+    pub async fn prepare(&self, items: Vec<JobStage>, through: u64) -> Transaction {
         self.prepare_with(items, through, |_| {}).await
     }
 
-    pub async fn prepare_with(&self, items: Vec<Item>, through: u64, bound: impl FnOnce(&mut Bounds)) -> Transaction {
+    pub async fn prepare_with(
+        &self,
+        items: Vec<JobStage>,
+        through: u64,
+        bound: impl FnOnce(&mut Bounds),
+    ) -> Transaction {
         let (nonce, epoch) = (self.chain.nonce().await.unwrap(), self.read_chain(ChainState::epoch));
         let lead = vec![calls::assert_epoch(self.chain.options().contract, epoch)];
         let mut bounds = self.chain.estimate(nonce, &lead, &items).await.unwrap().bounds;
@@ -160,7 +166,7 @@ impl Bench {
     }
 
     /// Logs the transaction after one that was not sent yet.
-    pub async fn prepare_behind(&self, before: &Transaction, items: Vec<Item>, through: u64) -> Transaction {
+    pub async fn prepare_behind(&self, before: &Transaction, items: Vec<JobStage>, through: u64) -> Transaction {
         let (nonce, lead, bounds) = (before.nonce + 1, before.lead.clone(), before.bounds);
         let transaction = self.chain.transaction(nonce, before.epoch, lead, items, bounds).unwrap();
         self.act(ChainCommand::Prepare { transaction: Box::new(transaction.clone()), through }).await;

@@ -8,13 +8,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn items(count: usize) -> Vec<Item> {
-    let item = |seq| Item { seq, job: JobId::default(), stage: Stage::Assign, calls: vec![], payees: vec![] };
+fn items(count: usize) -> Vec<JobStage> {
+    let item = |seq| JobStage { seq, job: JobId::default(), stage: Stage::Assign, calls: vec![], payees: vec![] };
     (1..=count as u64).map(item).collect()
 }
 
 /// An estimate that costs as much as it has items.
-fn cost(items: &[Item]) -> Estimate {
+fn cost(items: &[JobStage]) -> Estimate {
     Estimate { fee: items.len() as u128, bounds: Bounds::default() }
 }
 
@@ -25,8 +25,8 @@ fn reverted(code: &str) -> EstimateError {
 /// Answers as configured, and counts the estimates.
 struct Told<F>(F, usize);
 
-impl<F: FnMut(&[Item], usize) -> Result<Estimate, EstimateError> + Send> Estimator for Told<F> {
-    async fn estimate(&mut self, items: &[Item]) -> Result<Estimate, EstimateError> {
+impl<F: FnMut(&[JobStage], usize) -> Result<Estimate, EstimateError> + Send> Estimator for Told<F> {
+    async fn estimate(&mut self, items: &[JobStage]) -> Result<Estimate, EstimateError> {
         self.1 += 1;
         (self.0)(items, self.1)
     }
@@ -34,7 +34,7 @@ impl<F: FnMut(&[Item], usize) -> Result<Estimate, EstimateError> + Send> Estimat
 
 fn ask(
     count: usize,
-    answer: impl FnMut(&[Item], usize) -> Result<Estimate, EstimateError> + Send,
+    answer: impl FnMut(&[JobStage], usize) -> Result<Estimate, EstimateError> + Send,
 ) -> (Result<Found, EstimateError>, usize) {
     let mut told = Told(answer, 0);
     let found = block_on(find(&items(count), &mut told));
@@ -52,7 +52,7 @@ fn found(count: usize, poisoned: &[u64]) -> (Found, usize) {
 
 #[test]
 fn good_items_go_at_the_first_question() {
-    assert_eq!(found(150, &[]), (Found::Fine(cost(&items(150))), 1));
+    assert_eq!(found(150, &[]), (Found::NoRevert(cost(&items(150))), 1));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Which parked items are retried, and which are dropped.
 
 use ciro_domain::apply::Position;
-use ciro_domain::chain::Policy;
+use ciro_domain::chain::{Policy, StageToPark};
 use ciro_domain::command::LogEntry;
 use ciro_domain::job::{JobSpec, Source};
 use ciro_domain::journal::Sink;
@@ -25,7 +25,7 @@ fn a_client_that_may_be_charged_does_not_let_its_job_go_on_before_there_is_enoug
     let mut world = World::after([submit_as(1, spec, Source::Api)]);
     // An estimate has shown that the contract would charge our account.
     let item = world.plan_at(&broke(), ROOMY).items.remove(0);
-    world.act(ChainCommand::Park { parked: vec![(item, ESCROW_LOW.into(), "".into())], through: 1 });
+    world.act(ChainCommand::Park { parked: vec![item.parking(ESCROW_LOW, "")], through: 1 });
     assert_eq!((scan(&world, 59).due.len(), scan(&world, 60).due), (0, vec![1]));
 }
 
@@ -39,7 +39,7 @@ fn ten_thousand_stages_that_nobody_puts_right_are_in_nobodys_way() {
         if plan.parked.is_empty() {
             break;
         }
-        let parked = plan.parked.into_iter().map(|(item, _, _)| (item, "allowance_too_low".into(), "".into()));
+        let parked = plan.parked.into_iter().map(|StageToPark { item, .. }| item.parking("allowance_too_low", ""));
         world.act(ChainCommand::Park { parked: parked.collect(), through: plan.through });
     }
     assert_eq!(world.state.chain().parked_len(), most);
@@ -98,7 +98,7 @@ fn who_is_owed_nothing_gives_up_its_places_first_and_whom_we_owe_keeps_them() {
 fn that_the_contract_lacks_what_landed_there_is_doubted() {
     let mut world = World::after([register(1, Some(address(1))), later(1, 100), assign(1, 1, 1)]);
     let words = ["no_such_job", "worker_unknown", "job_ended"];
-    let doubted = |world: &World, item: &Item| words.map(|word| is_known(&world.state, item, word));
+    let doubted = |world: &World, item: &JobStage| words.map(|word| is_known(&world.state, item, word));
     let plan = world.plan(ROOMY);
     assert_eq!(doubted(&world, &plan.items[1]), [false; 3], "it is not registered yet");
     let nonce = world.prepare(&plan);

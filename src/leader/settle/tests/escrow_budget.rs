@@ -1,7 +1,7 @@
 //! Who may be charged, and how much money is left for escrow.
 
 use ciro_base::clock;
-use ciro_domain::chain::{Call, ESCROW_LOW, Policy, Stage};
+use ciro_domain::chain::{Call, ESCROW_LOW, Policy, Stage, StageToPark};
 use ciro_domain::job::Source;
 use ciro_domain::{Command, JobId, Price};
 
@@ -13,7 +13,7 @@ use crate::settle::tests::fixture::{
 };
 
 fn codes(plan: &Plan) -> Vec<(u64, &str)> {
-    plan.parked.iter().map(|(item, code, _)| (item.seq, &**code)).collect()
+    plan.parked.iter().map(|StageToPark { item, code, .. }| (item.seq, &**code)).collect()
 }
 
 /// The fixture's jobs need 100 each.
@@ -60,7 +60,7 @@ fn our_account_pays_unless_a_client_is_named_and_for_registrations_only() {
     assert!(world.plan(ROOMY).charged);
     assert!(!World::after([submit(1)]).plan(ROOMY).charged);
     let short = Call { calldata: vec![Felt::ZERO; 2], to: Felt::ZERO, selector: Felt::ZERO };
-    let odd = Item { seq: 1, job: JobId::default(), stage: Stage::Register, calls: vec![short], payees: vec![] };
+    let odd = JobStage { seq: 1, job: JobId::default(), stage: Stage::Register, calls: vec![short], payees: vec![] };
     assert_eq!(payment(&odd), None);
 }
 
@@ -76,7 +76,7 @@ fn a_job_that_is_too_dear_is_put_aside_and_the_others_go_on() {
     world.land(nonce, None);
     let plan = world.plan_at(&context, ROOMY);
     assert_eq!((codes(&plan), plan.items.len(), plan.through), (vec![(2, ESCROW_LOW)], 0, 2));
-    assert!(plan.parked[0].2.contains("takes 251"), "{}", plan.parked[0].2);
+    assert!(plan.parked[0].reason.contains("takes 251"), "{}", plan.parked[0].reason);
     world.park(&plan);
     assert_eq!(shown(&world.plan_at(&context, ROOMY).items), ["3 register j3 1"]);
     // Later stages of the same job wait.

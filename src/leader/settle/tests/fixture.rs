@@ -3,8 +3,8 @@
 use ciro_chain::ContractVersion;
 use ciro_domain::apply::Position;
 use ciro_domain::chain::{
-    Block, Bounds, ChainCommand, Confirmation, Felt, Item, Landed, Policy, SettlementTarget, SettlementTerms, Stage,
-    Transaction,
+    Block, Bounds, ChainCommand, Confirmation, Felt, JobStage, Landed, Policy, SettlementTarget, SettlementTerms,
+    Stage, Transaction,
 };
 use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
 use ciro_domain::job::{JobSpec, Retry, Source};
@@ -24,7 +24,7 @@ pub fn context() -> SettlementContext {
     SettlementContext {
         contract: Felt::from(0xc0u64),
         account: Felt::from(0xaau64),
-        generation: ContractVersion::Full,
+        version: ContractVersion::Full,
         escrow_limit: u128::MAX,
     }
 }
@@ -119,8 +119,8 @@ impl World {
 }
 
 /// Each item as `seq stage job calls`.
-pub fn shown(items: &[Item]) -> Vec<String> {
-    let named = |item: &Item| {
+pub fn shown(items: &[JobStage]) -> Vec<String> {
+    let named = |item: &JobStage| {
         let job = (1..100).find(|n| job(*n) == item.job).unwrap();
         format!("{} {} j{job} {}", item.seq, item.stage.as_str(), item.calls.len())
     };

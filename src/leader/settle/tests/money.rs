@@ -2,7 +2,7 @@
 //! `CIRO_TEST_DEVNET=PATH cargo test --lib settle:: -- --ignored`
 
 use ciro_chain::calls;
-use ciro_domain::chain::{Call, ChainCommand, DeadLetter, ESCROW_LOW, Felt, Policy, U256};
+use ciro_domain::chain::{Call, ChainCommand, ESCROW_LOW, Felt, ParkedStage, Policy, U256};
 use ciro_domain::job::Source;
 use ciro_domain::{Command, JobId, Price};
 
@@ -21,7 +21,7 @@ impl Bench {
     }
 
     fn parked(&self) -> Vec<(JobId, String)> {
-        let shown = |parked: &DeadLetter| (parked.item.job, parked.code.to_string());
+        let shown = |parked: &ParkedStage| (parked.item.job, parked.code.to_string());
         self.read_chain(|chain| chain.parked_after(None).map(|parked| shown(parked)).collect())
     }
 }

@@ -144,7 +144,7 @@ async fn events_are_read_again_from_before_the_oldest_block_that_is_kept() {
     let claim = ChainCommand::RaiseEpoch { target: world.chain.target().unwrap(), least: 1 };
     let read = (1_000 - 2 * TAIL_MAX as u64..1_000).map(|number| {
         let to = Block { number, hash: (100 + number).into() };
-        ChainCommand::Followed { from: number, to, arrivals: vec![], payments: vec![] }
+        ChainCommand::EventsRead { from: number, to, jobs: vec![], payments: vec![] }
     });
     world.submit(std::iter::once(claim).chain(read).map(Command::Chain)).await;
     world.gateway.network().reorganise(500, 900);

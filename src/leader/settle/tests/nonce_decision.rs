@@ -19,7 +19,7 @@ const RULES: Rules = Rules {
 
 const NONCE: u64 = 7;
 
-fn slot(tries: u64) -> TrackedNonce {
+fn tracked_nonce(tries: u64) -> TrackedNonce {
     let try_ = |n: u64| Transaction {
         nonce: NONCE,
         hash: Felt::from(n),
@@ -112,7 +112,7 @@ fn what_waits() {
         ("one try of it was sent", 2, orphan, unsent, Decision::Send),
     ];
     for (what, tries, answers, status, decision) in rows {
-        assert_eq!(RULES.for_pending(NONCE, &slot(tries), &answers, &status), decision, "{what}");
+        assert_eq!(RULES.for_pending(NONCE, &tracked_nonce(tries), &answers, &status), decision, "{what}");
     }
 }
 
@@ -181,7 +181,7 @@ proptest! {
     ) {
         let found = there.then(|| landed(Confirmation::Preconfirmed, None));
         let answers = ChainAnswers { account_nonce: nonce, found, gap, orphan, head: 0 };
-        let decision = RULES.for_pending(NONCE, &slot(tries), &answers, &status);
+        let decision = RULES.for_pending(NONCE, &tracked_nonce(tries), &answers, &status);
         prop_assert_eq!(matches!(decision, Decision::Landed(_)), there);
         prop_assert!(!matches!(decision, Decision::Lost | Decision::Close));
         // Nothing is sent again for a used nonce, and a transaction that may still land is given up only for good

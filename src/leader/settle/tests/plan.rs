@@ -10,14 +10,16 @@ use crate::settle::plan::{Plan, TRIES, TransactionLimits};
 use crate::settle::stage_calls::{NO_PAYOUT_ADDRESS, SettlementContext, can_be_paid};
 use ciro_chain::calls::{self, Outcome};
 use ciro_chain::{ContractVersion, Share, gas};
-use ciro_domain::chain::{Block, ChainCommand, Felt, Item, Policy, SettlementTarget, Stage, SubmittedJob, U256};
+use ciro_domain::chain::{
+    Block, ChainCommand, Felt, JobStage, Policy, SettlementTarget, Stage, StageToPark, SubmittedJob, U256,
+};
 use ciro_domain::job::Source;
 use ciro_domain::journal::Sink;
 use ciro_domain::{Command, Digest, Price};
 use proptest::prelude::*;
 
 fn codes(plan: &Plan) -> Vec<(u64, &str)> {
-    plan.parked.iter().map(|(item, code, _)| (item.seq, &**code)).collect()
+    plan.parked.iter().map(|StageToPark { item, code, .. }| (item.seq, &**code)).collect()
 }
 
 #[test]
@@ -95,7 +97,7 @@ fn a_refund_follows_only_what_was_registered() {
     // The registration is parked.
     let mut world = World::after([submit(1)]);
     let item = world.plan(ROOMY).items.remove(0);
-    world.act(ChainCommand::Park { parked: vec![(item, "spec_mismatch".into(), "".into())], through: 1 });
+    world.act(ChainCommand::Park { parked: vec![item.parking("spec_mismatch", "")], through: 1 });
     world.apply(cancel(1));
     let plan = world.plan(ROOMY);
     assert!(plan.is_empty());
@@ -118,12 +120,12 @@ fn no_escrow_goes_back_of_a_job_that_was_given_another_chance() {
 fn arrive(world: &mut World, n: u64, id: u64) {
     let policy = terms(Policy::RegisterBeforeDistribution);
     let Command::Submit(submit) = submit_as(n, spec(policy), Source::Chain) else { panic!() };
-    let arrivals = vec![SubmittedJob { job: U256 { high: 0, low: id.into() }, submit: Some(submit) }];
+    let jobs = vec![SubmittedJob { job: U256 { high: 0, low: id.into() }, submit: Some(submit) }];
     let from = world.state.chain().next_block().unwrap_or(3);
-    world.act(ChainCommand::Followed {
+    world.act(ChainCommand::EventsRead {
         from,
         to: Block { number: from, hash: Felt::from(from) },
-        arrivals,
+        jobs,
         payments: vec![],
     });
 }
@@ -168,7 +170,7 @@ fn a_job_from_another_contract_is_settled_no_more() {
         target: SettlementTarget { contract: Felt::from(0xc1u64), ..target() },
         least: 1,
     });
-    assert!(world.state.chain().slot(nonce).is_none());
+    assert!(world.state.chain().tracked_nonce(nonce).is_none());
     assert!(world.retry_plan().is_empty(), "its assignment was in flight");
     assert_eq!(
         shown(&world.plan(ROOMY).items),
@@ -180,7 +182,7 @@ fn a_job_from_another_contract_is_settled_no_more() {
 #[test]
 fn a_contract_that_only_takes_submissions_gets_nothing_else() {
     let world = World::after([vec![register(1, Some(address(1)))], life(1, 1).to_vec(), life(2, 1).to_vec()].concat());
-    let only = SettlementContext { generation: ContractVersion::SubmissionOnly, ..context() };
+    let only = SettlementContext { version: ContractVersion::SubmissionOnly, ..context() };
     let plan = world.plan_at(&only, ROOMY);
     assert_eq!(stages(&plan), [Stage::Register, Stage::Register]);
     assert_eq!(plan.through, world.state.journal().last_seq());
@@ -270,7 +272,7 @@ fn nothing_overtakes_an_item_of_its_job() {
     // The culprit and the later stages of its job are parked. The other job continues.
     let culprit = world.retry_plan().items.remove(0);
     let through = world.state.journal().cursor(Sink::Chain).unwrap();
-    world.act(ChainCommand::Park { parked: vec![(culprit, "spec_mismatch".into(), "".into())], through });
+    world.act(ChainCommand::Park { parked: vec![culprit.parking("spec_mismatch", "")], through });
     assert_eq!(shown(&world.retry_plan().items), ["2 register j2 1"]);
     let plan = world.plan(ROOMY);
     assert_eq!(codes(&plan), [(4, "behind")]);
@@ -295,13 +297,15 @@ fn what_keeps_reverting_is_parked() {
 fn what_goes_with_one_that_keeps_reverting_is_settled_all_the_same() {
     let lives = (1..41).flat_map(|n| life(n, 1));
     let mut world = World::after(std::iter::once(register(1, Some(address(1)))).chain(lives));
-    let is_culprit = |item: &Item| item.job == job(17) && item.stage == Stage::Register;
+    let is_culprit = |item: &JobStage| item.job == job(17) && item.stage == Stage::Register;
     let mut reverts: BTreeMap<u64, u32> = BTreeMap::new();
     let (mut plan, mut reverted) = (world.plan(ROOMY), 0);
     let mut parked = vec![];
     while !plan.is_empty() {
         if !plan.parked.is_empty() {
-            parked.extend(plan.parked.iter().map(|(item, code, _)| (item.job, item.stage, code.to_string())));
+            parked.extend(
+                plan.parked.iter().map(|StageToPark { item, code, .. }| (item.job, item.stage, code.to_string())),
+            );
             world.park(&plan);
         } else {
             let nonce = world.prepare(&plan);
@@ -358,7 +362,7 @@ fn a_refund_of_a_reopened_job_and_a_registration_without_a_refund_are_parked() {
     begun.keep(2);
     let nonce = world.prepare(&begun);
     world.land(nonce, None);
-    world.act(ChainCommand::Park { parked: vec![(refund.clone(), "paused".into(), "".into())], through: refund.seq });
+    world.act(ChainCommand::Park { parked: vec![refund.clone().parking("paused", "")], through: refund.seq });
     world.apply(Command::Retry { job: job(1) });
     world.act(ChainCommand::Retry { seq: refund.seq });
     let plan = world.retry_plan();
@@ -367,7 +371,7 @@ fn a_refund_of_a_reopened_job_and_a_registration_without_a_refund_are_parked() {
 
     let mut world = World::after([submit(1)]);
     let item = world.plan(ROOMY).items.remove(0);
-    world.act(ChainCommand::Park { parked: vec![(item, "no_reward".into(), "".into())], through: 1 });
+    world.act(ChainCommand::Park { parked: vec![item.parking("no_reward", "")], through: 1 });
     world.apply(cancel(1));
     world.act(ChainCommand::Skip { through: 2 });
     world.act(ChainCommand::Retry { seq: 1 });
@@ -395,7 +399,7 @@ fn a_client_that_has_an_address_is_the_client() {
     // The client could take back the payment until a worker is assigned.
     let reservation = calls::reserve_job(contract, U256::of(job(1)));
     assert_eq!(world.plan(ROOMY).items[0].calls, [submission.clone(), reservation]);
-    let only = SettlementContext { generation: ContractVersion::SubmissionOnly, ..context() };
+    let only = SettlementContext { version: ContractVersion::SubmissionOnly, ..context() };
     assert_eq!(world.plan_at(&only, ROOMY).items[0].calls, [submission]);
 }
 

@@ -14,7 +14,9 @@ use ciro_chain::{
     State as Connection, Token, View, calls,
 };
 use ciro_consensus as consensus;
-use ciro_domain::chain::{Block, Bounds, Call, ChainCommand, Felt, Item, Landed, SettlementTarget, Transaction, U256};
+use ciro_domain::chain::{
+    Block, Bounds, Call, ChainCommand, Felt, JobStage, Landed, SettlementTarget, Transaction, U256,
+};
 use ciro_domain::command::Reply;
 use ciro_domain::{Digest, JobId, State, Timestamp};
 use futures::executor::LocalPool;
@@ -191,7 +193,7 @@ impl Environment for Simulated {
         unreachable!("the contract takes no token")
     }
 
-    async fn estimate(&self, _: u64, lead: &[Call], items: &[Item]) -> Result<Estimate, EstimateError> {
+    async fn estimate(&self, _: u64, lead: &[Call], items: &[JobStage]) -> Result<Estimate, EstimateError> {
         let reverts = |chain: &ChainSnapshot| match () {
             () if asserted(lead) < Some(chain.epoch) => Some("stale_epoch"),
             () if items.iter().any(|item| chain.poisoned.contains(&item.job)) => Some("poisoned_call"),

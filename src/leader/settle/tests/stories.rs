@@ -102,8 +102,9 @@ async fn a_leader_that_dies_at_any_point_pays_once() {
             bench.devnet("devnet_createBlock", json!({})).await;
         }
         bench.run_until(point, async || bench.is_settled()).await;
-        let slot = bench.read_chain(|chain| chain.slot(transaction.nonce).unwrap().landed.clone().unwrap());
-        assert_eq!(slot.hash, transaction.hash, "{point}: the very same");
+        let tracked_nonce =
+            bench.read_chain(|chain| chain.tracked_nonce(transaction.nonce).unwrap().landed.clone().unwrap());
+        assert_eq!(tracked_nonce.hash, transaction.hash, "{point}: the very same");
         bench.devnet("devnet_createBlock", json!({})).await;
         bench.check_settled(1..11).await;
         let epoch = bench.read_chain(ChainState::epoch);
@@ -132,7 +133,7 @@ async fn what_a_leader_prepared_ahead_before_it_died_is_settled_once() {
         bench.run_until_settled().await;
         bench.check_settled(1..61).await;
         let landed = |transaction: &Transaction| {
-            bench.read_chain(|chain| chain.slot(transaction.nonce)?.landed.as_ref().map(|landed| landed.hash))
+            bench.read_chain(|chain| chain.tracked_nonce(transaction.nonce)?.landed.as_ref().map(|landed| landed.hash))
         };
         assert_eq!(landed(&second), Some(second.hash), "the very same");
         assert_eq!(landed(&first) == Some(first.hash), !taken);
@@ -213,7 +214,7 @@ async fn what_reverts_on_chain_is_taken_apart() {
     bench.check_settled(1..11).await;
     let (totals, nonce) = (bench.read_chain(|chain| chain.totals().clone()), transaction.nonce);
     assert_eq!((totals.reverted, totals.succeeded), (1, 1), "{totals:?}");
-    assert!(bench.read_chain(|chain| chain.slot(nonce).unwrap().given_back));
+    assert!(bench.read_chain(|chain| chain.tracked_nonce(nonce).unwrap().given_back));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
