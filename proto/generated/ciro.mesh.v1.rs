@@ -29,8 +29,7 @@ pub struct Announcement {
     /// own topic.
     #[prost(uint32, tag = "10")]
     pub asked_permille: u32,
-    /// Not 0: this message has no jobs, and says that its sender started this long ago. Older connections to it are
-    /// dead.
+    /// Not 0: this message has no jobs, and says that its sender started this long ago. Older connections to it are dead.
     #[prost(uint32, tag = "11")]
     pub uptime_ms: u32,
     /// if set, this message has no jobs
@@ -78,8 +77,7 @@ pub struct OpenJob {
     /// the client's address, if it gave one
     #[prost(string, tag = "12")]
     pub client: ::prost::alloc::string::String,
-    /// SHA-256 of a WebAssembly module that the payload names but does not contain. A worker bids only if it has the
-    /// module.
+    /// SHA-256 of a WebAssembly module that the payload names but does not contain. A worker bids only if it has the module.
     #[prost(bytes = "bytes", tag = "13")]
     pub module: ::prost::bytes::Bytes,
 }
