@@ -31,6 +31,14 @@ fn seed() -> u64 {
     seed
 }
 
+/// A directory for one image of a disk. In memory if there is room: its syncs prove nothing, and are most of the time.
+fn image_dir() -> tempfile::TempDir {
+    const MEMORY: &str = "/dev/shm";
+    let has_room =
+        nix::sys::statvfs::statvfs(MEMORY).is_ok_and(|it| it.blocks_available() * it.fragment_size() > 1 << 30);
+    has_room.then(|| tempfile::tempdir_in(MEMORY).ok()).flatten().unwrap_or_else(|| tempfile::tempdir().unwrap())
+}
+
 /// The data with which a node would start on `dir`, or the reason why it refuses to start.
 async fn read_back(dir: &Path) -> Result<Logical, String> {
     let tasks = Tasks::new();

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::script::{Logical, Op, models, run, script};
-use super::{read_back, seed};
+use super::{image_dir, read_back, seed};
 
 const STEPS: usize = 120;
 const CASES: usize = 240;
@@ -88,7 +88,7 @@ async fn build(seed: u64, dir: &Path) -> (tempfile::TempDir, Logical) {
     ops.retain(|op| !matches!(op, Op::Restart));
     ops.insert(STEPS / 3, Op::Restart); // sled writes a snapshot of its own
     let expected = models(&ops).pop().unwrap();
-    let image = tempfile::tempdir().unwrap();
+    let image = image_dir();
     // Copied when the store is idle: files that are deleted meanwhile, such as old snapshots, would be missing.
     let open = run(dir, &ops, Arc::new(|_| ())).await;
     copy(dir, image.path());
@@ -106,7 +106,7 @@ async fn a_damaged_disk_is_refused_or_has_no_effect() {
         let (killed, expected) = build(seed.wrapping_add(round), &home.path().join("store")).await;
         assert_eq!(read_back(killed.path()).await.as_ref(), Ok(&expected), "before any damage");
         for case in 0..CASES / 4 {
-            let image = tempfile::tempdir().unwrap();
+            let image = image_dir();
             copy(killed.path(), image.path());
             let Some(done) = harm(image.path(), &mut rng) else { continue };
             match read_back(image.path()).await {

@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use super::damage::copy;
 use super::journal::{self, Change, Disk, Event, Mood};
 use super::script::{Logical, log_id, models, run, script};
-use super::{open_store, read_back, seed};
+use super::{image_dir, open_store, read_back, seed};
 use crate::snapshot::Directory;
 use crate::stores;
 use crate::types::{Entry, SnapshotMeta};
@@ -99,7 +99,7 @@ fn moments(dir: &Path, events: &[Event], seed: u64, at: Vec<usize>, mut look: im
         }
         taken = end;
         let mood = [Mood::Drop, Mood::Cut, Mood::Scatter][moment % 3];
-        let image = tempfile::tempdir().unwrap();
+        let image = image_dir();
         disk.lose_power(image.path(), mood, &mut rng);
         look(end, mood, acked, image.path());
     }
@@ -221,7 +221,7 @@ fn a_disk_that_lost_what_was_acknowledged_is_refused() {
                 }
             }
         }
-        let image = tempfile::tempdir().unwrap();
+        let image = image_dir();
         disk.lose_power(image.path(), Mood::Drop, &mut StdRng::seed_from_u64(seed));
         let why = runtime.block_on(read_back(image.path())).expect_err("acknowledged entries are missing");
         println!("{kept} of {syncs} syncs kept: {why}");
