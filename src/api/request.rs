@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(chunks(&[]).read(&SPEC, &announced, second).await.unwrap_err().code, Code::BodyTooLarge);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_incomplete_body_times_out() {
         let mut body = UnreadBody::new(stream::pending::<Result<Bytes, warp::Error>>(), BodyMemory::bytes(8));
         let problem = body.read(&SPEC, &HeaderMap::new(), Duration::from_millis(10)).await.unwrap_err();

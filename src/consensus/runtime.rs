@@ -132,7 +132,7 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(10);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_votes_may_exceed_the_time_limit_of_the_library() {
         let waits_for_capacity = || own_limit(tokio::time::sleep(SHORT * 5));
         assert!(Runtime::timeout(SHORT, waits_for_capacity()).await.is_ok());

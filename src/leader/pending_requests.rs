@@ -72,7 +72,7 @@ mod tests {
     const SILENT: WorkerId = PeerId([1; 32]);
     const WELL: WorkerId = PeerId([2; 32]);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_worker_delays_itself_and_nobody_else() {
         let mut sends = PendingRequests::default();
         sends.send(SILENT, "first", std::future::pending());

@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn reading_an_incomplete_body_times_out() {
         let (mut peer, mut reader) = tokio::io::duplex(16);
         peer.write_all(b"hel").await.unwrap();

@@ -335,7 +335,7 @@ async fn output(program: &Program, stdout: Taken, sink: Sink<'_>, place: &Attemp
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_drain_timeout_is_paused_while_data_is_stored() {
         let slow = Box::pin(tokio::time::sleep(DRAIN * 3 / 2));
         assert_eq!(drain(slow, &AtomicBool::new(true)).await, Some(()), "time for storing data does not count");
