@@ -1,4 +1,5 @@
-//! The build script of `ciro-cli` and `ciro-worker`: sets `CIRO_LONG_VERSION`, the version with its commit, for `--version`.
+//! The build script of `ciro-cli` and `ciro-worker`: sets `CIRO_LONG_VERSION`, the version with its commit, for
+//! `--version`.
 //!
 //! Only release builds ask git, because every new commit makes cargo compile these crates again. `CIRO_COMMIT`
 //! names the commit where the sources come without their history.

@@ -20,9 +20,9 @@
 //! fulfils the same contract, also with seeds and in virtual time.
 //!
 //! ```text
-//! CIRO_SIM_SEED=17 cargo test --lib sim::tests::seeds -- --nocapture    one seed, with its trace
-//! CIRO_SIM_SEEDS=100000 cargo test --lib sim::tests::seeds              more of them
-//! CIRO_SIM_SEEDS=1000 cargo test --lib raft_keeps                       more of real Raft
+//! CIRO_SIM_SEED=17 cargo unit ciro-leader sim::tests::seeds -- --nocapture  one seed, with its trace
+//! CIRO_SIM_SEEDS=100000 cargo unit ciro-leader sim::tests::seeds            more of them
+//! CIRO_SIM_SEEDS=1000 cargo unit ciro-consensus raft_keeps                  more of real Raft
 //! ```
 
 mod broker;

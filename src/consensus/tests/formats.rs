@@ -2,7 +2,7 @@
 //! them.
 //!
 //! The bytes are stored in `src/consensus/formats/level1.txt`, one name and its bytes per line. `UPDATE_GOLDENFILES=1
-//! cargo test formats` writes the file again; see [`ciro_domain::feature_level`] for when that is allowed.
+//! cargo unit ciro-consensus formats` writes the file again; see [`ciro_domain::feature_level`] for when that is allowed.
 
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Write as _};

@@ -2,8 +2,8 @@
 //!
 //! `src/domain/formats/level1.txt` has one command per line, encoded and as text; `level1.state` is a state,
 //! `level1.segment` a segment of the archive. `level2.txt` and `level2.state` have what level 2 added.
-//! `UPDATE_GOLDENFILES=1 cargo test formats` writes missing files. Existing ones stay: a change of a format needs a new
-//! level, see [`crate::feature_level`].
+//! `UPDATE_GOLDENFILES=1 cargo unit ciro-domain formats` writes missing files. Existing ones stay: a change of a format
+//! needs a new level, see [`crate::feature_level`].
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@ use ciro_base::clock;
 use super::faults::Defect;
 use super::{Report, play};
 
-/// Number of seeds in `cargo test`; `scripts/test.sh --all` runs a thousand.
+/// Number of seeds by default; `scripts/test.sh --all` runs a thousand.
 const SEEDS: u64 = 300;
 
 fn number(name: &str) -> Option<u64> {
@@ -17,7 +17,7 @@ fn number(name: &str) -> Option<u64> {
 /// Runs a failed seed again, and returns its trace.
 fn tell(seed: u64, defect: Option<Defect>) -> String {
     let Report { lines, broken, .. } = play(seed, defect, true);
-    let replay = format!("CIRO_SIM_SEED={seed} cargo test --lib sim::tests::seeds -- --nocapture");
+    let replay = format!("CIRO_SIM_SEED={seed} cargo unit ciro-leader sim::tests::seeds -- --nocapture");
     let last = lines[lines.len().saturating_sub(400)..].join("\n");
     format!("{last}\nseed {seed}: {}\nreplay: {replay}", broken.unwrap_or_else(|| "holds".to_owned()))
 }

@@ -23,7 +23,7 @@ fn per_round(rounds: &mut [Duration], count: u32) -> Duration {
     rounds[rounds.len() / 2] / count
 }
 
-/// Run with `cargo test --lib cost -- --ignored --nocapture`.
+/// Run with `cargo unit ciro-storage cost -- --ignored --nocapture`.
 #[tokio::test]
 #[ignore = "a measurement"]
 async fn what_it_costs() {

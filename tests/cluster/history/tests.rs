@@ -1,6 +1,6 @@
 //! Tests of the checker with valid and invalid histories: every rule can fail.
 //!
-//! These tests need no cluster and no clock: `cargo test --test cluster history::`.
+//! These tests need no cluster and no clock: `cargo t --test cluster history::`.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -301,7 +301,7 @@ async fn group_offsets_are_committed_for_dashboards() {
     }
 }
 
-/// `cargo test --release --lib kafka:: -- --ignored --nocapture`
+/// `cargo unit ciro-kafka --release -- --ignored --nocapture`
 #[tokio::test]
 #[ignore = "a measurement"]
 async fn throughput_of_writing_and_reading() {

@@ -1,4 +1,4 @@
-//! `exactly_once`, which needs a real broker: `CIRO_TEST_KAFKA=host:port cargo test --lib exactly -- --ignored`.
+//! `exactly_once`, which needs a real broker: `CIRO_TEST_KAFKA=host:port cargo unit ciro-leader exactly -- --ignored`.
 
 use ciro_domain::Command;
 use ciro_domain::journal::Sink;

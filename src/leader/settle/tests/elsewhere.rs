@@ -1,5 +1,5 @@
 //! A leader that is configured for another contract than the log belongs to, with a second chain.
-//! `CIRO_TEST_DEVNET=PATH cargo test --lib settle:: -- --ignored`
+//! `CIRO_TEST_DEVNET=PATH cargo unit ciro-leader settle:: -- --ignored`
 
 use ciro_base::clock;
 use ciro_chain::deploy::Plan;

@@ -1,5 +1,5 @@
 //! Jobs that can not be paid for do not delay others, with a real chain node.
-//! `CIRO_TEST_DEVNET=PATH cargo test --lib settle:: -- --ignored`
+//! `CIRO_TEST_DEVNET=PATH cargo unit ciro-leader settle:: -- --ignored`
 
 use ciro_chain::calls;
 use ciro_domain::chain::{Call, ChainCommand, ESCROW_LOW, Felt, ParkedStage, Policy, U256};

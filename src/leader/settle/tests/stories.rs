@@ -1,5 +1,5 @@
 //! The settlement duty with a real chain node.
-//! `CIRO_TEST_DEVNET=PATH cargo test --lib settle:: -- --ignored`
+//! `CIRO_TEST_DEVNET=PATH cargo unit ciro-leader settle:: -- --ignored`
 
 use std::time::Duration;
 
