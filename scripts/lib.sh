@@ -173,7 +173,7 @@ build_programs() {
 }
 
 # Of a first build: the processor time that cores share, and the time that more cores do not shorten.
-DEBUG_CPU_SECS=800 RELEASE_CPU_SECS=2400 SERIAL_SECS=60
+DEBUG_CPU_SECS=1100 RELEASE_CPU_SECS=1450 SERIAL_SECS=60
 
 # say_progress SECONDS: prints cargo's output. A line every 15 seconds replaces the progress bar, which ends with a
 # carriage return each time it is drawn. SECONDS: the expected time of a first build.
@@ -203,10 +203,10 @@ seconds_left() {
   printf '%s' $(((expected - now) * (spent + expected / 3) / (now - before + expected / 3)))
 }
 
-# permille_done BUILT ALL: the share of a build's time. Our own crates, the last 20 parts, take a quarter of it.
+# permille_done BUILT ALL: the share of a build's time. The last 20 parts, mostly our own crates, take an eighth of it.
 permille_done() {
   local libraries=$(($2 - 20))
-  printf '%s' $(($1 < libraries ? 750 * $1 / libraries : 750 + 250 * ($1 - libraries) / 20))
+  printf '%s' $(($1 < libraries ? 875 * $1 / libraries : 875 + 125 * ($1 - libraries) / 20))
 }
 
 # --------------------------------------------------------------------- ports
