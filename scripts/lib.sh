@@ -160,15 +160,15 @@ build_programs() {
     fi
     return 0
   fi
-  local -a command=(build --release --bins)
+  local -a cargo_command=(build --release --bins)
   local seconds=$((RELEASE_CPU_SECS / $(nproc) + SERIAL_SECS))
   need_build_tools
   if [ "$PROFILE" = debug ]; then
     need_openssl
-    command=(programs) seconds=$((DEBUG_CPU_SECS / $(nproc) + SERIAL_SECS))
+    cargo_command=(programs) seconds=$((DEBUG_CPU_SECS / $(nproc) + SERIAL_SECS))
   fi
   step "building ($PROFILE; the first time takes about $(((seconds + 30) / 60)) minutes on $(nproc) cores)"
-  (cd "$ROOT" && CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 cargo "${command[@]}" --locked 2>&1) |
+  (cd "$ROOT" && CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 cargo "${cargo_command[@]}" --locked 2>&1) |
     say_progress "$seconds" || die "the build failed, see above"
 }
 
