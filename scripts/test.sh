@@ -111,7 +111,7 @@ at_a_time() { export RUST_TEST_THREADS=${WANTED_THREADS:-$(($(nproc) * $1))}; }
 # Stories start a real Kafka and a real PostgreSQL: they are fetched here, where one sees it.
 step_tests() {
   local status=0
-  need_tools strace
+  need_tools strace script:bsdutils
   at_a_time 4
   cargo_test --no-fail-fast --lib && replay_as_documented || status=1
   at_a_time 2

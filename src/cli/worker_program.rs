@@ -75,10 +75,11 @@ fn start(args: &Args) -> anyhow::Result<ExitCode> {
         Ok(invitation) => invitation,
         Err(problem) => return Ok(complain(&anyhow!(problem), WRONG_USAGE)),
     };
-    let settings = match Settings::check(&layered) {
+    let mut settings = match Settings::check(&layered) {
         Ok(settings) => Settings { leave: args.leave, invitation, ..settings },
         Err(error) => return Ok(complain(&error.into(), WRONG_USAGE)),
     };
+    settings.detach_commands_from_terminal();
     if args.print_config {
         return Ok(ExitCode::SUCCESS);
     }

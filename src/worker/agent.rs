@@ -33,8 +33,8 @@ use super::output_server::OutputServer;
 use super::registrar::Registration;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 
-/// Time after the grace period to kill the remaining jobs, deliver reports and unregister.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// Time to deliver reports and unregister, after the remaining jobs were killed.
+const STOP_LIMIT: Duration = Duration::from_secs(3);
 
 /// Time between the last message and the end of the mesh.
 const FAREWELL: Duration = Duration::from_millis(200);
@@ -110,7 +110,7 @@ impl Agent {
         self.send_heartbeat();
         let finished =
             self.steps_until(inputs, clock::instant() + grace, |agent| agent.parts.running_attempts.is_idle()).await;
-        let end = clock::instant() + STOP_LIMIT;
+        let end = clock::instant() + self.settings.longest_stop_grace() + STOP_LIMIT;
         if !finished {
             self.parts.running_attempts.stop_all(Cause::Stopping);
             self.steps_until(inputs, end, |agent| agent.parts.running_attempts.is_idle()).await;

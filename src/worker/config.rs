@@ -296,6 +296,9 @@ pub struct Job {
     pub max_output_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_run_secs: Option<u32>,
+    /// Time between SIGTERM and SIGKILL for the processes of the command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_grace_secs: Option<u64>,
     /// Limits for each process of the command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_memory_mb: Option<u64>,

@@ -7,13 +7,17 @@
 //!
 //! * Input and output are bounded before they are held in memory.
 //! * Every attempt has its own directory, which is removed with it.
-//! * When [`Executor::run`] returns, no process of the attempt's group is left.
+//! * When [`Executor::run`] returns, no process of the attempt is left.
+//! * An output is returned only if no process that may have had a part of it was ended.
 
+mod background;
 mod http;
+mod job_processes;
 mod orphans;
 mod output;
 mod pipes;
 mod process;
+mod procfs;
 mod progress;
 #[cfg(test)]
 mod tests;
@@ -261,7 +265,7 @@ impl Executor {
         };
         let ended = tokio::select! {
             ended = run => ended,
-            never = self.progress.follow(work.key, place.scratch(process::PROGRESS)) => never,
+            never = self.progress.follow(work.key, place.scratch(progress::FILE)) => never,
         };
         self.progress.forget(work.key);
         place.leave().await;

@@ -1,7 +1,8 @@
 //! Runs a command with resource limits of the kernel: memory, CPU time and file size.
 //!
 //! A process sets its own limits before it executes the command. So a command with limits is started through a hidden
-//! subcommand of this program, which sets them and then calls `exec`: process and process group stay the same.
+//! subcommand of this program, which sets them and then calls `exec`. It also starts a session, so that the command has
+//! no terminal. That costs a second `exec`, so commands without limits come this way only if the worker has a terminal.
 //!
 //! If that fails, the cause is this machine and not the job. Since the job could produce the same exit code and
 //! standard error, such a message begins with a token that the job does not get to know.
@@ -61,8 +62,13 @@ impl Args {
     }
 }
 
+/// Whether these are arguments from [`Args::wrap`].
+pub fn is_wrapped(arguments: &[String]) -> bool {
+    matches!(arguments, [subcommand, option, ..] if subcommand == SUBCOMMAND && option == "--token")
+}
+
 /// Why a command was not started, given its arguments from [`Args::wrap`] and its standard error. `None` if it was
-/// started, or has no limits.
+/// started, or is not wrapped.
 pub fn not_run<'a>(arguments: &[String], said: &'a str) -> Option<&'a str> {
     match arguments {
         [subcommand, _, token, ..] if subcommand == SUBCOMMAND => said.strip_prefix(token.as_str())?.strip_prefix(": "),
@@ -75,8 +81,11 @@ pub fn become_command(args: &Args) -> (ExitCode, String) {
     (ExitCode::from(NOT_RUN), format!("{}: {}", args.token, attempt(args)))
 }
 
-/// Sets the limits and calls `exec`. Returns the error.
+/// Starts a session, sets the limits and calls `exec`. Returns the error.
 fn attempt(args: &Args) -> String {
+    if let Err(error) = nix::unistd::setsid() {
+        return format!("start a session: {error}");
+    }
     let limits = [
         (Resource::RLIMIT_AS, args.memory_bytes),
         (Resource::RLIMIT_CPU, args.cpu_secs),

@@ -59,6 +59,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         arguments: vec![],
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![],
+        stop_grace: Program::STOP_GRACE,
     };
     let job_type_config =
         JobTypeConfig { action: Action::Command(program), max_input_bytes: 100_000, max_output_bytes: 100_000 };

@@ -44,6 +44,26 @@ impl Drop for Worker {
     }
 }
 
+/// `script` gives the worker a terminal. When it is killed, the worker gets SIGHUP.
+#[tokio::test]
+async fn a_command_can_not_ask_on_the_terminal_of_its_worker() {
+    let node = Node::start().await;
+    let asks = r#"command = ["sh", "-c", "read -r answer </dev/tty || exit 9"]"#;
+    let config = format!("[jobs.ask]\n{asks}\n[jobs.limited]\n{asks}\nmax_cpu_secs = 60\n");
+    std::fs::write(node.dir().join("worker.toml"), config).unwrap();
+    let worker = env!("CARGO_BIN_EXE_ciro-worker");
+    let options = format!("--config worker.toml --network ciro-test --coordinator {} --data-dir worker", node.p2p());
+    let mut script = Command::new("script");
+    script.args(["--quiet", "--command", &format!(": </dev/tty && exec '{worker}' {options}"), "worker.log"]);
+    let _worker = Worker(script.current_dir(node.dir()).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
+    for kind in ["ask", "limited"] {
+        let made = node.post("/jobs", &json!({"type": kind, "payload": "eA==", "retry": {"max_attempts": 1}})).await;
+        let id = made.body["id"].as_str().unwrap();
+        let ended = node.get(&format!("/jobs/{id}?wait=terminal&timeout_secs=25")).await;
+        assert_eq!(ended.body["error"]["code"], "exit_code", "{kind}: {}", ended.text);
+    }
+}
+
 #[tokio::test]
 async fn a_result_is_complete_and_signed_by_its_worker() {
     let node = Node::start().await;

@@ -180,6 +180,7 @@ async fn limited_by(limits: Args, shell: &str, script: &str) -> AttemptResult {
         arguments,
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![],
+        stop_grace: Program::STOP_GRACE,
     };
     let recipe = JobTypeConfig { action: Action::Command(program), max_input_bytes: 100, max_output_bytes: 100_000 };
     let (workspace, _) = Workspace::open(&directory.path().join("work")).unwrap();

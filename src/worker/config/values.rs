@@ -29,6 +29,7 @@ pub(super) fn model() -> Value {
         max_input_bytes: number,
         max_output_bytes: number,
         max_run_secs: Some(0),
+        stop_grace_secs: number,
         max_memory_mb: number,
         max_cpu_secs: number,
         max_file_mb: number,

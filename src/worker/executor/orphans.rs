@@ -1,4 +1,4 @@
-//! Kills process groups that outlived their worker.
+//! Kills the processes of jobs that outlived their worker.
 //!
 //! A worker that gets SIGKILL cannot end its children, and binding them to it would need a hook between fork and exec.
 //! So the worker notes each group with the start time of its leader, and after a restart kills the noted groups. The
@@ -13,8 +13,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
+
+use super::{job_processes, procfs};
 
 /// File extension of the notes.
 pub(super) const EXTENSION: &str = "pgid";
@@ -38,12 +40,14 @@ pub(super) fn is_copy(directory: &Path) -> bool {
     noted.is_some_and(|noted| inode(directory).is_some_and(|inode| inode != noted))
 }
 
-/// Kills every noted group under `root` that still is the same group.
+/// Kills every noted group under `root` that still is the same group, and every process with the mark of an attempt.
 pub(super) fn kill_all(root: &Path) {
-    let Ok(entries) = fs::read_dir(root) else { return };
+    let Ok(entries) = root.canonicalize().and_then(fs::read_dir) else { return };
     for path in entries.flatten().map(|entry| entry.path()) {
         if path.extension() == Some(OsStr::new(EXTENSION)) {
             kill_noted(&path);
+        } else if path.is_dir() {
+            kill_marked(&path);
         }
     }
 }
@@ -78,25 +82,23 @@ fn read_note(path: &Path) -> Option<Note> {
     (pid > 1).then_some(Note { pid, started, inode })
 }
 
-/// Whether a process of group `pgid` has the mark of `job` in its environment.
+/// Whether a process of group `pgid` has the id of `job` in its environment.
 fn has_marked_member(pgid: i32, job: &str) -> bool {
     let mark = format!("{MARK}={job}");
-    let Ok(processes) = fs::read_dir("/proc") else { return false };
-    let pids = processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter(|pid| stat_field(*pid, 2) == Some(pgid.unsigned_abs().into())).any(|pid| {
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes())
-    })
+    let is_member = |pid: &i32| procfs::stat(*pid).is_some_and(|stat| stat.group == pgid);
+    procfs::pids().into_iter().filter(is_member).any(|pid| procfs::has_variable(pid, mark.as_bytes()))
+}
+
+/// Kills the processes of the attempt in `directory` that have left its group.
+fn kill_marked(directory: &Path) {
+    let mark = job_processes::mark(directory);
+    for pid in procfs::pids().into_iter().filter(|pid| procfs::has_variable(*pid, &mark)) {
+        // Fails if it has ended meanwhile.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
 }
 
 /// When a process started, in clock ticks since boot.
 pub(super) fn start_time(pid: i32) -> Option<u64> {
-    stat_field(pid, 19)
-}
-
-/// A number from `/proc/<pid>/stat`, counted from 0 after the name in parentheses.
-fn stat_field(pid: i32, index: usize) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, fields) = stat.rsplit_once(") ")?;
-    fields.split(' ').nth(index)?.parse().ok()
+    procfs::stat(pid).map(|stat| stat.started)
 }

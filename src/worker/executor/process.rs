@@ -1,48 +1,36 @@
-//! Runs a command as a process group.
+//! Runs a command, and turns how it ended into the result of the attempt.
 //!
-//! The group is killed when the command exits, must stop, or reaches its timeout: first SIGTERM, two seconds later
-//! SIGKILL. A process that leaves the group is not killed, but it cannot delay the end of the attempt.
+//! A run has ended when its output has ([`super::background`]). Then, or at its timeout or an order to stop, all its
+//! processes are ended ([`super::job_processes`]). Their pipes are read until the last is gone, so that a process that
+//! prints while it saves its work gets no SIGPIPE.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::sync::oneshot;
 
+use super::background::{Background, Incomplete, QUIET};
+use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
-use super::pipes::{self, Watched};
+use super::pipes::{self, PipeState, Watched};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure, orphans, progress};
 use crate::blob_store::Pin;
 use crate::running_attempts::Cause;
-use crate::{cgroup, exec_error, rlimits};
-
-/// Time between SIGTERM and SIGKILL.
-const KILL_DELAY: Duration = Duration::from_secs(2);
-
-/// Longest wait for the end of pipes that stay open after the command and its group have ended. The time for storing
-/// their data does not count.
-const DRAIN: Duration = Duration::from_secs(1);
-
-/// Interval of checking whether the wait is due to the pipes.
-const DRAIN_STEP: Duration = Duration::from_millis(50);
+use crate::{cgroup, exec_error, rlimits, wasm};
 
 /// Exit code of a process that SIGKILL ended.
 const KILLED: i32 = 137;
 
 const INPUT: &str = "{input}";
 const OUTPUT: &str = "{output}";
-
-/// Name of the file to which a command may append its progress.
-pub(super) const PROGRESS: &str = "progress";
 
 /// A command that the operator allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,24 +41,62 @@ pub struct Program {
     pub environment: BTreeMap<String, String>,
     /// Exit codes that mean that another attempt would fail too.
     pub permanent_exit_codes: Vec<i32>,
+    /// Time between SIGTERM and SIGKILL.
+    pub stop_grace: Duration,
 }
 
 impl Program {
+    pub const STOP_GRACE: Duration = Duration::from_secs(2);
+
+    /// Lets this program's hidden subcommand start the command, in a session that has no terminal.
+    pub fn detach_from_terminal(&mut self) {
+        if !rlimits::is_wrapped(&self.arguments) {
+            let unlimited = rlimits::Args { token: rand::random(), ..rlimits::Args::default() };
+            (self.arguments, self.path) = (unlimited.wrap(&self.path, &self.arguments), wasm::runner().to_owned());
+        }
+    }
+
     fn mentions(&self, placeholder: &str) -> bool {
         self.arguments.iter().any(|argument| argument.contains(placeholder))
     }
 }
 
-/// How the communication with a command ended.
-enum Said {
-    Exited(ExitStatus, Taken),
+/// How a run ended.
+enum RunEnd {
+    /// The command exited with 0, and the result is complete. `None`: it is in the output file.
+    Succeeded(Option<Taken>),
+    Failed(ExitStatus),
     /// The output is over its limit, or could not be stored or read.
-    TooMuch(Taken),
-    /// A process outside the group keeps the output open.
-    HeldOpen,
+    OutputRefused(Taken),
+    Incomplete(Incomplete),
     Lost(std::io::Error),
     TimedOut,
     Stopped(Cause),
+}
+
+/// A command that was started.
+struct Running {
+    child: Child,
+    processes: JobProcesses,
+    stdout: ChildStdout,
+    stderr: ChildStderr,
+    tails: Tails,
+}
+
+/// The ends of the outputs that are not the result.
+#[derive(Default)]
+struct Tails {
+    stdout: Vec<u8>,
+    stderr: Vec<u8>,
+}
+
+impl Tails {
+    /// What explains a failure.
+    fn text(&self) -> String {
+        Some(pipes::tail_text(&self.stderr))
+            .filter(|text| !text.is_empty())
+            .unwrap_or_else(|| pipes::tail_text(&self.stdout))
+    }
 }
 
 pub(super) async fn run(
@@ -85,7 +111,7 @@ pub(super) async fn run(
     if program.mentions(INPUT) {
         let laid_out = tokio::select! {
             laid_out = lay_out(work, place) => laid_out,
-            () = &mut late => return judge(program, work, Said::TimedOut, sink, &[], place).await,
+            () = &mut late => return judge(program, work, RunEnd::TimedOut, sink, &Tails::default(), place).await,
             cause = &mut stopped => return AttemptResult::stopped(cause),
         };
         if let Err(error) = laid_out {
@@ -93,28 +119,17 @@ pub(super) async fn run(
         }
     }
     let killed = cgroup::killed_for_memory();
-    let mut child = match spawn(program, work, place) {
-        Ok(child) => child,
-        Err(error) => {
-            let detail = exec_error::describe(&program.path, &error);
-            let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
-            return AttemptResult::Failed(failure("spawn", detail));
-        }
+    let mut running = match Running::start(program, work, place).await {
+        Ok(running) => running,
+        Err(failure) => return AttemptResult::Failed(failure),
     };
-    let group = Group::of(&child);
-    if let Some(Group(pid)) = group
-        && let Err(error) = place.note_group(pid.as_raw()).await
-    {
-        tracing::warn!(job = %work.key.0, %error, "cannot store the process group's id");
-    }
-    let mut tail = Vec::new();
-    let said = tokio::select! {
-        said = exchange(&mut child, group, work, sink, &mut tail) => said,
-        () = late => Said::TimedOut,
-        cause = stopped => Said::Stopped(cause),
+    let end = tokio::select! {
+        end = running.until_output_ends(program, work, sink, place) => end,
+        () = late => RunEnd::TimedOut,
+        cause = stopped => RunEnd::Stopped(cause),
     };
-    end(&mut child, group).await;
-    match judge(program, work, said, sink, &tail, place).await {
+    let tails = running.end(program).await;
+    match judge(program, work, end, sink, &tails, place).await {
         // The kernel reports the cgroup, not the process: if several jobs were killed, each may have been the cause.
         AttemptResult::Failed(failure) if failure.exit_code == KILLED && cgroup::killed_for_memory() > killed => {
             AttemptResult::Failed(Failure { code: "out_of_memory", ..failure })
@@ -156,7 +171,7 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
         .env("CIRO_ATTEMPT", work.key.1.to_string())
         .env("CIRO_JOB_TYPE", &work.kind)
         .envs(work.trace.map(|parent| ("TRACEPARENT", parent.to_string())))
-        .env(progress::VARIABLE, place.scratch(PROGRESS))
+        .env(progress::VARIABLE, place.scratch(progress::FILE))
         .current_dir(&place.directory)
         .stdin(match fetched(work) {
             _ if program.mentions(INPUT) => Stdio::null(),
@@ -165,8 +180,11 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
         })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .process_group(0)
         .kill_on_drop(true);
+    // The hidden subcommand starts a session, which the leader of a group can not do.
+    if !rlimits::is_wrapped(&program.arguments) {
+        command.process_group(0);
+    }
     if let Some(reference) = &work.input_uri {
         command.env("CIRO_INPUT_URI", &reference.uri);
         command.env("CIRO_INPUT_SHA256", work.input_sha256.map(|digest| hex::encode(digest.0)).unwrap_or_default());
@@ -174,132 +192,132 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
     command.spawn()
 }
 
-/// Writes the input, reads the output, and waits for the exit.
-async fn exchange(child: &mut Child, group: Option<Group>, work: &Attempt, sink: Sink<'_>, tail: &mut Vec<u8>) -> Said {
-    let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) else {
-        return Said::Lost(std::io::ErrorKind::BrokenPipe.into());
-    };
-    let stdin = child.stdin.take();
-    let busy = AtomicBool::new(false);
-    let stdout = Watched { source: stdout, busy: &busy };
-    let talk = async {
-        let said = async {
+impl Running {
+    async fn start(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<Self, Failure> {
+        let mut child = spawn(program, work, place).map_err(|error| {
+            let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
+            failure("spawn", exec_error::describe(&program.path, &error))
+        })?;
+        let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
+        let processes = JobProcesses::of_command(pid, &place.directory);
+        let (Some(processes), Some(stdout), Some(stderr)) = (processes, child.stdout.take(), child.stderr.take())
+        else {
+            return Err(Failure::of_worker("wait", "the command's process is not in /proc"));
+        };
+        if let Err(error) = place.note_group(pid).await {
+            tracing::warn!(job = %work.key.0, %error, "cannot store the process group's id");
+        }
+        Ok(Self { child, processes, stdout, stderr, tails: Tails::default() })
+    }
+
+    /// Writes the input and reads the outputs, until the command has exited and its output has ended.
+    async fn until_output_ends(
+        &mut self,
+        program: &Program,
+        work: &Attempt,
+        sink: Sink<'_>,
+        place: &AttemptDir,
+    ) -> RunEnd {
+        let Self { child, processes, stdout, stderr, tails } = self;
+        let stdin = child.stdin.take();
+        let input_pipe = stdin.as_ref().and_then(|stdin| nix::sys::stat::fstat(stdin).ok()).map(|stat| stat.st_ino);
+        let file = program.mentions(OUTPUT).then(|| place.scratch("output"));
+        let (stdout_state, stderr_state) = (PipeState::default(), PipeState::default());
+        let read_stdout = async {
+            let stdout = Watched { source: stdout, state: &stdout_state };
+            if program.mentions(OUTPUT) {
+                pipes::read_tail(stdout, &mut tails.stdout).await;
+                return Ok(None);
+            }
             match sink.take(stdout).await {
-                much @ (Taken::TooLarge | Taken::NoPlace(_) | Taken::Unread(_)) => Err(much),
-                taken => Ok(taken),
+                refused @ (Taken::TooLarge | Taken::NoPlace(_) | Taken::Unread(_)) => {
+                    Err(RunEnd::OutputRefused(refused))
+                }
+                taken => Ok(Some(taken)),
             }
         };
-        let ((), (), said) = tokio::try_join!(
-            infallible(pipes::feed(stdin, &work.input)),
-            infallible(pipes::read_tail(stderr, tail)),
-            said
-        )?;
-        Ok::<_, Taken>(said)
-    };
-    let exit = async {
-        let status = child.wait().await;
-        // Processes that the command left behind must not keep its pipes open.
-        Group::signal(group, Signal::SIGKILL);
-        status
-    };
-    tokio::pin!(talk, exit);
-    let (status, said) = tokio::select! {
-        said = &mut talk => match said {
-            Ok(said) => (exit.await, said),
-            Err(much) => return Said::TooMuch(much),
-        },
-        status = &mut exit => match drain(talk, &busy).await {
-            Some(Ok(said)) => (status, said),
-            Some(Err(much)) => return Said::TooMuch(much),
-            None => return Said::HeldOpen,
-        },
-    };
-    match status {
-        Ok(status) => Said::Exited(status, said),
-        Err(error) => Said::Lost(error),
-    }
-}
-
-/// Reads what remains in the pipes after the command has ended. `None` if another process keeps them open.
-async fn drain<T>(mut talk: impl Future<Output = T> + Unpin, busy: &AtomicBool) -> Option<T> {
-    let mut waited = Duration::ZERO;
-    while waited < DRAIN {
-        if let Ok(said) = tokio::time::timeout(DRAIN_STEP, &mut talk).await {
-            return Some(said);
-        }
-        if !busy.load(Ordering::Relaxed) {
-            waited += DRAIN_STEP;
+        let exit = async {
+            let status = child.wait().await.map_err(RunEnd::Lost)?;
+            if !status.success() {
+                // A filter may still have the message that says why.
+                let closed = async { tokio::join!(stdout_state.until_closed(), stderr_state.until_closed()) };
+                let _ = tokio::time::timeout(QUIET, closed).await;
+                return Err(RunEnd::Failed(status));
+            }
+            let background =
+                Background { processes, stdout: &stdout_state, file, input_pipe, grace: program.stop_grace };
+            background.wait().await.map_err(RunEnd::Incomplete)
+        };
+        let beside = async {
+            let stderr = Watched { source: stderr, state: &stderr_state };
+            tokio::join!(pipes::feed(stdin, &work.input), pipes::read_tail(stderr, &mut tails.stderr));
+            pending().await
+        };
+        tokio::select! {
+            ended = async { tokio::try_join!(read_stdout, exit) } => ended.map_or_else(|end| end, |(taken, ())| RunEnd::Succeeded(taken)),
+            never = beside => never,
         }
     }
-    None
-}
 
-async fn infallible(work: impl Future<Output = ()>) -> Result<(), Taken> {
-    work.await;
-    Ok(())
+    /// Ends what still runs.
+    async fn end(mut self, program: &Program) -> Tails {
+        // A part of the result is no message.
+        let mut discarded = Vec::new();
+        let stdout_tail = if program.mentions(OUTPUT) { &mut self.tails.stdout } else { &mut discarded };
+        let read = async {
+            tokio::join!(
+                pipes::read_tail(self.stdout, stdout_tail),
+                pipes::read_tail(self.stderr, &mut self.tails.stderr)
+            );
+            pending().await
+        };
+        tokio::select! {
+            () = read => {}
+            () = self.processes.end_all(program.stop_grace) => {}
+        }
+        // Reaps the command. If it has survived SIGKILL, the runtime does that later.
+        let _ = self.child.try_wait();
+        self.tails
+    }
 }
 
 /// Waits for an order to stop. Never completes if the sender was dropped.
 pub(super) async fn asked_to_stop(stop: oneshot::Receiver<Cause>) -> Cause {
     match stop.await {
         Ok(cause) => cause,
-        Err(_) => std::future::pending().await,
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Group(Pid);
-
-impl Group {
-    fn of(child: &Child) -> Option<Self> {
-        child.id().and_then(|pid| i32::try_from(pid).ok()).map(|pid| Self(Pid::from_raw(pid)))
-    }
-
-    fn signal(group: Option<Self>, signal: Signal) {
-        if let Some(Self(pid)) = group {
-            // Fails if the group has ended already.
-            let _ = killpg(pid, signal);
-        }
-    }
-}
-
-/// Kills the group, first with SIGTERM if the command still runs.
-async fn end(child: &mut Child, group: Option<Group>) {
-    if !matches!(child.try_wait(), Ok(Some(_))) {
-        Group::signal(group, Signal::SIGTERM);
-        let _ = tokio::time::timeout(KILL_DELAY, child.wait()).await;
-    }
-    Group::signal(group, Signal::SIGKILL);
-    if let Err(error) = child.wait().await {
-        tracing::warn!(%error, "cannot wait for command");
+        Err(_) => pending().await,
     }
 }
 
 async fn judge(
     program: &Program,
     work: &Attempt,
-    said: Said,
+    end: RunEnd,
     sink: Sink<'_>,
-    tail: &[u8],
+    tails: &Tails,
     place: &AttemptDir,
 ) -> AttemptResult {
-    let failure = match said {
-        Said::Exited(status, stdout) if status.success() => return output(program, stdout, sink, place).await,
-        Said::Exited(status, _) => bad_exit(program, status, tail),
-        Said::TooMuch(much) => return sink.end(much).await,
-        Said::HeldOpen => Failure::permanent("output_held", "a background process of the job kept the output open"),
-        Said::Lost(error) => Failure::of_worker("wait", error.to_string()),
-        Said::TimedOut => {
-            let detail = format!("after {} s\n{}", work.timeout.as_secs(), pipes::tail_text(tail));
-            Failure::retryable("timeout", detail.trim_end())
+    let failure = match end {
+        RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
+        RunEnd::Succeeded(None) => return output_file(sink, place).await,
+        RunEnd::Failed(status) => bad_exit(program, status, tails.text()),
+        RunEnd::Incomplete(why) => Failure::permanent(
+            "output_held",
+            format!(
+                "after the command had exited, a background process {why}, so the output may be incomplete: let the \
+                 command wait for its processes, or end them"
+            ),
+        ),
+        RunEnd::Lost(error) => Failure::of_worker("wait", error.to_string()),
+        RunEnd::TimedOut => {
+            Failure::retryable("timeout", format!("after {} s\n{}", work.timeout.as_secs(), tails.text()).trim_end())
         }
-        Said::Stopped(cause) => return AttemptResult::stopped(cause),
+        RunEnd::Stopped(cause) => return AttemptResult::stopped(cause),
     };
     AttemptResult::Failed(failure)
 }
 
-fn bad_exit(program: &Program, status: ExitStatus, tail: &[u8]) -> Failure {
-    let detail = pipes::tail_text(tail);
+fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {
     if let Some(reason) = rlimits::not_run(&program.arguments, &detail) {
         return Failure::of_job_type("spawn", reason);
     }
@@ -316,11 +334,7 @@ fn bad_exit(program: &Program, status: ExitStatus, tail: &[u8]) -> Failure {
     }
 }
 
-/// Standard output, or the output file if the command was given one.
-async fn output(program: &Program, stdout: Taken, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
-    if !program.mentions(OUTPUT) {
-        return sink.end(stdout).await;
-    }
+async fn output_file(sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let path = place.scratch("output");
     // Links are not followed: a job must not choose which file is read.
     let plain = tokio::fs::symlink_metadata(&path).await.is_ok_and(|metadata| metadata.is_file());
@@ -328,18 +342,5 @@ async fn output(program: &Program, stdout: Taken, sink: Sink<'_>, place: &Attemp
     match file {
         Err(error) => AttemptResult::Failed(Failure::retryable("no_output", format!("output file: {error}"))),
         Ok(file) => sink.end(sink.take(file).await).await,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_drain_timeout_is_paused_while_data_is_stored() {
-        let slow = Box::pin(tokio::time::sleep(DRAIN * 3 / 2));
-        assert_eq!(drain(slow, &AtomicBool::new(true)).await, Some(()), "time for storing data does not count");
-        let held = std::future::pending::<()>();
-        assert_eq!(drain(held, &AtomicBool::new(false)).await, None, "another process keeps the pipe open");
     }
 }

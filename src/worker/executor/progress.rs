@@ -22,6 +22,9 @@ use crate::running_attempts::Key;
 /// The environment variable with the path of the progress file.
 pub(super) const VARIABLE: &str = "CIRO_PROGRESS_FILE";
 
+/// Its name in the attempt's directory.
+pub(super) const FILE: &str = "progress";
+
 /// Interval of reading a progress file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

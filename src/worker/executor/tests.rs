@@ -1,5 +1,8 @@
 //! Tests with real processes.
 
+mod background;
+mod ending;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,14 +34,19 @@ fn program(script: &str) -> Program {
         arguments: ["-c", script, "sh"].map(str::to_owned).to_vec(),
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![9],
+        stop_grace: Program::STOP_GRACE,
     }
 }
 
 fn bench_with(action: Action) -> Bench {
+    bench_within(action, 1_000)
+}
+
+fn bench_within(action: Action, max_output_bytes: u64) -> Bench {
     let directory = tempfile::tempdir().unwrap();
     let (workspace, left) = Workspace::open(&directory.path().join("work")).unwrap();
     assert!(left.is_empty());
-    let job_type_config = JobTypeConfig { action, max_input_bytes: 1 << 20, max_output_bytes: 1_000 };
+    let job_type_config = JobTypeConfig { action, max_input_bytes: 1 << 20, max_output_bytes };
     let executor = Executor::new(BTreeMap::from([("script".to_owned(), job_type_config)]), workspace);
     Bench { executor, directory }
 }
@@ -267,9 +275,7 @@ async fn background_processes_end_with_their_command() {
     let outside = tempfile::tempdir().unwrap();
     let note = outside.path().join("pid");
     let bench = bench(&format!("sleep 60 & echo $! > {}; echo result", note.display()));
-    let start = clock::instant();
     assert_eq!(output(bench.run(&work(b"")).await), "result\n");
-    assert!(start.elapsed() < Duration::from_secs(10));
     until_dead(pid_in(&note).await).await;
 }
 

@@ -96,6 +96,7 @@ fn program(sandbox: &Sandbox, work: &Attempt, place: &AttemptDir) -> Program {
         arguments: args.to_vec(),
         environment: BTreeMap::new(),
         permanent_exit_codes: vec![],
+        stop_grace: Program::STOP_GRACE,
     }
 }
 

@@ -3,14 +3,41 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use super::limits;
+use super::{Settings, limits, range};
 use crate::config::{self, Layered};
 use crate::exec_error;
-use crate::executor::Program;
+use crate::executor::{Action, Program};
 
 /// The default search path for programs, which `env` can replace.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+const STOP_GRACE_MAX_SECS: u64 = 300;
+
+impl Settings {
+    /// Keeps commands away from this process's terminal, if it has one. A command that asks there would wait until its
+    /// timeout. Only for the worker's own program, whose hidden subcommand does it.
+    pub fn detach_commands_from_terminal(&mut self) {
+        if std::fs::File::open("/dev/tty").is_err() {
+            return;
+        }
+        for job_type in self.job_type_configs.values_mut() {
+            if let Action::Command(program) = &mut job_type.action {
+                program.detach_from_terminal();
+            }
+        }
+    }
+
+    /// The longest time that a job may have between SIGTERM and SIGKILL.
+    pub(crate) fn longest_stop_grace(&self) -> Duration {
+        let graces = self.job_type_configs.values().filter_map(|job_type| match &job_type.action {
+            Action::Command(program) => Some(program.stop_grace),
+            _ => None,
+        });
+        graces.fold(Program::STOP_GRACE, Duration::max)
+    }
+}
 
 pub(super) fn program(
     layered: &Layered,
@@ -24,7 +51,9 @@ pub(super) fn program(
         .map_err(|problem| layered.refuse(format!("jobs.{kind}.command"), problem))?;
     let permanent_exit_codes = job.permanent_exit_codes.clone();
     let (path, arguments) = limits::wrapped(layered, kind, job, path, arguments)?;
-    Ok(Program { path, arguments, environment, permanent_exit_codes })
+    let stop_grace = job.stop_grace_secs.map_or(Program::STOP_GRACE, Duration::from_secs);
+    range(layered, &format!("jobs.{kind}.stop_grace_secs"), stop_grace.as_secs(), 0..=STOP_GRACE_MAX_SECS)?;
+    Ok(Program { path, arguments, environment, permanent_exit_codes, stop_grace })
 }
 
 fn environment(job: &config::Job) -> BTreeMap<String, String> {

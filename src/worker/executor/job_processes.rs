@@ -1,0 +1,186 @@
+//! Finds and ends all processes of an attempt.
+//!
+//! A process belongs to an attempt if it is in the command's process group or session, if its parent belongs to the
+//! attempt, or if its environment has the attempt's mark. Once found, it stays known. So only a process that has left
+//! group and session, has lost its parent, and has replaced its environment is missed.
+//!
+//! Most commands are short and leave nothing behind. A scan therefore reads only the processes that are known, and the
+//! ids that the kernel has given out since the last scan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
+use tokio::time::{sleep, timeout};
+
+use super::procfs::{self, Stat};
+use super::progress;
+
+/// After this time the kernel may have gone through all ids, so a scan lists all processes.
+const IDS_ASCEND_FOR: Duration = Duration::from_secs(1);
+
+/// Most new ids that are read one by one. Beyond that, listing all processes is cheaper.
+const NEW_IDS_MAX: i32 = 1_024;
+
+/// Most passes of one scan over the ids that were given out while it ran.
+const PASSES_MAX: usize = 4;
+
+/// Interval of scans while processes end.
+const END_POLL: Duration = Duration::from_millis(10);
+
+/// How long processes may take to end after SIGKILL. One that waits for a lost disk never does.
+const KILL_LIMIT: Duration = Duration::from_secs(2);
+
+/// The mark of the attempt in `directory`. It differs between attempts, and between the workers of one machine.
+pub(super) fn mark(directory: &Path) -> Vec<u8> {
+    [progress::VARIABLE.as_bytes(), b"=", directory.join(progress::FILE).as_os_str().as_bytes()].concat()
+}
+
+#[derive(Clone)]
+pub(super) struct JobProcesses {
+    mark: Vec<u8>,
+    /// When the command started. No process of the attempt is older.
+    started: u64,
+    /// The id of the command, its group and its session. `None` once another process could get that id.
+    leader: Option<i32>,
+    /// The live processes at the last scan. A live process is the only source of new ones, so empty is final.
+    live: Vec<Stat>,
+    newest_pid: Option<i32>,
+    scanned_at: Instant,
+}
+
+impl JobProcesses {
+    /// For a command that was just started in `directory`, and was not waited for yet.
+    pub fn of_command(pid: i32, directory: &Path) -> Option<Self> {
+        let (command, scanned_at) = (procfs::stat(pid)?, clock::instant());
+        let (mark, started) = (mark(directory), command.started);
+        Some(Self { mark, started, leader: Some(pid), live: vec![command], newest_pid: Some(pid), scanned_at })
+    }
+
+    /// The processes that are alive now.
+    pub async fn scan(&mut self) -> Vec<Stat> {
+        if !self.live.is_empty() {
+            let before = self.clone();
+            // Fails only while the worker exits.
+            if let Ok(scanned) = Tasks::new().spawn_blocking(move || before.scanned()).await {
+                *self = scanned;
+            }
+        }
+        self.live.clone()
+    }
+
+    /// Sends SIGTERM to all processes, and SIGKILL to those that still run after `grace`.
+    pub async fn end_all(&mut self, grace: Duration) {
+        let live = self.scan().await;
+        if live.is_empty() {
+            return;
+        }
+        self.signal_all(&live, Signal::SIGTERM);
+        // A stopped process could not use its grace.
+        self.signal_all(&live, Signal::SIGCONT);
+        let _ = timeout(grace, self.until_ended(|_| true)).await;
+        let killed = async {
+            // Again and again, because a process may fork between the scan and the signal.
+            while let live @ [_, ..] = self.scan().await.as_slice() {
+                self.signal_all(live, Signal::SIGKILL);
+                sleep(END_POLL).await;
+            }
+        };
+        if timeout(KILL_LIMIT, killed).await.is_err() {
+            let pids: Vec<i32> = self.live.iter().map(|process| process.pid).collect();
+            tracing::warn!(
+                ?pids,
+                "processes of a job survive SIGKILL: they belong to another user, or wait for a disk"
+            );
+        }
+    }
+
+    /// Like [`Self::end_all`], for some processes of the last scan.
+    pub async fn end(&mut self, some: &[Stat], grace: Duration) {
+        let is_chosen = |process: &Stat| some.iter().any(|chosen| is_same(chosen, process));
+        some.iter().for_each(|process| signal(process, Signal::SIGTERM));
+        let _ = timeout(grace, self.until_ended(is_chosen)).await;
+        self.scan().await.into_iter().filter(is_chosen).for_each(|process| signal(&process, Signal::SIGKILL));
+    }
+
+    async fn until_ended(&mut self, is_awaited: impl Fn(&Stat) -> bool) {
+        while self.scan().await.iter().any(&is_awaited) {
+            sleep(END_POLL).await;
+        }
+    }
+
+    /// Signals each process once: many programs take a second SIGTERM as the order to exit without saving.
+    fn signal_all(&self, live: &[Stat], what: Signal) {
+        let (grouped, others): (Vec<&Stat>, Vec<&Stat>) =
+            live.iter().partition(|process| Some(process.group) == self.leader);
+        if let Some(Stat { group, .. }) = grouped.first() {
+            // Fails if the group has ended meanwhile.
+            let _ = killpg(Pid::from_raw(*group), what);
+        }
+        others.into_iter().for_each(|process| signal(process, what));
+    }
+
+    fn scanned(mut self) -> Self {
+        let known = std::mem::take(&mut self.live);
+        let mut young: BTreeMap<i32, Stat> = BTreeMap::new();
+        let mut pids: Vec<i32> = known.iter().map(|process| process.pid).collect();
+        // A process that forks and exits during one pass leaves its child to the next.
+        for _ in 0..PASSES_MAX {
+            pids.extend(self.new_pids());
+            if pids.is_empty() {
+                break;
+            }
+            let read = pids.drain(..).filter_map(procfs::stat);
+            young.extend(read.filter(|it| it.is_live_process && it.started >= self.started).map(|it| (it.pid, it)));
+            self.live = self.members(&young, &known);
+            if self.newest_pid.is_none() {
+                break;
+            }
+        }
+        self.leader = self.leader.filter(|id| self.live.iter().any(|it| [it.pid, it.group, it.session].contains(id)));
+        self
+    }
+
+    /// The ids that may be in use since the last call.
+    fn new_pids(&mut self) -> Vec<i32> {
+        let (before, is_recent) = (self.newest_pid, self.scanned_at.elapsed() < IDS_ASCEND_FOR);
+        (self.newest_pid, self.scanned_at) = (procfs::newest_pid(), clock::instant());
+        match before.zip(self.newest_pid) {
+            Some((before, now)) if is_recent && (0..=NEW_IDS_MAX).contains(&(now - before)) => {
+                (before + 1..=now).collect()
+            }
+            _ => procfs::pids(),
+        }
+    }
+
+    /// Those of the processes that are no older than the command which belong to the attempt.
+    fn members(&self, young: &BTreeMap<i32, Stat>, known: &[Stat]) -> Vec<Stat> {
+        let worker = Pid::this().as_raw();
+        // The commands of other attempts and their groups are the most of them, and need no look at the environment.
+        let is_other_attempt = |process: &Stat| young.get(&process.group).is_some_and(|leader| leader.parent == worker);
+        let belongs = |process: &&Stat| {
+            known.iter().chain(&self.live).any(|known| is_same(known, process))
+                || self.leader.is_some_and(|id| process.group == id || process.session == id)
+                || (!is_other_attempt(process) && procfs::has_variable(process.pid, &self.mark))
+        };
+        let mut members: BTreeSet<i32> = young.values().filter(belongs).map(|process| process.pid).collect();
+        while let Some(child) = young.values().find(|it| members.contains(&it.parent) && !members.contains(&it.pid)) {
+            members.insert(child.pid);
+        }
+        members.iter().map(|pid| young[pid]).collect()
+    }
+}
+
+pub(super) fn is_same(one: &Stat, other: &Stat) -> bool {
+    (one.pid, one.started) == (other.pid, other.started)
+}
+
+fn signal(process: &Stat, what: Signal) {
+    // Fails if it has ended meanwhile.
+    let _ = kill(Pid::from_raw(process.pid), what);
+}

@@ -1,0 +1,122 @@
+//! What `/proc` says about processes.
+//!
+//! All functions block, and a process may end at any moment: then they answer as if it had never existed.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How much of an environment is searched.
+const ENVIRONMENT_MAX: usize = 64 << 10;
+
+/// How often, and at which interval, the environment of a process is read again while it is inside `execve`.
+const EXEC_TRIES: u32 = 200;
+const EXEC_PAUSE: Duration = Duration::from_millis(1);
+
+/// Fields of `/proc/<pid>/stat`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stat {
+    pub pid: i32,
+    pub parent: i32,
+    pub group: i32,
+    pub session: i32,
+    /// In clock ticks since boot. With the id it identifies a process, because ids are used again.
+    pub started: u64,
+    pub cpu_ticks: u64,
+    /// It runs, or waits for a processor or a disk.
+    pub is_runnable: bool,
+    /// False for a zombie, and for a thread that is not the first of its process.
+    pub is_live_process: bool,
+    /// False for threads of the kernel, and for a program that was started without any variable.
+    may_have_environment: bool,
+}
+
+pub(super) fn stat(pid: i32) -> Option<Stat> {
+    parse_stat(pid, &fs::read(format!("/proc/{pid}/stat")).ok()?)
+}
+
+fn parse_stat(pid: i32, line: &[u8]) -> Option<Stat> {
+    // The name in parentheses may contain any bytes. Fields are counted from the state, which follows it.
+    let after_name = &line[line.iter().rposition(|byte| *byte == b')')? + 1..];
+    let fields: Vec<&str> = str::from_utf8(after_name).ok()?.split_ascii_whitespace().collect();
+    let id = |index: usize| fields.get(index)?.parse::<i32>().ok();
+    let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
+    let (state, threads, address_space, exit_signal) = (*fields.first()?, number(17)?, number(20)?, id(35)?);
+    let (environment_start, environment_end) = (number(47)?, number(48)?);
+    Some(Stat {
+        pid,
+        parent: id(1)?,
+        group: id(2)?,
+        session: id(3)?,
+        started: number(19)?,
+        cpu_ticks: number(11)?.saturating_add(number(12)?),
+        is_runnable: matches!(state, "R" | "D"),
+        is_live_process: exit_signal != -1 && (!matches!(state, "Z" | "X") || threads > 1),
+        may_have_environment: address_space > 0 && (environment_end == 0 || environment_end > environment_start),
+    })
+}
+
+/// The ids of all processes.
+pub(super) fn pids() -> Vec<i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// The id that the kernel gave to the newest process or thread. Ids ascend until they start again at the lowest.
+pub(super) fn newest_pid() -> Option<i32> {
+    fs::read_to_string("/proc/sys/kernel/ns_last_pid").ok()?.trim().parse().ok()
+}
+
+/// Whether the process was started with this `NAME=value`.
+pub(super) fn has_variable(pid: i32, variable: &[u8]) -> bool {
+    let mut environment = vec![0; ENVIRONMENT_MAX];
+    for _ in 0..EXEC_TRIES {
+        // One read, because an `execve` between two would cut the environment.
+        match File::open(format!("/proc/{pid}/environ")).and_then(|mut file| file.read(&mut environment)) {
+            Ok(0) if stat(pid).is_some_and(|stat| stat.may_have_environment) => std::thread::sleep(EXEC_PAUSE),
+            Ok(size) => return environment[..size].split(|byte| *byte == 0).any(|found| found == variable),
+            Err(_) => return false,
+        }
+    }
+    false
+}
+
+/// The inode of the process's standard input, if that is a pipe.
+pub(super) fn input_pipe(pid: i32) -> Option<u64> {
+    let target = fs::read_link(format!("/proc/{pid}/fd/0")).ok()?;
+    target.to_str()?.strip_prefix("pipe:[")?.strip_suffix(']')?.parse().ok()
+}
+
+pub(super) fn has_open(pid: i32, file: &Path) -> bool {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target: PathBuf| target == file)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{any, prop, proptest};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_name_of_a_process_can_not_change_its_fields(name in prop::collection::vec(any::<u8>(), 0..16), cut in 0..300usize) {
+            let pid = i32::try_from(std::process::id()).unwrap();
+            let real = fs::read_to_string("/proc/self/stat").unwrap();
+            let fields = real.rsplit_once(')').unwrap().1.as_bytes();
+            let line = [b"7 (", name.as_slice(), b") Z 1 1)", fields].concat();
+            let parsed = parse_stat(pid, &line).unwrap();
+            assert_eq!(Some(parsed), parse_stat(pid, real.as_bytes()));
+            assert_eq!(parsed.group, nix::unistd::getpgrp().as_raw());
+            assert!(parsed.is_live_process && parsed.may_have_environment);
+            parse_stat(pid, &line[..cut.min(line.len())]);
+        }
+    }
+
+    #[test]
+    fn a_thread_is_not_a_process() {
+        let thread = || stat(nix::unistd::gettid().as_raw()).unwrap();
+        assert!(!std::thread::scope(|scope| scope.spawn(thread).join().unwrap()).is_live_process);
+    }
+}
