@@ -61,11 +61,14 @@ options_as_documented() {
 
 # `cargo unit` has the features of the programs' package and of one crate. They must be those of the whole workspace.
 aliases_share_libraries() {
-  features() { cargo tree --locked "${FEATURES[@]}" --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | grep . | sort -u; }
-  diff <(features --workspace) <(features --package ciro-coordinator) && return
+  local all programs
+  all=$(libraries --workspace) && programs=$(libraries --package ciro-coordinator) || return
+  diff <(say "$all") <(say "$programs") && return
   say 'the tests of a crate need the libraries or features above: add them to the dev-dependencies in Cargo.toml'
   return 1
 }
+
+libraries() { cargo tree --locked "${FEATURES[@]}" --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | grep . | sort -u; }
 
 # Of the files that are right, the demo shows a few, and it shows all that are wrong.
 demo_table_is_short() {
@@ -153,8 +156,8 @@ step_upgrade() {
   oldest_build && CIRO_TEST_OLDER_BUILD=$BUILD some_tests --test cluster -- --ignored upgrade::
 }
 
-# Sets BUILD to the directory of the oldest programs, which are built once a machine. With today's profile, cargo from 1.91
-# on takes the libraries that did not change from those of our own build.
+# Sets BUILD to the directory of the oldest programs, which are built once a machine. With today's profile and flags for C,
+# cargo takes the libraries that did not change from those of our own build, and leaves them as they are.
 oldest_build() {
   local source libraries=${CARGO_TARGET_DIR:-$ROOT/target} status=0
   BUILD=$(cache_dir)/build-${OLDEST::12}
@@ -163,7 +166,7 @@ oldest_build() {
     skip "the history here does not go back to ${OLDEST::12}: NO UPGRADE WAS CHECKED (git fetch --unshallow)" || return
   need_openssl && source=$(mktemp -d) || return
   say "building the programs of ${OLDEST::12} (some minutes, once)"
-  git archive "$OLDEST" | tar -x -C "$source" &&
+  git archive "$OLDEST" | tar -x -C "$source" && cp -r .cargo "$source" &&
     git show "$OLDEST:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
     awk '/^\[/ { here = /^\[profile\.dev/ } here' Cargo.toml >"$source/profile.toml" &&
     (cd "$source" && CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
@@ -323,7 +326,7 @@ kcat_as_documented() {
     { say "the job that kcat sent has a wrong result: $api/jobs/$job/result"; return 1; }
 }
 
-step_docs() { RUSTDOCFLAGS=-Dwarnings cargo doc --locked --no-deps --document-private-items; }
+step_docs() { RUSTDOCFLAGS=-Dwarnings cargo doc --locked --keep-going --no-deps --document-private-items; }
 
 # Crates of features that are not built here are looked at as well.
 step_dependencies() {

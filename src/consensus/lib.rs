@@ -10,7 +10,7 @@
 //! * Storage: [`log_store`], [`state_machine`], [`snapshot`], and [`archive`] for finished jobs that left the state.
 //! * Network: [`transport`], [`link`], [`network`], [`rpc_server`], [`messages`], [`snapshot::streaming`].
 //!   [`handshake`] checks identities.
-//! * Reads and writes: [`client`], [`proposal_queue`], [`propose`], [`linearizable_read`], [`status`].
+//! * Reads and writes: [`handle`], [`proposal_queue`], [`propose`], [`linearizable_read`], [`status`].
 //! * Leadership: [`leadership`] watches it, [`leadership::transfer`] hands it over, [`leadership::step_down`] decides
 //!   when the leader should do that.
 //! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`],
@@ -21,7 +21,7 @@
 //!   [`recovery`] changes the store of a stopped node.
 //!
 //! Deliberately absent: any knowledge of what commands mean, except which ones add jobs and which ones can wait for
-//! others (see [`client`]).
+//! others (see [`handle`]).
 
 mod archive;
 mod codec;
