@@ -1,5 +1,5 @@
-//! What all other crates share: time, tasks, files, logs and metrics, outgoing connections, and the messages between
-//! nodes and workers.
+//! Modules that all other crates share: time, tasks, files, logs and metrics, outgoing connections, and the messages
+//! between nodes and workers.
 //!
 //! A change here compiles every crate but `ciro-domain` again, so code with one user belongs to that user.
 

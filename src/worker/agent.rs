@@ -33,7 +33,8 @@ use super::output_server::OutputServer;
 use super::registrar::Registration;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 
-/// Time to deliver reports and unregister, after the remaining jobs were killed.
+/// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
+/// outbox until the next start.
 const STOP_LIMIT: Duration = Duration::from_secs(3);
 
 /// Time between the last message and the end of the mesh.

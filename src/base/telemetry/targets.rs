@@ -12,7 +12,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 const PUBLIC: &str = "ciro::";
 
-/// What stands for [`PUBLIC`] in the paths of modules, the longest first.
+/// The prefixes that stand for [`PUBLIC`] in the paths of modules, the longest first.
 const CRATES: [&str; 2] = ["ciro_base::", "ciro_"];
 
 /// Adds a directive for the Rust modules to each one that names a public target.

@@ -28,7 +28,7 @@ const SCAN_BATCH: usize = 256;
 /// Most items that are retried or dropped at once.
 const RETRIED: usize = 256;
 
-/// What this leader remembers to decide when a stage is parked, and when it is tried again.
+/// Counts and times by which this leader decides when a stage is parked, and when it is tried again.
 #[derive(Default)]
 pub(super) struct ParkingState {
     /// How often each stage was in a reverted transaction in this term.

@@ -27,7 +27,7 @@ const RAISE_PAUSE_MAX: Duration = Duration::from_secs(60);
 const BLOCKING_ALARMS: [AlarmKind; 4] =
     [AlarmKind::OtherChain, AlarmKind::AccountUnusable, AlarmKind::Paused, AlarmKind::Down];
 
-/// What this leader knows of its epoch.
+/// The state of this leader's epoch.
 #[derive(Default)]
 pub(super) struct EpochState {
     pub is_raised: bool,

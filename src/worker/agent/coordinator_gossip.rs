@@ -1,4 +1,4 @@
-//! What coordinators say by gossip. On the wire all of it is an `Announcement`, which released workers know.
+//! Gossip messages of coordinators. On the wire each is an `Announcement`, which released workers know.
 
 use std::time::Duration;
 

@@ -53,7 +53,7 @@ struct Seen {
     is_working: bool,
 }
 
-/// What happened within [`QUIET`].
+/// The summary of the samples within one [`QUIET`].
 #[derive(Default)]
 struct Period {
     has_grown: bool,

@@ -91,7 +91,7 @@ struct Tails {
 }
 
 impl Tails {
-    /// What explains a failure.
+    /// The text that explains a failure.
     fn text(&self) -> String {
         Some(pipes::tail_text(&self.stderr))
             .filter(|text| !text.is_empty())

@@ -1,4 +1,4 @@
-//! What `/proc` says about processes.
+//! Reads the state of processes from `/proc`.
 //!
 //! All functions block, and a process may end at any moment: then they answer as if it had never existed.
 
