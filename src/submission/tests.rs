@@ -1,5 +1,6 @@
 //! Which submissions are accepted, and the messages for refused ones.
 
+use ciro_domain::chain;
 use ciro_domain::score::{Policy, Weights};
 
 use super::*;
@@ -33,6 +34,33 @@ fn equivalent_submissions_have_the_same_fingerprint() {
     let one = check(&with(r#""client_address":"0x0AbC""#)).unwrap();
     let two = check(&with(r#""client_address":"0xabc""#)).unwrap();
     assert_eq!(one.fingerprint(), two.fingerprint());
+}
+
+/// Stored jobs have these fingerprints. With another one, a submission that is repeated across an upgrade is a conflict.
+#[test]
+fn fingerprints_are_those_of_the_first_release() {
+    let full = r#"{
+        "type": "render", "input": {"uri": "https://example.org/a", "size": 5, "sha256": "SHA256"}, "priority": 7,
+        "max_price": "50", "price_escalation": {"start": "10", "step": "5"}, "deadline": "2999-01-01T00:00:00Z",
+        "timeout_secs": 60, "policy": "lowest_cost", "weights": {"price": 9}, "retry": {"max_attempts": 2},
+        "requirements": {"min_ram_gb": 2, "required_frameworks": ["cuda"], "preferred_regions": ["eu"]},
+        "redundancy": 3, "tags": ["a", "b"], "client_address": "0xabc", "callback_url": "https://example.org/hook"
+    }"#;
+    let limits = SubmissionLimits { callbacks: Some(Callbacks { allow_private: false }), ..16.into() };
+    let full =
+        Submission::from_json(full.replace("SHA256", &"ab".repeat(32)).as_bytes()).unwrap().check(limits).unwrap();
+    let mut settled = full.clone();
+    let (policy, confirmation) = (chain::Policy::SettleLater, chain::Confirmation::AcceptedL2);
+    settled.asked.settlement = Some(SettlementTerms { policy, confirmation });
+    let plain = check(r#"{"type":"sha256","payload":"aGk="}"#).unwrap();
+    assert_eq!(
+        [plain, full, settled].map(|checked| checked.fingerprint().to_string()),
+        [
+            "0x8b205c008351c40f363506f7f749aa41b0fd752c571e8e1db410b4270a29dc5f",
+            "0x2500309d8b06979936a95cd5cca79be2b9374fa2253062d64c01a09d6f851af0",
+            "0x76669d3c330fa9e53065f4907d0f59ca0da3e1ef673e9d77e3dc6bccb16a13cc"
+        ]
+    );
 }
 
 #[test]
