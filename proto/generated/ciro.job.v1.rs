@@ -54,6 +54,9 @@ pub struct Capabilities {
     /// account on chain that the worker is paid to, 0x…; empty: none
     #[prost(string, tag = "15")]
     pub payout_address: ::prost::alloc::string::String,
+    /// parts of the protocol that it supports beyond the first release: logs
+    #[prost(string, repeated, tag = "16")]
+    pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Location {

@@ -54,6 +54,11 @@ pub struct Job {
     /// preconfirmed, accepted_l2 or accepted_l1; in JSON also
     #[prost(string, optional, tag = "18")]
     pub settlement_confirmation: ::core::option::Option<::prost::alloc::string::String>,
+    /// settlement {policy, confirmation}
+    ///
+    /// a label, such as a file's name; needs feature level 3
+    #[prost(string, optional, tag = "19")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An input that the worker fetches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -227,6 +227,9 @@ impl From<consensus::Error> for Problem {
             consensus::Error::NoLeader | consensus::Error::LevelRaised => {
                 Self::new(Code::NoLeader, "no leader answered within the time limit")
             }
+            error @ consensus::Error::NeedsLevel(_) => {
+                Self::new(Code::InvalidCommand, error.to_string()).hint(ciro_submission::RAISE_LEVEL)
+            }
             // This is the time-out of a read. A write that times out ends in `Unknown`.
             consensus::Error::Timeout => {
                 Self::new(Code::NotCaughtUp, "this node did not apply all committed log entries within the time limit")

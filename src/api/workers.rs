@@ -130,6 +130,8 @@ struct CapabilitiesBody {
     max_parallel_jobs: u32,
     cuda_compute_capability: String,
     tee: &'static str,
+    /// Parts of the protocol that the worker supports beyond the first release. Empty below feature level 3.
+    features: Vec<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -188,6 +190,7 @@ impl CapabilitiesBody {
                 Tee::Cpu => "cpu",
                 Tee::Full => "full",
             },
+            features: has.features().to_vec(),
         }
     }
 }

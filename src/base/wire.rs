@@ -36,6 +36,9 @@ pub mod proto {
     }
 }
 
+/// The features that workers of this build register with.
+pub const FEATURES: [&str; 1] = ["logs"];
+
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.
 pub const ANNOUNCED_MAX: usize = 512;
 

@@ -131,6 +131,7 @@ fn spec(input: &[u8]) -> JobSpec {
         client_address: None,
         callback_url: None,
         settlement: None,
+        extensions: Default::default(),
     }
 }
 

@@ -4,14 +4,14 @@
 //! the format, which a test checks: a sequence is its length followed by its elements. So encoded commands can be
 //! joined into an encoded [`LogEntry`] without decoding them.
 //!
-//! The first byte of a record is its layout, so that a build can reject a layout that it does not know; see
-//! [`ciro_domain::feature_level`].
+//! The first byte of a record is its layout: the [feature level](ciro_domain::feature_level) at which it was written.
+//! So an older build names the cause when it can not read a new command.
 
 use std::fmt;
 use std::io;
 
 use bytes::Bytes;
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::feature_level::FIRST;
 use ciro_domain::{Command, LogEntry, Timestamp};
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -91,12 +91,6 @@ impl Encoded {
     }
 }
 
-/// Layout since the first feature level: time, commands.
-const PLAIN: u8 = 1;
-
-/// The same since [`ACCESS`], so that older builds name the cause when they can not read a new command.
-const WITH_CALLERS: u8 = 2;
-
 /// Encodes a [`LogEntry`] of these commands, in this order, in the layout of feature level `level`.
 pub(super) fn record<'a>(
     level: u32,
@@ -104,7 +98,7 @@ pub(super) fn record<'a>(
     parts: impl Iterator<Item = &'a Encoded> + Clone,
 ) -> io::Result<Bytes> {
     let count: u64 = parts.clone().map(|part| u64::from(part.count)).sum();
-    let mut bytes = vec![if level >= ACCESS { WITH_CALLERS } else { PLAIN }];
+    let mut bytes = vec![u8::try_from(level).map_err(io::Error::other)?];
     bytes.extend(encode(&(at, count))?);
     bytes.reserve(parts.clone().map(|part| part.bytes.0.len()).sum());
     for part in parts {
@@ -124,8 +118,7 @@ impl EncodedEntry {
     /// `Unsupported` if a build with a higher feature level than `newest` wrote it, `InvalidData` if it is damaged.
     pub fn record(&self, newest: u32) -> io::Result<LogEntry> {
         match self.0.0.split_first() {
-            Some((&PLAIN, rest)) => decode(rest),
-            Some((&WITH_CALLERS, rest)) if newest >= ACCESS => decode(rest),
+            Some((&layout, rest)) if (FIRST..=newest).contains(&layout.into()) => decode(rest),
             Some((layout, _)) => {
                 let what = format!("a log record has layout {layout}, which only a newer build supports");
                 Err(io::Error::new(io::ErrorKind::Unsupported, format!("{what}; {}", way_out(newest))))
@@ -156,7 +149,7 @@ pub(super) fn way_out(newest: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::feature_level::FIRST;
+    use ciro_domain::feature_level::ACCESS;
     use ciro_domain::{JobId, PeerId};
 
     use super::*;

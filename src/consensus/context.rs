@@ -75,6 +75,8 @@ pub(super) struct NodeContext {
     pub leadership: watch::Sender<Leadership>,
     pub failure: Arc<watch::Sender<Option<Error>>>,
     pub recovered: AtomicBool,
+    /// Whether this node may still have to raise the level of a new cluster: see [`super::feature_level`].
+    pub is_founding: AtomicBool,
     /// Whether the log had an entry at the start that requires tokens and was not applied yet.
     pub tokens_ahead: bool,
     pub tasks: Tasks,

@@ -94,6 +94,10 @@ impl Handle {
     async fn commit(&self, mut commands: Vec<Command>, scope: Scope, limit: Duration) -> Result<Committed, Error> {
         let deadline = clock::instant() + limit;
         self.check_room(commands.iter().any(is_submit))?;
+        let needed = commands.iter().map(Command::level).max().unwrap_or_default();
+        if self.reach_level(needed, limit).await? < needed {
+            return Err(Error::NeedsLevel(needed));
+        }
         let mut missing = caller::current();
         loop {
             if self.read(State::level) >= ACCESS
@@ -106,6 +110,11 @@ impl Handle {
                 done => return done,
             }
         }
+    }
+
+    /// Commits commands of the first feature level that are the node's own, also during a client's request.
+    pub(super) async fn submit_without_caller(&self, commands: Vec<Command>, limit: Duration) -> Result<(), Error> {
+        self.commit_all(&commands, true, Scope::Anywhere, clock::instant() + limit).await.map(drop)
     }
 
     async fn commit_all(

@@ -95,6 +95,9 @@ pub enum Error {
     /// No effect: the commands lack their caller, which the cluster requires by now. They are proposed again with it.
     #[error("the feature level was raised while the commands waited")]
     LevelRaised,
+    /// No effect: a command needs this feature level, and the cluster is below it.
+    #[error("{}", ciro_domain::feature_level::needs(*.0))]
+    NeedsLevel(u32),
     /// No effect; safe to retry later.
     #[error("too many commands are in flight")]
     Overloaded,
@@ -365,6 +368,7 @@ async fn start_over(
     tasks.spawn_until_stopped("formation", membership::formation::run(client.clone()));
     tasks.spawn_until_stopped("join", membership::join::follow(client.clone()));
     tasks.spawn_until_stopped("membership", membership::controller::watch(client.clone()));
+    tasks.spawn_until_stopped("first level", feature_level::raise_new_cluster(client.clone()));
     Ok(Raft { client, tasks })
 }
 

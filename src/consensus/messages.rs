@@ -272,6 +272,7 @@ impl From<Error> for RemoteError {
             Error::Storage(storage::Error::Full(_)) => Self::DiskFull,
             Error::Storage(error) => Self::Unknown(error.to_string()),
             Error::Setup(why) => Self::Invalid(why),
+            error @ Error::NeedsLevel(_) => Self::Invalid(error.to_string()),
             Error::Behind { node, entries } => Self::Behind { node, entries },
         }
     }

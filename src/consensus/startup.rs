@@ -107,6 +107,7 @@ pub(super) async fn open(
         leadership: watch::Sender::new(Leadership::Following),
         failure,
         recovered: false.into(),
+        is_founding: pristine.into(),
         tokens_ahead,
         tasks: tasks.clone(),
         heard: Default::default(),

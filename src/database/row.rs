@@ -126,6 +126,7 @@ fn without_texts(archived: &Archived) -> Archived {
     let mut job = Job::clone(&archived.job);
     (job.spec.callback_url, job.callback) = (None, None);
     job.spec.input.uri = job.spec.input.uri.map(|_| "".into());
+    job.spec.extensions = job.spec.extensions.iter().filter(|extension| extension.text().is_none()).cloned().collect();
     job.error.iter_mut().for_each(|error| error.detail.clear());
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {
@@ -178,6 +179,7 @@ mod tests {
         let job = Arc::make_mut(&mut archived.job);
         job.error = Some(Box::new(JobError { code: "cancelled".to_owned(), detail: "a\0 hunter2 é".to_owned() }));
         job.spec.input.uri = Some("https://a.example/?key=hunter2".into());
+        job.spec.extensions = [ciro_domain::extension::JobExtension::Name("hunter2".into())].into();
         job.spec.callback_url = Some("https://b.example/hunter2".into());
         (archived.payload, archived.output) = (Some(b"hunter2"[..].into()), Some(b"hunter2"[..].into()));
         archived

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use audit::{AUDIT_MAX, AuditEntry, Caller, Identity, audited};
+pub use audit::{AUDIT_MAX, AuditEntry, Caller, Identity};
 pub use right::{Right, Rights};
 pub use token::{Accounts, ClientId, Token, TokenId, TokenSecret, WorkerInvitation, is_name};
 

@@ -34,7 +34,8 @@ use serde::Serialize;
 use super::access::TokenId;
 use super::byte_serde::encode;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
-use super::feature_level::ACCESS;
+use super::declaration::Part;
+use super::feature_level::{ACCESS, EXTENSIONS, needs};
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
 use super::job::{Cause, HISTORY_MAX, Job, JobError, JobState, Transition};
@@ -187,9 +188,29 @@ struct Touched {
     tokens: BTreeSet<TokenId>,
 }
 
+impl Touched {
+    /// Below [`EXTENSIONS`] only the code of a command marks its part, because the hash of those levels is fixed.
+    fn add(&mut self, part: Part) {
+        match part {
+            Part::Records => {}
+            Part::Settlement => self.chain = true,
+            Part::Access => self.access = true,
+            Part::Members => self.members = true,
+            Part::Archive => self.archive = true,
+        }
+    }
+}
+
 impl Applier<'_> {
     fn command(&mut self, command: &Command) -> Reply {
         validate::command(command).map_err(Rejection::Invalid)?;
+        let level = command.level();
+        if level > self.state.level {
+            return Err(Rejection::Invalid(needs(level)));
+        }
+        if self.state.level >= EXTENSIONS {
+            self.touched.add(command.part());
+        }
         match command {
             Command::Submit(submit) => self.submit(submit),
             Command::Cancel { job, reason } => self.cancel(*job, reason),
@@ -228,6 +249,7 @@ impl Applier<'_> {
             Command::ByClient { caller, command } => self.by_client(*caller, command),
             Command::Access(act) => self.access(act),
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
+            Command::NotReady { job, attempt, worker } => self.reopen_declined(*job, *attempt, *worker),
         }
     }
 

@@ -158,6 +158,12 @@ pub enum Command {
     Access(AccessCommand),
     /// The leader epochs of the records before these offsets; see [`super::kafka::Kafka::epoch`].
     NoteEpochs(Vec<(Partition, u64, i32)>),
+    /// As [`Self::Decline`], because the server that runs the job is not ready. The worker's reputation stays.
+    NotReady {
+        job: JobId,
+        attempt: u32,
+        worker: WorkerId,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

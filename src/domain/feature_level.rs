@@ -1,23 +1,32 @@
 //! Feature levels: which log, state and message formats the members of a cluster may use.
 //!
 //! The cluster's level is a number in the state. Every build knows the levels up to [`NEWEST`]. A format that a
-//! level adds (a command, a field, another layout) is used only once the state is at that level. An operator raises
-//! the level through the log when every member knows the next one. Until then members with the previous build can
-//! take part, and every member can be downgraded to it. Afterwards a build that does not know the level refuses to
-//! continue.
+//! level adds (a command, a field, another layout) is used only once the state is at that level. A new cluster takes
+//! the newest level that all its founders know. After that, an operator raises the level through the log when every
+//! member knows the next one. Until then members with the previous build can take part, and every member can be
+//! downgraded to it. Afterwards a build that does not know the level refuses to continue.
 //!
 //! Rules for changing a format: everything written by earlier levels stays readable for ever. A new command is a
-//! new variant at the end; a new field is a new layout with its own number, on disk and in messages.
+//! new variant at the end, with a [declaration](super::declaration). A new field of a job or worker is an
+//! [extension](super::extension).
 //!
 //! The result of applying a record, and what the state's hash covers, are formats as well: the old behaviour stays
 //! until the state is at the new level. Members compare their hashes, and one that differs from the majority stops.
 
-/// The level of a new cluster.
+/// The level of an empty state.
 pub const FIRST: u32 = 1;
 
 /// Adds [`super::access`]: tokens, the callers of clients' commands, the audit and the admission of workers. It also
 /// adds the leader epochs of Kafka partitions, and stages that are settled again after a deep reorganization.
 pub const ACCESS: u32 = 2;
 
+/// Adds [extensions](super::extension) of jobs and workers, and jobs that a worker returns while it is not ready.
+pub const EXTENSIONS: u32 = 3;
+
 /// The newest level that this build knows.
-pub const NEWEST: u32 = ACCESS;
+pub const NEWEST: u32 = EXTENSIONS;
+
+/// The error for a command of a later level than the cluster's. It is part of the state's hash, so it never changes.
+pub fn needs(level: u32) -> String {
+    format!("this needs feature level {level}: raise it after all nodes were upgraded")
+}

@@ -43,6 +43,7 @@ pub fn spec() -> JobSpec {
         client_address: None,
         callback_url: None,
         settlement: None,
+        extensions: Default::default(),
     }
 }
 

@@ -159,7 +159,8 @@ pub(super) fn text_bytes(spec: &JobSpec) -> usize {
     let options = [&spec.client_address, &spec.callback_url, &spec.input.uri];
     let listed: usize = lists.iter().flat_map(|list| list.iter()).map(|text| text.len() + size_of::<u64>() * 3).sum();
     let single: usize = options.iter().filter_map(|text| text.as_deref()).map(str::len).sum();
-    spec.kind.len() + listed + single
+    let extended: usize = spec.extensions.iter().filter_map(|extension| extension.text()).map(str::len).sum();
+    spec.kind.len() + listed + single + extended
 }
 
 impl Index {

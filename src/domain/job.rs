@@ -18,6 +18,7 @@ use super::boxed_default::{BoxedDefault, StaticDefault};
 use super::byte_serde;
 use super::callback::Callback;
 use super::chain::SettlementTerms;
+use super::extension::{JobExtension, serde_with_extensions};
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::price_limit::Escalation;
 use super::run::Run;
@@ -63,6 +64,7 @@ impl JobState {
 
 /// What a client asked for. It never changes after submission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct JobSpec {
     /// The job type, a lower-case identifier such as `sha256` or `ai_inference`.
     pub kind: String,
@@ -89,10 +91,19 @@ pub struct JobSpec {
     pub client_address: Option<Box<str>>,
     pub callback_url: Option<Box<str>>,
     /// How the job is settled on chain; `None`: not at all.
+    #[serde(skip)]
     pub settlement: Option<SettlementTerms>,
+    #[serde(skip)]
+    pub extensions: Box<[JobExtension]>,
 }
 
+serde_with_extensions!(JobSpec, settlement);
+
 impl JobSpec {
+    pub fn name(&self) -> Option<&str> {
+        self.extensions.iter().map(|JobExtension::Name(name)| &**name).next()
+    }
+
     /// Postpones the deadline, for a log whose clock is ahead of the real time by `ms` milliseconds.
     pub fn postpone_deadline(&mut self, ms: u64) {
         self.deadline = self.deadline.map(|deadline| deadline.after_ms(ms));

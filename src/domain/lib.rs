@@ -17,7 +17,9 @@ pub mod chain;
 pub mod clearing;
 pub mod command;
 mod cow_map;
+pub mod declaration;
 pub mod ends;
+pub mod extension;
 mod fair_queueing;
 pub mod feature_level;
 #[cfg(any(test, feature = "testing"))]

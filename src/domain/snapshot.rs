@@ -35,7 +35,7 @@ use super::chain::{
 };
 use super::cow_map::Map;
 use super::fair_queueing::{Client, ClientShares};
-use super::feature_level::ACCESS;
+use super::feature_level::{ACCESS, EXTENSIONS};
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, keeps_payload};
@@ -57,8 +57,8 @@ const VERSION: u32 = 11;
 /// The format since [`ACCESS`]: four more sections at the end.
 const ACCESS_VERSION: u32 = 12;
 
-/// The newest format that this build writes and reads. It also reads all others since the first feature level.
-pub const FORMAT: u32 = ACCESS_VERSION;
+/// The format since [`EXTENSIONS`], and the newest that this build reads: jobs and workers may have extensions.
+pub const FORMAT: u32 = 13;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -181,7 +181,11 @@ impl State {
 
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
-        if self.level >= ACCESS { ACCESS_VERSION } else { VERSION }
+        match self.level {
+            EXTENSIONS.. => FORMAT,
+            ACCESS => ACCESS_VERSION,
+            _ => VERSION,
+        }
     }
 
     fn write_access<W: Write>(&self, writer: &mut Writer<'_, W>) -> Result<(), Error> {

@@ -294,6 +294,13 @@ impl State {
         declined.chain([Command::UnregisterWorker { worker }]).collect()
     }
 
+    /// The command for a run that its worker returns because it is not ready. Below [`feature_level::EXTENSIONS`] it
+    /// costs the worker as much as any declined job.
+    pub fn not_ready_command(&self, job: JobId, attempt: u32, worker: WorkerId) -> Command {
+        let command = Command::NotReady { job, attempt, worker };
+        if command.level() <= self.level { command } else { Command::Decline { job, attempt, worker } }
+    }
+
     /// Jobs that a worker holds; `None` if it holds none.
     pub fn jobs_of(&self, worker: WorkerId) -> Option<&BTreeSet<JobId>> {
         self.index.held.get(&worker).map(Arc::as_ref)

@@ -6,6 +6,7 @@ mod callbacks;
 mod chain;
 mod clearing;
 mod cluster_id;
+mod extensions;
 mod fixture;
 mod formats;
 mod golden;

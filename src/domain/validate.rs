@@ -6,11 +6,14 @@
 //!
 //! Absent: everything that needs the state to decide.
 
+use std::mem::discriminant;
+
 use super::access::{AccessCommand, Accounts, NAME_MAX as NAME_BYTES, is_name};
 use super::auction::{PackedEvidence, SEALED_MAX};
 use super::callback::CallbackOutcome;
 use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, JobStage, StageToPark};
 use super::command::{Command, Complete, Fail, Submit};
+use super::extension::{JobExtension, WorkerExtension};
 use super::ids::Digest;
 use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry};
 use super::kafka::{DeadLetter, Ingest, IntakeItem, LETTER_BYTES, Partition};
@@ -102,6 +105,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Started { .. }
         | Command::Expire { .. }
         | Command::Decline { .. }
+        | Command::NotReady { .. }
         | Command::PassDeadline { .. }
         | Command::Retry { .. }
         | Command::RaiseLevel { .. }
@@ -244,6 +248,9 @@ fn spec(spec: &JobSpec) -> CheckResult {
         text(name, address.as_deref().unwrap_or_default(), ADDRESS_MAX)?;
     }
     requirements(&spec.requirements)?;
+    extensions(&spec.extensions, |extension| match extension {
+        JobExtension::Name(value) => name("name", value),
+    })?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
         format!("weights are not all from 0 to {WEIGHT_MAX}, or all 0")
@@ -278,9 +285,21 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     list("frameworks", &capabilities.frameworks)?;
     list("accelerators", &capabilities.accelerators)?;
     list("input_schemes", &capabilities.input_schemes)?;
+    extensions(&capabilities.extensions, |extension| match extension {
+        WorkerExtension::Features(features) => list("features", features),
+    })?;
     text("gpu_model", &capabilities.gpu_model, NAME_MAX)?;
     text("cuda_compute_capability", &capabilities.cuda_compute_capability, NAME_MAX)?;
     range("max_parallel_jobs", capabilities.max_parallel_jobs.into(), 1, PARALLEL_MAX.into())
+}
+
+/// Checks each extension, and that none occurs twice.
+fn extensions<E>(all: &[E], check: impl Fn(&E) -> CheckResult) -> CheckResult {
+    all.iter().enumerate().try_for_each(|(place, extension)| {
+        let is_repeated = all.iter().take(place).any(|earlier| discriminant(earlier) == discriminant(extension));
+        ensure(!is_repeated, || "an extension occurs twice".to_owned())?;
+        check(extension)
+    })
 }
 
 /// Addresses are only checked for length: they are hints, and parsed when they are dialed.

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::chain::Felt;
+use super::extension::{Extension, WorkerExtension, serde_with_extensions};
 use super::ids::WorkerId;
 use super::reputation::Change;
 use super::time::Timestamp;
@@ -13,6 +14,7 @@ pub const REPUTATION_START: u32 = 500;
 pub const REPUTATION_MAX: u32 = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Capabilities {
     pub cpu_cores: u32,
     pub ram_mb: u64,
@@ -30,7 +32,24 @@ pub struct Capabilities {
     /// URI schemes of inputs that the worker can download, such as `https`. Empty: inline inputs only.
     pub input_schemes: Vec<String>,
     /// The account that the worker is paid to. Registering without one keeps the earlier one.
+    #[serde(skip)]
     pub payout_address: Option<Felt>,
+    #[serde(skip)]
+    pub extensions: Box<[WorkerExtension]>,
+}
+
+serde_with_extensions!(Capabilities, payout_address);
+
+impl Capabilities {
+    /// See [`WorkerExtension::Features`].
+    pub fn features(&self) -> &[String] {
+        self.extensions.iter().map(|WorkerExtension::Features(features)| &features[..]).next().unwrap_or_default()
+    }
+
+    /// Removes the extensions that a cluster at this feature level can not store.
+    pub fn limit_to_level(&mut self, level: u32) {
+        self.extensions = self.extensions.iter().filter(|extension| extension.level() <= level).cloned().collect();
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

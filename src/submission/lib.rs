@@ -10,6 +10,8 @@
 mod callback;
 pub mod decode;
 pub mod escalation;
+mod extensions;
+mod fingerprint;
 mod input;
 pub mod json_format;
 pub mod payment;
@@ -32,6 +34,7 @@ use ciro_domain::chain::SettlementTerms;
 use ciro_domain::job::{Input, REDUNDANCY_MAX, Requirements, Retry};
 use ciro_domain::{Digest, JobSpec, Price, Timestamp};
 use decode::Int;
+pub use extensions::{JOB_NAME_MAX, RAISE_LEVEL, check_level};
 pub use input::InputDto;
 pub use rejected::{Rejected, code};
 pub use settlement::SettlementDto;
@@ -109,6 +112,10 @@ pub struct Submission {
     pub callback_url: Option<String>,
     #[schema(schema_with = settlement::schema)]
     pub settlement: Option<SettlementDto>,
+    /// A label of at most 255 bytes, such as the name of the input's file. Submissions that differ only in it are the
+    /// same. Needs feature level 3.
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$", example = "part-1.txt")]
+    pub name: Option<String>,
 }
 
 /// Requirements that the worker must meet. Zero and empty values mean no requirement.
@@ -210,18 +217,6 @@ struct Asked {
 }
 
 impl ValidSubmission {
-    /// Digest of the normalised submission. Another submission with the same idempotency key but another fingerprint is
-    /// a conflict. Configured defaults are not included, because a retry may reach a node with another configuration.
-    pub fn fingerprint(&self) -> Digest {
-        // The payload is included by its digest in the spec. Serialising a struct of plain fields can not fail.
-        let digest = |spec: &JobSpec| Digest::of(&serde_json::to_vec(spec).unwrap_or_default());
-        let Asked { max_price, settlement } = self.asked;
-        if (self.spec.max_price, self.spec.settlement) == (max_price, settlement) {
-            return digest(&self.spec);
-        }
-        digest(&JobSpec { max_price, settlement, ..self.spec.clone() })
-    }
-
     /// # Errors
     ///
     /// The deadline is not after `now`.
@@ -263,6 +258,7 @@ impl Submission {
         payload: Option<Result<Vec<u8>, FieldError>>,
         limits: SubmissionLimits,
     ) -> Result<ValidSubmission, FieldError> {
+        let extensions = extensions::of(&self)?;
         let settled = settlement::check(self.settlement, limits.settlement.as_ref())?;
         if !is_name(&self.r#type) {
             return Err(invalid("type", format!("type must be {NAME_RULE}")));
@@ -287,6 +283,7 @@ impl Submission {
             client_address: self.client_address.as_deref().map(address).transpose()?.map(String::into_boxed_str),
             callback_url: callback::check(self.callback_url.as_deref(), limits.callbacks)?,
             settlement: settled.terms,
+            extensions,
         };
         settlement::affordable(&spec, limits.settlement.as_ref())?;
         Ok(ValidSubmission { spec, payload, asked })

@@ -37,6 +37,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         client_address: job.client_address,
         callback_url: job.callback_url,
         settlement: from_fields(job.settlement, job.settlement_confirmation),
+        name: job.name,
     };
     (submission, job.payload.map(Vec::from))
 }

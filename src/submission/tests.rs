@@ -64,6 +64,18 @@ fn fingerprints_are_those_of_the_first_release() {
 }
 
 #[test]
+fn a_name_needs_its_level_and_is_no_part_of_the_fingerprint() {
+    let (plain, named) = (check(&with(r#""name":null"#)).unwrap(), check(&with(r#""name":"a/é.txt""#)).unwrap());
+    assert_eq!((named.spec.name(), named.fingerprint()), (Some("a/é.txt"), plain.fingerprint()));
+    assert_eq!((check_level(&plain.spec, 1), check_level(&named.spec, 3)), (Ok(()), Ok(())));
+    let refused = check_level(&named.spec, 2).unwrap_err();
+    assert_eq!((refused.fault, refused.field, refused.hint), (ErrorKind::NotAvailable, "name", Some(RAISE_LEVEL)));
+    for bad in ["", "a\\nb", &"é".repeat(128)] {
+        assert_eq!(check(&with(&format!(r#""name":"{bad}""#))).unwrap_err().field.as_deref(), Some("name"), "{bad}");
+    }
+}
+
+#[test]
 fn units_are_converted() {
     let body = with(r#""requirements":{"min_ram_gb":1.5,"max_worker_load":0.25},"retry":{"multiplier":1.5}"#);
     let spec = check(&body).unwrap().spec;

@@ -25,6 +25,8 @@ use super::coordinator_client::{CoordinatorClient, backoff};
 /// Time without a coordinator after which the worker registers again.
 const ALONE_MAX: Duration = Duration::from_secs(3);
 
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
 const WATCH_PERIOD: Duration = Duration::from_millis(250);
 
 /// Failures in a row, over some seconds, after which a warning is logged.
@@ -74,6 +76,18 @@ impl Registrar {
             tokio::select! {
                 result = registration.wait_for(|current| !registered(current)) => if result.is_err() { return },
                 () = self.alone_too_long() => {}
+                never = self.refresh() => never,
+            }
+        }
+    }
+
+    /// Repeats the registration, so that a cluster whose feature level was raised stores what it left out before. An
+    /// unchanged one needs no log entry.
+    async fn refresh(&self) -> ! {
+        loop {
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            if let Err(error) = self.coordinator_client.ask(Body::Register(self.register.clone()), 1).await {
+                debug!(%error, "registration not repeated");
             }
         }
     }

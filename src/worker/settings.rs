@@ -13,6 +13,7 @@ use ciro_base::{operator_files, wire};
 use ciro_domain::PeerId;
 use ciro_domain::access::WorkerInvitation;
 use ciro_domain::chain::Felt;
+use ciro_domain::extension::WorkerExtension;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_mesh::Host;
 
@@ -203,6 +204,7 @@ fn capabilities(layered: &Layered, detect: impl FnOnce() -> Gpus) -> Result<Capa
         tee: wanted.tee,
         input_schemes: vec![],
         payout_address: payout_address(layered)?,
+        extensions: [WorkerExtension::Features(wire::FEATURES.map(str::to_owned).into())].into(),
     })
 }
 

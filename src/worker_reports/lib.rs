@@ -59,7 +59,7 @@ pub async fn serve(
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
     let reply = match request.body.ok_or(MALFORMED)? {
         Body::Register(register) => {
-            let register = parse_register(worker, register)?;
+            let register = parse_register(worker, register, client.read(State::level))?;
             match admission::refuse_not_admitted(client, worker) {
                 Some(reply) => reply,
                 None => take_register(client, register).await,
@@ -81,12 +81,14 @@ pub async fn serve(
     Ok(wire::encode(&reply))
 }
 
-/// The error is shown to the worker's operator.
-fn parse_register(worker: WorkerId, from: proto::Register) -> Result<Command, String> {
+/// Leaves out the extensions beyond feature level `level`; the worker registers again from time to time. The error is
+/// shown to the worker's operator.
+fn parse_register(worker: WorkerId, from: proto::Register, level: u32) -> Result<Command, String> {
     if from.version.len() > CODE_MAX {
         return Err(MALFORMED.to_owned());
     }
-    let capabilities = Box::new(wire::capabilities_from_proto(from.capabilities.ok_or(MALFORMED)?)?);
+    let mut capabilities = Box::new(wire::capabilities_from_proto(from.capabilities.ok_or(MALFORMED)?)?);
+    capabilities.limit_to_level(level);
     let location = wire::location_from_proto(from.location.unwrap_or_default()).ok_or(MALFORMED)?;
     let register = Command::RegisterWorker { worker, capabilities, location, version: from.version };
     validate::command(&register)?;
@@ -253,6 +255,7 @@ mod tests {
     use ciro_base::wire::proto::job::v1 as proto_job;
     use ciro_domain::apply::Position;
     use ciro_domain::command::LogEntry;
+    use ciro_domain::feature_level::{ACCESS, EXTENSIONS, FIRST};
     use ciro_domain::{JobId, PeerId, Timestamp};
     use ciro_mesh::Identity;
 
@@ -285,7 +288,7 @@ mod tests {
         let register = |slots| {
             let capabilities = proto_job::Capabilities { max_parallel_jobs: slots, ..Default::default() };
             let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
-            parse_register(worker, register).unwrap()
+            parse_register(worker, register, FIRST).unwrap()
         };
         let refused = refuse_unregistered(&state, worker, 2).expect("the worker is not registered");
         assert_eq!(refused.items, vec![wire::refused("unknown_worker"); 2]);
@@ -306,12 +309,21 @@ mod tests {
     }
 
     #[test]
+    fn a_registration_needs_no_later_level_than_the_clusters() {
+        let features = vec!["logs".to_owned()];
+        let capabilities = proto_job::Capabilities { max_parallel_jobs: 1, features, ..Default::default() };
+        let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
+        let needed = |level| parse_register(PeerId([7; 32]), register.clone(), level).unwrap().level();
+        assert_eq!([FIRST, ACCESS, EXTENSIONS].map(needed), [FIRST, FIRST, EXTENSIONS]);
+    }
+
+    #[test]
     fn an_invalid_registration_is_refused() {
         let register = |job_type: &str, max_parallel_jobs| {
             let job_types = vec![job_type.to_owned()];
             let capabilities = proto_job::Capabilities { job_types, max_parallel_jobs, ..Default::default() };
             let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
-            parse_register(PeerId([7; 32]), register).map(drop)
+            parse_register(PeerId([7; 32]), register, FIRST).map(drop)
         };
         assert_eq!(register("sha256", 1), Ok(()));
         assert!(register("SHA 256", 1).is_err_and(|why| why.contains("job_types")));

@@ -134,7 +134,6 @@ async fn a_retry_with_a_token_finds_the_job_that_was_submitted_without_one() {
     let node = Node::start().await;
     let early = node.ask("POST", "/jobs").header("idempotency-key", "early").json(&job()).send().await;
     assert_eq!(early.status, 201, "{}", early.text);
-    local(&node, &["cluster", "feature-level", "--raise"]);
     let token = first_token(&node);
     let retry = node.ask("POST", "/jobs").token(&token).header("idempotency-key", "early").json(&job()).send().await;
     assert_eq!((retry.status, &retry.body["id"]), (200, &early.body["id"]), "{}", retry.text);
@@ -309,7 +308,6 @@ async fn a_connection_outlives_the_tokens_that_were_shown_on_it() {
 
 #[tokio::test]
 async fn a_wrong_or_foreign_header_harms_nobody_while_tokens_are_optional() {
-    let node = Node::start().await;
     let unknown = TokenSecret { id: TokenId([1; 8]), secret: [2; 32] };
     let headers = [
         "Basic dXNlcjpwYXNzd29yZA==".to_owned(),
@@ -317,16 +315,14 @@ async fn a_wrong_or_foreign_header_harms_nobody_while_tokens_are_optional() {
         "Bearer".to_owned(),
         format!("Bearer {unknown}"),
     ];
-    for _ in 0..2 {
+    for level in ["1", "3"] {
+        let node = Node::start_with(&[("CIRO_TEST_NEWEST_LEVEL", level)]).await;
         for header in &headers {
             let ask = |method: &str, path: &str| node.ask(method, path).header("authorization", header);
             assert_eq!(ask("GET", "/jobs").send().await.status, 200, "{header}");
             assert_eq!(ask("POST", "/jobs").json(&job()).send().await.status, 201, "{header}");
             assert_eq!(ask("GET", "/tokens").send().await.status, 401, "{header}: tokens are for administrators only");
         }
-        // Once more at the feature level that has tokens.
-        let raised = node.ask("POST", "/cluster/feature-level").send().await;
-        assert_eq!(raised.body["feature_level"], 2, "{}", raised.text);
     }
 }
 

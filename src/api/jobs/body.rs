@@ -21,6 +21,10 @@ pub struct JobBody {
     #[schema(format = "uuid")]
     id: String,
     r#type: String,
+    /// The client's label for the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    name: Option<String>,
     #[schema(pattern = "^(pending|assigned|running|completed|failed|cancelled)$")]
     state: &'static str,
     #[schema(minimum = 1, maximum = 10)]
@@ -173,6 +177,7 @@ impl JobBody {
         Self {
             id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
+            name: job.spec.name().map(str::to_owned),
             state: job.state.as_str(),
             priority: job.spec.priority,
             attempt: job.attempt,

@@ -5,9 +5,10 @@ use ciro_base::{clock, telemetry};
 use ciro_consensus::{self as consensus, RealTime};
 use ciro_domain::access::{ClientId, Identity, Right};
 use ciro_domain::command::{Rejection, Reply, Submit};
+use ciro_domain::extension::Extension;
 use ciro_domain::job::Source;
 use ciro_domain::{Applied, Command, JobId, State, Timestamp};
-use ciro_submission::{FieldError, Submission, SubmissionLimits, ValidSubmission};
+use ciro_submission::{FieldError, Submission, SubmissionLimits, ValidSubmission, check_level};
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
@@ -30,6 +31,7 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let checked =
         parsed(&api, request.body, move |body| Ok(Submission::from_json(body)?.check(submission_limits)?)).await?;
     let id = key.as_deref().map_or_else(fresh_id, |key| id_of_key(&api, source, "api", key));
+    check_level(&checked.spec, level_for(&api, [&checked]).await?)?;
     let conditions = Conditions::of(&api, &request.caller);
     let clock_skew_ms = conditions.clock_skew_ms;
     if let Err(refused) = conditions.check(&checked) {
@@ -43,6 +45,15 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let body = read_job(&api, id, JobBody::of).await?;
     let answer = respond::created_or_ok(created, &format!("/jobs/{id}"), &body)?;
     Ok(api.cluster_warning.add_to(&api.context, answer))
+}
+
+/// The cluster's feature level, as current as these submissions need it.
+fn level_for<'a, S: IntoIterator<Item = &'a ValidSubmission>>(
+    api: &Api,
+    submissions: S,
+) -> impl Future<Output = Result<u32, consensus::Error>> {
+    let needed = submissions.into_iter().map(|checked| Extension::level_of(&checked.spec.extensions)).max();
+    api.client().reach_level(needed.unwrap_or_default(), api.limits().read_deadline)
 }
 
 /// The trace of a client's request.
@@ -115,6 +126,9 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let bounds = Bounds::of(api.limits());
     let parse = move |body: &[u8]| if lines { from_lines(body, bounds) } else { from_array(body, bounds) };
     let items = parsed(&api, request.body.clone(), parse).await?;
+    let level = level_for(&api, items.iter().flatten()).await?;
+    let stored = |checked: ValidSubmission| Ok(check_level(&checked.spec, level).map(|()| checked)?);
+    let items: Vec<Item> = items.into_iter().map(|item| item.and_then(stored)).collect();
 
     let conditions = Conditions::of(&api, &request.caller);
     let refused = |item: &Item| item.as_ref().is_ok_and(|checked| conditions.check(checked).is_err());

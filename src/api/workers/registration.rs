@@ -124,6 +124,7 @@ impl CapabilitiesIn {
             // Only the worker's own key can name the account that is paid, over the mesh. An account that it named
             // before is kept.
             payout_address: None,
+            extensions: Box::default(),
         })
     }
 }

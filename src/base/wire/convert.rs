@@ -1,6 +1,7 @@
 //! Conversions between protobuf messages and domain types.
 
 use bytes::Bytes;
+use ciro_domain::extension::WorkerExtension;
 use ciro_domain::job::Requirements;
 use ciro_domain::worker::{Capabilities, Location, Tee};
 use ciro_domain::{Digest, JobId, Price};
@@ -76,6 +77,7 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         tee: tee.into(),
         input_schemes: from.input_schemes.clone(),
         payout_address: from.payout_address.map(|address| address.to_string()).unwrap_or_default(),
+        features: from.features().to_vec(),
     }
 }
 
@@ -89,7 +91,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         proto::Tee::Full => Tee::Full,
     };
     let texts = [&from.gpu_model, &from.cuda_compute_capability];
-    let lists = [&from.job_types, &from.frameworks, &from.accelerators, &from.input_schemes];
+    let lists = [&from.job_types, &from.frameworks, &from.accelerators, &from.input_schemes, &from.features];
     let sane = texts.iter().all(|text| text.len() <= TEXT_MAX) && lists.iter().all(|list| sane_list(list));
     if !sane {
         return Err(format!(
@@ -104,6 +106,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         "" => None,
         address => Some(address.parse().map_err(|_| "payout_address is not an account".to_owned())?),
     };
+    let features = Some(from.features).filter(|features| !features.is_empty());
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -120,6 +123,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
+        extensions: features.map(WorkerExtension::Features).into_iter().collect(),
     })
 }
 

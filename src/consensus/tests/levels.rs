@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use ciro_base::caller;
 use ciro_domain::access::{AccessCommand, Caller, Identity};
-use ciro_domain::feature_level::{ACCESS, FIRST};
+use ciro_domain::feature_level::{ACCESS, FIRST, NEWEST};
 use ciro_domain::{Applied, Command, NodeId};
 
+use crate::Error;
 use crate::feature_level::Raised;
 use crate::messages::{Submit, SubmitWithCallers};
 use crate::testing::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
@@ -44,6 +45,8 @@ fn level(cluster: &Cluster, node: NodeId) -> u32 {
 async fn members_of_two_builds_cooperate_until_the_level_is_raised() {
     let mut cluster = Cluster::with(3, steady()).await;
     let ids = cluster.ids.clone();
+    let early = Command::Access(AccessCommand::Optional);
+    assert!(matches!(cluster.client(ids[0]).submit(early, LIMIT).await, Err(Error::NeedsLevel(ACCESS))));
     for (step, node) in ids[..2].iter().enumerate() {
         rebuilt(&mut cluster, *node, ACCESS).await;
         write(&cluster, step as u64 + 1).await;
@@ -89,7 +92,7 @@ async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
     let mut cluster = Cluster::with(3, crate::Options { newest_level: ACCESS, ..steady() }).await;
     let ids = cluster.ids.clone();
     write(&cluster, 1).await;
-    assert_eq!(cluster.client(ids[0]).raise_level(LIMIT).await.unwrap(), Raised::To(ACCESS));
+    assert_eq!(cluster.client(ids[0]).reach_level(ACCESS, LIMIT).await.unwrap(), ACCESS);
     write(&cluster, 2).await;
     let old = cluster.follower().await;
     cluster.stop(old).await;
@@ -117,7 +120,7 @@ async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
 async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
     let mut cluster = Cluster::with(3, crate::Options { newest_level: ACCESS, ..steady() }).await;
     let (ids, late) = (cluster.ids.clone(), cluster.follower().await);
-    assert_eq!(cluster.client(ids[0]).raise_level(LIMIT).await.unwrap(), Raised::To(ACCESS));
+    assert_eq!(cluster.client(ids[0]).reach_level(ACCESS, LIMIT).await.unwrap(), ACCESS);
     cluster.converge().await;
     note(&cluster).await;
     cluster.kill(late).await;
@@ -146,4 +149,28 @@ async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
     cluster.converge().await;
     assert!(cluster.client(late).read(|state| has(state, 49) && state.access().audited_total() == 1));
     tokio::time::timeout(Duration::from_secs(60), cluster.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_takes_the_newest_level_that_all_founders_support() {
+    for last in [ACCESS, NEWEST] {
+        let mut cluster = Cluster::stopped(3, crate::Options { newest_level: NEWEST, ..steady() });
+        let ids = cluster.ids.clone();
+        for node in &ids[..2] {
+            cluster.start(*node).await.unwrap();
+        }
+        write(&cluster, 1).await;
+        let reached = cluster.client(ids[0]).reach_level(NEWEST, LIMIT).await.unwrap();
+        assert_eq!(reached, FIRST, "the third founder may have an older build");
+
+        cluster.options.newest_level = last;
+        cluster.start(ids[2]).await.unwrap();
+        wait_until("all nodes are at the common level", || ids.iter().all(|node| level(&cluster, *node) == last)).await;
+
+        rebuilt(&mut cluster, ids[2], NEWEST).await;
+        write(&cluster, 2).await;
+        let reached = cluster.client(ids[2]).reach_level(NEWEST + 1, LIMIT).await.unwrap();
+        assert_eq!(reached, last, "an upgrade leaves the level to the operator");
+        cluster.shutdown().await;
+    }
 }

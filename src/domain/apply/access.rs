@@ -5,10 +5,9 @@ use std::sync::Arc;
 use super::Applier;
 use crate::access::{
     ADMITTED_MAX, AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, Identity, LASTING_MS, NewToken,
-    REMEMBERED_MS, Right, TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX, audited,
+    REMEMBERED_MS, Right, TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX,
 };
 use crate::command::{Applied, Command, Rejection, Reply};
-use crate::feature_level::ACCESS;
 use crate::ids::{Digest, WorkerId};
 use crate::membership::MembershipCommand;
 use crate::reputation::is_banned;
@@ -16,10 +15,9 @@ use crate::reputation::is_banned;
 impl Applier<'_> {
     /// Applies a client's command if its caller may still write, and adds operators' actions to the audit.
     pub(super) fn by_client(&mut self, caller: Caller, command: &Command) -> Reply {
-        self.check_access_level()?;
         let allowed = self.may_change(caller, command);
         let reply = allowed.map_err(Rejection::Access).and_then(|()| self.command(command));
-        if let Some((action, target)) = audited(command) {
+        if let Some((action, target)) = command.audit() {
             let outcome = reply.as_ref().map_or_else(Rejection::code, |_| "done");
             self.note(caller, action, &target, outcome);
         }
@@ -47,14 +45,6 @@ impl Applier<'_> {
         }
     }
 
-    /// Refuses what belongs to a later feature level than the cluster's.
-    pub(super) fn check_access_level(&self) -> Result<(), Rejection> {
-        if self.state.level >= ACCESS {
-            return Ok(());
-        }
-        Err(Rejection::Invalid(format!("this needs feature level {ACCESS}: raise it after all nodes were upgraded")))
-    }
-
     fn note(&mut self, caller: Caller, action: &str, target: &str, outcome: &str) {
         let access = &mut self.state.access;
         access.policy.audited = access.policy.audited.saturating_add(1);
@@ -75,7 +65,6 @@ impl Applier<'_> {
     }
 
     pub(super) fn access(&mut self, act: &AccessCommand) -> Reply {
-        self.check_access_level()?;
         self.touched.access = true;
         let changed = self.change_access(act).map_err(Rejection::Access)?;
         Ok(if changed { Applied::Access } else { Applied::Unchanged })

@@ -257,6 +257,12 @@ impl Applier<'_> {
     pub(super) fn decline(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
         self.current_run(id, attempt, Some(worker))?;
         self.rate(worker, id, Fact::Declined);
+        self.reopen_declined(id, attempt, worker)
+    }
+
+    /// Ends a run without a failure of its job.
+    pub(super) fn reopen_declined(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
+        self.current_run(id, attempt, Some(worker))?;
         let next = self.state.now.after_ms(DECLINE_DELAY_MS);
         self.transition(id, Some(attempt), Cause::Declined, |job| give_up(job, attempt, next))
     }

@@ -138,7 +138,6 @@ impl Applier<'_> {
     /// Replies `Unchanged` although it stores the epochs. Replies are part of the state's hash, so this one can not
     /// change.
     pub(super) fn note_epochs(&mut self, epochs: &[(Partition, u64, i32)]) -> Reply {
-        self.check_access_level()?;
         let kafka = &mut self.state.kafka;
         // Partitions are limited where their offsets are stored.
         for (partition, next, epoch) in epochs.iter().filter(|(partition, ..)| kafka.intake.contains_key(partition)) {

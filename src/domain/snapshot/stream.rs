@@ -82,7 +82,7 @@ impl<'a, R: Read> Reader<'a, R> {
             return Err(damaged("it does not begin like one"));
         }
         match u32::from_be_bytes(self.take()?) {
-            known @ (VERSION | ACCESS_VERSION) => Ok(known),
+            known @ (VERSION | ACCESS_VERSION | FORMAT) => Ok(known),
             found => Err(Error::Version { found, known: FORMAT }),
         }
     }

@@ -74,6 +74,7 @@ fn kind(command: &Command) -> &'static str {
         },
         Command::Access(act) => access_kind(act),
         Command::NoteEpochs(_) => "note_epochs",
+        Command::NotReady { .. } => "not_ready",
     }
 }
 
@@ -279,20 +280,26 @@ fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {
     let mut text = String::new();
     for command in commands {
         let bytes = encode(command);
-        writeln!(text, "{} {:?}", hex::encode(&bytes), decode(&bytes)).unwrap();
+        writeln!(text, "{} {}", hex::encode(&bytes), shown(&decode(&bytes))).unwrap();
     }
     text
 }
 
+/// A command as text. Extensions are shown only if there are any, as in the files of levels without them.
+fn shown(command: &Command) -> String {
+    format!("{command:?}").replace(", extensions: []", "")
+}
+
 /// Reads the commands in a file, checks that they are encoded as before, and returns the number of kinds.
-fn kinds_in(file: &str) -> usize {
+fn kinds_in(file: &str, level: u32) -> usize {
     let text = std::fs::read_to_string(format!("{DIR}/{file}")).unwrap();
     let mut kinds = BTreeSet::new();
     for line in text.lines() {
         let (stored, said) = line.split_once(' ').unwrap();
         let stored = hex::decode(stored).unwrap();
         let command = decode(&stored);
-        assert_eq!(format!("{command:?}"), said, "the bytes are decoded differently now");
+        assert_eq!(shown(&command), said, "the bytes are decoded differently now");
+        assert_eq!(command.level(), if kind(&command) == "seek_intake" { FIRST } else { level }, "{said}");
         assert_eq!(hex::encode(encode(&command)), hex::encode(&stored), "{said} is encoded differently now");
         kinds.insert(kind(&command));
     }
@@ -302,7 +309,7 @@ fn kinds_in(file: &str) -> usize {
 #[test]
 fn formats_of_the_first_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level1.txt"), KINDS);
+    assert_eq!(kinds_in("level1.txt", FIRST), KINDS);
 
     let stored = std::fs::read(format!("{DIR}/level1.state")).unwrap();
     let state = State::read_within(&mut &*stored, SMALL).unwrap();
@@ -319,7 +326,7 @@ fn formats_of_the_first_level_are_read_and_written_unchanged() {
 fn formats_of_the_second_level_are_read_and_written_unchanged() {
     update();
     // `seek_intake` is there for the epoch, and belongs to the first level.
-    assert_eq!(kinds_in("level2.txt"), KINDS_OF_LEVEL2 + 1);
+    assert_eq!(kinds_in("level2.txt", ACCESS), KINDS_OF_LEVEL2 + 1);
     let stored = std::fs::read(format!("{DIR}/level2.state")).unwrap();
     let state = State::read_within(&mut &*stored, SMALL).unwrap();
     check(&state);

@@ -8,7 +8,7 @@ use ciro_domain::{JobId, JobSpec, Timestamp};
 use ciro_kafka::{HEADERS_MAX, Record};
 use ciro_submission::record::{Parts, from_record, is_named, job_id, naming_key};
 use ciro_submission::settlement::enough;
-use ciro_submission::{FieldError, Rejected, SubmissionLimits, ValidSubmission, code, json_format};
+use ciro_submission::{FieldError, Rejected, SubmissionLimits, ValidSubmission, check_level, code, json_format};
 
 /// The maximum size of one encoded item, so that it fits into the largest command.
 const ITEM_BYTES: usize = (2 << 20) - (64 << 10);
@@ -38,6 +38,8 @@ pub(super) struct Rules<'a> {
     pub clock_skew_ms: u64,
     /// The smallest payment that the contract accepts for a job, if known.
     pub min_payment: Option<u128>,
+    /// The cluster's feature level.
+    pub level: u32,
     /// Whether a job from Kafka may spend the money that it would spend.
     pub may_pay: &'a dyn Fn(&JobSpec) -> Result<(), FieldError>,
     /// Whether a job is already known: a repeated submission may be past its deadline.
@@ -104,6 +106,11 @@ impl ParsedRecord {
             let (item, dead_letter_code) = parse(&self.record, rules.submission_limits, rules.now);
             self.encoded = encoded(&item);
             (self.item, self.dead_letter_code) = (Some(item), dead_letter_code);
+        }
+        if let Some(IntakeItem::Job(submit)) = &self.item
+            && let Err(Rejected { code, message, .. }) = check_level(&submit.spec, rules.level).map_err(Rejected::from)
+        {
+            self.become_dead_letter(code, &message, rules.now);
         }
         if let Some(IntakeItem::Job(submit)) = &self.item
             && let Err(Rejected { code, message, .. }) = still_valid(submit, rules)

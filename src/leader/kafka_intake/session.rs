@@ -280,6 +280,7 @@ impl<'a> Session<'a> {
             now: client.log_now(),
             clock_skew_ms: client.real_time().clock_skew_ms,
             min_payment,
+            level: client.read(ciro_domain::State::level),
             may_pay: &may_pay,
             known: &known,
         };

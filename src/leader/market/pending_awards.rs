@@ -123,8 +123,8 @@ mod tests {
     use ciro_domain::apply::Position;
     use ciro_domain::auction::Evidence;
     use ciro_domain::command::Submit;
-    use ciro_domain::job::{Input, Requirements, Retry, Source};
-    use ciro_domain::score::{Policy, Scale};
+    use ciro_domain::job::{Input, Source};
+    use ciro_domain::score::Scale;
     use ciro_domain::worker::{Capabilities, Location};
     use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, Price};
 
@@ -134,15 +134,7 @@ mod tests {
     const WORKER: WorkerId = PeerId([2; 32]);
 
     fn spec() -> JobSpec {
-        serde_json::from_value(serde_json::json!({
-            "kind": "sha256",
-            "input": Input { sha256: Digest::of(b""), size: 0, uri: None },
-            "priority": 5, "max_price": null, "deadline": null, "timeout_secs": 60,
-            "requirements": Requirements::default(), "policy": Policy::default(), "weights": null,
-            "retry": Retry::default(), "redundancy": 1, "tags": [], "client_address": null,
-            "callback_url": null, "settlement": null,
-        }))
-        .expect("a spec")
+        JobSpec { input: Input { sha256: Digest::of(b""), size: 0, uri: None }, ..ciro_domain::fixtures::spec() }
     }
 
     fn state() -> State {

@@ -64,16 +64,7 @@ mod tests {
     }
 
     fn spec(redundancy: u8) -> JobSpec {
-        serde_json::from_value(serde_json::json!({
-            "kind": "sha256",
-            "input": ciro_domain::job::Input { sha256: ciro_domain::Digest::of(b""), size: 0, uri: None },
-            "priority": 5, "max_price": null, "deadline": null, "timeout_secs": 60,
-            "requirements": ciro_domain::job::Requirements::default(),
-            "policy": ciro_domain::score::Policy::default(), "weights": null,
-            "retry": ciro_domain::job::Retry::default(), "redundancy": redundancy, "tags": [],
-            "client_address": null, "callback_url": null, "settlement": null,
-        }))
-        .expect("a spec")
+        JobSpec { redundancy, ..ciro_domain::fixtures::spec() }
     }
 
     #[test]

@@ -76,6 +76,7 @@ fn draw_submit(rng: &mut StdRng, n: u32, source: Source) -> Submit {
         client_address: [None, Some("0x1"), Some("0x2")][rng.random_range(0..3)].map(Into::into),
         callback_url: None,
         settlement: settled.then_some(SettlementTerms { policy, confirmation }),
+        extensions: Box::default(),
     };
     let fingerprint = Digest::of(&id.0);
     Submit { id, spec, payload: Some(payload), fingerprint, source }

@@ -170,7 +170,6 @@ impl Applier<'_> {
 
     /// Plans the items of a finished transaction again, except those that another transaction settled since.
     pub(super) fn replan(&mut self, transaction: Felt, items: &[JobStage]) -> Reply {
-        self.check_access_level()?;
         let is_it = |tracked_nonce: &TrackedNonce| tracked_nonce.tries.iter().any(|known| known.hash == transaction);
         if self.state.chain.tracked().any(|(_, tracked_nonce)| is_it(tracked_nonce)) {
             return Ok(Applied::Unchanged);
@@ -192,7 +191,6 @@ impl Applier<'_> {
     }
 
     pub(super) fn forget_payees(&mut self) -> Reply {
-        self.check_access_level()?;
         self.state.chain.payees = Default::default();
         Ok(Applied::ChainUpdated)
     }

@@ -57,6 +57,7 @@ fn batch_at(buffers: &mut PartitionBuffers, batch_limits: BatchLimits, at: Insta
             now: NOW,
             clock_skew_ms: 0,
             min_payment: None,
+            level: ciro_domain::feature_level::FIRST,
             may_pay: &|_| Ok(()),
             known: &|_: JobId| false,
         },

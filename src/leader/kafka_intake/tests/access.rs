@@ -1,6 +1,5 @@
 //! Since the feature level of access: what jobs from Kafka may spend, and epochs that outlive a leader.
 
-use ciro_consensus::Raised;
 use ciro_consensus::testing::cluster::steady;
 use ciro_domain::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right, TokenId};
 use ciro_domain::chain::Confirmation;
@@ -16,7 +15,7 @@ impl Stage {
         let mut options = steady();
         options.newest_level = ACCESS;
         let stage = Self::over(Cluster::with(1, options).await, 100_000).await;
-        assert_eq!(stage.client.raise_level(LIMIT).await.unwrap(), Raised::To(ACCESS));
+        assert_eq!(stage.client.reach_level(ACCESS, LIMIT).await.unwrap(), ACCESS);
         stage
     }
 

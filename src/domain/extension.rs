@@ -1,0 +1,143 @@
+//! Extensions: the fields of jobs and workers that were added after the first release.
+//!
+//! Records are stored as positional bincode, so a new field would need a new layout of the log, of snapshots, of
+//! segments and of the history. An extension is instead a tagged item of a list at the end of its record. Its tag is
+//! the position of its variant, so variants are only appended.
+//!
+//! Invariants
+//!
+//! * A record without extensions has the bytes that it had at the first feature level.
+//! * A record has each extension at most once, and only if the cluster's level has it.
+
+use serde::{Deserialize, Serialize};
+
+use super::feature_level::{EXTENSIONS, FIRST};
+
+pub trait Extension: Sized {
+    /// The feature level that added this extension.
+    fn level(&self) -> u32;
+
+    /// The feature level that a record with these extensions needs.
+    fn level_of(extensions: &[Self]) -> u32 {
+        extensions.iter().map(Self::level).max().unwrap_or(FIRST)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobExtension {
+    /// The client's label for the job, such as the name of its input file.
+    Name(Box<str>),
+}
+
+impl JobExtension {
+    /// The field of a submission that sets it.
+    pub fn field(&self) -> &'static str {
+        match self {
+            Self::Name(_) => "name",
+        }
+    }
+
+    /// Whether two submissions that differ in it are different jobs.
+    pub fn is_in_fingerprint(&self) -> bool {
+        match self {
+            Self::Name(_) => false,
+        }
+    }
+
+    /// The client's text in it. The text counts towards the backlog's size, and stays out of the history.
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Self::Name(name) => Some(name),
+        }
+    }
+}
+
+impl Extension for JobExtension {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Name(_) => EXTENSIONS,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerExtension {
+    /// The parts of the protocol that the worker supports beyond the first release, such as `logs`. A worker ignores
+    /// fields that it does not know, so a job that depends on one must not go to a worker without its feature.
+    Features(Vec<String>),
+}
+
+impl Extension for WorkerExtension {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Features(_) => EXTENSIONS,
+        }
+    }
+}
+
+/// The optional last field of a record, with the record's extensions. The first two variants are encoded as an `Option`
+/// is.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Tail<T, E> {
+    None,
+    Some(T),
+    Extended(Option<T>, E),
+}
+
+impl<'a, T, E> Tail<&'a T, &'a [E]> {
+    pub(crate) fn of(last: Option<&'a T>, extensions: &'a [E]) -> Self {
+        if extensions.is_empty() { last.map_or(Self::None, Self::Some) } else { Self::Extended(last, extensions) }
+    }
+}
+
+impl<T, E: Default> Tail<T, E> {
+    pub(crate) fn into_fields(self) -> (Option<T>, E) {
+        match self {
+            Self::None => (None, E::default()),
+            Self::Some(last) => (Some(last), E::default()),
+            Self::Extended(last, extensions) => (last, extensions),
+        }
+    }
+}
+
+/// Implements serde for a record that ends in the optional field `$last` and in `extensions`. The record derives serde
+/// with `remote = "Self"`, and skips both fields there.
+macro_rules! serde_with_extensions {
+    ($record:ident, $last:ident) => {
+        const _: () = {
+            use serde::{Deserialize, Deserializer, Serialize, Serializer};
+            use $crate::extension::Tail;
+
+            #[derive(Serialize)]
+            struct Written<'a>(#[serde(serialize_with = "write")] &'a $record);
+
+            fn write<S: Serializer>(record: &&$record, serializer: S) -> Result<S::Ok, S::Error> {
+                $record::serialize(record, serializer)
+            }
+
+            #[derive(Deserialize)]
+            struct Read(#[serde(deserialize_with = "read")] $record);
+
+            fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<$record, D::Error> {
+                $record::deserialize(deserializer)
+            }
+
+            impl Serialize for $record {
+                fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                    (Written(self), Tail::of(self.$last.as_ref(), &self.extensions)).serialize(serializer)
+                }
+            }
+
+            impl<'de> Deserialize<'de> for $record {
+                fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                    let (Read(mut record), tail) = <(Read, Tail<_, _>)>::deserialize(deserializer)?;
+                    (record.$last, record.extensions) = tail.into_fields();
+                    Ok(record)
+                }
+            }
+        };
+    };
+}
+
+pub(crate) use serde_with_extensions;

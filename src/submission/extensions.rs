@@ -1,0 +1,35 @@
+//! The fields of a submission that are stored as [extensions](ciro_domain::extension), and need a feature level.
+
+use ciro_domain::JobSpec;
+use ciro_domain::extension::{Extension, JobExtension};
+
+use super::{FieldError, Submission, invalid, unavailable};
+
+/// The hint for a request that needs a later feature level.
+pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
+
+/// Maximum length of a job's name in bytes, which is that of a file's name on Linux.
+pub const JOB_NAME_MAX: usize = 255;
+
+pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldError> {
+    [submission.name.as_deref().map(name)].into_iter().flatten().collect()
+}
+
+fn name(name: &str) -> Result<JobExtension, FieldError> {
+    if !(1..=JOB_NAME_MAX).contains(&name.len()) || name.contains(char::is_control) {
+        return Err(invalid("name", format!("name must have 1 to {JOB_NAME_MAX} bytes, without control characters")));
+    }
+    Ok(JobExtension::Name(name.into()))
+}
+
+/// Checks that a cluster at this feature level can store the job.
+///
+/// # Errors
+///
+/// The first field that needs a later level.
+pub fn check_level(spec: &JobSpec, level: u32) -> Result<(), FieldError> {
+    let Some(later) = spec.extensions.iter().find(|extension| extension.level() > level) else { return Ok(()) };
+    let detail =
+        format!("{} needs feature level {}, and the cluster is at level {level}", later.field(), later.level());
+    Err(unavailable(later.field(), &detail, RAISE_LEVEL))
+}
