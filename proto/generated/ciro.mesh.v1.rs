@@ -152,9 +152,24 @@ pub struct Heartbeat {
     /// a job could not be run here at all: the worker takes none for a while
     #[prost(bool, tag = "14")]
     pub cannot_run: bool,
+    /// as many as fit into 4 KiB
+    #[prost(message, repeated, tag = "15")]
+    pub unavailable: ::prost::alloc::vec::Vec<UnavailableType>,
     /// as in Bids
     #[prost(fixed64, tag = "20")]
     pub reach: u64,
+}
+/// A job type of the worker for which it does not bid now.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnavailableType {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    /// true: after failures. false: its server is not ready
+    #[prost(bool, tag = "2")]
+    pub paused: bool,
+    /// for people
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
 }
 /// The progress that a running attempt reports. It is not stored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -244,7 +259,7 @@ pub struct Output {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Failure {
-    /// snake_case: exit_code, timeout, spawn, output_too_large, cancelled, lease_lost, ...
+    /// snake_case: exit_code, timeout, spawn, output_too_large, not_ready, lease_lost, ...
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
     /// the exit code, if there is one, and the end of standard error, bounded
@@ -322,6 +337,7 @@ pub struct Assignment {
 pub struct Stop {
     #[prost(message, repeated, tag = "1")]
     pub attempts: ::prost::alloc::vec::Vec<AttemptRef>,
+    /// unknown_worker: register again. completed_elsewhere: the attempts have failed, and others completed their jobs.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -342,7 +358,7 @@ pub struct CoordinatorReply {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<ItemReply>,
 }
-/// A part of an output that the worker keeps. On its way through another
+/// A part of an output or a log that the worker keeps. On its way through another
 /// coordinator the worker's id (32 bytes) comes before the message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchRange {
@@ -354,6 +370,18 @@ pub struct FetchRange {
     /// at most 256 KiB
     #[prost(uint32, tag = "3")]
     pub length: u32,
+    /// If set, up to length bytes of this log are wanted. sha256 is all zeros then, so a worker that keeps no logs
+    /// answers gone.
+    #[prost(message, optional, tag = "4")]
+    pub log: ::core::option::Option<LogRef>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogRef {
+    #[prost(message, optional, tag = "1")]
+    pub attempt: ::core::option::Option<AttemptRef>,
+    /// false: standard error
+    #[prost(bool, tag = "2")]
+    pub stdout: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchReply {
@@ -362,4 +390,22 @@ pub struct FetchReply {
     pub code: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
+    /// in every answer about a log
+    #[prost(message, optional, tag = "3")]
+    pub log: ::core::option::Option<LogPart>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogPart {
+    /// of data; above the requested one if the bytes before it were dropped
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// bytes printed so far
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    /// the attempt has ended, so size is final
+    #[prost(bool, tag = "3")]
+    pub ended: bool,
+    /// this stream is the job's output
+    #[prost(bool, tag = "4")]
+    pub is_result: bool,
 }

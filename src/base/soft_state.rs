@@ -8,10 +8,12 @@ pub mod callback_tries;
 pub mod heartbeats;
 pub mod process_history;
 pub mod progress;
+pub mod unavailable;
 pub mod unplaced;
 
 pub use callback_tries::CallbackTries;
 pub use heartbeats::{Heartbeats, LastHeartbeat};
 pub use process_history::ProcessHistory;
 pub use progress::Progress;
+pub use unavailable::UnavailableType;
 pub use unplaced::UnplacedRounds;

@@ -36,6 +36,12 @@ pub mod proto {
     }
 }
 
+/// The code with which a worker refuses or returns a job while the server of its type is not ready.
+pub const NOT_READY: &str = "not_ready";
+
+/// The reason in a `Stop` for attempts that failed, if another worker has completed their jobs since.
+pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
+
 /// The features that workers of this build register with.
 pub const FEATURES: [&str; 1] = ["logs"];
 

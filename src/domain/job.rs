@@ -28,6 +28,9 @@ use super::time::Timestamp;
 /// Maximum number of workers that run one job independently.
 pub const REDUNDANCY_MAX: u8 = 5;
 
+/// The text before the exit code in the detail of an error.
+pub const EXIT_CODE_PREFIX: &str = "exit code ";
+
 /// Transitions kept per job. Beyond this the oldest ones after the first are dropped.
 pub const HISTORY_MAX: usize = 48;
 
@@ -219,6 +222,14 @@ pub struct JobError {
     /// A stable `snake_case` code.
     pub code: String,
     pub detail: String,
+}
+
+impl JobError {
+    /// The exit code of the command that failed. Workers put it into the first line of the detail.
+    pub fn exit_code(&self) -> Option<i32> {
+        let has_one = matches!(self.code.as_str(), "exit_code" | "signal" | "out_of_memory");
+        self.detail.lines().next().filter(|_| has_one)?.strip_prefix(EXIT_CODE_PREFIX)?.parse().ok()
+    }
 }
 
 /// One entry of a job's history.

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::chain::Felt;
 use super::command::Complete;
 use super::ids::{Digest, Price, WorkerId};
-use super::job::{Award, Job, JobError, JobState, Outcome};
+use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
 use super::score::Nearness;
 use super::time::Timestamp;
 use super::worker::Worker;
@@ -150,6 +150,23 @@ impl Job {
     /// Whether the worker already has a run or a vote of this job.
     pub fn has_worker(&self, worker: WorkerId) -> bool {
         self.runs.iter().any(|run| run.award.worker == worker)
+    }
+
+    /// The worker that was awarded an attempt. For an old one it may be forgotten.
+    pub fn worker_of(&self, attempt: u32) -> Option<WorkerId> {
+        let run = self.runs.iter().find(|run| run.attempt == attempt).map(|run| run.award.worker);
+        let mut awards = self.history.iter().rev().filter(|line| line.cause == Cause::Awarded);
+        run.or_else(|| awards.find(|line| line.attempt == attempt)?.worker)
+    }
+
+    /// The attempts that their workers reported as failed, as far as the history has them.
+    pub fn failed_attempts(&self) -> impl Iterator<Item = (u32, WorkerId)> {
+        let failed = self.history.iter().filter(|line| matches!(line.cause, Cause::Retry | Cause::Failed));
+        failed.filter_map(|line| Some((line.attempt, line.worker?)))
+    }
+
+    pub fn has_failed_on(&self, worker: WorkerId) -> bool {
+        self.failed_attempts().any(|(_, failed_on)| failed_on == worker)
     }
 
     /// All accepted results.

@@ -237,6 +237,9 @@ pub(super) fn outcomes(state: &State, worker: WorkerId, attempts: &[Key], items:
                 return Command::Started { job, attempt, worker };
             }
             info!(job = %job, attempt, worker = %worker, code = item.code, "assignment declined");
+            if item.code == wire::NOT_READY {
+                return state.not_ready_command(job, attempt, worker);
+            }
             Command::Decline { job, attempt, worker }
         })
         .collect()

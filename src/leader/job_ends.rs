@@ -26,7 +26,7 @@ impl JobEnds {
     }
 
     /// The jobs that have ended in the next events; `None`: there are no more events.
-    fn next(&mut self, state: &State) -> Option<Vec<Arc<Job>>> {
+    pub fn next(&mut self, state: &State) -> Option<Vec<Arc<Job>>> {
         let events = state.journal().after(self.seen, AT_ONCE);
         self.seen = events.last()?.seq;
         let ended = |entry: &Entry| match entry.event {

@@ -14,6 +14,7 @@ mod callbacks;
 mod chain_error;
 #[cfg(feature = "chain")]
 mod chain_events;
+mod completed_elsewhere;
 mod deadlines;
 mod dispatch;
 mod failure_detector;
@@ -158,6 +159,7 @@ impl LeaderTerm {
         tasks.spawn_until_stopped("callbacks", callbacks::run(term.clone()));
         tasks.spawn_until_stopped("history", history::run(term.clone()));
         drive(&tasks, &term, job_ends::JobEnds::of(&term));
+        drive(&tasks, &term, completed_elsewhere::CompletedElsewhere(job_ends::JobEnds::of(&term)));
         drive(&tasks, &term, log_tick::LogTick);
         drive(&tasks, &term, retention::RetentionDuty);
         drive(&tasks, &term, reputation_rules::ReputationRules);

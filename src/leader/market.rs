@@ -24,6 +24,7 @@ pub(super) mod planner;
 pub(super) mod redundancy;
 pub(super) mod responders;
 pub(super) mod round;
+pub(super) mod untried;
 
 use std::time::Duration;
 

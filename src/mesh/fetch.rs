@@ -1,4 +1,4 @@
-//! Fetching an output that a worker stores, part by part.
+//! Fetching an output or a log that a worker stores, part by part.
 //!
 //! An output that is too large for the log stays with the worker that produced it. A coordinator requests one part at a
 //! time on a separate lane, directly or through a member that is connected to the worker. So other messages do not wait
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ciro_base::wire;
-use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, LogPart, LogRef};
 use ciro_domain::{Digest, WorkerId};
 
 use super::{Error, Handle, Lane};
@@ -51,7 +51,7 @@ pub enum Missed {
 ///
 /// See [`Missed`].
 pub async fn part(mesh: &Handle, worker: WorkerId, digest: &Digest, offset: u64, length: u32) -> Result<Bytes, Missed> {
-    let question = FetchRange { sha256: Bytes::copy_from_slice(&digest.0), offset, length };
+    let question = FetchRange { sha256: Bytes::copy_from_slice(&digest.0), offset, length, log: None };
     let answer = ask_patiently(mesh, worker, wire::encode(&question)).await?;
     let reply: FetchReply = wire::decode(answer).ok_or(Missed::Malformed(worker))?;
     match reply.code.as_str() {
@@ -59,6 +59,40 @@ pub async fn part(mesh: &Handle, worker: WorkerId, digest: &Digest, offset: u64,
         "gone" => Err(Missed::Gone(worker)),
         "damaged" => Err(Missed::Damaged(worker)),
         "failed" => Err(Missed::Busy(worker)),
+        _ => Err(Missed::Malformed(worker)),
+    }
+}
+
+/// A worker's answer about a log.
+#[derive(Debug)]
+pub enum Log {
+    Part(LogPart, Bytes),
+    /// The worker has not got the attempt, or has removed its log.
+    Missing,
+    /// The worker's build keeps no logs.
+    Unsupported,
+}
+
+/// Asks `worker` for up to `length` bytes of a log, from `offset` on.
+///
+/// # Errors
+///
+/// See [`Missed`].
+pub async fn log(mesh: &Handle, worker: WorkerId, log: LogRef, offset: u64, length: u32) -> Result<Log, Missed> {
+    let question = FetchRange { sha256: Bytes::from_static(&[0; 32]), offset, length, log: Some(log) };
+    let answer = ask_patiently(mesh, worker, wire::encode(&question)).await?;
+    let FetchReply { code, data, log } = wire::decode(answer).ok_or(Missed::Malformed(worker))?;
+    let fits = |part: &LogPart| {
+        let end = part.offset.checked_add(data.len() as u64);
+        part.offset >= offset
+            && data.len() <= length as usize
+            && (data.is_empty() || end.is_some_and(|end| end <= part.size))
+    };
+    match (code.as_str(), log) {
+        (_, None) => Ok(Log::Unsupported),
+        ("", Some(part)) if fits(&part) => Ok(Log::Part(part, data)),
+        ("gone", _) => Ok(Log::Missing),
+        ("failed", _) => Err(Missed::Busy(worker)),
         _ => Err(Missed::Malformed(worker)),
     }
 }

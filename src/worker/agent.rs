@@ -3,6 +3,7 @@
 //! It reads messages from the mesh, takes assignments, checks leases, and sends heartbeats and bids. It never waits for
 //! a disk, a process or a coordinator; other tasks do (`attempt`, `reporter`, `registrar`).
 
+mod availability;
 mod coordinator_gossip;
 mod coordinator_requests;
 
@@ -25,11 +26,11 @@ use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
 use super::bidder::{self, WorkerCapacity};
 use super::coordinators::Coordinators;
-use super::executor::FailureScope;
-use super::failure_pause::{FAILURE_PAUSE, FailurePauses};
+use super::failure_pause::FailurePauses;
 use super::heartbeat::{HeartbeatTimer, Status};
 use super::machine::Gauge;
 use super::output_server::OutputServer;
+use super::own_faults::OwnFaults;
 use super::registrar::Registration;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 
@@ -57,6 +58,7 @@ pub(super) struct Agent {
     heartbeat_timer: HeartbeatTimer,
     bid_hook: Option<BidHook>,
     failure_pauses: FailurePauses,
+    own_faults: OwnFaults,
     /// Another process has this worker's key, and this one was told to end.
     pub(super) displaced: bool,
     /// Moving average of the run time of each job type, in milliseconds.
@@ -88,6 +90,7 @@ impl Agent {
             heartbeat_timer,
             bid_hook,
             failure_pauses: FailurePauses::default(),
+            own_faults: OwnFaults::default(),
             displaced: false,
             expected_ms: BTreeMap::new(),
         }
@@ -213,7 +216,7 @@ impl Agent {
     }
 
     fn bid(&self, leader: PeerId, announcement: &Announcement) {
-        let terms = self.failure_pauses.active_terms(&self.settings.terms, clock::instant());
+        let terms = self.available_terms();
         let capacity = WorkerCapacity {
             capabilities: &self.settings.capabilities,
             terms: &terms,
@@ -249,21 +252,10 @@ impl Agent {
     fn finish(&mut self, done: Done) {
         self.parts.running_attempts.finish(done.key);
         self.heartbeat_timer.changed(clock::instant());
-        self.failure_pauses.begin(done.scope, &done.kind, clock::instant());
-        match done.scope {
-            FailureScope::Job => {}
-            FailureScope::JobType => {
-                warn!(
-                    kind = done.kind,
-                    seconds = FAILURE_PAUSE.as_secs(),
-                    "this worker cannot run jobs of this type now: it takes none of them for a while"
-                );
-            }
-            FailureScope::Worker => {
-                warn!(seconds = FAILURE_PAUSE.as_secs(), "this worker cannot run jobs now: it takes none for a while")
-            }
-        }
-        if let Some(took) = done.took {
+        if let Some(failure) = &done.failure {
+            self.on_failure(done.key, done.kind, failure);
+        } else if let Some(took) = done.took {
+            self.own_faults.completed(&done.kind);
             let took = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
             let average = self.expected_ms.entry(done.kind).or_insert(took);
             *average = (u64::from(*average) * 7 / 8 + u64::from(took) / 8).try_into().unwrap_or(u32::MAX);
@@ -303,6 +295,7 @@ impl Agent {
             progress: self.parts.attempt_runner.executor.progress().all(),
             stopping: self.is_stopping(),
             cannot_run: self.is_paused(),
+            unavailable: self.unavailable_types(),
         }
     }
 
@@ -346,16 +339,6 @@ impl Agent {
     /// Whether this worker was told to stop.
     pub(super) fn is_stopping(&self) -> bool {
         self.parts.attempt_runner.stop.is_cancelled()
-    }
-
-    /// Whether all job types are paused, because none could be run here a short while ago.
-    fn is_paused(&self) -> bool {
-        self.settings.terms.keys().all(|kind| self.is_type_paused(kind))
-    }
-
-    /// Whether this job type is paused, because it could not be run here a short while ago.
-    pub(super) fn is_type_paused(&self, kind: &str) -> bool {
-        self.failure_pauses.covers(kind, clock::instant())
     }
 }
 

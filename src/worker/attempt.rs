@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ciro_base::wire::proto::mesh::v1::{self as proto, Report, report};
 use ciro_base::{clock, wire};
 use ciro_domain::Digest;
+use ciro_domain::job::EXIT_CODE_PREFIX;
 use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -14,6 +15,7 @@ use tracing::{info, warn};
 
 use super::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, OutputPolicy};
 use super::inputs::{self, Inputs};
+use super::job_logs::JobLogs;
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
 
@@ -31,6 +33,7 @@ pub(super) struct AttemptRunner {
     pub executor: Executor,
     pub inputs: std::sync::Arc<Inputs>,
     pub output_policy: OutputPolicy,
+    pub logs: JobLogs,
     pub outbox: Outbox,
     pub identity: Identity,
     pub done: mpsc::Sender<Done>,
@@ -44,29 +47,33 @@ pub(super) struct Done {
     pub kind: String,
     /// The run time of a completed attempt.
     pub took: Option<Duration>,
-    /// Which other jobs could not be started on this machine either.
-    pub scope: FailureScope,
+    pub failure: Option<Failure>,
 }
 
 impl AttemptRunner {
     pub async fn run(&self, work: Attempt, stop: oneshot::Receiver<Cause>) {
         let started = clock::instant();
-        let (key, kind) = (work.key, work.kind.clone());
-        let ended = self.output_policy.store_output(self.execute(work, stop).await).await;
+        let (key, kind, log) = (work.key, work.kind.clone(), work.log.clone());
+        let is_result = self.executor.takes_result_from_stdout(&kind);
+        let ended = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
+        let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;
         let took = started.elapsed();
         let done = Done {
             key,
             kind,
             took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. }).then_some(took),
-            scope: match &ended {
-                AttemptResult::Failed(failure) => failure.scope,
-                _ => FailureScope::Job,
+            failure: match &ended {
+                AttemptResult::Failed(failure) => Some(failure.clone()),
+                _ => None,
             },
         };
-        if let Some(report) = self.report(key, ended, took) {
-            self.outbox.put(report).await;
-        }
+        let report = async {
+            if let Some(report) = self.report(key, ended, took) {
+                self.outbox.put(report).await;
+            }
+        };
+        tokio::join!(report, self.logs.end(key, &log, is_result));
         // Fails only if the agent has ended, at the end of the process.
         let _ = self.done.send(done).await;
     }
@@ -158,7 +165,7 @@ pub(super) fn interrupted((job, attempt): Key) -> Report {
 fn failure_to_proto(failure: Failure, duration_ms: u64) -> proto::Failure {
     let mut detail = end_of(&failure.detail, DETAIL_MAX).to_owned();
     if failure.exit_code != 0 {
-        detail.insert_str(0, &format!("exit code {}\n", failure.exit_code));
+        detail.insert_str(0, &format!("{EXIT_CODE_PREFIX}{}\n", failure.exit_code));
         detail.truncate(detail.trim_end().len());
     }
     proto::Failure {

@@ -46,6 +46,7 @@ pub struct File {
     pub wasm: Wasm,
     pub inputs: Inputs,
     pub outputs: Outputs,
+    pub job_logs: JobLogs,
     pub log: Log,
     pub jobs: BTreeMap<String, Job>,
 }
@@ -227,6 +228,20 @@ impl Default for Outputs {
     }
 }
 
+/// Limits for the logs of ended attempts.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct JobLogs {
+    pub store_bytes: u64,
+    pub keep_hours: u64,
+}
+
+impl Default for JobLogs {
+    fn default() -> Self {
+        Self { store_bytes: 1 << 30, keep_hours: 24 }
+    }
+}
+
 /// Limits for jobs with `builtin = "wasm"`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -262,6 +277,9 @@ pub enum LogFormat {
 #[serde(deny_unknown_fields)]
 pub struct Http {
     pub url: String,
+    /// Answers 2xx while the server is ready. `None`: the server is ready while it accepts connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_url: Option<String>,
     /// The media type of the payload.
     #[serde(default = "any_content")]
     pub content_type: String,

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::traces::Parent;
 use ciro_base::wire::wasm::named;
 use ciro_domain::Digest;
@@ -43,6 +44,7 @@ use tokio::sync::oneshot;
 
 use self::output::Sink;
 use super::blob_store::Pin;
+use super::job_logs::AttemptLog;
 use super::running_attempts::{Cause, Key};
 
 /// One attempt to run.
@@ -58,6 +60,7 @@ pub struct Attempt {
     pub timeout: Duration,
     /// The span of the attempt, if the job is traced.
     pub trace: Option<Parent>,
+    pub log: Arc<AttemptLog>,
 }
 
 /// An input by reference. `file` is set once it was fetched.
@@ -204,7 +207,31 @@ impl Executor {
 
     /// Whether the type needs a fetched input in memory: see [`Action::loads_input`].
     pub fn loads_input(&self, kind: &str) -> bool {
-        self.job_type_configs.get(kind).is_some_and(|job_type_config| job_type_config.action.loads_input())
+        self.action(kind).is_some_and(Action::loads_input)
+    }
+
+    /// Whether the type's standard output is the job's output. Otherwise it has messages.
+    pub fn takes_result_from_stdout(&self, kind: &str) -> bool {
+        !matches!(self.action(kind), Some(Action::Command(program)) if program.writes_output_file())
+    }
+
+    /// Starts to probe the servers of job types.
+    pub fn watch_servers(&self, tasks: &Tasks) {
+        for (kind, job_type_config) in &self.job_type_configs {
+            if let Action::Http(server) = &job_type_config.action {
+                tasks.spawn_until_stopped("readiness", server.clone().watch(kind.clone()));
+            }
+        }
+    }
+
+    /// Why the type's server is not ready. `None` if it is, or the type has no server.
+    pub fn why_not_ready(&self, kind: &str) -> Option<String> {
+        let Action::Http(server) = self.action(kind)? else { return None };
+        server.why_not_ready()
+    }
+
+    fn action(&self, kind: &str) -> Option<&Action> {
+        self.job_type_configs.get(kind).map(|job_type_config| &job_type_config.action)
     }
 
     pub fn knows(&self, kind: &str) -> bool {
@@ -214,8 +241,7 @@ impl Executor {
     /// Whether the module is available that `work` names by digest. Also true if an input by reference must be fetched
     /// first.
     pub fn has_module(&self, work: &Attempt) -> bool {
-        let job_type_config = self.job_type_configs.get(&work.kind);
-        let Some(Action::Wasm(sandbox)) = job_type_config.map(|job_type_config| &job_type_config.action) else {
+        let Some(Action::Wasm(sandbox)) = self.action(&work.kind) else {
             return true;
         };
         named(&work.input).is_none_or(|digest| sandbox.modules.has(&digest))

@@ -2,47 +2,28 @@
 //!
 //! A worker that cannot run jobs fails them faster than other workers run them. Without a pause, it would get all jobs.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::bidder::JobTypeTerms;
-use super::executor::FailureScope;
-
-/// How long a pause lasts.
+/// How long a pause lasts after a single failure.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 
+/// The end and the reason of each pause, by job type. `None` stands for all types.
 #[derive(Debug, Default)]
-pub(super) struct FailurePauses {
-    worker: Option<Instant>,
-    job_types: BTreeMap<String, Instant>,
-}
+pub(super) struct FailurePauses(BTreeMap<Option<String>, (Instant, String)>);
 
 impl FailurePauses {
-    pub fn begin(&mut self, scope: FailureScope, kind: &str, now: Instant) {
-        match scope {
-            FailureScope::Job => {}
-            FailureScope::JobType => drop(self.job_types.insert(kind.to_owned(), now + FAILURE_PAUSE)),
-            FailureScope::Worker => self.worker = Some(now + FAILURE_PAUSE),
+    /// Pauses one job type, or all. A longer pause stays as it is.
+    pub fn begin(&mut self, kind: Option<String>, until: Instant, reason: String) {
+        if self.0.get(&kind).is_none_or(|(end, _)| *end < until) {
+            self.0.insert(kind, (until, reason));
         }
     }
 
-    /// Whether jobs of this type are paused.
-    pub fn covers(&self, kind: &str, now: Instant) -> bool {
-        self.worker.is_some_and(|until| now < until) || self.job_types.get(kind).is_some_and(|until| now < *until)
-    }
-
-    /// The terms of the job types that are not paused.
-    pub fn active_terms<'t>(
-        &self,
-        terms: &'t BTreeMap<String, JobTypeTerms>,
-        now: Instant,
-    ) -> Cow<'t, BTreeMap<String, JobTypeTerms>> {
-        if !terms.keys().any(|kind| self.covers(kind, now)) {
-            return Cow::Borrowed(terms);
-        }
-        let active = terms.iter().filter(|(kind, _)| !self.covers(kind, now));
-        Cow::Owned(active.map(|(kind, terms)| (kind.clone(), terms.clone())).collect())
+    /// Why jobs of this type are paused. `None` if they are not.
+    pub fn reason(&self, kind: &str, now: Instant) -> Option<&str> {
+        let mut pauses = self.0.iter().filter(|(paused, _)| paused.as_deref().is_none_or(|paused| paused == kind));
+        pauses.find(|(_, (until, _))| now < *until).map(|(_, (_, reason))| reason.as_str())
     }
 }
 
@@ -54,18 +35,12 @@ mod tests {
 
     #[test]
     fn one_job_type_is_paused_while_others_continue() {
-        let terms = BTreeMap::from(["broken", "fine"].map(|kind| (kind.to_owned(), JobTypeTerms::default())));
         let (mut pauses, now) = (FailurePauses::default(), clock::instant());
-        assert_eq!(pauses.active_terms(&terms, now).len(), 2);
-        pauses.begin(FailureScope::Job, "fine", now);
-        pauses.begin(FailureScope::JobType, "broken", now);
-        assert_eq!(pauses.active_terms(&terms, now).keys().collect::<Vec<_>>(), ["fine"]);
-        assert!(
-            pauses.covers("broken", now)
-                && !pauses.covers("fine", now)
-                && !pauses.covers("broken", now + FAILURE_PAUSE)
-        );
-        pauses.begin(FailureScope::Worker, "fine", now);
-        assert!(pauses.active_terms(&terms, now).is_empty() && !pauses.covers("fine", now + FAILURE_PAUSE));
+        let end = now + FAILURE_PAUSE;
+        pauses.begin(Some("broken".to_owned()), end, "long".to_owned());
+        pauses.begin(Some("broken".to_owned()), now, "short".to_owned());
+        assert_eq!([pauses.reason("broken", now), pauses.reason("fine", now)], [Some("long"), None]);
+        pauses.begin(None, end, "all".to_owned());
+        assert_eq!([pauses.reason("fine", now), pauses.reason("broken", end)], [Some("all"), None]);
     }
 }

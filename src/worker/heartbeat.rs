@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ciro_base::soft_state::Progress;
+use ciro_base::soft_state::{Progress, UnavailableType};
 use ciro_base::wire::proto::mesh::v1::{AttemptProgress, Heartbeat};
 use ciro_base::{clock, wire};
 use rand::Rng;
@@ -26,6 +26,7 @@ pub(super) struct Status {
     pub stopping: bool,
     /// A job could not be started on this machine recently.
     pub cannot_run: bool,
+    pub unavailable: Vec<UnavailableType>,
 }
 
 pub(super) struct HeartbeatTimer {
@@ -101,6 +102,7 @@ impl HeartbeatTimer {
             stopping: status.stopping,
             progress: fitting(&status.progress),
             cannot_run: status.cannot_run,
+            unavailable: UnavailableType::to_proto(status.unavailable),
             ..Heartbeat::default()
         }
     }
@@ -129,7 +131,15 @@ mod tests {
     use super::*;
 
     fn status() -> Status {
-        Status { load_permille: 0, room: 1, running: vec![], progress: vec![], stopping: false, cannot_run: false }
+        Status {
+            load_permille: 0,
+            room: 1,
+            running: vec![],
+            progress: vec![],
+            stopping: false,
+            cannot_run: false,
+            unavailable: vec![],
+        }
     }
 
     #[test]
@@ -154,7 +164,8 @@ mod tests {
         let keys: Vec<Key> = keys.collect();
         let said = Progress::new(Some(1_000), &"x".repeat(1_000)).unwrap();
         let progress: Vec<_> = keys.iter().map(|key| (*key, said.clone())).collect();
-        let status = Status { running: keys, progress, ..status() };
+        let unavailable = vec![UnavailableType { kind: "x".repeat(64), paused: true, detail: "y".repeat(1_000) }; 64];
+        let status = Status { running: keys, progress, unavailable, ..status() };
         let beat = HeartbeatTimer::new(Duration::from_secs(1), Gauge::new("/".into())).beat(clock::instant(), status);
         assert!(beat.encoded_len() < 60 * 1024, "{}", beat.encoded_len());
         assert_eq!(beat.running.len(), wire::RUNNING_MAX);

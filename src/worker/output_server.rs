@@ -1,4 +1,4 @@
-//! Serves stored outputs that are too large for the log.
+//! Serves stored outputs that are too large for the log, and the logs of jobs.
 //!
 //! Coordinators request one part at a time. The number of parts read at once is bounded; further requests are refused
 //! as busy.
@@ -8,13 +8,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
-use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply};
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, LogPart};
 use ciro_domain::Digest;
 use ciro_mesh::{BUSY, Reply, fetch};
 use tokio::sync::Semaphore;
 use tracing::{error, warn};
 
 use super::blob_store::{BlobStore, Missing};
+use super::job_logs::{JobLogs, Stream};
+use super::running_attempts::Key;
 
 /// Parts read at once.
 const READS_MAX: usize = 16;
@@ -22,19 +24,19 @@ const READS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct OutputServer {
     pub blobs: BlobStore,
+    logs: JobLogs,
     reads: Arc<Semaphore>,
 }
 
 impl OutputServer {
-    pub fn new(blobs: BlobStore) -> Self {
-        Self { blobs, reads: Arc::new(Semaphore::new(READS_MAX)) }
+    pub fn new(blobs: BlobStore, logs: JobLogs) -> Self {
+        Self { blobs, logs, reads: Arc::new(Semaphore::new(READS_MAX)) }
     }
 
     /// Answers a coordinator in the background. False if the request is malformed.
     pub fn answer(&self, question: Bytes, reply: Reply, tasks: &Tasks) -> bool {
         let parsed = wire::decode::<FetchRange>(question).filter(|range| range.length <= fetch::PART_MAX);
-        let Some((range, digest)) = parsed.and_then(|range| wire::digest(&range.sha256).map(|digest| (range, digest)))
-        else {
+        let Some((wanted, range)) = parsed.and_then(|range| Some((Wanted::of(&range)?, range))) else {
             reply.refuse("malformed request");
             return false;
         };
@@ -42,17 +44,49 @@ impl OutputServer {
             reply.refuse(BUSY);
             return true;
         };
-        let blobs = self.blobs.clone();
+        let server = self.clone();
         tasks.spawn_until_stopped("fetch", async move {
-            let read = blobs.read(&digest, range.offset, range.length).await;
-            let answer = match read {
-                Ok(data) => FetchReply { code: String::new(), data },
-                Err(missing) => FetchReply { code: code(&digest, &missing).to_owned(), data: Bytes::new() },
+            let answer = match wanted {
+                Wanted::Output(digest) => server.read_output(&digest, &range).await,
+                Wanted::Log(key, stream) => server.read_log(key, stream, &range).await,
             };
             reply.send(wire::encode(&answer));
             drop(permit);
         });
         true
+    }
+
+    async fn read_output(&self, digest: &Digest, range: &FetchRange) -> FetchReply {
+        match self.blobs.read(digest, range.offset, range.length).await {
+            Ok(data) => FetchReply { data, ..FetchReply::default() },
+            Err(missing) => FetchReply { code: code(digest, &missing).to_owned(), ..FetchReply::default() },
+        }
+    }
+
+    async fn read_log(&self, key: Key, stream: Stream, range: &FetchRange) -> FetchReply {
+        let (code, (part, data)) = match self.logs.read(key, stream, range.offset, range.length).await {
+            Ok(Some(read)) => ("", read),
+            Ok(None) => ("gone", <(LogPart, _)>::default()),
+            Err(error) => {
+                error!(job = %key.0, attempt = key.1, %error, "cannot read a job's log");
+                ("failed", Default::default())
+            }
+        };
+        FetchReply { code: code.to_owned(), data: data.into(), log: Some(part) }
+    }
+}
+
+enum Wanted {
+    Output(Digest),
+    Log(Key, Stream),
+}
+
+impl Wanted {
+    /// `None` if the request is malformed.
+    fn of(range: &FetchRange) -> Option<Self> {
+        let Some(log) = &range.log else { return wire::digest(&range.sha256).map(Self::Output) };
+        let stream = if log.stdout { Stream::Stdout } else { Stream::Stderr };
+        Some(Self::Log(wire::parse_attempt(log.attempt.as_ref())?, stream))
     }
 }
 

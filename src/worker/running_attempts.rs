@@ -12,6 +12,12 @@ use tokio::sync::oneshot;
 /// A job and the number of its attempt.
 pub type Key = (JobId, u32);
 
+/// The attempt of a file or directory that is named `<job>-<attempt>`.
+pub(crate) fn key_in_name(name: &std::ffi::OsStr) -> Option<Key> {
+    let (job, attempt) = name.to_str()?.rsplit_once('-')?;
+    Some((job.parse().ok()?, attempt.parse().ok()?))
+}
+
 /// Finished attempts that are remembered. Beyond this the oldest is forgotten; if it were assigned again, it would run
 /// again and its result would be refused.
 const RECENT_MAX: usize = 16_384;

@@ -327,6 +327,7 @@ fn job_type_config(
 
 fn server(layered: &Layered, kind: &str, http: &config::Http) -> Result<Server, config::Error> {
     Server::new(&http.url, &http.content_type, &http.headers)
+        .and_then(|server| server.with_ready_url(http.ready_url.as_deref()))
         .map_err(|(field, detail)| layered.refuse(format!("jobs.{kind}.http.{field}"), detail))
 }
 

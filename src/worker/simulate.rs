@@ -24,12 +24,11 @@ use tracing::{info, warn};
 
 use super::args;
 use super::coordinators::Coordinators;
-use super::executor::{Action, OutputPolicy, Workspace};
-use super::inputs::Inputs;
+use super::executor::{Action, Workspace};
 use super::machine::Gauge;
 use super::outbox::Outbox;
 use super::running_attempts::RunningAttempts;
-use super::start::{Resources, lock, mesh_options, open_stores, with_network, work_directory};
+use super::start::{Resources, Stores, lock, mesh_options, open_stores, with_network, work_directory};
 use super::{Error, Settings};
 
 pub use args::Dishonest;
@@ -100,7 +99,7 @@ struct Crowd {
     secret: Digest,
     dials: Arc<Semaphore>,
     workspace: Workspace,
-    stores: (Arc<Inputs>, OutputPolicy),
+    stores: Stores,
     gauge: Gauge,
 }
 

@@ -24,6 +24,7 @@ use super::coordinator_client::CoordinatorClient;
 use super::coordinators::Coordinators;
 use super::executor::{self, Action, Executor, OutputPolicy, Workspace};
 use super::inputs::Inputs;
+use super::job_logs::JobLogs;
 use super::machine::Gauge;
 use super::outbox::Outbox;
 use super::output_server::OutputServer;
@@ -35,7 +36,7 @@ use super::{Error, Settings, gpu};
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
 const DONE_MAX: usize = 1_024;
 
-/// Interval of removing expired inputs and outputs.
+/// Interval of removing expired inputs, outputs and logs.
 const SWEEP_EVERY: Duration = Duration::from_secs(600);
 
 /// Time for tasks to end after everything was delivered.
@@ -231,11 +232,18 @@ pub(super) struct Resources {
     pub running_attempts: RunningAttempts,
     pub workspace: Workspace,
     pub coordinators: Coordinators,
-    /// The cache of fetched inputs, and the store of large outputs.
-    pub stores: (Arc<Inputs>, OutputPolicy),
+    pub stores: Stores,
     /// Path of `worker.json`, which is written after registration.
     pub worker_file: Option<PathBuf>,
     pub gauge: Gauge,
+}
+
+/// The cache of fetched inputs, the store of large outputs, and the logs of jobs.
+#[derive(Clone)]
+pub(super) struct Stores {
+    inputs: Arc<Inputs>,
+    output_policy: OutputPolicy,
+    logs: JobLogs,
 }
 
 impl Resources {
@@ -263,12 +271,14 @@ impl Resources {
         tasks.spawn_until_stopped("reporter", reporter.run());
 
         let (done_sender, ended) = mpsc::channel(DONE_MAX);
-        let (inputs, output_policy) = stores;
-        let output_server = OutputServer::new(output_policy.blobs.clone());
+        let Stores { inputs, output_policy, logs } = stores;
+        let output_server = OutputServer::new(output_policy.blobs.clone(), logs.clone());
         let executor =
             Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
+        executor.watch_servers(tasks);
         let (done, stop) = (done_sender, CancellationToken::new());
-        let attempt_runner = Arc::new(AttemptRunner { executor, inputs, output_policy, outbox, identity, done, stop });
+        let attempt_runner =
+            Arc::new(AttemptRunner { executor, inputs, output_policy, logs, outbox, identity, done, stop });
         let registered = registration.subscribe();
         let parts = Parts {
             running_attempts,
@@ -293,8 +303,7 @@ impl Resources {
     }
 }
 
-/// Opens the cache of inputs and the store of outputs.
-pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<(Arc<Inputs>, OutputPolicy), Error> {
+pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<Stores, Error> {
     let transfers = &settings.transfers;
     let open = |name: &str, bytes| {
         let path = settings.data_dir.join(name);
@@ -303,16 +312,19 @@ pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<(Arc<Inp
     // The largest allowed input must fit, including its block digests.
     let cache_bytes = transfers.cache_bytes.max(blob_store::footprint(transfers.inputs.max_bytes));
     let (cache, store) = (open("inputs", cache_bytes)?, open("outputs", transfers.store_bytes)?);
-    for blobs in [cache.clone(), store.clone()] {
-        tasks.spawn_until_stopped("shelf", async move {
-            loop {
-                tokio::time::sleep(SWEEP_EVERY).await;
-                blobs.sweep();
-            }
-        });
-    }
+    let path = settings.data_dir.join("logs");
+    let logs =
+        JobLogs::open(&path, transfers.job_logs).map_err(|source| Error::File { path, action: "open", source })?;
+    let (blob_stores, swept_logs) = ([cache.clone(), store.clone()], logs.clone());
+    tasks.spawn_until_stopped("sweep", async move {
+        loop {
+            tokio::time::sleep(SWEEP_EVERY).await;
+            blob_stores.iter().for_each(BlobStore::sweep);
+            swept_logs.sweep(clock::now()).await;
+        }
+    });
     let output_policy = OutputPolicy { blobs: store, inline_max: transfers.inline_bytes };
-    Ok((Arc::new(Inputs::new(transfers.inputs.clone(), cache)?), output_policy))
+    Ok(Stores { inputs: Arc::new(Inputs::new(transfers.inputs.clone(), cache)?), output_policy, logs })
 }
 
 /// Recovers the state of an earlier process: undelivered reports, and attempts that it did not finish.

@@ -1,4 +1,4 @@
-//! Settings for inputs by reference, and for outputs that are too large for the log.
+//! Settings for inputs by reference, for outputs that are too large for the log, and for the logs of jobs.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use ciro_base::egress::{self, Authority};
 
 use super::config::{self, Inputs, Layered};
 use super::inputs::Policy;
+use super::job_logs::LogLimits;
 
 /// URI schemes of inputs that the worker supports.
 pub const SCHEMES: [&str; 3] = ["file", "http", "https"];
@@ -26,6 +27,7 @@ pub struct TransferSettings {
     pub inline_bytes: u64,
     pub store_bytes: u64,
     pub keep: Duration,
+    pub job_logs: LogLimits,
 }
 
 impl TransferSettings {
@@ -33,7 +35,7 @@ impl TransferSettings {
     ///
     /// The first invalid key.
     pub(super) fn check(layered: &Layered) -> Result<Self, config::Error> {
-        let (inputs, outputs) = (&layered.file.inputs, &layered.file.outputs);
+        let config::File { inputs, outputs, job_logs, .. } = &layered.file;
         let numbers = [
             ("inputs.max_bytes", inputs.max_bytes, 1..=BYTES_MAX),
             ("inputs.cache_bytes", inputs.cache_bytes, inputs.max_bytes..=BYTES_MAX),
@@ -43,6 +45,8 @@ impl TransferSettings {
             ("outputs.inline_bytes", outputs.inline_bytes, 0..=INLINE_MAX),
             ("outputs.store_bytes", outputs.store_bytes, 1..=BYTES_MAX),
             ("outputs.keep_hours", outputs.keep_hours, 1..=100_000),
+            ("job_logs.store_bytes", job_logs.store_bytes, 0..=BYTES_MAX),
+            ("job_logs.keep_hours", job_logs.keep_hours, 1..=100_000),
         ];
         for (key, value, wanted) in numbers {
             super::settings::range(layered, key, value, wanted)?;
@@ -53,6 +57,10 @@ impl TransferSettings {
             inline_bytes: outputs.inline_bytes,
             store_bytes: outputs.store_bytes,
             keep: Duration::from_secs(outputs.keep_hours * 3_600),
+            job_logs: LogLimits {
+                store_bytes: job_logs.store_bytes,
+                keep: Duration::from_secs(job_logs.keep_hours * 3_600),
+            },
         })
     }
 }

@@ -173,6 +173,12 @@ async fn take_reports(
     }
     let answers: Vec<Option<Reply>> = checks.into_iter().map(ReportCheck::answer).collect();
     let open = reports.into_iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(report, _)| report);
+    let open = open.map(|report| match report {
+        Command::NotReady { job, attempt, worker } => {
+            client.read(|state| state.not_ready_command(job, attempt, worker))
+        }
+        report => report,
+    });
     let committed = submit(client, open.collect(), COMMIT_LIMIT.saturating_sub(begun.elapsed())).await;
     if !committed.error.is_empty() {
         return committed;
@@ -215,6 +221,7 @@ fn parse_report(worker: WorkerId, report: proto::Report) -> Option<Command> {
             sane.then(|| match code.as_str() {
                 // Not the job's fault, so it does not use up an attempt.
                 STOPPING => Command::Decline { job, attempt, worker },
+                wire::NOT_READY => Command::NotReady { job, attempt, worker },
                 _ => Command::Fail(Box::new(Fail { job, attempt, worker, code, detail, retryable })),
             })
         }

@@ -12,8 +12,7 @@
 //! refusals.
 
 use ciro_domain::command::{Applied, Complete, Fail, Reply};
-use ciro_domain::job::Cause;
-use ciro_domain::{Command, Job, JobId, Rejection, State, WorkerId};
+use ciro_domain::{Command, JobId, Rejection, State, WorkerId};
 
 /// The result of the check.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,7 +58,9 @@ pub(super) fn check(state: &State, report: &Command) -> ReportCheck {
             let Fail { job, attempt, worker, .. } = **fail;
             check_attempt(state, job, attempt, worker)
         }
-        Command::Decline { job, attempt, worker } => check_attempt(state, *job, *attempt, *worker),
+        Command::Decline { job, attempt, worker } | Command::NotReady { job, attempt, worker } => {
+            check_attempt(state, *job, *attempt, *worker)
+        }
         _ => ReportCheck::AskLog,
     }
 }
@@ -79,20 +80,13 @@ fn check_attempt(state: &State, id: JobId, attempt: u32, worker: WorkerId) -> Re
     if attempt > job.attempt {
         return ReportCheck::CatchUpFirst(stale);
     }
-    if holder(job, attempt).is_some_and(|holder| holder != worker) {
+    if job.worker_of(attempt).is_some_and(|holder| holder != worker) {
         return ReportCheck::Certain(Err(Rejection::WrongWorker { job: id, worker }));
     }
     if job.state.is_final() {
         return ReportCheck::Certain(Err(Rejection::Finished { job: id, state: job.state }));
     }
     if job.run(attempt).is_some() { ReportCheck::AskLog } else { ReportCheck::Certain(Err(stale)) }
-}
-
-/// The worker that was awarded an attempt. For an old one it may be forgotten.
-fn holder(job: &Job, attempt: u32) -> Option<WorkerId> {
-    let run = job.runs.iter().find(|run| run.attempt == attempt).map(|run| run.award.worker);
-    let mut awards = job.history.iter().rev().filter(|line| line.cause == Cause::Awarded);
-    run.or_else(|| awards.find(|line| line.attempt == attempt)?.worker)
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use ciro_domain::{JobId, Timestamp, WorkerId};
 use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
-use super::ProcessHistory;
 use super::progress::{self, Progress};
+use super::{ProcessHistory, UnavailableType};
 use crate::wire;
 use crate::wire::proto::mesh::v1 as proto;
 
@@ -68,6 +68,7 @@ pub struct LastHeartbeat {
     pub stopping: bool,
     /// The worker recently failed to start jobs.
     pub cannot_run: bool,
+    pub unavailable: Vec<UnavailableType>,
 }
 
 impl LastHeartbeat {
@@ -95,6 +96,7 @@ impl LastHeartbeat {
             progress,
             stopping: from.stopping,
             cannot_run: from.cannot_run,
+            unavailable: UnavailableType::from_proto(from.unavailable),
         })
     }
 
@@ -168,6 +170,11 @@ impl Heartbeats {
     /// Load in permille, and free job slots, as of the last heartbeat.
     pub fn load_and_room(&self, worker: WorkerId) -> Option<(u32, u32)> {
         self.lock().heard.get(&worker).map(|heard| (heard.load_permille, heard.room))
+    }
+
+    /// Why the worker does not bid for this job type, as of its last heartbeat.
+    pub fn unavailable(&self, worker: WorkerId, kind: &str) -> Option<UnavailableType> {
+        self.lock().heard.get(&worker)?.unavailable.iter().find(|unavailable| unavailable.kind == kind).cloned()
     }
 
     /// The progress of an attempt, from the last heartbeat of its worker.
@@ -279,6 +286,7 @@ mod tests {
             progress: Arc::default(),
             stopping: false,
             cannot_run: false,
+            unavailable: vec![],
         }
     }
 

@@ -25,14 +25,7 @@ impl Progress {
 
     /// Creates a progress report with a printable message of limited length. `None` if it is empty.
     pub fn new(permille: Option<u32>, message: &str) -> Option<Self> {
-        let printable = message.chars().map(|char| if char.is_control() { ' ' } else { char });
-        let mut size = 0;
-        let fits = |char: &char| {
-            size += char.len_utf8();
-            size <= MESSAGE_MAX
-        };
-        let message: String = printable.take_while(fits).collect();
-        let message = message.trim().to_owned();
+        let message = printable(message);
         let permille = permille.map(|permille| permille.min(1_000));
         (permille.is_some() || !message.is_empty()).then_some(Self { permille, message })
     }
@@ -49,6 +42,17 @@ impl Progress {
             message: self.message.clone(),
         }
     }
+}
+
+/// The start of a worker's text, without control characters.
+pub(super) fn printable(text: &str) -> String {
+    let mut size = 0;
+    let fits = |char: &char| {
+        size += char.len_utf8();
+        size <= MESSAGE_MAX
+    };
+    let text: String = text.chars().map(|char| if char.is_control() { ' ' } else { char }).take_while(fits).collect();
+    text.trim().to_owned()
 }
 
 /// Decodes the progress of the attempts in `running`. `None` if an attempt is malformed, or if the total exceeds the

@@ -24,6 +24,7 @@ use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
 use super::round::{FreeWorker, Round, able, free_worker};
+use super::untried::{UntriedWorkers, drop_bids_of_failed};
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -83,6 +84,7 @@ pub(crate) struct RoundPlanner {
     with_room: BTreeSet<WorkerId>,
     slots: u32,
     trials: NewcomerTrials,
+    untried: UntriedWorkers,
     /// The first group of workers for the next round.
     first_group: u8,
     congestion_window: CongestionWindow,
@@ -120,14 +122,13 @@ impl RoundPlanner {
         let (now, at) = (input.now, input.at);
         let able: Vec<&Arc<Worker>> = able(state, input.fresh).collect();
         self.slots = able.iter().map(|worker| worker.capabilities.max_parallel_jobs).fold(0, u32::saturating_add);
-        let gate = RedundancyGate::among(&able);
         self.notice_joined(able.iter().map(|worker| worker.id), now, input.offline_after);
         self.forget(state, now);
         let taken = input.pending_awards.taken(state);
         let free = |worker: &Arc<Worker>| free_worker(state, worker, taken.get(&worker.id).copied().unwrap_or(0));
         let free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
         self.notice_new_room(free_workers.keys().copied().collect());
-        let jobs = self.pick(state, &free_workers, gate, input);
+        let jobs = self.pick(state, &able, &free_workers, input);
         let times = |job: &Arc<Job>| self.backoffs.get(&job.id).map_or(0, |backoff| backoff.rounds_without_bids);
         let rounds_without_bids = jobs.iter().map(times).max().unwrap_or(0);
         let connected: Vec<WorkerId> =
@@ -141,7 +142,9 @@ impl RoundPlanner {
         );
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
-        Round { at, jobs, free_workers, involved, asked }
+        let awaiting_untried =
+            jobs.iter().filter(|job| self.untried.are_awaited(job, &able)).map(|job| job.id).collect();
+        Round { at, jobs, free_workers, involved, asked, awaiting_untried }
     }
 
     /// Ends all back-offs if a worker joined or returned, since it may want jobs that the others did not.
@@ -163,6 +166,7 @@ impl RoundPlanner {
     /// Forgets back-offs that ended long ago. While there are few, those of waiting jobs are kept: in a long queue of
     /// unwanted jobs the first would otherwise count as new before the last had its turn.
     fn forget(&mut self, state: &State, now: Instant) {
+        self.untried.forget(state);
         let few = self.backoffs.len() <= CHECKS_MAX;
         let waits = |id| state.job(id).is_some_and(|job| job.needs_run());
         self.backoffs.retain(|id, backoff| backoff.until + backoff.length > now || (few && waits(*id)));
@@ -172,8 +176,8 @@ impl RoundPlanner {
     fn pick(
         &mut self,
         state: &State,
+        able: &[&Arc<Worker>],
         free_workers: &BTreeMap<WorkerId, FreeWorker>,
-        mut gate: RedundancyGate<'_>,
         input: &PlannerInput<'_>,
     ) -> Vec<Arc<Job>> {
         let (now, at, pending_awards) = (input.now, input.at, input.pending_awards);
@@ -182,7 +186,7 @@ impl RoundPlanner {
         if limit == 0 {
             return Vec::new();
         }
-        let backoffs = &self.backoffs;
+        let (backoffs, untried, mut gate) = (&self.backoffs, &self.untried, RedundancyGate::among(able));
         let (unfit, fitted, with_new_room) = (&mut self.unfit, &mut self.fitted, &self.with_new_room);
         let (mut checks_left, first_class, mut first_unchecked) = (CHECKS_MAX, self.first_class, None);
         let class_fits = |class, example: &Job| {
@@ -214,11 +218,9 @@ impl RoundPlanner {
             found.is_some()
         };
         let is_due = |job: &Job| backoffs.get(&job.id).is_none_or(|backoff| backoff.is_over(job, now, at));
-        let has_uninvolved =
-            |job: &Job| job.spec.redundancy <= 1 || free_workers.keys().any(|worker| !job.has_worker(*worker));
-        let wanted = |job: &Job| {
-            is_due(job) && has_uninvolved(job) && !pending_awards.holds(state, job.id) && gate.may_go_on(job)
-        };
+        let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && untried.have_room(job, able, free_workers);
+        let wanted =
+            |job: &Job| is_due(job) && has_bidder(job) && !pending_awards.holds(state, job.id) && gate.may_go_on(job);
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
         let mut serving = state.serving(at, class_fits, wanted).within(CHECKS_MAX).since(cut_at);
@@ -266,7 +268,9 @@ impl RoundPlanner {
         self.congestion_window.learn(round.jobs.len(), response_rate);
         let overpriced = round.split_overpriced(&mut bids);
         self.trials.hold_trial(round, &mut bids, now);
+        drop_bids_of_failed(round, &mut bids);
         let wins = award(round, &mut bids, answers, blame);
+        self.untried.count_passes(round, answers, &wins);
         self.update_backoffs(round, &bids, &wins, response_rate, now);
         RoundResult { wins, bids, overpriced }
     }
@@ -315,6 +319,11 @@ impl RoundPlanner {
     }
 }
 
+/// Whether one of the workers has no run of the job.
+fn has_uninvolved(job: &Job, free_workers: &BTreeMap<WorkerId, FreeWorker>) -> bool {
+    job.spec.redundancy <= 1 || free_workers.keys().any(|worker| !job.has_worker(*worker))
+}
+
 /// Jobs that were won, or that got a valid bid from a worker without room for more.
 fn wanted(round: &Round, bids: &[Bid], wins: &[Win]) -> BTreeSet<JobId> {
     let mut room: BTreeMap<WorkerId, u32> =
@@ -361,113 +370,4 @@ fn award(
 }
 
 #[cfg(test)]
-mod tests {
-    use ciro_base::clock;
-    use ciro_domain::command::Submit;
-    use ciro_domain::job::Source;
-    use ciro_domain::{Command, Digest, JobSpec, PeerId, fixtures};
-
-    use super::*;
-
-    const WORKER: WorkerId = PeerId([1; 32]);
-
-    /// The jobs of a round that ends without a bid.
-    fn unwanted(planner: &mut RoundPlanner, state: &State, response_rate: ResponseRate, now: Instant) -> Vec<JobId> {
-        let (fresh, pending_awards) = (BTreeSet::from([WORKER]), PendingAwards::default());
-        let input = PlannerInput {
-            now,
-            at: state.now(),
-            fresh: &fresh,
-            pending_awards: &pending_awards,
-            offline_after: Duration::from_secs(4),
-            announced_max: 512,
-            connected: &|_| true,
-        };
-        let round = planner.plan(state, &input);
-        planner.close(&round, vec![], &BTreeMap::new(), response_rate, now, &mut |_| {});
-        round.jobs.iter().map(|job| job.id).collect()
-    }
-
-    #[test]
-    fn a_long_line_of_jobs_that_nobody_wants_does_not_keep_its_last_from_being_announced() {
-        let (jobs, start, mut planner) = (300, clock::instant(), RoundPlanner::default());
-        let state = fixtures::state(WORKER, 2, (0..jobs).map(|n: u128| JobId(n.to_be_bytes())), vec![]);
-        let mut announced = BTreeSet::new();
-        for turn in 0..300 {
-            announced.extend(unwanted(
-                &mut planner,
-                &state,
-                ResponseRate::InTime,
-                start + Duration::from_millis(50) * turn,
-            ));
-        }
-        assert_eq!(announced.len() as u128, jobs);
-    }
-
-    #[test]
-    fn more_jobs_than_one_round_checks_that_lack_workers_do_not_hide_others_behind_them() {
-        let (last, now, mut planner) = (JobId([u8::MAX; 16]), clock::instant(), RoundPlanner::default());
-        let lacking = |n: u128| {
-            let spec = JobSpec { redundancy: 3, ..fixtures::spec() };
-            let (id, payload, fingerprint) =
-                (JobId(n.to_be_bytes()), Some(fixtures::INPUT.to_vec()), Digest::default());
-            Command::Submit(Box::new(Submit { id, spec, payload, fingerprint, source: Source::Api }))
-        };
-        let state = fixtures::state(WORKER, 2, [last], (0..=CHECKS_MAX as u128).map(lacking).collect());
-        let mut named = || unwanted(&mut planner, &state, ResponseRate::InTime, now);
-        assert_eq!([named(), named()], [vec![], vec![last]]);
-    }
-
-    #[test]
-    fn a_job_that_a_worker_without_more_room_bid_for_is_wanted() {
-        let jobs = [1, 2, 3, 4].map(|n| JobId([n; 16]));
-        let state = fixtures::state(WORKER, 2, jobs, vec![]);
-        let worker = state.worker(WORKER).cloned().expect("the sample's worker");
-        let round = Round {
-            at: state.now(),
-            jobs: jobs.map(|id| state.job(id).cloned().expect("the sample's job")).to_vec(),
-            free_workers: BTreeMap::from([(WORKER, FreeWorker { worker, room: 2 })]),
-            involved: vec![],
-            asked: Recipients::default(),
-        };
-        let bid = |job| Bid {
-            job,
-            attempt: 1,
-            worker: WORKER,
-            price: Price(0),
-            expected_ms: 0,
-            load_permille: 0,
-            rtt_us: None,
-        };
-        let bids = [jobs[0], jobs[1], jobs[2]].map(bid);
-        let wins = round.award(&bids);
-        assert_eq!(wins.len(), 2);
-        assert_eq!(wanted(&round, &bids, &wins), BTreeSet::from([jobs[0], jobs[1], jobs[2]]), "nobody wants the last");
-        assert_eq!(wanted(&round, &bids, &wins[..1]).len(), 1, "there was room, and nobody took the others");
-    }
-
-    #[test]
-    fn a_round_that_next_to_nobody_answered_says_nothing_about_its_jobs() {
-        let (now, mut planner) = (clock::instant(), RoundPlanner::default());
-        let state = fixtures::state(WORKER, 2, [JobId([1; 16])], vec![]);
-        let mut named = |response_rate| unwanted(&mut planner, &state, response_rate, now).len();
-        assert_eq!(
-            [ResponseRate::Hardly, ResponseRate::Hardly, ResponseRate::Late, ResponseRate::Late].map(&mut named),
-            [1, 1, 1, 0]
-        );
-    }
-
-    #[test]
-    fn more_are_asked_only_after_a_round_that_most_have_answered() {
-        let (now, mut planner) = (clock::instant(), RoundPlanner::default());
-        let state = fixtures::state(WORKER, 2, [JobId([1; 16])], vec![]);
-        let mut rounds_without_bids = |(turn, response_rate)| {
-            // Longer than the longest back-off.
-            unwanted(&mut planner, &state, response_rate, now + Duration::from_secs(3) * turn);
-            planner.backoffs.values().map(|backoff| backoff.rounds_without_bids).sum::<u32>()
-        };
-        let rounds =
-            [ResponseRate::Late, ResponseRate::InTime, ResponseRate::Hardly, ResponseRate::Late, ResponseRate::InTime];
-        assert_eq!((0..).zip(rounds).map(&mut rounds_without_bids).collect::<Vec<_>>(), [0, 1, 1, 1, 2]);
-    }
-}
+mod tests;

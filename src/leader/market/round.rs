@@ -35,6 +35,8 @@ pub(crate) struct Round {
     /// Workers that already run one of the jobs, or have returned a result for it.
     pub involved: Vec<Arc<Worker>>,
     pub asked: Recipients,
+    /// The jobs that wait for a worker which has not failed them: see [`super::untried`].
+    pub awaiting_untried: BTreeSet<JobId>,
 }
 
 /// A worker that can win jobs now, and how many.
@@ -286,6 +288,7 @@ mod tests {
                 free_workers,
                 involved: vec![],
                 asked: Recipients::default(),
+                awaiting_untried: BTreeSet::new(),
             };
             round.obstacle(awarding)
         };
@@ -323,7 +326,14 @@ mod tests {
             Arc::new(job)
         };
         let (jobs, free_workers, involved) = (ids().map(long).collect(), BTreeMap::new(), vec![]);
-        let mut round = Round { at: state.now(), jobs, free_workers, involved, asked: Recipients::default() };
+        let mut round = Round {
+            at: state.now(),
+            jobs,
+            free_workers,
+            involved,
+            asked: Recipients::default(),
+            awaiting_untried: BTreeSet::new(),
+        };
         let told = round.announced(vec![bytes::Bytes::new(); 20], 9_000, |job| job.0[0] < 10);
         let named: Vec<u8> = round.jobs.iter().map(|job| job.id.0[0]).collect();
         assert_eq!(named, [0, 1, 2, 3, 10, 11, 12, 13]);

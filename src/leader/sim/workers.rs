@@ -169,6 +169,7 @@ impl World {
             progress: Arc::default(),
             stopping: false,
             cannot_run: false,
+            unavailable: vec![],
         }
     }
 

@@ -16,7 +16,7 @@ fn keeps(mut worker: Node, size: u64) -> Node {
             let there = range.offset + u64::from(range.length) <= size;
             let code = if there { "" } else { "gone" }.to_owned();
             let data = vec![0; if there { range.length as usize } else { 0 }].into();
-            request.reply.send(wire::encode(&FetchReply { code, data }));
+            request.reply.send(wire::encode(&FetchReply { code, data, log: None }));
         }
     });
     worker
@@ -73,8 +73,8 @@ async fn answers_with_a_wrong_length_or_kind_are_refused() {
         for n in 0usize.. {
             let Some(request) = requests.recv().await else { return };
             let lies = [
-                wire::encode(&FetchReply { code: String::new(), data: vec![0; 9].into() }),
-                wire::encode(&FetchReply { code: "whatever".to_owned(), data: Bytes::new() }),
+                wire::encode(&FetchReply { code: String::new(), data: vec![0; 9].into(), log: None }),
+                wire::encode(&FetchReply { code: "whatever".to_owned(), data: Bytes::new(), log: None }),
                 Bytes::from_static(&[0xff; 30]),
             ];
             request.reply.send(lies[n % lies.len()].clone());

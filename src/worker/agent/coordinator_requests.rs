@@ -71,6 +71,9 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if !agent.parts.attempt_runner.executor.has_module(&work) {
         return Err("module_unknown");
     }
+    if agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
+        return Err(wire::NOT_READY);
+    }
     if agent.takes_none() || agent.is_type_paused(&work.kind) {
         return Err("no_room");
     }
@@ -104,6 +107,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         input_sha256: claimed,
         timeout: Duration::from_secs(assignment.timeout_secs.into()),
         trace: Parent::parse(assignment.traceparent.as_bytes()),
+        log: Default::default(),
     })
 }
 
@@ -114,6 +118,10 @@ fn stop_attempts(agent: &mut Agent, stop: &Stop) -> Vec<Result<(), &'static str>
     }
     let mut stop_one = |attempt| {
         let key = wire::parse_attempt(Some(attempt)).ok_or("malformed")?;
+        if stop.reason == wire::COMPLETED_ELSEWHERE {
+            agent.on_completed_elsewhere(key);
+            return Ok(());
+        }
         debug!(job = %key.0, attempt = key.1, reason = stop.reason, "stopping the attempt as requested by the leader");
         agent.parts.running_attempts.stop(key, Cause::Cancelled);
         Ok(())

@@ -22,7 +22,12 @@ pub(super) fn model() -> Value {
     let job = Job {
         command: vec![text.clone()],
         builtin: Some(Builtin::Noop),
-        http: Some(Http { url: text.clone(), content_type: text.clone(), headers: texts.clone() }),
+        http: Some(Http {
+            ready_url: Some(String::new()),
+            url: text.clone(),
+            content_type: text.clone(),
+            headers: texts.clone(),
+        }),
         env: texts,
         pass_env: vec![text],
         permanent_exit_codes: vec![0],

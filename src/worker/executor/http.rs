@@ -4,23 +4,32 @@
 //! operator's configuration only; redirects are not followed, and no proxy is used.
 //!
 //! The status decides whether another attempt may succeed. 408, 425, 429 and 5xx are problems of the server, 403 and
-//! 404 may be; most other errors are caused by the job. If the server is unreachable, or refuses the operator's
-//! credentials, the worker pauses, because every job would fail.
+//! 404 may be; most other errors are caused by the job. If the server refuses the operator's credentials, the worker
+//! pauses, because every job would fail. While the server loads or restarts, jobs are returned ([`readiness`]).
+
+mod readiness;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ciro_base::egress;
+use ciro_base::{egress, wire};
+use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Response, StatusCode, Url};
 use tokio::sync::oneshot;
 
+use self::readiness::Readiness;
 use super::process::asked_to_stop;
 use super::{Attempt, AttemptResult, Failure};
+use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// The code of a failure before the request was sent.
+const UNREACHABLE: &str = "http_unreachable";
 
 /// Most bytes of an error response that are reported.
 const REFUSAL_MAX: usize = 2 * 1024;
@@ -31,6 +40,8 @@ pub struct Server {
     client: Client,
     url: Url,
     headers: HeaderMap,
+    ready_url: Option<Url>,
+    readiness: Arc<Mutex<Readiness>>,
 }
 
 impl Server {
@@ -42,8 +53,7 @@ impl Server {
         content_type: &str,
         headers: &BTreeMap<String, String>,
     ) -> Result<Self, (&'static str, String)> {
-        let parsed = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-        let url = parsed.ok_or_else(|| ("url", format!("{url:?} is not an http:// or https:// URL")))?;
+        let url = parse_url("url", url)?;
         let builder = || {
             Client::builder()
                 .connect_timeout(CONNECT_LIMIT)
@@ -67,8 +77,20 @@ impl Server {
             .parse()
             .map_err(|_| ("content_type", format!("{content_type:?} is not a valid header value")))?;
         all.insert(CONTENT_TYPE, kind);
-        Ok(Self { client, url, headers: all })
+        Ok(Self { client, url, headers: all, ready_url: None, readiness: Arc::default() })
     }
+
+    /// # Errors
+    ///
+    /// As [`Self::new`].
+    pub fn with_ready_url(self, url: Option<&str>) -> Result<Self, (&'static str, String)> {
+        Ok(Self { ready_url: url.map(|url| parse_url("ready_url", url)).transpose()?, ..self })
+    }
+}
+
+fn parse_url(field: &'static str, url: &str) -> Result<Url, (&'static str, String)> {
+    let parsed = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
+    parsed.ok_or_else(|| (field, format!("{url:?} is not an http:// or https:// URL")))
 }
 
 /// Sends the request. The connection is closed at the timeout, or if the attempt must stop.
@@ -100,26 +122,39 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
         .header("X-Ciro-Attempt", attempt)
         .body(work.input.clone());
     let request = work.trace.iter().fold(request, |request, parent| request.header("traceparent", parent.to_string()));
-    let response = request.send().await.map_err(|error| lost(&error))?;
+    let response = match request.send().await {
+        Ok(response) => response,
+        Err(error) => return Err(server.unless_restarting(lost(&error), attempt).await),
+    };
     let status = response.status();
     if !status.is_success() {
-        return Err(refused(status, response).await);
+        let is_held = server.hold_if_asked(&response, attempt);
+        let failure = refused(status, response).await;
+        return Err(match status.as_u16() {
+            _ if is_held => Failure::retryable(wire::NOT_READY, failure.detail),
+            502..=504 => server.unless_restarting(failure, attempt).await,
+            _ => failure,
+        });
     }
     let limit = usize::try_from(output_max).unwrap_or(usize::MAX);
     let too_large = || Failure::permanent("output_too_large", format!("the output has more than {output_max} bytes"));
     if response.content_length().is_some_and(|length| length > output_max) {
         return Err(too_large());
     }
-    read(response, limit).await?.ok_or_else(too_large)
+    match read(response, limit, &work.log).await {
+        Ok(body) => body.ok_or_else(too_large),
+        Err(failure) => Err(server.unless_restarting(failure, attempt).await),
+    }
 }
 
-/// Reads the body; `None` if it is longer than `limit`.
-async fn read(mut response: Response, limit: usize) -> Result<Option<Bytes>, Failure> {
+/// Reads the body, and copies it to the log as it arrives. `None` if it is longer than `limit`.
+async fn read(mut response: Response, limit: usize, log: &AttemptLog) -> Result<Option<Bytes>, Failure> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| lost(&error))? {
         if body.len() + chunk.len() > limit {
             return Ok(None);
         }
+        log.append(Stream::Stdout, &chunk);
         body.extend_from_slice(&chunk);
     }
     Ok(Some(body.freeze()))
@@ -145,21 +180,25 @@ async fn refused(status: StatusCode, mut response: Response) -> Failure {
     }
 }
 
-/// The error if the response is missing or incomplete. It does not contain the URL, which may hold secrets.
+/// The error if the response is missing or incomplete.
 fn lost(error: &reqwest::Error) -> Failure {
+    if error.is_connect() {
+        Failure::of_job_type(UNREACHABLE, cause(error))
+    } else {
+        Failure::retryable("http_lost", cause(error))
+    }
+}
+
+/// The root cause of an error. It does not contain the URL, which may hold secrets.
+fn cause(error: &reqwest::Error) -> String {
     let mut reason: &dyn std::error::Error = error;
     while let Some(source) = reason.source() {
         reason = source;
     }
-    let detail = if reason.downcast_ref::<reqwest::Error>().is_some() {
+    if reason.downcast_ref::<reqwest::Error>().is_some() {
         "the connection was lost".to_owned()
     } else {
         reason.to_string()
-    };
-    if error.is_connect() {
-        Failure::of_job_type("http_unreachable", detail)
-    } else {
-        Failure::retryable("http_lost", detail)
     }
 }
 
@@ -179,6 +218,7 @@ mod tests {
         let input = Bytes::from_static(b"{\"prompt\":\"why\"}");
         Attempt {
             trace: None,
+            log: Default::default(),
             key: (JobId([7; 16]), 3),
             kind: "ai_inference".to_owned(),
             input_sha256: Some(Digest::of(&input)),
@@ -307,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unreachable_server_pauses_the_job_type() {
+    async fn an_unreachable_server_returns_the_job() {
         let (listener, server) = listen().await;
         drop(listener);
         let (_stop, stopped) = oneshot::channel();
@@ -315,8 +355,29 @@ mod tests {
         else {
             panic!("the server must not be reached")
         };
-        assert_eq!((failed.code, failed.retryable, failed.scope), ("http_unreachable", true, FailureScope::JobType));
+        assert_eq!((failed.code, failed.retryable, failed.scope), ("not_ready", true, FailureScope::Job));
+        assert!(server.why_not_ready().is_some_and(|why| why.contains("refused")));
         assert!(!failed.detail.contains("http://"), "{}", failed.detail);
+    }
+
+    #[tokio::test]
+    async fn a_job_is_returned_when_its_server_ends_unless_that_keeps_happening() {
+        for (attempt, code) in [(1, "not_ready"), (6, "http_lost")] {
+            let (listener, server) = listen().await;
+            let work = Attempt { key: (JobId([7; 16]), attempt), ..work(Duration::from_secs(20)) };
+            let (_stop, stopped) = oneshot::channel();
+            let (ended, ()) = tokio::join!(run(&server, &work, OUTPUT_MAX, stopped), async move {
+                let request = take(&listener).await;
+                drop((listener, request));
+            });
+            assert!(matches!(&ended, AttemptResult::Failed(failed) if failed.code == code), "{ended:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_without_a_ready_url_can_say_when_it_will_be_ready() {
+        let loading = "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 30\r\nContent-Length: 0\r\n\r\n";
+        assert_eq!(failure(loading.to_owned()).await.code, "not_ready");
     }
 
     #[tokio::test]

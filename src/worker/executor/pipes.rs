@@ -10,8 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::process::ChildStdin;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes kept from the end of an output, for the report.
-pub(super) const TAIL: usize = 2 * 1024;
+use crate::job_logs::{AttemptLog, Stream};
 
 /// How far an output of the command has been read.
 #[derive(Default)]
@@ -37,10 +36,12 @@ impl PipeState {
     }
 }
 
-/// A reader that keeps a [`PipeState`] up to date.
+/// A reader that keeps a [`PipeState`] up to date, and copies to the attempt's log.
 pub(super) struct Watched<'a, R> {
     pub source: R,
     pub state: &'a PipeState,
+    pub log: &'a AttemptLog,
+    pub stream: Stream,
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Watched<'_, R> {
@@ -51,6 +52,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Watched<'_, R> {
         match into.filled().len() - before {
             0 if into.remaining() > 0 => state.closed.cancel(),
             size => {
+                self.log.append(self.stream, &into.filled()[before..]);
                 state.bytes.fetch_add(size as u64, Ordering::Relaxed);
                 state.is_being_stored.store(true, Ordering::Relaxed);
             }
@@ -75,17 +77,7 @@ pub(super) async fn read_bounded(source: impl AsyncRead + Unpin, limit: u64) -> 
     Ok((bytes.len() as u64 <= limit).then_some(bytes))
 }
 
-/// Reads to the end into `tail`, keeping the last [`TAIL`] bytes.
-pub(super) async fn read_tail(mut source: impl AsyncRead + Unpin, tail: &mut Vec<u8>) {
-    let mut chunk = [0; 4_096];
-    while let Ok(size @ 1..) = source.read(&mut chunk).await {
-        tail.extend_from_slice(&chunk[..size]);
-        let surplus = tail.len().saturating_sub(TAIL);
-        tail.drain(..surplus);
-    }
-}
-
-/// The end of an output as text.
-pub(super) fn tail_text(tail: &[u8]) -> String {
-    String::from_utf8_lossy(tail).trim_end().to_owned()
+/// Reads to the end, for the log only.
+pub(super) async fn drain(mut source: Watched<'_, impl AsyncRead + Unpin>) {
+    let _ = tokio::io::copy(&mut source, &mut tokio::io::sink()).await;
 }

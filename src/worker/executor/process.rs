@@ -21,8 +21,9 @@ use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::workspace::AttemptDir;
-use super::{Attempt, AttemptResult, Failure, orphans, progress};
+use super::{Attempt, AttemptResult, Failure, FailureScope, orphans, progress};
 use crate::blob_store::Pin;
+use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
 use crate::{cgroup, exec_error, rlimits, wasm};
 
@@ -56,6 +57,11 @@ impl Program {
         }
     }
 
+    /// Whether the result is in a file, and not on standard output.
+    pub(super) fn writes_output_file(&self) -> bool {
+        self.mentions(OUTPUT)
+    }
+
     fn mentions(&self, placeholder: &str) -> bool {
         self.arguments.iter().any(|argument| argument.contains(placeholder))
     }
@@ -80,23 +86,8 @@ struct Running {
     processes: JobProcesses,
     stdout: ChildStdout,
     stderr: ChildStderr,
-    tails: Tails,
-}
-
-/// The ends of the outputs that are not the result.
-#[derive(Default)]
-struct Tails {
-    stdout: Vec<u8>,
-    stderr: Vec<u8>,
-}
-
-impl Tails {
-    /// The text that explains a failure.
-    fn text(&self) -> String {
-        Some(pipes::tail_text(&self.stderr))
-            .filter(|text| !text.is_empty())
-            .unwrap_or_else(|| pipes::tail_text(&self.stdout))
-    }
+    /// Whether the worker could not write a small file of its own, as on a full disk.
+    is_disk_broken: bool,
 }
 
 pub(super) async fn run(
@@ -111,7 +102,7 @@ pub(super) async fn run(
     if program.mentions(INPUT) {
         let laid_out = tokio::select! {
             laid_out = lay_out(work, place) => laid_out,
-            () = &mut late => return judge(program, work, RunEnd::TimedOut, sink, &Tails::default(), place).await,
+            () = &mut late => return judge(program, work, RunEnd::TimedOut, sink, place).await,
             cause = &mut stopped => return AttemptResult::stopped(cause),
         };
         if let Err(error) = laid_out {
@@ -128,8 +119,12 @@ pub(super) async fn run(
         () = late => RunEnd::TimedOut,
         cause = stopped => RunEnd::Stopped(cause),
     };
-    let tails = running.end(program).await;
-    match judge(program, work, end, sink, &tails, place).await {
+    let is_disk_broken = running.is_disk_broken;
+    running.end(program, &work.log).await;
+    match judge(program, work, end, sink, place).await {
+        AttemptResult::Failed(failure) if is_disk_broken && failure.exit_code != 0 => {
+            AttemptResult::Failed(Failure { retryable: true, scope: FailureScope::Worker, ..failure })
+        }
         // The kernel reports the cgroup, not the process: if several jobs were killed, each may have been the cause.
         AttemptResult::Failed(failure) if failure.exit_code == KILLED && cgroup::killed_for_memory() > killed => {
             AttemptResult::Failed(Failure { code: "out_of_memory", ..failure })
@@ -204,10 +199,11 @@ impl Running {
         else {
             return Err(Failure::of_worker("wait", "the command's process is not in /proc"));
         };
-        if let Err(error) = place.note_group(pid).await {
+        let noted = place.note_group(pid).await;
+        if let Err(error) = &noted {
             tracing::warn!(job = %work.key.0, %error, "cannot store the process group's id");
         }
-        Ok(Self { child, processes, stdout, stderr, tails: Tails::default() })
+        Ok(Self { child, processes, stdout, stderr, is_disk_broken: noted.is_err() })
     }
 
     /// Writes the input and reads the outputs, until the command has exited and its output has ended.
@@ -218,15 +214,15 @@ impl Running {
         sink: Sink<'_>,
         place: &AttemptDir,
     ) -> RunEnd {
-        let Self { child, processes, stdout, stderr, tails } = self;
+        let Self { child, processes, stdout, stderr, .. } = self;
         let stdin = child.stdin.take();
         let input_pipe = stdin.as_ref().and_then(|stdin| nix::sys::stat::fstat(stdin).ok()).map(|stat| stat.st_ino);
-        let file = program.mentions(OUTPUT).then(|| place.scratch("output"));
+        let file = program.writes_output_file().then(|| place.scratch("output"));
         let (stdout_state, stderr_state) = (PipeState::default(), PipeState::default());
         let read_stdout = async {
-            let stdout = Watched { source: stdout, state: &stdout_state };
-            if program.mentions(OUTPUT) {
-                pipes::read_tail(stdout, &mut tails.stdout).await;
+            let stdout = Watched { source: stdout, state: &stdout_state, log: &work.log, stream: Stream::Stdout };
+            if program.writes_output_file() {
+                pipes::drain(stdout).await;
                 return Ok(None);
             }
             match sink.take(stdout).await {
@@ -249,8 +245,8 @@ impl Running {
             background.wait().await.map_err(RunEnd::Incomplete)
         };
         let beside = async {
-            let stderr = Watched { source: stderr, state: &stderr_state };
-            tokio::join!(pipes::feed(stdin, &work.input), pipes::read_tail(stderr, &mut tails.stderr));
+            let stderr = Watched { source: stderr, state: &stderr_state, log: &work.log, stream: Stream::Stderr };
+            tokio::join!(pipes::feed(stdin, &work.input), pipes::drain(stderr));
             pending().await
         };
         tokio::select! {
@@ -260,14 +256,12 @@ impl Running {
     }
 
     /// Ends what still runs.
-    async fn end(mut self, program: &Program) -> Tails {
-        // A part of the result is no message.
-        let mut discarded = Vec::new();
-        let stdout_tail = if program.mentions(OUTPUT) { &mut self.tails.stdout } else { &mut discarded };
+    async fn end(mut self, program: &Program, log: &AttemptLog) {
+        let state = &PipeState::default();
         let read = async {
             tokio::join!(
-                pipes::read_tail(self.stdout, stdout_tail),
-                pipes::read_tail(self.stderr, &mut self.tails.stderr)
+                pipes::drain(Watched { source: self.stdout, state, log, stream: Stream::Stdout }),
+                pipes::drain(Watched { source: self.stderr, state, log, stream: Stream::Stderr })
             );
             pending().await
         };
@@ -277,7 +271,6 @@ impl Running {
         }
         // Reaps the command. If it has survived SIGKILL, the runtime does that later.
         let _ = self.child.try_wait();
-        self.tails
     }
 }
 
@@ -289,18 +282,11 @@ pub(super) async fn asked_to_stop(stop: oneshot::Receiver<Cause>) -> Cause {
     }
 }
 
-async fn judge(
-    program: &Program,
-    work: &Attempt,
-    end: RunEnd,
-    sink: Sink<'_>,
-    tails: &Tails,
-    place: &AttemptDir,
-) -> AttemptResult {
+async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let failure = match end {
         RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
         RunEnd::Succeeded(None) => return output_file(sink, place).await,
-        RunEnd::Failed(status) => bad_exit(program, status, tails.text()),
+        RunEnd::Failed(status) => bad_exit(program, status, last_words(&work.log)),
         RunEnd::Incomplete(why) => Failure::permanent(
             "output_held",
             format!(
@@ -309,12 +295,24 @@ async fn judge(
             ),
         ),
         RunEnd::Lost(error) => Failure::of_worker("wait", error.to_string()),
-        RunEnd::TimedOut => {
-            Failure::retryable("timeout", format!("after {} s\n{}", work.timeout.as_secs(), tails.text()).trim_end())
-        }
+        RunEnd::TimedOut => Failure::retryable(
+            "timeout",
+            format!("after {} s\n{}", work.timeout.as_secs(), last_words(&work.log)).trim_end(),
+        ),
         RunEnd::Stopped(cause) => return AttemptResult::stopped(cause),
     };
     AttemptResult::Failed(failure)
+}
+
+/// The text that explains a failure: the end of standard error, or else that of standard output unless it is binary.
+fn last_words(log: &AttemptLog) -> String {
+    let stderr = log.last_text(Stream::Stderr);
+    if !stderr.is_empty() {
+        return stderr;
+    }
+    // The first character may be cut.
+    let stdout = log.last_text(Stream::Stdout).trim_start_matches(char::REPLACEMENT_CHARACTER).to_owned();
+    if stdout.contains(['\0', char::REPLACEMENT_CHARACTER]) { String::new() } else { stdout }
 }
 
 fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {

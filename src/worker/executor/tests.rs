@@ -54,6 +54,7 @@ fn bench_within(action: Action, max_output_bytes: u64) -> Bench {
 fn work(input: &[u8]) -> Attempt {
     Attempt {
         trace: None,
+        log: Default::default(),
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::copy_from_slice(input),

@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 
 use ciro_base::files;
 use ciro_base::tasks::Tasks;
-use ciro_domain::JobId;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 
 use super::orphans;
-use crate::running_attempts::Key;
+use crate::running_attempts::{Key, key_in_name};
 
 /// Extension of directories that could not be removed.
 const KEPT: &str = "left";
@@ -121,10 +120,8 @@ fn unlock(directory: &Path) {
     }
 }
 
-/// The attempt of a directory that is named `<job>-<attempt>`.
 fn attempt_in(directory: &Path) -> Option<Key> {
-    let (job, attempt) = directory.file_name()?.to_str()?.rsplit_once('-')?;
-    Some((job.parse::<JobId>().ok()?, attempt.parse().ok()?))
+    key_in_name(directory.file_name()?)
 }
 
 #[cfg(test)]
@@ -132,6 +129,7 @@ mod tests {
     use std::fs::Permissions;
     use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 
+    use ciro_domain::JobId;
     use nix::unistd::{Uid, setfsuid};
 
     use super::*;

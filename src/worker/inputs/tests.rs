@@ -167,6 +167,7 @@ impl Bench {
 fn work(uri: &str, sha256: Digest, size: u64) -> Attempt {
     Attempt {
         trace: None,
+        log: Default::default(),
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::new(),

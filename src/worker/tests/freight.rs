@@ -17,7 +17,7 @@ fn said(lines: usize) -> Vec<u8> {
 
 async fn ask(coordinator: &Coordinator, worker: PeerId, sha256: Digest, offset: u64, length: u32) -> FetchReply {
     let sha256 = Bytes::copy_from_slice(&sha256.0);
-    let question = wire::encode(&FetchRange { sha256, offset, length });
+    let question = wire::encode(&FetchRange { sha256, offset, length, log: None });
     let answer = coordinator.ask(worker, Lane::Fetch, question).await.expect("the worker answers");
     wire::decode(answer).expect("an answer")
 }

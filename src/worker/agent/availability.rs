@@ -1,0 +1,79 @@
+//! The job types for which this worker does not bid at the moment: paused ones, and those whose server is not ready.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ciro_base::clock;
+use ciro_base::soft_state::UnavailableType;
+use tracing::warn;
+
+use super::Agent;
+use crate::bidder::JobTypeTerms;
+use crate::executor::{Failure, FailureScope};
+use crate::failure_pause::FAILURE_PAUSE;
+use crate::own_faults::Verdict;
+use crate::running_attempts::Key;
+
+impl Agent {
+    /// Pauses the jobs that would fail in the same way.
+    pub(super) fn on_failure(&mut self, key: Key, kind: String, failure: &Failure) {
+        let verdict = self.own_faults.failed(key, &kind, failure);
+        let reason = || format!("a job could not be run ({})", failure.code);
+        match (failure.scope, verdict) {
+            (FailureScope::Worker, _) => self.pause(None, FAILURE_PAUSE, reason()),
+            (FailureScope::JobType, _) => self.pause(Some(kind), FAILURE_PAUSE, reason()),
+            (FailureScope::Job, Some(Verdict { kind, length, reason })) => self.pause(Some(kind), length, reason),
+            (FailureScope::Job, None) => {}
+        }
+    }
+
+    /// Notes that another worker has completed the job of an attempt that failed here.
+    pub(super) fn on_completed_elsewhere(&mut self, key: Key) {
+        if let Some(Verdict { kind, length, reason }) = self.own_faults.completed_elsewhere(key) {
+            self.pause(Some(kind), length, reason);
+        }
+    }
+
+    fn pause(&mut self, kind: Option<String>, length: Duration, reason: String) {
+        let seconds = length.as_secs();
+        match &kind {
+            Some(kind) => {
+                warn!(
+                    kind,
+                    seconds, reason, "this worker cannot run jobs of this type now: it takes none of them for a while"
+                );
+            }
+            None => warn!(seconds, reason, "this worker cannot run jobs now: it takes none for a while"),
+        }
+        self.failure_pauses.begin(kind, clock::instant() + length, reason);
+    }
+
+    /// Whether all job types are paused.
+    pub(super) fn is_paused(&self) -> bool {
+        self.settings.terms.keys().all(|kind| self.is_type_paused(kind))
+    }
+
+    pub(super) fn is_type_paused(&self, kind: &str) -> bool {
+        self.failure_pauses.reason(kind, clock::instant()).is_some()
+    }
+
+    pub(super) fn unavailable_types(&self) -> Vec<UnavailableType> {
+        let now = clock::instant();
+        let unavailable = |kind: &String| {
+            let paused = self.failure_pauses.reason(kind, now).map(|reason| (true, reason.to_owned()));
+            let not_ready = || self.parts.attempt_runner.executor.why_not_ready(kind).map(|why| (false, why));
+            paused.or_else(not_ready).map(|(paused, detail)| UnavailableType { kind: kind.clone(), paused, detail })
+        };
+        self.settings.terms.keys().filter_map(unavailable).collect()
+    }
+
+    /// The terms of the job types that this worker bids for now.
+    pub(super) fn available_terms(&self) -> Cow<'_, BTreeMap<String, JobTypeTerms>> {
+        let mut terms = Cow::Borrowed(&self.settings.terms);
+        for unavailable in self.unavailable_types() {
+            terms.to_mut().remove(&unavailable.kind);
+        }
+        terms
+    }
+}
