@@ -111,6 +111,7 @@ pub struct Authorized {
     pub scope: Scope,
     /// How a job is recorded that this caller submits.
     pub source: Source,
+    is_token_required: bool,
 }
 
 impl Authorized {
@@ -122,8 +123,16 @@ impl Authorized {
     /// The caller may not use the route any more.
     pub fn renew(&mut self, connection: &Connection, state: &State, need: Need) -> Result<(), AccessError> {
         self.scope = decide(state.access(), state.now(), need, self.caller.identity)?;
+        self.is_token_required = state.requires_tokens();
         connection.begin(self.caller, need, self.scope);
         Ok(())
+    }
+
+    /// Whether the caller may see the credentials in a job that was submitted so: its client and administrators may.
+    pub fn sees_credentials(&self, source: Source) -> bool {
+        let may = |token: &Arc<Token>| token.rights.has(Right::Admin) || source == self.source;
+        let is_local = matches!(self.caller.identity, Identity::Local { .. });
+        !self.is_token_required || is_local || self.token.as_ref().is_some_and(may)
     }
 
     /// Whether the caller may see what goes beyond the result of a probe.
@@ -135,7 +144,7 @@ impl Authorized {
     #[cfg(test)]
     pub fn anonymous() -> Self {
         let caller = Caller { identity: Identity::Anonymous, address: None };
-        Self { caller, token: None, scope: Scope::All, source: Source::Api }
+        Self { caller, token: None, scope: Scope::All, source: Source::Api, is_token_required: false }
     }
 }
 
@@ -199,7 +208,7 @@ async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need
     let caller = Caller { identity, address };
     connection.begin(caller, need, scope);
     let source = token.as_ref().map_or(Source::Api, |token| Source::Client(connection.client_of(token)));
-    Ok(Authorized { caller, token, scope, source })
+    Ok(Authorized { caller, token, scope, source, is_token_required: is_required })
 }
 
 /// The identity in the `Authorization` header. A token that is not valid is an error, which counts only if the route

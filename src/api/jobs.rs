@@ -7,6 +7,7 @@ pub(crate) mod ended;
 mod error_body;
 mod explain;
 mod filter;
+mod logs;
 mod newest;
 mod output;
 pub(crate) mod progress;
@@ -14,6 +15,7 @@ pub(crate) mod read;
 pub mod receipt;
 mod runs;
 mod submit;
+mod types;
 
 pub use callback::QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX;
 pub use explain::ExplainService;
@@ -37,7 +39,7 @@ const IDEMPOTENCY_KEY: Header = Header {
 };
 
 pub fn routes(limits: &Limits) -> Vec<Route> {
-    [writes(limits), lists(), parts()].concat()
+    [writes(limits), lists(), parts(), vec![types::route()]].concat()
 }
 
 fn writes(limits: &Limits) -> Vec<Route> {
@@ -232,6 +234,7 @@ fn parts() -> Vec<Route> {
         .answers::<receipt::SignedReceipt>(200, "The job, its signed results, awards and payments, signed by this node")
         .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::ArchiveDamaged]),
         output(),
+        logs::route(),
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)
             .fresh()
             .answers::<body::JobEvents>(200, "All changes of the job's state, oldest first")
@@ -239,6 +242,6 @@ fn parts() -> Vec<Route> {
         Route::get(Need::SeeJobs, "/jobs/{id}/explain", "Explain why a job is in its current state", explain::get)
             .fresh()
             .answers::<explain::Explanation>(200, "The reason, with the data that it is based on")
-            .problems(&[Code::UnknownJob, Code::ArchiveDamaged]),
+            .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
     ]
 }

@@ -110,6 +110,18 @@ struct WorkerBody {
     version: String,
     /// The account on chain that is paid, as signed by the worker; null if it named none.
     payout_address: Option<String>,
+    /// The job types that the worker does not bid for at the moment, according to its last heartbeat.
+    unavailable: Vec<UnavailableBody>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = UnavailableType)]
+struct UnavailableBody {
+    r#type: String,
+    /// not_ready: the type's server is not ready. paused: its jobs fail on this worker.
+    #[schema(pattern = "^(not_ready|paused)$")]
+    reason: &'static str,
+    detail: String,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -152,7 +164,11 @@ struct WorkerList {
 
 impl WorkerBody {
     fn of(state: &State, worker: &Worker, heard: Option<LastHeartbeat>) -> Self {
+        let unavailable = heard.iter().flat_map(|heard| &heard.unavailable);
         Self {
+            unavailable: unavailable
+                .map(|it| UnavailableBody { r#type: it.kind.clone(), reason: it.reason(), detail: it.detail.clone() })
+                .collect(),
             id: worker.id.to_string(),
             state: state.worker_state(worker).as_str(),
             capabilities: CapabilitiesBody::of(&worker.capabilities),

@@ -18,6 +18,8 @@ pub struct Call {
     pub(super) limit: Duration,
     /// Accept any status, even 503, from the first reachable node.
     pub(super) any_status: bool,
+    /// The code of a problem that is not worth asking another node, or asking again.
+    pub(super) final_code: Option<&'static str>,
 }
 
 impl Call {
@@ -37,7 +39,17 @@ impl Call {
 
     fn new(method: Method, path: String, repeatable: bool) -> Self {
         let limit = Duration::from_secs(15);
-        Self { method, path, query: vec![], body: None, key: None, repeatable, limit, any_status: false }
+        Self {
+            method,
+            path,
+            query: vec![],
+            body: None,
+            key: None,
+            repeatable,
+            limit,
+            any_status: false,
+            final_code: None,
+        }
     }
 
     #[must_use]
@@ -70,6 +82,12 @@ impl Call {
     #[must_use]
     pub fn limit(mut self, limit: Duration) -> Self {
         self.limit = limit;
+        self
+    }
+
+    #[must_use]
+    pub fn final_on(mut self, code: &'static str) -> Self {
+        self.final_code = Some(code);
         self
     }
 

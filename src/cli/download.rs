@@ -41,29 +41,35 @@ pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, remote: &Rem
 }
 
 /// The output to download, with its expected digest and size.
-struct Wanted {
+pub(super) struct Wanted {
     path: String,
     sha256: String,
     /// The bytes, if the result contained them.
     inline: Option<Vec<u8>>,
     size: u64,
+    shows_progress: bool,
 }
 
 impl Wanted {
-    fn of(id: &str, result: &Value) -> Result<Self, Failure> {
+    pub fn of(id: &str, result: &Value) -> Result<Self, Failure> {
         let nonsense = || Failure::new(Kind::Failed, "the node's answer has neither an output nor a reference to one");
         let sha256 = result["output_sha256"].as_str().ok_or_else(nonsense)?.to_owned();
         let path = format!("{}/output", job_path(id));
         if let Some(encoded) = result["output"].as_str() {
             let bytes = BASE64.decode(encoded).map_err(|error| Failure::because("decode output", &error))?;
-            return Ok(Self { path, sha256, size: bytes.len() as u64, inline: Some(bytes) });
+            return Ok(Self { path, sha256, size: bytes.len() as u64, inline: Some(bytes), shows_progress: false });
         }
         let size = result["output_ref"]["size"].as_u64().ok_or_else(nonsense)?;
-        Ok(Self { path, sha256, inline: None, size })
+        Ok(Self { path, sha256, inline: None, size, shows_progress: true })
+    }
+
+    /// For a caller that shows the progress itself.
+    pub fn quiet(self) -> Self {
+        Self { shows_progress: false, ..self }
     }
 
     /// Writes a temporary file next to `path`, and renames it when it is complete.
-    async fn save(&self, client: &Client, path: &Path) -> Result<(), Failure> {
+    pub async fn save(&self, client: &Client, path: &Path) -> Result<(), Failure> {
         let cannot = |error: &std::io::Error| Failure::new(Kind::Failed, format!("write {}: {error}", path.display()));
         if !is_replaceable(path) {
             let file = tokio::fs::OpenOptions::new().write(true).open(path).await;
@@ -102,7 +108,11 @@ impl Wanted {
     }
 
     async fn fetch<W: AsyncWrite + Unpin>(&self, client: &Client, sink: &mut Sink<'_, W>) -> Result<(), Failure> {
-        let bar = output::progress(self.size, "fetching");
+        let bar = if self.shows_progress {
+            output::progress(self.size, "fetching")
+        } else {
+            indicatif::ProgressBar::hidden()
+        };
         let mut fruitless = 0;
         while sink.written < self.size {
             let before = sink.written;
@@ -179,7 +189,9 @@ fn cannot_write(error: &std::io::Error) -> Failure {
 
 /// Whether a file may take the place of `path`. A pipe or device, such as /dev/null, must stay, and gets the bytes.
 fn is_replaceable(path: &Path) -> bool {
-    !path.starts_with("/dev") && std::fs::metadata(path).map_or(true, |known| known.is_file())
+    // Links such as /dev/stdout and /dev/fd/3 lead to a file if the output is redirected.
+    let is_open_file = path.is_symlink() && (path.starts_with("/dev") || path.starts_with("/proc"));
+    !is_open_file && std::fs::metadata(path).map_or(true, |known| known.is_file())
 }
 
 /// A unique name in the directory of `path`, because a rename can not move a file to another disk.
@@ -199,6 +211,7 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
         assert!(is_replaceable(&file) && is_replaceable(&new));
+        assert!(is_replaceable(Path::new("/dev/shm/no such file")));
         assert!(!is_replaceable(&pipe) && !is_replaceable(Path::new("/dev/null")));
         assert!(!is_replaceable(Path::new("/dev/stdout")), "a link to a file, if output is redirected");
     }

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::terminal_text::indented;
+
 /// Exit codes. They are documented in `--help`; their meaning never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -55,8 +57,12 @@ impl Failure {
 
     /// Whether a node refused a request because of its size.
     pub fn is_too_large(&self) -> bool {
-        self.kind == Kind::Refused
-            && ["(payload_too_large)", "(body_too_large)"].iter().any(|code| self.message.ends_with(code))
+        self.kind == Kind::Refused && (self.has_code("payload_too_large") || self.has_code("body_too_large"))
+    }
+
+    /// Whether this is a node's problem with that code.
+    pub fn has_code(&self, code: &str) -> bool {
+        self.message.ends_with(&format!("({code})"))
     }
 
     /// `context`, followed by the error and all its sources.
@@ -66,7 +72,7 @@ impl Failure {
 
     /// A problem document from a node. Its text is shown without control characters.
     pub fn problem(status: u16, body: &Value) -> Self {
-        let text = |key: &str| body[key].as_str().filter(|text| !text.is_empty()).map(printable);
+        let text = |key: &str| body[key].as_str().filter(|text| !text.is_empty()).map(indented);
         let mut message = text("detail").or_else(|| text("title")).unwrap_or_else(|| format!("HTTP status {status}"));
         if let Some(code) = text("code") {
             message += &format!(" ({code})");
@@ -149,7 +155,7 @@ mod tests {
 
     #[test]
     fn text_from_nodes_can_not_control_the_terminal() {
-        assert_eq!(Failure::problem(404, &json!({"detail": "a\u{1b}[2Jb"})).message, "a [2Jb");
+        assert_eq!(Failure::problem(404, &json!({"detail": "a\u{1b}[2Jb"})).message, "ab");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::error::Failure;
 use super::output::{self, at, cell};
+use super::terminal_text::indented;
 
 const ATTEMPTS: &[(&str, &str)] = &[
     ("attempt", "attempt"),
@@ -60,8 +61,13 @@ fn table(title: &str, items: &[Value], columns: &[(&str, &str)]) -> Result<(), F
 fn sentences(answer: &Value) -> Vec<String> {
     let first = format!("Job {} is {}.", cell(&answer["job_id"]), cell(&answer["state"]));
     let changes = items(answer, "changes").iter().map(|change| sentence(&cell(&change["detail"])));
-    let told =
-        [Some(first), Some(sentence(&cell(&answer["detail"]))), award(answer), queue_position(answer), price(answer)];
+    let told = [
+        Some(first),
+        Some(sentence(&indented(answer["detail"].as_str().unwrap_or_default()))),
+        award(answer),
+        queue_position(answer),
+        price(answer),
+    ];
     told.into_iter().flatten().chain(changes).chain(leader(answer)).collect()
 }
 
@@ -116,6 +122,9 @@ fn leader(answer: &Value) -> Option<String> {
 fn worker(worker: &Value) -> Value {
     let lack = |lack: &Value| {
         let [requirement, wanted, offered] = ["requirement", "wanted", "offered"].map(|key| cell(&lack[key]));
+        if requirement == "ready" {
+            return offered;
+        }
         format!("{requirement}: needs {wanted}, has {offered}")
     };
     let lacks: Vec<String> = items(worker, "misfits").iter().map(lack).collect();

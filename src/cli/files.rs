@@ -1,9 +1,12 @@
 //! The inputs of a submission: files, directories, standard input, or the command line itself.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
+
+use ciro_submission::JOB_NAME_MAX;
 
 use super::error::{Failure, Kind};
 
@@ -26,6 +29,16 @@ impl Source {
             Self::File(path) => path.display().to_string(),
             Self::Given { name, .. } => name.clone(),
         }
+    }
+
+    /// The name for a file's job: its path below the directory that was `named`, or else its last part. `None` for other
+    /// inputs, and if a job can not have this name.
+    pub fn label(&self, named: &BTreeSet<PathBuf>) -> Option<String> {
+        let Self::File(path) = self else { return None };
+        let directory = path.ancestors().skip(1).find(|above| named.contains(*above));
+        let below = directory.and_then(|directory| path.strip_prefix(directory).ok());
+        let label = below.map(Path::as_os_str).or(path.file_name())?.to_str()?;
+        (label.len() <= JOB_NAME_MAX && !label.contains(char::is_control)).then(|| label.to_owned())
     }
 
     /// Reads the bytes. Called only when the job is submitted.
@@ -149,6 +162,8 @@ mod tests {
         let names: Vec<String> =
             found.iter().map(|s| s.name().replace(&format!("{}/", dir.path().display()), "")).collect();
         assert_eq!(names, ["a", "b/c/y", "b/x", "z"]);
+        let label = |named: &Path| found[1].label(&[named.to_owned()].into()).unwrap();
+        assert_eq!([label(dir.path()), label(&dir.path().join("b/c/y"))], ["b/c/y", "y"]);
         assert_eq!(found[1].read().unwrap(), b"3");
     }
 

@@ -46,8 +46,8 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct StatsArgs {
-    /// One row for each type, client, worker or error code
-    #[arg(long, value_name = "WHAT", value_parser = Suggested(&["type", "client", "worker", "error"]))]
+    /// One row for each type, client, worker or error code; failure is the type with its error and exit code
+    #[arg(long, value_name = "WHAT", value_parser = Suggested(&["type", "client", "worker", "error", "failure"]))]
     by: Option<String>,
     /// Only the one with this name
     #[arg(long, requires = "by")]

@@ -4,35 +4,13 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
-use serde_json::{Value, json};
-
 use super::client::{Call, Client, fresh, job_path};
-use super::error::{Failure, Kind};
+use super::error::Failure;
+use super::groups::{self, COLUMNS, Change, Selection};
 use super::pages::pages;
-use super::submission_log::interrupted;
 use super::suggested::Suggested;
-use super::wait::{Limit, STATES, judge};
-use super::{Remote, award, download, explain, history, idle, output, receipt, submit, watch};
-
-/// How long an interrupted command may ask for the jobs that have ended.
-const LAST_LOOK: Duration = Duration::from_secs(2);
-
-/// Number of parallel cancellations.
-const CANCELLED_AT_ONCE: usize = 32;
-
-/// The columns of a list of jobs.
-pub(super) const COLUMNS: &[(&str, &str)] = &[
-    ("id", "id"),
-    ("type", "type"),
-    ("state", "state"),
-    ("priority", "priority"),
-    ("attempt", "attempt"),
-    ("worker", "worker_id"),
-    ("price", "price"),
-    ("submitted", "submitted_at"),
-    ("finished", "finished_at"),
-];
+use super::wait::{Limit, STATES};
+use super::{Remote, award, download, explain, history, idle, logs, output, output_dir, receipt, submit, watch};
 
 /// The columns of a list of finished jobs.
 const ENDED_COLUMNS: &[(&str, &str)] = &[
@@ -44,10 +22,22 @@ const ENDED_COLUMNS: &[(&str, &str)] = &[
     ("worker", "worker_id"),
     ("price", "price"),
     ("finished", "finished_at"),
+    ("detail", "error.detail"),
+];
+
+const TYPE_COLUMNS: &[(&str, &str)] = &[
+    ("type", "type"),
+    ("workers", "workers"),
+    ("ready", "ready_workers"),
+    ("slots", "slots"),
+    ("free", "free_slots"),
+    ("downloads", "input_schemes"),
 ];
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
+    /// Run a job: show its log on standard error, and write its output; exit code 5 unless it completed
+    Run(Box<super::run::Args>),
     /// Submit a job, or one job for each of several files
     Submit(Box<submit::Args>),
     /// Show all fields of a job
@@ -58,33 +48,35 @@ pub enum Command {
     /// List unfinished jobs, newest first; --state all includes finished ones
     List(ListArgs),
     /// Cancel jobs that have not ended
-    Cancel {
-        /// Ids of the jobs
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<String>,
-    },
-    /// Retry a failed job with a new limit of attempts
-    Retry {
-        /// The job's id
-        id: String,
-    },
+    Cancel(Selection),
+    /// Retry failed jobs with a new limit of attempts
+    Retry(Selection),
     /// Wait until jobs have ended; exit code 5 unless all completed
     Wait {
-        /// Ids of the jobs
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<String>,
+        #[command(flatten)]
+        jobs: Selection,
         /// Maximum time to wait in seconds; exit code 6 after that
         #[arg(long, value_name = "SECONDS", default_value_t = 300)]
         timeout: u64,
     },
     /// Write a job's output unchanged, after comparing it with the digest that its worker signed
     Result {
-        /// The job's id
-        id: String,
+        #[command(flatten)]
+        jobs: Selection,
         /// Write the output to a file, which is created only if the output is complete and correct; - is standard output
         #[arg(long, short, value_name = "PATH")]
         output: Option<PathBuf>,
+        /// Write each output to a file below this directory, named as the job is, or else by its id
+        #[arg(long, value_name = "DIRECTORY", conflicts_with = "output")]
+        output_dir: Option<PathBuf>,
+        /// Replace files in --output-dir that have other contents
+        #[arg(long, requires = "output_dir")]
+        overwrite: bool,
     },
+    /// Show the standard output and standard error of a job, running or ended
+    Logs(logs::Args),
+    /// List the job types that workers run
+    Types,
     /// Explain why a job is in its current state
     Explain {
         /// The job's id
@@ -148,15 +140,24 @@ pub struct ListArgs {
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
     match command {
+        Command::Run(args) => super::run::run(*args, &client, remote).await,
         Command::Submit(args) => submit::run(*args, &client, remote).await,
         Command::Get { id } => show(&client, &fresh(&job_path(&id)), remote).await,
         Command::List(args) => list(&client, args, remote).await,
-        Command::Cancel { ids } => cancel_all(&client, &ids, remote).await,
-        Command::Retry { id } => retry(&client, &id, remote).await,
-        Command::Wait { ids, timeout } => {
-            wait_all(&client, &ids, Limit::new(Duration::from_secs(timeout)), remote).await
+        Command::Cancel(jobs) => groups::change(&client, &jobs, Change::Cancel, remote).await,
+        Command::Retry(jobs) => groups::change(&client, &jobs, Change::Retry, remote).await,
+        Command::Wait { jobs, timeout } => {
+            groups::wait(&client, &jobs, Limit::new(Duration::from_secs(timeout)), remote).await
         }
-        Command::Result { id, output } => download::result(&client, &id, output, remote).await,
+        Command::Result { jobs, output_dir: Some(directory), overwrite, .. } => {
+            output_dir::save_all(&client, &jobs, &directory, overwrite, remote).await
+        }
+        Command::Result { jobs, output, .. } => {
+            let several = || Failure::usage("the outputs of several jobs need a directory").hint("set --output-dir");
+            download::result(&client, jobs.single().ok_or_else(several)?, output, remote).await
+        }
+        Command::Logs(args) => logs::run(args, &client, remote).await,
+        Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;
             if remote.json { output::json(&answer) } else { explain::show(&answer) }
@@ -171,6 +172,17 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 async fn show(client: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
     let answer = client.call(call).await?;
     if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
+}
+
+async fn types(client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let answer = client.call(&Call::get("/job-types")).await?.body;
+    if remote.json {
+        return output::json(&answer);
+    }
+    if let Some(omitted) = answer["omitted"].as_u64().filter(|omitted| *omitted > 0) {
+        output::say(&format!("{omitted} types with fewer workers are not shown"));
+    }
+    output::list(answer["job_types"].as_array().map_or(&[], Vec::as_slice), TYPE_COLUMNS)
 }
 
 async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Failure> {
@@ -200,92 +212,9 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
     } else {
         match pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await {
             // A node of an earlier version supports only one order.
-            Err(failure) if failure.message.ends_with("(unknown_parameter)") => {
-                pages(client, &call, "jobs", args.limit).await?
-            }
+            Err(failure) if failure.has_code("unknown_parameter") => pages(client, &call, "jobs", args.limit).await?,
             jobs => jobs?,
         }
     };
     jobs.show("jobs", COLUMNS, remote)
-}
-
-/// Cancels jobs. After an error it continues with the others, and returns the first error at the end.
-async fn cancel_all(client: &Client, ids: &[String], remote: &Remote) -> Result<(), Failure> {
-    if let [id] = ids {
-        return cancel(client, id, remote).await;
-    }
-    let one = |id: &String| {
-        let id = id.clone();
-        async move { cancelled(client, &id).await.map(|job| (id, job)) }
-    };
-    let answers: Vec<_> = stream::iter(ids.iter().map(one)).buffered(CANCELLED_AT_ONCE).collect().await;
-    let (done, failed): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
-    let done: Vec<(String, Value)> = done.into_iter().filter_map(Result::ok).collect();
-    if remote.json {
-        output::json(&json!({ "jobs": done.iter().map(|(_, job)| job).collect::<Vec<_>>() }))?;
-    } else {
-        done.iter().try_for_each(|(id, _)| output::line(&format!("{id} cancelled")))?;
-    }
-    let count = failed.len();
-    match failed.into_iter().find_map(Result::err) {
-        None => Ok(()),
-        Some(first) => {
-            let message =
-                format!("{count} of {} jobs were not cancelled; the first error: {}", ids.len(), first.message);
-            Err(Failure { message, ..first })
-        }
-    }
-}
-
-async fn cancel(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure> {
-    let job = cancelled(client, id).await?;
-    if remote.json { output::json(&job) } else { output::line(&format!("{id} cancelled")) }
-}
-
-/// Cancels a job and returns it.
-async fn cancelled(client: &Client, id: &str) -> Result<Value, Failure> {
-    let answer = match client.call(&Call::delete(job_path(id))).await {
-        // If the first attempt had its effect, its repetition is refused. So the state of the job decides.
-        Err(refused) if refused.kind == Kind::Refused => {
-            let now = client.call(&fresh(&job_path(id))).await;
-            now.ok().filter(|job| job.body["state"] == "cancelled").ok_or(refused)?
-        }
-        answer => answer?,
-    };
-    Ok(answer.body)
-}
-
-async fn retry(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure> {
-    let answer = client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?;
-    let state = output::cell(&answer.body["state"]);
-    if remote.json { output::json(&answer.body) } else { output::line(&format!("{id} {state}")) }
-}
-
-async fn wait_all(client: &Client, ids: &[String], limit: Limit, remote: &Remote) -> Result<(), Failure> {
-    let wait = |limit| submit::wait_for(client, ids.iter().map(|id| (id.clone(), None)).collect(), limit);
-    let (jobs, is_interrupted) = tokio::select! {
-        jobs = wait(limit) => (jobs, false),
-        // The jobs that have ended so far are shown, if the cluster still answers.
-        () = interrupted() => {
-            let jobs = tokio::time::timeout(LAST_LOOK, wait(Limit::new(Duration::ZERO))).await;
-            (jobs.unwrap_or_default(), true)
-        }
-    };
-    let (ended, failed): (Vec<_>, Vec<_>) = jobs.into_iter().partition(Result::is_ok);
-    let ended: Vec<Value> = ended.into_iter().filter_map(Result::ok).collect();
-    // The jobs that have ended are shown even if others failed.
-    match ended.as_slice() {
-        [] => {}
-        [job] if remote.json && ids.len() == 1 => output::json(job)?,
-        jobs if remote.json => output::json(&json!({ "jobs": jobs }))?,
-        jobs => output::list(jobs, COLUMNS)?,
-    }
-    if is_interrupted {
-        let message = format!("interrupted; {} of {} jobs have ended", ended.len(), ids.len());
-        return Err(Failure::new(Kind::Interrupted, message));
-    }
-    match failed.into_iter().find_map(Result::err) {
-        Some(failure) => Err(failure),
-        None => judge(&ended),
-    }
 }

@@ -22,6 +22,7 @@ mod error;
 mod explain;
 mod external;
 mod files;
+mod groups;
 mod history;
 mod input_uri;
 mod job;
@@ -29,6 +30,7 @@ mod kafka;
 mod local;
 mod login;
 mod login_file;
+mod logs;
 #[cfg(test)]
 #[cfg(feature = "chain")]
 #[cfg(feature = "kafka")]
@@ -38,15 +40,18 @@ mod members;
 mod node_url;
 mod outcome;
 mod output;
+mod output_dir;
 mod pages;
 mod receipt;
 mod restore;
+mod run;
 mod setup;
 mod start;
 mod status;
 mod submission_log;
 mod submit;
 mod suggested;
+mod terminal_text;
 mod tls;
 mod token;
 mod typed;

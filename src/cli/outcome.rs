@@ -46,6 +46,11 @@ impl Outcome {
         }
     }
 
+    /// The job, if it was accepted.
+    pub fn into_job(self) -> Result<Value, Failure> {
+        self.failure.map_or(Ok(self.job.unwrap_or_default()), Err)
+    }
+
     /// Stores the result of waiting for an accepted job.
     pub fn waited(&mut self, ended: Result<Value, Failure>) {
         match ended {

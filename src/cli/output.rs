@@ -9,6 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value};
 
 use super::error::{Failure, printable};
+use super::terminal_text::indented;
 
 /// Maximum length of the text in one cell.
 const CELL_MAX: usize = 120;
@@ -157,6 +158,7 @@ fn flatten(path: String, value: &Value, rows: &mut Vec<Vec<String>>) {
                 flatten(format!("{path}.{}", printable(key)), value, rows);
             }
         }
+        Value::String(text) if path == "error.detail" => rows.push(vec![path, indented(text).replace('\t', " ")]),
         leaf => rows.push(vec![path, cell(leaf)]),
     }
 }

@@ -1,6 +1,8 @@
 //! `job submit`: one job per input, each with its own idempotency key. Many are submitted in parallel, distributed over
 //! the nodes that were named.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -32,6 +34,19 @@ const POLICIES: &[&str] = &["balanced", "best_match", "lowest_cost", "fastest_re
     ciro-coordinator job submit --type sha256 src/ --wait\n  echo hello | ciro-coordinator job submit --type wordcount -\n  \
     ciro-coordinator job submit --wasm module.wasm --input data.bin --wait")]
 pub struct Args {
+    #[command(flatten)]
+    job: JobArgs,
+    /// Wait until every job has ended; exit code 5 unless all completed
+    #[arg(long, short)]
+    wait: bool,
+    /// Maximum time to wait in seconds; exit code 6 after that
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    wait_timeout: u64,
+}
+
+/// The options that describe a job.
+#[derive(Debug, clap::Args)]
+pub struct JobArgs {
     /// Files or directories to submit, one job per file; - is standard input
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
@@ -90,6 +105,9 @@ pub struct Args {
     /// A tag of the job; repeat the option for several
     #[arg(long = "tag", value_name = "TAG", allow_negative_numbers = true)]
     tags: Vec<String>,
+    /// A label, after which `job result --output-dir` names the output. By default the name of the file
+    #[arg(long, value_name = "TEXT")]
+    name: Option<String>,
     /// The client's account on chain; a settled job can name one only if the cluster charges clients
     #[arg(long, value_name = "ADDRESS")]
     client_address: Option<String>,
@@ -106,15 +124,9 @@ pub struct Args {
     /// and the input's name, so repeating the command submits only missing jobs. Random by default
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     idempotency_key: Option<String>,
-    /// Wait until every job has ended; exit code 5 unless all completed
-    #[arg(long, short)]
-    wait: bool,
-    /// Maximum time to wait in seconds; exit code 6 after that
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-    wait_timeout: u64,
 }
 
-impl Args {
+impl JobArgs {
     /// The submission without its payload.
     fn spec(&self) -> Result<Map<String, Value>, Failure> {
         let mut spec = match &self.spec {
@@ -139,9 +151,9 @@ impl Args {
         set("callback_url", self.callback.clone().map(Value::from));
         set("policy", self.policy.clone().map(Value::from));
         set("tags", texts(&self.tags));
+        set("name", self.name.clone().map(Value::from));
         set("settlement", self.settlement_field());
-        let named: Vec<PathBuf> = self.paths.iter().chain(&self.files).cloned().collect();
-        set("input", self.reference.input(&named)?);
+        set("input", self.reference.input(&self.named())?);
         if self.reference.is_given() {
             spec.remove("payload");
         }
@@ -161,6 +173,11 @@ impl Args {
         }
     }
 
+    /// The paths on the command line.
+    fn named(&self) -> Vec<PathBuf> {
+        self.paths.iter().chain(&self.files).cloned().collect()
+    }
+
     fn settlement_field(&self) -> Option<Value> {
         match (&self.settlement, &self.confirmation) {
             (None, None) => None,
@@ -171,7 +188,7 @@ impl Args {
     }
 
     fn sources(&self, spec: &Map<String, Value>) -> Result<Vec<Source>, Failure> {
-        let named: Vec<PathBuf> = self.paths.iter().chain(&self.files).cloned().collect();
+        let named = self.named();
         if self.reference.is_given() {
             return Ok(vec![]);
         }
@@ -232,22 +249,54 @@ struct Item {
     name: String,
     body: Result<Value, Failure>,
     key: String,
+    /// The name for the job, if it has none from its user.
+    label: Option<String>,
 }
 
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
+    let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
+    let spec = args.job.spec()?;
+    let sources = args.job.sources(&spec)?;
+    let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, client, then).await?;
+    if log.is_single() {
+        outcome::show_one(outcomes, args.wait, client, remote).await
+    } else {
+        outcome::show_many(&outcomes, args.wait, &log, remote)
+    }
+}
+
+/// Submits a single job, and returns it.
+pub(super) async fn one(args: &JobArgs, client: &Client) -> Result<Value, Failure> {
     let spec = args.spec()?;
     let sources = args.sources(&spec)?;
-    let module = args.module.read()?;
+    let several = Failure::usage(format!("there are {} inputs, and this command runs one job", sources.len()))
+        .hint("use `job submit --tag TAG --wait`, then `job result --tag TAG --output-dir DIRECTORY`");
+    if sources.len() > 1 {
+        return Err(several);
+    }
+    let (mut outcomes, _) = submit(args, (spec, sources), false, client, async |outcomes| outcomes).await?;
+    outcomes.pop().ok_or(several)?.into_job()
+}
+
+/// Submits the jobs and passes the outcomes through `then`. After an interruption of either, the same command
+/// continues. `waits` says whether `then` takes long.
+async fn submit(
+    args: &JobArgs,
+    (spec, sources): (Map<String, Value>, Vec<Source>),
+    waits: bool,
+    client: &Client,
+    then: impl AsyncFnOnce(Vec<Outcome>) -> Vec<Outcome>,
+) -> Result<(Vec<Outcome>, SubmissionLog), Failure> {
+    let (module, named) = (args.module.read()?, args.named().into_iter().collect());
     let unfinished = args.is_repeatable(&sources).then(|| Unfinished::of_this_command(&sources)).flatten();
     let continued = unfinished.as_ref().and_then(|unfinished| unfinished.take(clock::now()));
     if continued.is_some() {
         say("continuing the interrupted submission: accepted jobs are not submitted again");
     }
-    let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), args.wait);
-    let work = async {
-        let outcomes = submit_all(client, items(&spec, module.as_ref(), sources, &log), &log).await;
-        if args.wait { wait_each(client, outcomes, &args).await } else { outcomes }
-    };
+    let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
+    let work =
+        async { then(submit_all(client, items(&spec, module.as_ref(), sources, &named, &log), &log).await).await };
     let outcomes = tokio::select! {
         outcomes = work => outcomes,
         () = submission_log::interrupted() => {
@@ -257,11 +306,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
             return Err(log.interruption());
         }
     };
-    if log.is_single() {
-        outcome::show_one(outcomes, args.wait, client, remote).await
-    } else {
-        outcome::show_many(&outcomes, args.wait, &log, remote)
-    }
+    Ok((outcomes, log))
 }
 
 /// The submissions. Each is created just before it is sent, so only the active ones are in memory.
@@ -269,6 +314,7 @@ fn items<'a>(
     spec: &'a Map<String, Value>,
     module: Option<&'a Module>,
     sources: Vec<Source>,
+    named: &'a BTreeSet<PathBuf>,
     log: &'a SubmissionLog,
 ) -> impl ExactSizeIterator<Item = Item> + 'a {
     let given = if sources.is_empty() { vec![None] } else { sources.into_iter().map(Some).collect() };
@@ -285,20 +331,23 @@ fn items<'a>(
             }
             Value::Object(body)
         });
+        let label = source.as_ref().filter(|_| !spec.contains_key("name")).and_then(|source| source.label(named));
         let name = source.map_or_else(|| "spec".to_owned(), |source| source.name());
         let key = log.key_of(&name);
-        Item { name, body: read, key }
+        Item { name, body: read, key, label }
     })
 }
 
 async fn submit_all(client: &Client, items: impl ExactSizeIterator<Item = Item>, log: &SubmissionLog) -> Vec<Outcome> {
     let bar = output::progress(items.len() as u64, "submitting");
+    let takes_labels = &Cell::new(true);
     let first = stream::iter(items.enumerate()).map(|(turn, item)| {
         let bar = bar.clone();
         async move {
-            let Item { name, body, key } = item;
+            let Item { name, body, key, label } = item;
+            let post = async |body| Ok(client.call_from(turn, &Call::post("/jobs").body(body).key(&key)).await?.body);
             let job = match body {
-                Ok(body) => client.call_from(turn, &Call::post("/jobs").body(body).key(&key)).await.map(|a| a.body),
+                Ok(body) => post_labelled(post, body, label, takes_labels).await,
                 Err(failure) => Err(failure),
             };
             bar.inc(1);
@@ -313,12 +362,29 @@ async fn submit_all(client: &Client, items: impl ExactSizeIterator<Item = Item>,
     outcomes
 }
 
-async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, args: &Args) -> Vec<Outcome> {
+/// Posts a job with its label. A cluster below feature level 3 refuses that, and gets this job and later ones without.
+async fn post_labelled(
+    post: impl AsyncFn(Value) -> Result<Value, Failure>,
+    body: Value,
+    label: Option<String>,
+    takes_labels: &Cell<bool>,
+) -> Result<Value, Failure> {
+    let Some(label) = label.filter(|_| takes_labels.get()) else { return post(body).await };
+    let mut labelled = body.clone();
+    labelled["name"] = label.into();
+    match post(labelled).await {
+        Err(refused) if refused.has_code("unknown_field") || refused.has_code("not_available") => {
+            post(body).await.inspect(|_| takes_labels.set(false))
+        }
+        posted => posted,
+    }
+}
+
+async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, limit: wait::Limit) -> Vec<Outcome> {
     let accepted = |outcome: &Outcome| {
         let job = outcome.job.as_ref()?;
         Some((job["id"].as_str()?.to_owned(), job["submitted_index"].as_u64()))
     };
-    let limit = wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let ended = wait_for(client, outcomes.iter().filter_map(accepted).collect(), limit).await;
     let waiting = outcomes.iter_mut().filter(|outcome| accepted(outcome).is_some());
     waiting.zip(ended).for_each(|(outcome, ended)| outcome.waited(ended));
@@ -350,78 +416,4 @@ pub(super) async fn wait_for(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(clap::Parser)]
-    struct Line {
-        #[command(flatten)]
-        args: Args,
-    }
-
-    fn line(words: &[&str]) -> Result<Args, clap::Error> {
-        clap::Parser::try_parse_from([&["submit"], words].concat()).map(|line: Line| line.args)
-    }
-
-    #[test]
-    fn a_module_and_a_reference_exclude_each_other() {
-        let reference = ["--input-uri", "https://example.org/x", "--sha256", "00", "--size", "1"];
-        for module in [["--wasm", "m.wasm"], ["--wasm-sha256", "00"]] {
-            let error = line(&[&module[..], &reference[..]].concat()).map(|_| ()).unwrap_err();
-            assert_eq!(error.kind(), clap::error::ErrorKind::ArgumentConflict);
-            assert!(line(&[&module[..], &["data.bin"]].concat()).is_ok());
-        }
-        assert!(line(&["--wasm", "m.wasm", "--wasm-sha256", "00"]).is_err());
-    }
-
-    #[test]
-    fn an_input_on_the_command_line_wins_over_the_spec() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let path = file.path().to_str().unwrap();
-        std::fs::write(path, r#"{"type":"sha256","payload":"aGk="}"#).unwrap();
-        let reference = ["--input-uri", "https://example.org/x", "--sha256", "00", "--size", "1"];
-        let spec = line(&[&["--spec", path][..], &reference[..]].concat()).unwrap().spec().unwrap();
-        assert!(spec.contains_key("input") && !spec.contains_key("payload"));
-
-        std::fs::write(path, r#"{"type":"sha256","input":{"uri":"https://example.org/x"}}"#).unwrap();
-        let args = line(&["--spec", path, "--payload", "hi"]).unwrap();
-        let spec = args.spec().unwrap();
-        let sources = args.sources(&spec).unwrap();
-        let log = SubmissionLog::new(None, 1, false);
-        let body = items(&spec, None, sources, &log).next().unwrap().body.unwrap();
-        assert_eq!(body, json!({ "type": "sha256", "payload": "aGk=" }));
-    }
-
-    #[test]
-    fn a_payload_may_begin_with_a_dash() {
-        for text in ["-5", "- item", "-----BEGIN CERTIFICATE-----\nx"] {
-            assert_eq!(line(&["--type", "a", "--payload", text]).unwrap().payload.as_deref(), Some(text));
-        }
-        assert_eq!(line(&["--type", "a", "--tag", "-5"]).unwrap().tags, ["-5"]);
-    }
-
-    #[test]
-    fn the_callback_flag_sets_the_callback_url() {
-        let args = line(&["--type", "a", "--callback", "https://example.org/x"]).unwrap();
-        assert_eq!(args.spec().unwrap()["callback_url"], "https://example.org/x");
-    }
-
-    #[test]
-    fn settlement_flags_work_alone_and_together() {
-        let of =
-            |words: &[&str]| line(&[&["--type", "a"], words].concat()).unwrap().spec().unwrap()["settlement"].clone();
-        assert_eq!(of(&["--settlement", "settle_later"]), "settle_later");
-        let both = of(&["--settlement", "settle_later", "--confirmation", "accepted_l1"]);
-        assert_eq!(both, json!({ "policy": "settle_later", "confirmation": "accepted_l1" }));
-        assert_eq!(of(&["--confirmation", "preconfirmed"]), json!({ "confirmation": "preconfirmed" }));
-    }
-
-    #[test]
-    fn flags_win_over_the_spec_or_are_refused() {
-        let mut spec = Map::from_iter([("retry".to_owned(), Value::Null), ("requirements".to_owned(), json!([]))]);
-        merge(&mut spec, "retry", [("max_attempts", Some(json!(2)))]).unwrap();
-        assert_eq!(spec["retry"], json!({ "max_attempts": 2 }));
-        assert_eq!(merge(&mut spec, "requirements", [("min_ram_gb", Some(json!(2)))]).unwrap_err().code(), 2);
-        merge(&mut spec, "requirements", [("min_ram_gb", None)]).unwrap();
-    }
-}
+mod tests;

@@ -6,16 +6,18 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use serde_json::Value;
 
-use super::client::{Call, Client, fresh, job_path};
+use super::client::{Call, Client, job_path};
 use super::error::{Failure, Kind, printable};
 use super::output;
 use super::output::say;
+use super::terminal_text::indented;
 
 /// How long one request waits for a job to end. Then it is repeated.
 const WAIT_PER_REQUEST: Duration = Duration::from_secs(25);
 
-/// If a job has not started after this time, the reason is shown.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+/// Pause before the first question why a job waits. It doubles up to the longest.
+const EXPLAIN_FIRST: Duration = Duration::from_secs(2);
+const EXPLAIN_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) const STATES: &[&str] =
     &["pending", "assigned", "running", "completed", "failed", "cancelled", "active", "all"];
@@ -30,6 +32,11 @@ pub(super) struct Limit {
 impl Limit {
     pub(super) fn new(total: Duration) -> Self {
         Self { total, give_up: clock::instant() + total }
+    }
+
+    /// A limit that no command reaches.
+    pub(super) fn none() -> Self {
+        Self::new(Duration::from_secs(u32::MAX.into()))
     }
 
     fn left(self) -> Duration {
@@ -66,18 +73,22 @@ pub(super) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
     }
 }
 
-/// Prints once why a job waits, if it has waited for some time, for example because no worker runs its type. Never
-/// returns.
+/// Prints why a job waits, for example because no worker runs its type, and again whenever that changes. Never returns.
 pub(super) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infallible {
-    tokio::time::sleep(EXPLAIN_AFTER).await;
-    if let Some(id) = id
-        && let Ok(answer) = client.call(&fresh(&format!("{}/explain", job_path(id)))).await
-        && let (Some(reason), Some(detail)) = (answer.body["reason"].as_str(), answer.body["detail"].as_str())
-        && !STATES.contains(&reason)
-    {
-        say(&format!("job {id} waits: {}", printable(detail)));
+    let Some(id) = id else { return std::future::pending().await };
+    let (mut said, mut pause) = (String::new(), EXPLAIN_FIRST);
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(EXPLAIN_PAUSE_MAX);
+        if let Ok(answer) = client.call(&Call::get(format!("{}/explain", job_path(id)))).await
+            && let (Some(reason), Some(detail)) = (answer.body["reason"].as_str(), answer.body["detail"].as_str())
+            && !STATES.contains(&reason)
+            && said != detail
+        {
+            say(&format!("job {id} waits: {}", printable(detail)));
+            detail.clone_into(&mut said);
+        }
     }
-    std::future::pending().await
 }
 
 pub(super) fn is_final(job: &Value) -> bool {
@@ -90,9 +101,9 @@ pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     match bad.as_slice() {
         [] => Ok(()),
         [job] => {
-            let why = output::cell(output::at(job, "error.detail"));
+            let error = |key: &str| job["error"][key].as_str().filter(|text| !text.is_empty());
             let (id, state) = (output::cell(&job["id"]), output::cell(&job["state"]));
-            let why = if why == "-" { String::new() } else { format!(": {why}") };
+            let why = error("detail").or(error("code")).map(|why| format!(": {}", indented(why))).unwrap_or_default();
             Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
         }
         many => Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete", many.len(), jobs.len()))),

@@ -72,7 +72,10 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
                 .filter_map(|(name, value)| Some((name, value?)))
                 .fold(Call::get("/workers"), |call, (name, value)| call.query(name, value));
             let call = if by_region { call.query("group_by", "region") } else { call };
-            let workers = pages(&client, &call, "workers", limit).await?;
+            let mut workers = pages(&client, &call, "workers", limit).await?;
+            if !remote.json {
+                workers.items.iter_mut().for_each(mark_unavailable);
+            }
             if remote.json || !by_region {
                 return workers.show("workers", COLUMNS, remote);
             }
@@ -91,6 +94,16 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     };
     let answer = client.call(&call).await?;
     if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
+}
+
+/// Adds "(not ready)" or "(paused)" to the types that the worker does not bid for. `worker get` shows why.
+fn mark_unavailable(worker: &mut Value) {
+    let unavailable = worker["unavailable"].as_array().cloned().unwrap_or_default();
+    for kind in worker["capabilities"]["job_types"].as_array_mut().into_iter().flatten() {
+        if let Some(found) = unavailable.iter().find(|found| found["type"] == *kind) {
+            *kind = format!("{} ({})", output::cell(kind), output::cell(&found["reason"]).replace('_', " ")).into();
+        }
+    }
 }
 
 /// Groups workers, which are sorted by region, with a heading for each region.

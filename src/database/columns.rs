@@ -105,7 +105,10 @@ impl<'a> Encoder<'a> {
         self.add("started_at", Type::TIMESTAMPTZ_ARRAY, |row| row.attempt.as_ref()?.started_at.map(time));
         self.add("wait_ms", Type::INT8_ARRAY, |row| row.job.wait_ms().map(bigint));
         self.add("run_ms", Type::INT8_ARRAY, |row| row.job.run_ms().map(bigint));
-        self.add("exit_code", Type::INT4_ARRAY, |row| Some(row.job.outcome.as_ref()?.exit_code));
+        self.add("exit_code", Type::INT4_ARRAY, |row| match row.job.state {
+            JobState::Failed => row.job.error.as_ref()?.exit_code(),
+            _ => Some(row.job.outcome.as_ref()?.exit_code),
+        });
         self.add("output_bytes", Type::INT8_ARRAY, |row| Some(bigint(row.job.outcome.as_ref()?.output_size)));
         self.add("output_sha256", Type::TEXT_ARRAY, |row| Some(row.job.outcome.as_ref()?.output_sha256.to_string()));
         self.add("error_code", Type::TEXT_ARRAY, |row| {

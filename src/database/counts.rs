@@ -14,9 +14,9 @@ use super::error::Error;
 
 /// Which counts to read.
 pub struct CountQuery<'a> {
-    /// `all`, `type`, `client`, `worker` or `error`.
+    /// `all`, `type`, `client`, `worker`, `error` or `failure`.
     pub kind: &'a str,
-    /// Only this type, client, worker or error.
+    /// Only the counts with this name.
     pub name: Option<&'a str>,
     /// `hour`, `day` or `month`. `None`: one count for the whole time.
     pub step: Option<&'a str>,
@@ -49,17 +49,20 @@ impl Connection {
         let hour = format!("to_timestamp({})", start.0 / 1_000);
         // The mark stays if rows changed meanwhile.
         let sql = format!(
-            "delete from ciro.hourly where kind in ('all', 'type', 'client', 'worker', 'error') and hour = {hour};
+            "delete from ciro.hourly where kind in ('all', 'type', 'client', 'worker', 'error', 'failure') and hour = {hour};
             insert into ciro.hourly (kind, hour, name, completed, failed, cancelled, awarded, wait_ms, run_ms, run_ms_max, price)
             select case 0 when grouping(type) then 'type' when grouping(client) then 'client'
-                    when grouping(worker_id) then 'worker' when grouping(error_code) then 'error' else 'all' end,
-                {hour}, coalesce(type, client, worker_id, error_code, ''),
+                    when grouping(worker_id) then 'worker' when grouping(error_code) then 'error'
+                    when grouping(failure) then 'failure' else 'all' end,
+                {hour}, coalesce(type, client, worker_id, error_code, failure, ''),
                 count(*) filter (where state = 'completed'), count(*) filter (where state = 'failed'),
                 count(*) filter (where state = 'cancelled'), count(run_ms), coalesce(sum(wait_ms), 0),
                 coalesce(sum(run_ms), 0), coalesce(max(run_ms), 0), coalesce(sum(price), 0)
-            from ciro.job_ends
+            from ciro.job_ends, lateral (
+                select case state when 'failed' then concat_ws(' ', type || ':', error_code, exit_code) end
+            ) as named (failure)
             where ended_at >= {hour} and ended_at < to_timestamp({end}) and replaced_at is null
-            group by grouping sets ((), (type), (client), (worker_id), (error_code)) having count(*) > 0;
+            group by grouping sets ((), (type), (client), (worker_id), (error_code), (failure)) having count(*) > 0;
             delete from ciro.stale_hours where hour = {hour} and changed_at = '{changed_at}'",
             end = start.0 / 1_000 + 3_600,
         );
@@ -67,7 +70,7 @@ impl Connection {
     }
 
     pub async fn remove_counts_before(&self, first: Timestamp) -> Result<(), Error> {
-        let sql = "delete from ciro.hourly where kind in ('all', 'type', 'client', 'worker', 'error') and hour < $1";
+        let sql = "delete from ciro.hourly where kind in ('all', 'type', 'client', 'worker', 'error', 'failure') and hour < $1";
         self.query(sql, &[(&time(first), Type::TIMESTAMPTZ)]).await.map(drop)
     }
 
@@ -86,7 +89,7 @@ impl Connection {
                 max(run_ms_max) filter (where awarded > 0) as run_ms_max, sum(price)::text as price
             from ciro.hourly
             where kind = $1 and ($2 is null or name = $2) and hour >= date_trunc('hour', $4, 'UTC') and hour < $5
-                and (kind <> 'error' or name <> '')
+                and (kind not in ('error', 'failure') or name <> '')
             group by 1, 2 order by 1, sum(completed + failed + cancelled) desc, 2 limit $6";
         let parameters: [Parameter; 6] = [
             (&query.kind, Type::TEXT),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ciro_domain::archive::Archived;
 use ciro_domain::ends::{AttemptTimes, EndKey};
-use ciro_domain::job::{Cause, Source, Transition};
+use ciro_domain::job::{Cause, EXIT_CODE_PREFIX, JobError, Source, Transition};
 use ciro_domain::{Job, JobState};
 use serde_json::json;
 
@@ -113,7 +113,8 @@ pub(super) fn job_of(record: &[u8], error_text: Option<String>, input_uri: Optio
     let mut archived = Archived::from_bytes(record).ok()?;
     let job = Arc::make_mut(&mut archived.job);
     if let Some(error) = &mut job.error {
-        error.detail = error_text.unwrap_or_else(|| NOT_KEPT.to_owned());
+        let not_kept = || format!("{}\n{NOT_KEPT}", error.detail).trim_start().to_owned();
+        error.detail = error_text.unwrap_or_else(not_kept);
     }
     if let Some(uri) = &mut job.spec.input.uri {
         *uri = input_uri.as_deref().unwrap_or(NOT_KEPT).into();
@@ -127,15 +128,19 @@ fn without_texts(archived: &Archived) -> Archived {
     (job.spec.callback_url, job.callback) = (None, None);
     job.spec.input.uri = job.spec.input.uri.map(|_| "".into());
     job.spec.extensions = job.spec.extensions.iter().filter(|extension| extension.text().is_none()).cloned().collect();
-    job.error.iter_mut().for_each(|error| error.detail.clear());
+    job.error.as_deref_mut().into_iter().for_each(keep_only_exit_code);
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {
         run.award.evidence = None;
         if let Some(ciro_domain::run::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut()) {
-            error.detail.clear();
+            keep_only_exit_code(error);
         }
     }
     Archived { job: Arc::new(job), payload: None, output: None, settlement: archived.settlement.clone() }
+}
+
+fn keep_only_exit_code(error: &mut JobError) {
+    error.detail = error.exit_code().map(|code| format!("{EXIT_CODE_PREFIX}{code}")).unwrap_or_default();
 }
 
 /// The history as JSON; `None` if the row's times tell all of it.
@@ -166,7 +171,6 @@ fn array(items: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::job::JobError;
     use ciro_domain::{Command, JobId, PeerId, fixtures};
 
     use super::*;
@@ -192,6 +196,16 @@ mod tests {
         assert!(!row.record.windows(7).any(|bytes| bytes == b"hunter2"));
         let shown = job_of(&row.record, None, None).unwrap().job;
         assert_eq!((shown.error.as_ref().unwrap().detail.as_str(), &shown.history), (NOT_KEPT, &row.job.history));
+    }
+
+    #[test]
+    fn the_exit_code_of_a_failure_is_kept_without_its_text() {
+        let mut archived = with_secrets();
+        let error = JobError { code: "exit_code".to_owned(), detail: "exit code 3\nhunter2".to_owned() };
+        Arc::make_mut(&mut archived.job).error = Some(error.into());
+        let row = Row::of(archived, None, Include::default());
+        let shown = job_of(&row.record, None, None).unwrap().job.error.clone().unwrap();
+        assert_eq!((shown.exit_code(), shown.detail), (Some(3), format!("exit code 3\n{NOT_KEPT}")));
     }
 
     #[test]

@@ -105,11 +105,12 @@ async fn a_slow_full_or_newer_database_only_delays_the_history() {
     postgres.until_shows(JOBS, "20").await;
 
     // A newer version adds a column, and later makes a change that this one can not bear.
-    postgres.sql("alter table ciro.job_ends add region text; insert into ciro.migrations values (2, now(), 'next', 1)");
+    postgres
+        .sql("alter table ciro.job_ends add region text; insert into ciro.migrations values (1000, now(), 'next', 1)");
     cluster.restart_with(URL, &postgres.url).await;
     cluster.run_noops(10).await;
     assert_eq!(cluster.history_is_complete().await, 30);
-    postgres.sql("insert into ciro.migrations values (3, now(), 'later', 3)");
+    postgres.sql("insert into ciro.migrations values (1001, now(), 'later', 1001)");
     cluster.restart_with(URL, &postgres.url).await;
     cluster.run_noops(1).await;
     cluster.until_alarms(&["schema_too_new"]).await;

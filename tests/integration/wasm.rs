@@ -40,6 +40,7 @@ fn work(payload: Bytes) -> Attempt {
         input: payload,
         input_uri: None,
         timeout: Duration::from_secs(20),
+        log: Default::default(),
     }
 }
 

@@ -18,10 +18,11 @@ use crate::{Api, json_format, respond};
 const ROWS_MAX: usize = 10_000;
 
 pub fn route() -> Route {
-    let by = Kind::Choice(vec!["type", "client", "worker", "error"]);
+    let by = Kind::Choice(vec!["type", "client", "worker", "error", "failure"]);
     Route::get(Right::Read, "/history/stats", "Count finished jobs, with their times and prices", get)
-        .param(Param::new("by", by, "One row for each type, client, worker or error code. By default one for all."))
-        .param(Param::new("name", Kind::Text(128), "Only the type, client, worker or error code with this name."))
+        .param(Param::new("by", by, "One row for each type, client, worker or error code; failure: for each type with its error and exit code. By \
+             default one for all."))
+        .param(Param::new("name", Kind::Text(256), "Only the row with this name."))
         .param(Param::new("step", Kind::Choice(vec!["hour", "day", "month"]), "Rows for each of these, in UTC."))
         .param(Param::new("since", Kind::Time, "Only jobs that ended in the hour of this time, or later."))
         .param(Param::new("until", Kind::Time, "Only jobs that ended in hours that begin before this time."))

@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 use super::callback::CallbackBody;
 use super::error_body::ErrorBody;
 use super::runs::RunBody;
+use crate::access::Authorized;
 use crate::award::WeightsBody;
 use crate::settlement::SettlementBody;
 use crate::{json_format, problem};
@@ -93,6 +94,9 @@ pub struct JobBody {
     /// history keeps them.
     #[schema(pattern = "^(nodes|history)$")]
     kept_by: &'static str,
+    /// The input's URL with its query, and how the job was submitted: see [`Self::for_caller`].
+    #[serde(skip)]
+    whole_uri: Option<(String, Source)>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -101,7 +105,8 @@ struct InputBody {
     sha256: String,
     /// In bytes.
     size: u64,
-    /// Location of the input, if the submission did not contain it.
+    /// Location of the input, if the submission did not contain it. While tokens are required, only the job's client and
+    /// administrators see its query; others see `?hidden`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     uri: Option<String>,
@@ -201,7 +206,7 @@ impl JobBody {
             input: InputBody {
                 sha256: job.spec.input.sha256.to_string(),
                 size: job.spec.input.size,
-                uri: job.spec.input.uri.as_deref().map(str::to_owned),
+                uri: job.spec.input.uri.as_deref().map(without_query),
             },
             requirements: RequirementsBody::of(&job.spec.requirements),
             policy: job.spec.policy.as_str(),
@@ -216,7 +221,17 @@ impl JobBody {
             settlement: SettlementBody::of(state, job),
             callback: CallbackBody::of(job),
             kept_by: "nodes",
+            whole_uri: job.spec.input.uri.as_deref().map(|uri| (uri.to_owned(), job.source)),
         }
+    }
+
+    /// Adds what only some callers may see.
+    #[must_use]
+    pub fn for_caller(mut self, caller: &Authorized) -> Self {
+        if let Some((uri, _)) = self.whole_uri.take().filter(|(_, source)| caller.sees_credentials(*source)) {
+            self.input.uri = Some(uri);
+        }
+        self
     }
 
     /// A job that may not be in the state. `is_old`: only the history has it.
@@ -257,6 +272,11 @@ impl RetryBody {
     }
 }
 
+/// A URL without its query and fragment, which are often a credential.
+fn without_query(uri: &str) -> String {
+    uri.split_once(['?', '#']).map_or_else(|| uri.to_owned(), |(before, _)| format!("{before}?hidden"))
+}
+
 fn source(source: Source) -> &'static str {
     match source {
         Source::Api | Source::Client(_) => "api",
@@ -271,6 +291,13 @@ pub struct JobList {
     pub jobs: Vec<JobBody>,
     pub next_cursor: Option<String>,
     pub applied_index: u64,
+}
+
+impl JobList {
+    #[must_use]
+    pub fn for_caller(self, caller: &Authorized) -> Self {
+        Self { jobs: self.jobs.into_iter().map(|job| job.for_caller(caller)).collect(), ..self }
+    }
 }
 
 #[derive(Serialize, ToSchema)]

@@ -8,10 +8,14 @@ use utoipa::ToSchema;
 pub struct ErrorBody {
     pub code: String,
     pub detail: String,
+    /// Of the command that failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub exit_code: Option<i32>,
 }
 
 impl ErrorBody {
     pub fn of(error: &ciro_domain::job::JobError) -> Self {
-        Self { code: error.code.clone(), detail: error.detail.clone() }
+        Self { code: error.code.clone(), detail: error.detail.clone(), exit_code: error.exit_code() }
     }
 }

@@ -37,10 +37,10 @@ use relaxations::ChangeBody;
 
 use super::body::TransitionBody;
 use super::error_body::ErrorBody;
-use super::read::unknown;
+use super::read::{read_any_job, unknown};
 use super::runs::{RunBody, progress};
 use crate::award::AwardBody;
-use crate::problem::Problem;
+use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, Context, json_format, respond};
 
@@ -106,7 +106,13 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     }
     let context = Arc::clone(&api.context);
     // On a blocking thread, because the explanation looks at every worker.
-    api.run_blocking(move || respond::json(&here(&context, id)?)).await?
+    match api.run_blocking(move || respond::json(&here(&context, id)?)).await? {
+        Err(problem) if problem.code == Code::UnknownJob => {
+            let (old, _) = read_any_job(&api, id, |state, _| JobView::of(state, None, id, clock::now())).await?;
+            respond::json(&explain(&old.ok_or(problem)?, &api.context))
+        }
+        answer => answer,
+    }
 }
 
 /// The explanation as this node knows it.
@@ -164,7 +170,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let (pending, wanting) = (job.state == JobState::Pending, job.needs_run());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
-    let crowd = Candidates::of(job, &glance.workers, live);
+    let crowd = Candidates::of(job, &glance.workers, &context.heartbeats, live);
     let unjudged = if wanting && !leads { candidates::unjudged(job) } else { vec![] };
     let waits = pending && job.next_attempt_at > *now;
     let heard = bids::heard(context, job).filter(|_| pending && leads);
@@ -235,7 +241,7 @@ fn why_pending(job: &Job, workers: &Candidates, waits: bool) -> (&'static str, S
         );
         return ("waiting_for_retry", detail);
     }
-    let Candidates { known, fitting, eligible, .. } = *workers;
+    let Candidates { known, fitting, eligible, paused, not_ready, failed, .. } = *workers;
     if known == 0 {
         return ("no_workers", "no worker is registered".to_owned());
     }
@@ -247,16 +253,22 @@ fn why_pending(job: &Job, workers: &Candidates, waits: bool) -> (&'static str, S
         return ("no_worker_fits", format!("none of {known} workers meets the job's requirements"));
     }
     if eligible == 0 {
-        return (
-            "no_worker_available",
-            format!("{fitting} of {known} workers meet the job's requirements, but none of them can take a job now"),
-        );
+        let counts = [(not_ready, "not ready"), (paused, "paused after failures")];
+        let causes = counts.iter().filter(|(count, _)| *count > 0).map(|(count, cause)| format!("; {cause}: {count}"));
+        let causes: String = causes.collect();
+        let fit = format!("{fitting} of {known} workers meet the job's requirements");
+        return ("no_worker_available", format!("{fit}, but none of them can take a job now{causes}"));
     }
     let asked = job.redundancy();
     if job.runs.is_empty() && eligible < asked {
         let detail =
             format!("the job needs {asked} workers at the same time, but only {eligible} of {known} can run it now");
         return ("no_worker_available", detail);
+    }
+    if (1..eligible).contains(&failed) {
+        let detail =
+            format!("{eligible} of {known} workers may bid; the job has failed on {failed}, and prefers the others");
+        return ("in_auction", detail);
     }
     ("in_auction", format!("{eligible} of {known} workers may bid"))
 }

@@ -23,7 +23,7 @@ use warp::Reply;
 use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;
 
-use super::read::{final_outcome, read_job};
+use super::read::read_result;
 use crate::Api;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
@@ -64,15 +64,13 @@ enum Wanted {
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let output = read_job(&api, id, |state, job| {
-        final_outcome(job).map(|outcome| Output {
-            sha256: outcome.output_sha256,
-            size: outcome.output_size,
-            workers: workers_with_output(job, outcome),
-            inline: state.output(id).cloned(),
-        })
+    let output = read_result(&api, id, |state, job, outcome| Output {
+        sha256: outcome.output_sha256,
+        size: outcome.output_size,
+        workers: workers_with_output(job, outcome),
+        inline: state.output(id).cloned(),
     })
-    .await??;
+    .await?;
     let wanted = wanted(&request, &output);
     let mut response = match wanted {
         Wanted::Nothing => Response::default(),

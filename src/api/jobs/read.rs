@@ -27,11 +27,11 @@ pub async fn list(api: Api, request: Request) -> Result<Response, Problem> {
         return Err(problem.field("cursor").hint("Repeat the parameters of the first page."));
     }
     if is_by_end {
-        return respond::json(&ended::list(&api, &request).await?);
+        return respond::json(&ended::list(&api, &request).await?.for_caller(&request.caller));
     }
     let (view, client) = (api.client().view(), api.client().clone());
     // The filter may have to check every job before it finds a match.
-    api.run_blocking(move || respond::json(&page(&view, &client, &request)?)).await?
+    api.run_blocking(move || respond::json(&page(&view, &client, &request)?.for_caller(&request.caller))).await?
 }
 
 fn page(view: &State, client: &consensus::Handle, request: &Request) -> Result<JobList, Problem> {
@@ -63,7 +63,7 @@ fn fill<'a>(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, jobs: i
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
     if request.text("wait").is_none() {
-        let mut job = job_body(&api, id).await?;
+        let mut job = job_body(&api, id).await?.for_caller(&request.caller);
         if let Some(callback) = &mut job.callback {
             callback.add_tries(&api).await;
         }
@@ -74,7 +74,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     // This node may not have heard a leader since the wait began.
     consistency::check_staleness(&api, &request)?;
     let index = api.client().read(State::applied);
-    let mut response = respond::json(&job_body(&api, id).await?)?;
+    let mut response = respond::json(&job_body(&api, id).await?.for_caller(&request.caller))?;
     response.extensions_mut().insert(ReadAt(index));
     Ok(response)
 }
@@ -104,9 +104,23 @@ pub async fn status(api: Api, request: Request) -> Result<Response, Problem> {
 
 pub async fn result(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let body = read_job(&api, id, |state, job| final_outcome(job).map(|outcome| ResultBody::of(state, job, outcome)))
-        .await??;
-    respond::json(&body)
+    respond::json(&read_result(&api, id, ResultBody::of).await?)
+}
+
+/// Reads a completed job with its outcome. The error says so if only the history has the job.
+pub async fn read_result<R>(
+    api: &Api,
+    id: JobId,
+    look: impl FnOnce(&State, &Job, &Outcome) -> R,
+) -> Result<R, Problem> {
+    let unknown =
+        match read_job(api, id, |state, job| final_outcome(job).map(|outcome| look(state, job, outcome))).await {
+            Err(problem) if problem.code == Code::UnknownJob => problem,
+            found => return found?,
+        };
+    let Ok((state, true)) = read_any_job(api, id, |_, job| job.state.as_str()).await else { return Err(unknown) };
+    let detail = format!("job {id} is {state}, and only the history still has it, which keeps no results");
+    Err(Problem::new(Code::UnknownJob, detail).hint("GET /jobs/{id} and its /explain show what the history has."))
 }
 
 /// The outcome of a completed job.
@@ -114,7 +128,7 @@ pub async fn result(api: Api, request: Request) -> Result<Response, Problem> {
 /// # Errors
 ///
 /// The job has no result, or none yet.
-pub fn final_outcome(job: &Job) -> Result<&Outcome, Problem> {
+fn final_outcome(job: &Job) -> Result<&Outcome, Problem> {
     let (id, state) = (job.id, job.state.as_str());
     match &job.outcome {
         Some(outcome) if job.state.is_final() => Ok(outcome),

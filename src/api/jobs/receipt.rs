@@ -17,7 +17,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::read::{final_outcome, read_job};
+use super::read::read_result;
 use crate::award::{AwardBody, WeightsBody};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
@@ -109,8 +109,7 @@ struct ReceiptRun {
 
 pub(super) async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let receipt = read_job(&api, id, |state, job| {
-        final_outcome(job)?;
+    let receipt = read_result(&api, id, |state, job, _| {
         Receipt::of(state, job).ok_or_else(|| Problem::new(Code::NoResult, format!("job {id} has no result")))
     })
     .await??;

@@ -42,7 +42,7 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let created = created(reply)?;
     log_submission(id);
     trace.iter().for_each(|trace| trace.link([id]));
-    let body = read_job(&api, id, JobBody::of).await?;
+    let body = read_job(&api, id, JobBody::of).await?.for_caller(&request.caller);
     let answer = respond::created_or_ok(created, &format!("/jobs/{id}"), &body)?;
     Ok(api.cluster_warning.add_to(&api.context, answer))
 }
@@ -153,7 +153,8 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     trace.iter().for_each(|trace| trace.link(accepted.clone()));
     let applied = api.client().read(State::applied);
     let client = api.client().clone();
-    let job = move |id| job_body(&client, id);
+    let caller = request.caller.clone();
+    let job = move |id| job_body(&client, id).map(|job| job.for_caller(&caller));
     let answer = api
         .run_blocking(move || respond::json(&batch_body(job, applied, &request.id, &ids, refused, replies)))
         .await??;
@@ -318,7 +319,7 @@ pub async fn cancel(api: Api, request: Request) -> Result<Response, Problem> {
     let reason = request.text("reason").unwrap_or(CANCEL_REASON).to_owned();
     let (_, reply) = api.client().submit(Command::Cancel { job, reason }, api.limits().write_deadline).await?;
     reply.map_err(|refusal| refused(&api, job, refusal))?;
-    let body = read_job(&api, job, JobBody::of).await?;
+    let body = read_job(&api, job, JobBody::of).await?.for_caller(&request.caller);
     respond::json(&body)
 }
 
@@ -333,7 +334,7 @@ pub async fn retry(api: Api, request: Request) -> Result<Response, Problem> {
     note_change(&api, "job_retry", job, &request.caller).await?;
     let (_, reply) = api.client().submit(Command::Retry { job }, api.limits().write_deadline).await?;
     reply.map_err(|refusal| refused(&api, job, refusal))?;
-    let body = read_job(&api, job, JobBody::of).await?;
+    let body = read_job(&api, job, JobBody::of).await?.for_caller(&request.caller);
     respond::json(&body)
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ciro_base::soft_state::{Heartbeats, UnavailableType};
 use ciro_domain::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
 use ciro_domain::worker::WorkerState;
 use ciro_domain::{Job, Worker, WorkerId};
@@ -46,33 +47,66 @@ pub struct Candidates {
     pub fitting: usize,
     /// Workers that meet all requirements and accept jobs.
     pub eligible: usize,
+    /// Workers that would be eligible if they had not paused the job's type, or if its server were ready.
+    pub paused: usize,
+    pub not_ready: usize,
+    /// The eligible workers that have failed the job.
+    pub failed: usize,
     pub told: Vec<WorkerFit>,
 }
 
 impl Candidates {
     /// `now` returns a worker's load and free places, as far as this node has heard or measured them.
-    pub fn of(job: &Job, workers: &[RankedWorker], now: impl Fn(WorkerId) -> (CurrentLoad, Option<u32>)) -> Self {
+    pub fn of(
+        job: &Job,
+        workers: &[RankedWorker],
+        heartbeats: &Heartbeats,
+        now: impl Fn(WorkerId) -> (CurrentLoad, Option<u32>),
+    ) -> Self {
+        let unavailable = |worker: &Worker| heartbeats.unavailable(worker.id, &job.spec.kind);
         let mut crowd = Self { known: workers.len(), ..Self::default() };
         let mut seen = Vec::with_capacity(workers.len());
         for (worker, state) in workers {
             let (live, room) = now(worker.id);
             let lacks = count_obstacles(&job.spec, worker, Some(live)) + usize::from(job.has_worker(worker.id));
             crowd.fitting += usize::from(lacks == 0);
-            crowd.eligible += usize::from(lacks == 0 && takes(*state));
+            match (lacks == 0).then(|| unavailable(worker)) {
+                Some(Some(UnavailableType { paused: true, .. })) if is_present(*state) => crowd.paused += 1,
+                Some(Some(_)) if is_present(*state) => crowd.not_ready += 1,
+                Some(None) if takes(*state) => {
+                    crowd.eligible += 1;
+                    crowd.failed += usize::from(job.has_failed_on(worker.id));
+                }
+                _ => {}
+            }
             seen.push((lacks, worker, *state, live, room));
         }
         seen.sort_by_key(|(lacks, ..)| *lacks);
         // Descriptions are only made for the workers that are shown.
         let told = seen.into_iter().take(WORKERS_MAX);
-        crowd.told = told.map(|(_, worker, state, live, room)| WorkerFit::of(job, worker, state, live, room)).collect();
+        let fit = |(_, worker, state, live, room): (usize, &Arc<Worker>, _, _, _)| {
+            WorkerFit::of(job, worker, state, (live, room), unavailable(worker).filter(|_| is_present(state)))
+        };
+        crowd.told = told.map(fit).collect();
         crowd
     }
 }
 
 impl WorkerFit {
-    fn of(job: &Job, worker: &Worker, state: WorkerState, live: CurrentLoad, room: Option<u32>) -> Self {
+    fn of(
+        job: &Job,
+        worker: &Worker,
+        state: WorkerState,
+        (live, room): (CurrentLoad, Option<u32>),
+        unavailable: Option<UnavailableType>,
+    ) -> Self {
         let mut lacks = obstacles(&job.spec, worker, Some(live));
         lacks.extend(job.has_worker(worker.id).then(has_run));
+        lacks.extend(unavailable.map(|unavailable| UnmetRequirement {
+            requirement: "ready",
+            wanted: format!("to take {} jobs now", unavailable.kind),
+            offered: unavailable.describe(),
+        }));
         let body = |lack: UnmetRequirement| MisfitBody {
             requirement: lack.requirement,
             wanted: lack.wanted,
@@ -105,6 +139,11 @@ pub fn unjudged(job: &Job) -> Vec<&'static str> {
 
 pub fn takes(state: WorkerState) -> bool {
     matches!(state, WorkerState::Online | WorkerState::Busy)
+}
+
+/// Whether the worker's last heartbeat is current.
+fn is_present(state: WorkerState) -> bool {
+    state != WorkerState::Offline
 }
 
 /// The requirement that a worker misses if it already has a run of the job.

@@ -1,0 +1,189 @@
+//! `GET /jobs/{id}/logs`: the standard output and standard error of an attempt, as text or part by part in JSON.
+//!
+//! Offsets count the bytes that the attempt has printed. They mean the same on every node, so a reader that loses its
+//! node continues at another one. Logs are not signed: only the output is.
+
+mod reader;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use serde::Serialize;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use utoipa::ToSchema;
+use warp::Reply;
+use warp::http::{HeaderValue, header};
+use warp::reply::Response;
+
+use self::reader::{LogReader, Part};
+use crate::access::Need;
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
+
+/// How long a request for JSON waits with `follow`. Shorter than proxies keep a silent connection.
+const FOLLOW_WAIT: Duration = Duration::from_secs(20);
+
+pub(super) fn route() -> Route {
+    let text = serde_json::json!({"type": "string", "description": "The bytes as they were printed."});
+    let mut route = Route::get(Need::SeeJobs, "/jobs/{id}/logs", "Read or follow the log of a job", get);
+    let part = route.component::<PartBody>();
+    route
+        .param(Param::new(
+            "attempt",
+            Kind::Integer { min: 1, max: u32::MAX.into() },
+            "By default the attempt that runs, or whose result counts, or else the last one.",
+        ))
+        .param(Param::new(
+            "stream",
+            Kind::Choice(vec!["stdout", "stderr"]),
+            "By default both; with offset or as JSON, stderr. The answer of a model server is stdout.",
+        ))
+        .param(Param::new("offset", Kind::Integer { min: 0, max: 999_999_999_999_999_999 }, "Bytes to skip."))
+        .param(Param::new(
+            "follow",
+            Kind::Choice(vec!["true", "false"]),
+            "true: text continues until the attempt has ended, and JSON waits up to 20 s for the next bytes.",
+        ))
+        .param(Param::new(
+            "format",
+            Kind::Choice(vec!["text", "json"]),
+            "text (the default) has a notice where bytes were dropped. json is one part with its offsets.",
+        ))
+        .fresh()
+        .answers_raw(200, "The log, or a part of it", vec![("text/plain", text), ("application/json", part)])
+        .problems(&[
+            Code::UnknownJob,
+            Code::UnknownAttempt,
+            Code::NotFinished,
+            Code::NoLog,
+            Code::LogUnreachable,
+            Code::ArchiveDamaged,
+            Code::HistoryUnavailable,
+            Code::Overloaded,
+            Code::Stopping,
+        ])
+}
+
+/// A part of one stream of a log.
+#[derive(Serialize, ToSchema)]
+#[schema(as = LogPart)]
+struct PartBody {
+    /// Null while a job with redundancy runs.
+    attempt: Option<u32>,
+    #[schema(pattern = "^(stdout|stderr)$")]
+    stream: &'static str,
+    /// Offset of `data`. Above the requested one if the worker has dropped the bytes in between.
+    offset: u64,
+    #[schema(content_encoding = "base64")]
+    data: String,
+    /// The offset for the next request.
+    next_offset: u64,
+    /// Bytes printed so far.
+    size: u64,
+    /// Whether the attempt has ended and this is its last part.
+    ended: bool,
+    /// Whether this stream becomes the job's output. Known with its first byte.
+    is_result: bool,
+}
+
+async fn get(api: Api, request: Request) -> Result<Response, Problem> {
+    let is_json = request.text("format") == Some("json");
+    let stdout = match request.text("stream") {
+        Some(stream) => vec![stream == "stdout"],
+        None if is_json || request.text("offset").is_some() => vec![false],
+        None => vec![true, false],
+    };
+    let reader = LogReader {
+        job: request.job()?,
+        attempt: request.integer("attempt").and_then(|attempt| attempt.try_into().ok()),
+        stdout: stdout[0],
+        offset: request.integer("offset").unwrap_or(0),
+        follow: request.text("follow") == Some("true"),
+        api,
+    };
+    if is_json { json(reader).await } else { text(reader, &stdout).await }
+}
+
+async fn json(mut reader: LogReader) -> Result<Response, Problem> {
+    let crowded = || Problem::new(Code::Overloaded, "too many requests wait on this node");
+    let _permit = Arc::clone(&reader.api.waits).try_acquire_owned().map_err(|_| crowded())?;
+    let Part { offset, data, size, ended, is_result, .. } = reader.next(FOLLOW_WAIT).await?;
+    respond::json(&PartBody {
+        attempt: reader.attempt,
+        stream: if reader.stdout { "stdout" } else { "stderr" },
+        offset,
+        data: json_format::base64(&data),
+        next_offset: reader.offset,
+        size,
+        ended,
+        is_result,
+    })
+}
+
+/// `stdout` says of each stream to send whether it is standard output.
+async fn text(mut reader: LogReader, stdout: &[bool]) -> Result<Response, Problem> {
+    let crowded = || Problem::new(Code::Overloaded, "too many streams are open on this node");
+    let permit = Arc::clone(&reader.api.streams).try_acquire_owned().map_err(|_| crowded())?;
+    // The first parts are read before the response begins, while an error can still be returned.
+    let (offset, mut streams) = (reader.offset, vec![]);
+    for &stdout in stdout {
+        (reader.stdout, reader.offset) = (stdout, offset);
+        let first = reader.next(Duration::ZERO).await?;
+        streams.push((reader.clone(), first));
+    }
+    let (out, body) = mpsc::channel(1);
+    reader.api.tasks.spawn("log", async move {
+        let sent = tokio::select! {
+            sent = send_all(streams, reader.follow, &out) => sent,
+            () = out.closed() => Ok(()),
+        };
+        // An error aborts the response, so that the client does not take it for complete.
+        if let Err(problem) = sent {
+            let _ = out.send(Err(io::Error::other(problem.detail))).await;
+        }
+        drop(permit);
+    });
+    let mut response = warp::reply::stream(ReceiverStream::new(body)).into_response();
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // Without this header, nginx buffers the text until it has a few KiB.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    Ok(response)
+}
+
+type Out = mpsc::Sender<io::Result<Bytes>>;
+
+/// Sends the streams as they grow if they are followed, else one after the other.
+async fn send_all(streams: Vec<(LogReader, Part)>, follow: bool, out: &Out) -> Result<(), Problem> {
+    let sending = streams.into_iter().map(|(reader, first)| send(reader, first, out));
+    if follow {
+        return try_join_all(sending).await.map(drop);
+    }
+    for stream in sending.collect::<Vec<_>>() {
+        stream.await?;
+    }
+    Ok(())
+}
+
+async fn send(mut reader: LogReader, mut part: Part, out: &Out) -> Result<(), Problem> {
+    // A job may print faster than its client reads.
+    let until = if reader.follow { u64::MAX } else { part.size };
+    loop {
+        let notice = (part.dropped > 0).then(|| format!("\n[{} bytes were dropped]\n", part.dropped).into());
+        for bytes in notice.into_iter().chain([part.data]).filter(|bytes: &Bytes| !bytes.is_empty()) {
+            // A closed channel ends the caller.
+            let _ = out.send(Ok(bytes)).await;
+        }
+        if part.ended || reader.offset >= until {
+            return Ok(());
+        }
+        part = reader.next(FOLLOW_WAIT).await?;
+    }
+}

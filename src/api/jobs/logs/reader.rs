@@ -1,0 +1,133 @@
+//! Reads one stream of an attempt's log from its worker.
+//!
+//! A follower asks again and again. A request that waited on the worker would hold up downloads, which share its lane.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ciro_base::wire::proto::mesh::v1::LogRef;
+use ciro_base::{clock, wire};
+use ciro_domain::worker::Liveness;
+use ciro_domain::{Job, JobId, State, WorkerId};
+use ciro_mesh::fetch::{self, Log};
+
+use crate::Api;
+use crate::jobs::read::read_any_job;
+use crate::problem::{Code, Problem};
+
+/// Largest part, in bytes: a second at 1 Mbit/s.
+const PART_MAX: u32 = 128 << 10;
+
+/// Pause before a worker that had nothing new is asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a worker that counts as online is tried. It may be connecting to this node just now.
+const RECONNECT_WAIT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(super) struct LogReader {
+    pub api: Api,
+    pub job: JobId,
+    /// `None`: the default, which the first read chooses.
+    pub attempt: Option<u32>,
+    pub stdout: bool,
+    pub offset: u64,
+    pub follow: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Part {
+    pub offset: u64,
+    /// Bytes between the requested offset and `offset`.
+    pub dropped: u64,
+    pub data: Bytes,
+    pub size: u64,
+    /// Whether no part follows.
+    pub ended: bool,
+    pub is_result: bool,
+}
+
+/// Where the log of an attempt is.
+enum Source {
+    /// There is none yet, for this reason.
+    Later(Problem),
+    Worker {
+        worker: WorkerId,
+        attempt: u32,
+        is_held: bool,
+        is_online: bool,
+    },
+}
+
+impl LogReader {
+    /// The next part. A follower waits up to `wait` for one that has bytes or is the last.
+    pub async fn next(&mut self, wait: Duration) -> Result<Part, Problem> {
+        let begun = clock::instant();
+        loop {
+            let part = self.ask(begun.elapsed() < RECONNECT_WAIT).await?;
+            let waits = self.follow && begun.elapsed() < wait;
+            if let Some(part) = part.filter(|part| part.ended || !part.data.is_empty() || !waits) {
+                self.offset = part.offset.saturating_add(part.data.len() as u64);
+                return Ok(part);
+            }
+            tokio::select! {
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = self.api.tasks.token().cancelled() => {
+                    return Err(Problem::new(Code::Stopping, "this node is shutting down"));
+                }
+            }
+        }
+    }
+
+    /// Asks once. `None`: the worker was not reached, and `may_retry` allows another try.
+    async fn ask(&mut self, may_retry: bool) -> Result<Option<Part>, Problem> {
+        let (nothing_yet, wanted) = (Part { offset: self.offset, ..Part::default() }, self.attempt);
+        let (located, _) = read_any_job(&self.api, self.job, |state, job| locate(state, job, wanted)).await?;
+        let source;
+        (self.attempt, source) = located?;
+        let (worker, attempt, is_held, is_online) = match source {
+            Source::Later(_) if self.follow => return Ok(Some(nothing_yet)),
+            Source::Later(problem) => return Err(problem),
+            Source::Worker { worker, attempt, is_held, is_online } => (worker, attempt, is_held, is_online),
+        };
+        let log = LogRef { attempt: Some(wire::attempt_ref(self.job, attempt)), stdout: self.stdout };
+        let no_log = |why: &str| Err(Problem::new(Code::NoLog, format!("worker {worker} {why}")));
+        match fetch::log(&self.api.context.mesh, worker, log, self.offset, PART_MAX).await {
+            Ok(Log::Part(part, data)) => Ok(Some(Part {
+                offset: part.offset,
+                dropped: part.offset - self.offset,
+                ended: part.ended && part.offset.saturating_add(data.len() as u64) >= part.size,
+                data,
+                size: part.size,
+                is_result: part.is_result,
+            })),
+            // The assignment is on its way.
+            Ok(Log::Missing) if is_held => Ok(Some(nothing_yet)),
+            Ok(Log::Missing) => no_log(&format!("has no log of attempt {attempt}")),
+            Ok(Log::Unsupported) => no_log("runs a version that keeps no logs"),
+            Err(_) if is_held && self.follow => Ok(Some(nothing_yet)),
+            Err(_) if is_online && may_retry => Ok(None),
+            Err(missed) => Err(Problem::new(Code::LogUnreachable, missed.to_string())),
+        }
+    }
+}
+
+/// The attempt that is meant, if that is known yet, and where its log is.
+fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>, Source), Problem> {
+    let (id, is_final) = (job.id, job.state.is_final());
+    // Otherwise a worker could read another's output, and return it as its own.
+    if job.spec.redundancy > 1 && !is_final {
+        let detail = format!("job {id} has redundancy, so its logs are shown when it has ended");
+        return Ok((wanted, Source::Later(Problem::new(Code::NotFinished, detail))));
+    }
+    let attempt = wanted.or(job.leading_run().map(|run| run.attempt)).unwrap_or(job.attempt.max(1));
+    if attempt > job.attempt {
+        let detail = format!("job {id} is {} and has no attempt {attempt}", job.state.as_str());
+        let unknown = Problem::new(Code::UnknownAttempt, detail);
+        return if is_final { Err(unknown) } else { Ok((Some(attempt), Source::Later(unknown))) };
+    }
+    let forgotten = || Problem::new(Code::NoLog, format!("the job's history no longer has attempt {attempt}"));
+    let worker = job.worker_of(attempt).ok_or_else(forgotten)?;
+    let is_online = state.worker(worker).is_some_and(|worker| worker.verdict != Liveness::Offline);
+    Ok((Some(attempt), Source::Worker { worker, attempt, is_held: job.run(attempt).is_some(), is_online }))
+}

@@ -1,0 +1,199 @@
+//! `job wait`, `job cancel` and `job retry`, for jobs that are named by their ids or by a tag.
+//!
+//! A tag stands for the jobs that have it when the command begins, however many they are.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use serde_json::{Value, json};
+
+use super::client::{Call, Client, fresh, job_path};
+use super::error::{Failure, Kind};
+use super::output::{self, say};
+use super::pages::pages_from;
+use super::submission_log::interrupted;
+use super::wait::{Limit, is_final, judge};
+use super::{Remote, submit};
+
+/// How long an interrupted command may ask for the jobs that have ended.
+const LAST_LOOK: Duration = Duration::from_secs(2);
+
+/// Number of parallel requests.
+const AT_ONCE: usize = 32;
+
+/// Jobs that are listed before those fields are dropped that no table shows.
+const PAGE: usize = 1_000;
+
+/// The columns of a list of jobs.
+pub(super) const COLUMNS: &[(&str, &str)] = &[
+    ("id", "id"),
+    ("type", "type"),
+    ("state", "state"),
+    ("priority", "priority"),
+    ("attempt", "attempt"),
+    ("worker", "worker_id"),
+    ("price", "price"),
+    ("submitted", "submitted_at"),
+    ("finished", "finished_at"),
+];
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub struct Selection {
+    /// Ids of the jobs
+    #[arg(value_name = "ID")]
+    pub ids: Vec<String>,
+    /// All jobs with this tag, in place of ids
+    #[arg(long, allow_negative_numbers = true)]
+    pub tag: Option<String>,
+}
+
+impl Selection {
+    /// The id, if exactly one job is named.
+    pub fn single(&self) -> Option<&str> {
+        self.ids.first().filter(|_| self.ids.len() == 1).map(String::as_str)
+    }
+}
+
+/// All jobs with a tag, in the order of their submission.
+///
+/// # Errors
+///
+/// Also if there is none, since the tag is then probably misspelt.
+pub(super) async fn all_tagged(client: &Client, tag: &str, remote: &Remote) -> Result<Vec<Value>, Failure> {
+    let jobs = tagged(client, tag, ("state", "all"), remote).await?;
+    if jobs.is_empty() { Err(Failure::new(Kind::Refused, format!("no job has the tag {tag:?}"))) } else { Ok(jobs) }
+}
+
+/// The jobs with a tag that pass one more filter, in the order of their submission.
+async fn tagged(client: &Client, tag: &str, filter: (&str, &str), remote: &Remote) -> Result<Vec<Value>, Failure> {
+    let (call, bar) = (fresh("/jobs").query("tag", tag).query(filter.0, filter.1), output::progress(0, "listing"));
+    let (mut jobs, mut cursor) = (Vec::new(), None);
+    loop {
+        let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
+        jobs.extend(page.items.into_iter().map(|job| if remote.json { job } else { summary(job) }));
+        bar.set_message(format!("listing: {} jobs", jobs.len()));
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            bar.finish_and_clear();
+            jobs.sort_by_key(|job| job["submitted_index"].as_u64());
+            return Ok(jobs);
+        }
+    }
+}
+
+/// The fields of a job that these commands use.
+fn summary(mut job: Value) -> Value {
+    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(["name", "error", "submitted_index"]);
+    fields.map(|field| (field, job[field].take())).collect()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Cancel,
+    Retry,
+}
+
+/// Cancels or retries jobs. After an error it continues with the others, and returns the first error at the end.
+pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &Remote) -> Result<(), Failure> {
+    let (filter, doing, done, which) = match change {
+        Change::Cancel => (("state", "active"), "cancelling", "cancelled", "unfinished job"),
+        Change::Retry => (("dead", "true"), "retrying", "retried", "job that can be retried"),
+    };
+    let ids = match &jobs.tag {
+        Some(tag) => tagged(client, tag, filter, remote).await?.iter().map(|job| output::cell(&job["id"])).collect(),
+        None => jobs.ids.clone(),
+    };
+    if let Some(tag) = jobs.tag.as_ref().filter(|_| ids.is_empty()) {
+        say(&format!("no {which} has the tag {tag:?}"));
+    }
+    let bar = output::progress(ids.len() as u64, doing);
+    let one = async |id: &String| {
+        let changed = if change == Change::Cancel { cancel(client, id).await } else { retry(client, id).await };
+        bar.inc(1);
+        changed.map(|job| if remote.json { job } else { json!(format!("{id} {}", output::cell(&job["state"]))) })
+    };
+    let answers: Vec<_> = stream::iter(&ids).map(one).buffered(AT_ONCE).collect().await;
+    bar.finish_and_clear();
+    let (changed, mut failures) = split(answers);
+    if change == Change::Cancel && jobs.tag.is_some() {
+        // These have ended since they were listed.
+        failures.retain(|failure| !failure.has_code("already_finished"));
+    }
+    match changed.as_slice() {
+        [] if jobs.single().is_some() => {}
+        [job] if remote.json && jobs.single().is_some() => output::json(job)?,
+        _ if remote.json => output::json(&json!({ "jobs": changed }))?,
+        lines => lines.iter().try_for_each(|line| output::line(&output::cell(line)))?,
+    }
+    first_failure(failures, ids.len(), done)
+}
+
+pub(super) fn split<T>(results: impl IntoIterator<Item = Result<T, Failure>>) -> (Vec<T>, Vec<Failure>) {
+    let mut failures = Vec::new();
+    let done = results.into_iter().filter_map(|result| result.map_err(|failure| failures.push(failure)).ok());
+    (done.collect(), failures)
+}
+
+/// The first failure of a command for `all` jobs, with the number of those that were not `done`.
+pub(super) fn first_failure(failures: Vec<Failure>, all: usize, done: &str) -> Result<(), Failure> {
+    let count = failures.len();
+    match failures.into_iter().next() {
+        None => Ok(()),
+        Some(only) if all == 1 => Err(only),
+        Some(first) => {
+            let message = format!("{count} of {all} jobs were not {done}; the first error: {}", first.message);
+            Err(Failure { message, ..first })
+        }
+    }
+}
+
+/// Cancels a job and returns it.
+async fn cancel(client: &Client, id: &str) -> Result<Value, Failure> {
+    let answer = match client.call(&Call::delete(job_path(id))).await {
+        // If the first attempt had its effect, its repetition is refused. So the state of the job decides.
+        Err(refused) if refused.kind == Kind::Refused => {
+            let now = client.call(&fresh(&job_path(id))).await;
+            now.ok().filter(|job| job.body["state"] == "cancelled").ok_or(refused)?
+        }
+        answer => answer?,
+    };
+    Ok(answer.body)
+}
+
+async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
+    Ok(client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?.body)
+}
+
+pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
+    let (mut ended, waiting): (Vec<Value>, Vec<_>) = match &jobs.tag {
+        Some(tag) => {
+            let (ended, waiting): (_, Vec<_>) = all_tagged(client, tag, remote).await?.into_iter().partition(is_final);
+            (ended, waiting.iter().map(|job| (output::cell(&job["id"]), job["submitted_index"].as_u64())).collect())
+        }
+        None => (vec![], jobs.ids.iter().map(|id| (id.clone(), None)).collect()),
+    };
+    let (all, wait) = (ended.len() + waiting.len(), |limit| submit::wait_for(client, waiting.clone(), limit));
+    let (answers, is_interrupted) = tokio::select! {
+        answers = wait(limit) => (answers, false),
+        // The jobs that have ended so far are shown, if the cluster still answers.
+        () = interrupted() => {
+            let answers = tokio::time::timeout(LAST_LOOK, wait(Limit::new(Duration::ZERO))).await;
+            (answers.unwrap_or_default(), true)
+        }
+    };
+    let (waited_for, failures) = split(answers);
+    ended.extend(waited_for);
+    let name = jobs.tag.as_ref().map(|_| ("name", "name"));
+    // The jobs that have ended are shown even if others failed.
+    match ended.as_slice() {
+        [] => {}
+        [job] if remote.json && jobs.single().is_some() => output::json(job)?,
+        ended if remote.json => output::json(&json!({ "jobs": ended }))?,
+        ended => output::list(ended, &COLUMNS.iter().copied().chain(name).collect::<Vec<_>>())?,
+    }
+    if is_interrupted {
+        return Err(Failure::new(Kind::Interrupted, format!("interrupted; {} of {all} jobs have ended", ended.len())));
+    }
+    failures.into_iter().next().map_or_else(|| judge(&ended), Err)
+}

@@ -1,0 +1,191 @@
+//! `job logs`: shows and follows the log of a job.
+//!
+//! The log is read in parts, each by its offset. So when a node fails, the next one continues at the same byte.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::future::try_join_all;
+use serde_json::Value;
+
+use super::client::{Call, Client, fresh, job_path};
+use super::error::Failure;
+use super::output::{self, say};
+use super::terminal_text::TerminalFilter;
+use super::{Remote, wait};
+
+const STREAMS: [&str; 2] = ["stdout", "stderr"];
+
+/// Time limit of one request: a node waits up to 20 s for the next bytes, and some more for a worker.
+const REQUEST_LIMIT: Duration = Duration::from_secs(45);
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The job's id
+    id: String,
+    /// Go on until the job has ended, through all its further attempts
+    #[arg(long, short)]
+    follow: bool,
+    /// Only this attempt; by default the one that runs, or the last
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    attempt: Option<u64>,
+    /// Only this stream. The answer of a model server is stdout
+    #[arg(long, value_name = "NAME", value_parser = STREAMS)]
+    stream: Option<String>,
+    /// Keep colours and other control characters
+    #[arg(long)]
+    raw: bool,
+}
+
+/// Where and how a log is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Style {
+    Text,
+    Raw,
+    /// One line for each part.
+    Json,
+    /// As text on standard error, without a stream that is the job's output.
+    Messages,
+}
+
+/// The log of a job, as a command shows it.
+pub(super) struct Log<'a> {
+    pub client: &'a Client,
+    pub id: &'a str,
+    /// `None`: both.
+    pub stream: Option<&'a str>,
+    pub follow: bool,
+    pub style: Style,
+}
+
+pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let plain = if args.raw { Style::Raw } else { Style::Text };
+    let style = if remote.json { Style::Json } else { plain };
+    let log = Log { client, id: &args.id, stream: args.stream.as_deref(), follow: args.follow, style };
+    // After this read, the session keeps lagging nodes from answering.
+    let job = client.call(&fresh(&job_path(&args.id))).await?.body;
+    let newest = job["attempt"].as_u64().unwrap_or(0).max(1);
+    let show = async {
+        match args.attempt {
+            Some(attempt) => log.show(Some(attempt)).await,
+            None if job["redundancy"] != 1 => log.show(None).await,
+            None if args.follow && !wait::is_final(&job) => log.show_from(newest).await,
+            None => log.show(Some(newest)).await,
+        }
+    };
+    tokio::select! {
+        shown = show => shown,
+        never = wait::say_why_it_waits(client, args.follow.then_some(&args.id)) => match never {},
+    }
+}
+
+impl Log<'_> {
+    /// Follows this attempt and all later ones, until the job has ended.
+    pub async fn show_from(&self, first: u64) -> Result<(), Failure> {
+        for attempt in first.. {
+            if attempt > first && !self.until_begun(attempt).await? {
+                break;
+            }
+            match self.show(Some(attempt)).await {
+                Err(failure) if failure.has_code("unknown_attempt") => break,
+                Err(failure) if failure.has_code("no_log") || failure.has_code("log_unreachable") => {
+                    say(&format!("attempt {attempt}: {}", failure.message));
+                }
+                shown => shown?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a later attempt, and announces it. False if the job has ended without it.
+    async fn until_begun(&self, attempt: u64) -> Result<bool, Failure> {
+        let ended = Call::get(job_path(self.id)).query("wait", "terminal").query("timeout_secs", 1);
+        loop {
+            let job = self.client.call(&ended).await?.body;
+            if job["attempt"].as_u64() >= Some(attempt) {
+                say(&format!("--- attempt {attempt}"));
+                return Ok(true);
+            }
+            if wait::is_final(&job) {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Shows one attempt; `None`: the one whose result counts.
+    pub async fn show(&self, attempt: Option<u64>) -> Result<(), Failure> {
+        let wanted = STREAMS.into_iter().filter(|stream| self.stream.is_none_or(|only| only == *stream));
+        let copies = wanted.map(|stream| self.copy(attempt, stream));
+        if self.follow {
+            return try_join_all(copies).await.map(drop);
+        }
+        for copy in copies {
+            copy.await?;
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, attempt: Option<u64>, stream: &str) -> Result<(), Failure> {
+        let call = Call::get(format!("{}/logs", job_path(self.id))).query("format", "json").query("stream", stream);
+        let call = attempt.iter().fold(call, |call, attempt| call.query("attempt", attempt));
+        let call = call.query("follow", self.follow).limit(REQUEST_LIMIT).final_on("log_unreachable");
+        let mut printer = Printer { style: self.style, filter: TerminalFilter::default(), is_within_line: false };
+        let (mut offset, mut until) = (0, self.follow.then_some(u64::MAX));
+        loop {
+            let part = self.client.call(&call.clone().query("offset", offset)).await?.body;
+            if self.style == Style::Messages && part["is_result"] == true {
+                return Ok(());
+            }
+            printer.print(&part, offset)?;
+            offset = part["next_offset"].as_u64().unwrap_or(u64::MAX);
+            // Without following, the end is where it was at first: a job may print faster than this reads.
+            let end = *until.get_or_insert(part["size"].as_u64().unwrap_or(0));
+            if part["ended"] == true || offset >= end {
+                return printer.end_line();
+            }
+        }
+    }
+}
+
+/// Writes the parts of one stream.
+struct Printer {
+    style: Style,
+    filter: TerminalFilter,
+    is_within_line: bool,
+}
+
+impl Printer {
+    /// `asked` is the offset that was requested.
+    fn print(&mut self, part: &Value, asked: u64) -> Result<(), Failure> {
+        if self.style == Style::Json {
+            return output::line(&part.to_string());
+        }
+        let dropped = part["offset"].as_u64().unwrap_or(0).saturating_sub(asked);
+        if dropped > 0 {
+            self.end_line()?;
+            self.filter = TerminalFilter::default();
+            say(&format!("[{dropped} bytes were dropped]"));
+        }
+        let data = BASE64.decode(part["data"].as_str().unwrap_or_default());
+        let data = data.map_err(|error| Failure::because("decode log", &error))?;
+        if self.style == Style::Raw {
+            return output::bytes(&data);
+        }
+        let text = self.filter.push(&data);
+        self.write(&text)
+    }
+
+    fn end_line(&mut self) -> Result<(), Failure> {
+        if self.is_within_line { self.write("\n") } else { Ok(()) }
+    }
+
+    fn write(&mut self, text: &str) -> Result<(), Failure> {
+        self.is_within_line = text.chars().next_back().map_or(self.is_within_line, |last| last != '\n');
+        if self.style == Style::Messages {
+            return Ok(std::io::stderr().write_all(text.as_bytes())?);
+        }
+        output::bytes(text.as_bytes())
+    }
+}

@@ -1,0 +1,129 @@
+//! `job result --output-dir`: saves the outputs of many jobs, each under the name of its job.
+//!
+//! Invariants
+//!
+//! * Other clients may have chosen the names, so no name leads out of the directory.
+//! * No two jobs get the same file.
+//! * A file with other contents is replaced only on request: outputs are named as their inputs are.
+//! * A file that has the output already is left alone, so a repeated command continues where it stopped.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use ciro_domain::JobId;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+
+use super::client::{Call, Client, fresh, job_path};
+use super::download::Wanted;
+use super::error::{Failure, Kind, cannot};
+use super::groups::{self, Selection};
+use super::{Remote, input_uri, output, wait};
+
+/// Number of parallel downloads. A node serves 32 large ones at once, for all its clients.
+const AT_ONCE: usize = 8;
+
+/// Bytes of a name that leave room for a job's id and for the name of a temporary file.
+const NAME_MAX: usize = 170;
+
+pub async fn save_all(
+    client: &Client,
+    jobs: &Selection,
+    directory: &Path,
+    overwrite: bool,
+    remote: &Remote,
+) -> Result<(), Failure> {
+    let jobs: Vec<Value> = match &jobs.tag {
+        Some(tag) => groups::all_tagged(client, tag, remote).await?,
+        None => {
+            let get = async |id: &String| client.call(&fresh(&job_path(id))).await.map(|answer| answer.body);
+            stream::iter(&jobs.ids).map(get).buffered(AT_ONCE).try_collect().await?
+        }
+    };
+    let (mut names, bar) = (FileNames::default(), output::progress(jobs.len() as u64, "saving"));
+    let save_one = |job| {
+        let (path, bar) = (names.choose(job).map(|name| directory.join(name)), &bar);
+        async move { save(client, job, path?, overwrite).await.inspect(|_| bar.inc(1)) }
+    };
+    let (saved, failures) =
+        groups::split(stream::iter(&jobs).map(save_one).buffered(AT_ONCE).collect::<Vec<_>>().await);
+    bar.finish_and_clear();
+    if remote.json {
+        output::json(&json!({ "outputs": saved }))?;
+    } else {
+        saved.iter().try_for_each(|saved| output::line(&output::cell(&saved["path"])))?;
+    }
+    groups::first_failure(failures, jobs.len(), "saved")
+}
+
+async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> Result<Value, Failure> {
+    let id = output::cell(&job["id"]);
+    if !wait::is_final(job) {
+        let unfinished = Failure::new(Kind::Refused, format!("job {id} is {}", output::cell(&job["state"])));
+        return Err(unfinished.hint("`job wait` waits for jobs; then repeat this command"));
+    }
+    wait::judge(std::slice::from_ref(job))?;
+    let result = client.call(&Call::get(format!("{}/result", job_path(&id)))).await?.body;
+    let exists = path.symlink_metadata().is_ok();
+    let is_there = path.is_file()
+        && input_uri::digest_and_size(&path).is_ok_and(|(sha256, _)| result["output_sha256"] == format!("0x{sha256}"));
+    if exists && !is_there && !overwrite {
+        let other = Failure::new(Kind::Failed, format!("{} exists, and is not the output of job {id}", path.display()));
+        return Err(other.hint("choose another directory, or add --overwrite"));
+    }
+    if !is_there {
+        let parent = ciro_base::files::parent(&path);
+        std::fs::create_dir_all(parent).map_err(|error| cannot("create", parent, &error))?;
+        Wanted::of(&id, &result)?.quiet().save(client, &path).await?;
+    }
+    Ok(json!({ "job_id": id, "path": path.to_string_lossy(), "output_sha256": result["output_sha256"] }))
+}
+
+/// The files that jobs have got so far, and the directories above them.
+#[derive(Default)]
+struct FileNames {
+    files: BTreeSet<PathBuf>,
+    directories: BTreeSet<PathBuf>,
+}
+
+impl FileNames {
+    /// The job's name. If that is taken, the name with the job's id; if it is missing or unsafe, the id alone.
+    fn choose(&mut self, job: &Value) -> Result<PathBuf, Failure> {
+        let id = job["id"].as_str().and_then(|id| id.parse::<JobId>().ok());
+        let id = id.ok_or_else(|| Failure::new(Kind::Failed, "the node's answer has a job without an id"))?;
+        let name = job["name"].as_str().filter(|name| is_safe(name));
+        let candidates = name.into_iter().flat_map(|name| [name.to_owned(), format!("{name}.{id}")]);
+        let is_free = |path: &PathBuf| {
+            !self.directories.contains(path) && !path.ancestors().any(|above| self.files.contains(above))
+        };
+        let chosen = candidates.chain([id.to_string()]).map(PathBuf::from).find(is_free);
+        let chosen = chosen.ok_or_else(|| Failure::new(Kind::Failed, format!("another job has the file name {id}")))?;
+        self.directories.extend(chosen.ancestors().skip(1).map(Path::to_owned));
+        self.files.insert(chosen.clone());
+        Ok(chosen)
+    }
+}
+
+/// Whether a name is a path that only leads down.
+fn is_safe(name: &str) -> bool {
+    let is_plain = |part: &str| {
+        part.len() <= NAME_MAX && matches!(Path::new(part).components().next(), Some(Component::Normal(_)))
+    };
+    name.split('/').all(is_plain) && !name.contains(char::is_control)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_below_the_directory_and_apart() {
+        let id = |n: usize| JobId([u8::try_from(n).unwrap(); 16]).to_string();
+        let (mut names, long) = (FileNames::default(), "x".repeat(255));
+        let wanted = ["a/b.txt", "a/b.txt", "a", "a/b.txt/c", "../up", "/etc/passwd", "a/../../up", "a/", "./c", &long];
+        let chosen = wanted.iter().enumerate().map(|(n, name)| names.choose(&json!({ "id": id(n), "name": name })));
+        let chosen: Vec<String> = chosen.map(|path| path.unwrap().display().to_string()).collect();
+        assert_eq!(chosen[..3], ["a/b.txt".to_owned(), format!("a/b.txt.{}", id(1)), format!("a.{}", id(2))]);
+        assert_eq!(chosen[3..], (3..wanted.len()).map(id).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,107 @@
+//! `job run`: submits one job, shows its log, and writes its output.
+//!
+//! Standard output gets the job's output and nothing else, so the command can stand in a pipeline.
+
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_base::files::parent;
+use serde_json::Value;
+
+use super::client::{Client, fresh, job_path};
+use super::error::{Failure, Kind};
+use super::logs::{Log, Style};
+use super::output::{self, say};
+use super::submission_log::interrupted;
+use super::submit::{self, JobArgs};
+use super::terminal_text::TerminalFilter;
+use super::wait::{self, Limit};
+use super::{Remote, download};
+
+#[derive(Debug, clap::Args)]
+#[group(id = "run")]
+#[command(after_help = "Examples:\n  ciro-coordinator job run --type sha256 README.md\n  \
+    sort words | ciro-coordinator job run --type wordcount - --output count.txt")]
+pub struct Args {
+    #[command(flatten)]
+    job: JobArgs,
+    /// Write the output to a file, which is created only if the output is complete and correct
+    #[arg(long, short, value_name = "PATH")]
+    output: Option<PathBuf>,
+    /// Maximum time to wait in seconds; exit code 6 after that, and the job goes on. By default no limit
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u64>,
+}
+
+pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let to = args.output.filter(|path| path != Path::new("-"));
+    to.as_deref().map_or(Ok(()), check_destination)?;
+    let job = submit::one(&args.job, client).await?;
+    let id = output::cell(&job["id"]);
+    say(&format!("job {id} was accepted"));
+    let limit = args.wait_timeout.map(|secs| Duration::from_secs(secs.min(u32::MAX.into())));
+    let work = async {
+        let ended = tokio::select! {
+            ended = follow(client, &id, &job) => ended?,
+            never = wait::say_why_it_waits(client, Some(&id)) => match never {},
+            () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
+                return Err(left(Kind::Timeout, "the time to wait is over", &id));
+            }
+        };
+        wait::judge(&[ended])
+            .map_err(|failure| failure.hint(format!("`ciro-coordinator job logs {id}` shows its log")))?;
+        if to.is_none() && !remote.json && std::io::stdout().is_terminal() {
+            return show_on_terminal(client, &id).await;
+        }
+        download::result(client, &id, to, remote).await
+    };
+    tokio::select! {
+        done = work => done,
+        () = interrupted() => Err(left(Kind::Interrupted, "interrupted", &id)),
+    }
+}
+
+/// Refuses a path that can not be written, before the job costs time and money.
+fn check_destination(path: &Path) -> Result<(), Failure> {
+    match path {
+        _ if path.is_dir() => Err(Failure::usage(format!("{} is a directory: name a file in it", path.display()))),
+        _ if !parent(path).is_dir() => Err(Failure::usage(format!("there is no directory {}", parent(path).display()))),
+        _ => Ok(()),
+    }
+}
+
+/// Shows the log, and returns the job when it has ended. A log that can not be shown does not fail the command.
+async fn follow(client: &Client, id: &str, job: &Value) -> Result<Value, Failure> {
+    let log = Log { client, id, stream: None, follow: true, style: Style::Messages };
+    let shown = if job["redundancy"] == 1 { log.show_from(1).await } else { log.show(None).await };
+    if let Some(failure) = shown.err().filter(|failure| !failure.has_code("unknown_attempt")) {
+        say(&format!("warning: the log is not shown: {}", failure.message));
+    }
+    let ended = wait::wait(client, id, job["submitted_index"].as_u64(), Limit::none()).await;
+    ended.map_err(|failure| failure.hint(next_steps(id)))
+}
+
+/// The error of a command that stops waiting for its job.
+fn left(kind: Kind, why: &str, id: &str) -> Failure {
+    Failure::new(kind, format!("{why}; job {id} was not cancelled")).hint(next_steps(id))
+}
+
+fn next_steps(id: &str) -> String {
+    let steps = [("follow it:      ", "logs -f"), ("get its output: ", "result"), ("cancel it:      ", "cancel")];
+    steps.map(|(what, command)| format!("{what}ciro-coordinator job {command} {id}")).join("\n       ")
+}
+
+/// Shows a small output without control characters. A large one is named instead.
+async fn show_on_terminal(client: &Client, id: &str) -> Result<(), Failure> {
+    let result = client.call(&fresh(&format!("{}/result", job_path(id)))).await?.body;
+    match result["output"].as_str().and_then(|text| BASE64.decode(text).ok()).filter(|bytes| !bytes.contains(&0)) {
+        Some(bytes) => output::line(TerminalFilter::default().push(&bytes).trim_end_matches('\n')),
+        None => {
+            say(&format!("the output is large or binary: `ciro-coordinator job result {id} --output FILE` saves it"));
+            Ok(())
+        }
+    }
+}
