@@ -37,6 +37,8 @@ mod ports;
 mod raw;
 #[path = "integration/results.rs"]
 mod results;
+#[path = "integration/runs.rs"]
+mod runs;
 #[path = "integration/sessions.rs"]
 mod sessions;
 #[path = "integration/streams.rs"]

@@ -84,9 +84,10 @@ impl AttemptRunner {
     /// of an HTTP server that may have been stopped with the worker.
     async fn unless_stopped(&self, ended: AttemptResult) -> AttemptResult {
         let AttemptResult::Failed(Failure { code, exit_code, retryable, .. }) = ended else { return ended };
+        let is_of_server = code.starts_with("http_") || code == ciro_base::wire::NOT_READY;
         let told = match TOLD_TO_STOP.contains(&exit_code) {
             true => timeout(STOP_NOTICED, self.stop.cancelled()).await.is_ok(),
-            false => retryable && (exit_code != 0 || code.starts_with("http_")) && self.stop.is_cancelled(),
+            false => retryable && (exit_code != 0 || is_of_server) && self.stop.is_cancelled(),
         };
         if told { AttemptResult::stopped(Cause::Stopping) } else { ended }
     }

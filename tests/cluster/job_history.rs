@@ -67,6 +67,7 @@ async fn removed_jobs_are_read_through_the_same_routes_by_their_own_clients() {
     assert_eq!(old, before);
     assert_eq!(alice.get(0, &format!("/jobs/{own}/events")).await.unwrap().body["events"], events);
     assert_eq!(alice.get(0, &format!("/jobs/{own}/status")).await.unwrap().body["state"], "completed");
+    assert_eq!(alice.get(0, &format!("/jobs/{own}/explain")).await.unwrap().body["reason"], "completed");
     assert_eq!(alice.get(0, "/jobs?order=ended").await.unwrap().body["jobs"], json!([old]));
     assert_eq!(bob.get(0, &format!("/jobs/{own}")).await.unwrap().code(), "unknown_job");
     assert_eq!(bob.get(0, "/jobs?order=ended&client=alice").await.unwrap().body["jobs"], json!([]));
@@ -156,6 +157,10 @@ async fn a_retried_job_has_a_row_for_each_end_and_counts_once() {
     assert_eq!(json_of(&cluster, &["history", "stats", "--by", "type"])["rows"][0]["price"], price);
     let table = cluster.cli(0, &["history", "stats", "--by", "error", "--since", "2020-01-01"]);
     assert!(table.contains(&postgres.sql("select max(error_code) from ciro.jobs")), "{table}");
+    assert_eq!(postgres.sql("select exit_code from ciro.jobs where state = 'failed'"), "3");
+    let failures = json_of(&cluster, &["history", "stats", "--by", "failure"]);
+    let name = failures["rows"][0]["name"].as_str().unwrap();
+    assert!(name.starts_with("fails") && name.contains('3') && failures["rows"][0]["failed"] == 1, "{failures}");
     assert_eq!(postgres.sql("select count(*) from ciro.steps where cause in ('submitted', 'completed')"), "11");
 
     let days = |zone| {

@@ -119,6 +119,7 @@ mod partitions;
 mod paused;
 mod reads;
 mod redundancy;
+mod runs;
 mod script_ports;
 #[cfg(all(feature = "kafka", feature = "chain"))]
 mod secrets;

@@ -182,6 +182,21 @@ async fn clients_reach_only_their_own_jobs() {
 }
 
 #[tokio::test]
+async fn the_query_of_an_input_is_for_its_client_and_administrators() {
+    let (node, admin) = node_with_tokens(&[]).await;
+    let (alice, _) = create(&node, &admin, json!({"name": "alice", "rights": ["submit"]})).await;
+    let (reader, _) = create(&node, &admin, json!({"name": "reader", "rights": ["operate"]})).await;
+    let input = json!({"uri": "https://example.org/data?signature=secret", "sha256": "00".repeat(32), "size": 1});
+    let made = node.ask("POST", "/jobs").token(&alice).json(&json!({"type": "nobody", "input": input})).send().await;
+    let job = format!("/jobs/{}", text(&made.body["id"]));
+    for (token, query) in [(&alice, "?signature=secret"), (&admin, "?signature=secret"), (&reader, "?hidden")] {
+        for path in [job.as_str(), "/jobs"] {
+            assert!(node.ask("GET", path).token(token).send().await.text.contains(query), "{path}: {query}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_right_allows_no_more_than_its_routes() {
     let (node, admin) = node_with_tokens(&[]).await;
     let id = submit(&node, &admin).await;

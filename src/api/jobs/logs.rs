@@ -30,6 +30,8 @@ use crate::{Api, json_format, respond};
 /// How long a request for JSON waits with `follow`. Shorter than proxies keep a silent connection.
 const FOLLOW_WAIT: Duration = Duration::from_secs(20);
 
+const TEXT: &str = "text/plain; charset=utf-8";
+
 pub(super) fn route() -> Route {
     let text = serde_json::json!({"type": "string", "description": "The bytes as they were printed."});
     let mut route = Route::get(Need::SeeJobs, "/jobs/{id}/logs", "Read or follow the log of a job", get);
@@ -57,7 +59,7 @@ pub(super) fn route() -> Route {
             "text (the default) has a notice where bytes were dropped. json is one part with its offsets.",
         ))
         .fresh()
-        .answers_raw(200, "The log, or a part of it", vec![("text/plain", text), ("application/json", part)])
+        .answers_raw(200, "The log, or a part of it", vec![(TEXT, text), ("application/json", part)])
         .problems(&[
             Code::UnknownJob,
             Code::UnknownAttempt,
@@ -151,7 +153,7 @@ async fn text(mut reader: LogReader, stdout: &[bool]) -> Result<Response, Proble
         drop(permit);
     });
     let mut response = warp::reply::stream(ReceiverStream::new(body)).into_response();
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(TEXT));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // Without this header, nginx buffers the text until it has a few KiB.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
