@@ -36,7 +36,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value }} voters are silent'
-          description: The leader does not hear them. Start or replace them before the next one fails.
+          description: At least one node does not hear them. Start or replace them before the next one fails.
           runbook_url: docs/operations/members.md#replace-a-dead-voter
 
       - alert: CiroMemberBehind

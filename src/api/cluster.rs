@@ -54,7 +54,7 @@ struct ClusterBody {
     voters: Vec<String>,
     /// Ids of the learners.
     learners: Vec<String>,
-    /// Voters that the leader has not heard for a long time; null on other nodes.
+    /// Voters that this node has not heard for a long time.
     dead_voters: Option<Vec<String>>,
     /// The change of membership that is in progress.
     change_in_flight: Option<String>,
@@ -148,7 +148,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         members: members(&status),
         voters: ids(true),
         learners: ids(false),
-        dead_voters: (status.role == consensus::Role::Leader).then(|| dead_voters(&status)),
+        dead_voters: Some(dead_voters(&status)),
         change_in_flight: in_flight.map(|(node, what)| format!("{what} {node}")),
         removed: status.removed,
         applied_index: status.applied,

@@ -125,7 +125,8 @@ fn raft(status: &consensus::Status) -> Component {
         return Component::new(Condition::Degraded, detail);
     }
     let dead = dead_voters(status);
-    if let Some(first) = dead.first() {
+    // Only a leader with a majority gives this advice. Another node may be the one that is cut off.
+    if let Some(first) = dead.first().filter(|_| status.role == consensus::Role::Leader) {
         let detail = format!("{} voters are dead, such as {first}: replace or remove them", dead.len());
         return Component::new(Condition::Degraded, detail);
     }

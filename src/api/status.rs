@@ -110,13 +110,13 @@ pub struct MemberBody {
     pub newest_level: Option<u32>,
     /// Milliseconds since the leader last heard the member; null on nodes that do not lead.
     pub silent_ms: Option<u64>,
-    /// Whether the member counts as dead because of its silence; null on nodes that do not lead.
+    /// Whether the member counts as dead because of its silence. Nodes that do not lead judge by their own connections.
     pub dead: Option<bool>,
     /// Milliseconds for which the member has lagged behind the leader; null on nodes that do not lead.
     pub behind_ms: Option<u64>,
 }
 
-/// Voters that the leader has not heard for too long.
+/// Voters that this node has not heard for too long.
 pub fn dead_voters(status: &consensus::Status) -> Vec<String> {
     status.members.iter().filter(|member| member.voter && member.dead).map(|member| member.id.to_string()).collect()
 }
@@ -135,7 +135,7 @@ pub fn members(status: &consensus::Status) -> Vec<MemberBody> {
             lag: matched.map(|matched| status.last_log.saturating_sub(matched)),
             newest_level: member.newest_level,
             silent_ms: member.silence.map(ms),
-            dead: leads.then_some(member.dead),
+            dead: Some(member.dead),
             behind_ms: member.behind.map(ms),
         }
     };

@@ -150,7 +150,8 @@ fn row(member: &Value, leader: &Value) -> Value {
     };
     let state = match (leads, member["dead"].as_bool(), member["silent_ms"].is_null()) {
         (true, ..) => "leads".to_owned(),
-        (false, Some(true), _) => format!("dead: silent for {}", ms("silent_ms")),
+        (false, Some(true), false) => format!("dead: silent for {}", ms("silent_ms")),
+        (false, Some(true), true) => "dead, or not reachable from this node".to_owned(),
         (false, _, false) => format!("heard {} ago", ms("silent_ms")),
         (false, _, true) => "-".to_owned(),
     };

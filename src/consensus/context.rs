@@ -27,6 +27,7 @@ use super::snapshot::receiver::Receiver;
 use super::staleness::Freshness;
 use super::state_machine::{AppliedState, Node};
 use super::trackers::clocks::WallClocks;
+use super::trackers::disconnected::Disconnected;
 use super::trackers::elections::Elections;
 use super::trackers::followers::Followers;
 use super::trackers::formation;
@@ -64,6 +65,7 @@ pub(super) struct NodeContext {
     pub formation: formation::Progress,
     /// Used on the leader only.
     pub followers: Followers,
+    pub disconnected: Disconnected,
     /// Current addresses of members, copied from the replicated state.
     pub moved: Mutex<BTreeMap<NodeId, String>>,
     /// Other members say that this node was removed.

@@ -169,16 +169,13 @@ fn is_snapshot_due(context: &NodeContext, metrics: &Metrics) -> bool {
 }
 
 /// Says hello to every member, also to those that Raft does not contact: a node that lost its data must reach a
-/// member that remembers it.
+/// member that remembers it. Also records which members have no connection.
 pub(super) async fn greet_members(context: Arc<NodeContext>) {
     loop {
         sleep(GREET_INTERVAL).await;
-        let strangers: Vec<NodeId> = {
-            let metrics = context.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let members = metrics.membership_config.membership().nodes().map(|(id, _)| *id);
-            members.filter(|id| *id != context.node && !context.peers.is_greeted(*id)).collect()
-        };
+        let others = context.sources(None);
+        context.disconnected.update(others.iter().copied().filter(|id| !context.transport.is_connected(*id)));
+        let strangers: Vec<NodeId> = others.into_iter().filter(|id| !context.peers.is_greeted(*id)).collect();
         for peer in strangers.into_iter().chain(context.peers.dismissed()) {
             if let Err(failure) = context.peers.greet(&*context.transport, peer, GREET_INTERVAL).await {
                 tracing::debug!(%peer, ?failure, "not met");

@@ -221,7 +221,7 @@ pub struct Member {
     pub newest_level: Option<u32>,
     /// On the leader: time since the member was last heard.
     pub silence: Option<Duration>,
-    /// On the leader: the member has been silent for so long that it counts as dead.
+    /// The member has been silent for so long that it counts as dead. Followers judge by their own connections.
     pub dead: bool,
     /// On the leader: how long the member has lagged behind the leader's log.
     pub behind: Option<Duration>,

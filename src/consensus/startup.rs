@@ -100,6 +100,7 @@ pub(super) async fn open(
         trusted: Trusted::new(initial.keys().copied().collect()),
         formation: Default::default(),
         followers: Default::default(),
+        disconnected: Default::default(),
         moved: Default::default(),
         removed: false.into(),
         states_differ: false.into(),

@@ -25,9 +25,15 @@ fn summary_from(context: &NodeContext, metrics: &Metrics) -> NodeSummary {
         node: context.node,
         role: if deposed { Role::Candidate } else { role(metrics.state) },
         term: metrics.current_term,
-        leader: metrics.current_leader.filter(|_| !deposed),
+        leader: metrics.current_leader.filter(|_| !deposed && !is_leader_silent(context, metrics)),
         staleness_ms: context.staleness_by(metrics).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
     }
+}
+
+/// Whether this node follows, and has not heard a leader since its start or for so long that the leader counts as dead.
+/// Raft names the last leader until there is a new one, so for ever without a majority.
+fn is_leader_silent(context: &NodeContext, metrics: &Metrics) -> bool {
+    metrics.state != ServerState::Leader && context.silence_by(metrics).is_none_or(|age| age >= context.dead_after())
 }
 
 pub(super) fn status(context: &NodeContext) -> Status {
@@ -80,6 +86,11 @@ fn members(context: &NodeContext, metrics: &Metrics) -> Vec<Member> {
     };
     let silence = |id: &NodeId| context.followers.silence(*id).filter(|_| leads);
     let behind = |id: &NodeId| context.followers.behind(*id).filter(|_| leads);
+    // Other nodes know the leader's silence, and their own connections.
+    let absence = |id: &NodeId| {
+        let as_leader = context.silence_by(metrics).filter(|_| metrics.current_leader == Some(*id));
+        if leads { silence(id) } else { context.disconnected.duration(*id).max(as_leader) }
+    };
     let member = |(id, address): (&NodeId, &String)| Member {
         id: *id,
         address: moved.get(id).unwrap_or(address).clone(),
@@ -87,7 +98,7 @@ fn members(context: &NodeContext, metrics: &Metrics) -> Vec<Member> {
         matched: matched(id),
         newest_level: context.newest_level_of(*id),
         silence: silence(id),
-        dead: silence(id).is_some_and(|silence| silence >= context.dead_after()),
+        dead: absence(id).is_some_and(|absence| absence >= context.dead_after()),
         behind: behind(id),
         late: followers::is_late(behind(id)),
     };

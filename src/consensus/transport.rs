@@ -28,6 +28,8 @@ pub(super) trait Transport: Send + Sync + 'static {
     /// Passes addresses of members to the mesh.
     fn learn(&self, addresses: Vec<(NodeId, String)>);
 
+    fn is_connected(&self, peer: NodeId) -> bool;
+
     /// Whether a peer's host reports that the peer's process has ended.
     fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool>;
 
@@ -60,6 +62,10 @@ impl Transport for mesh::Handle {
 
     fn learn(&self, addresses: Vec<(NodeId, String)>) {
         mesh::Handle::learn(self, &addresses);
+    }
+
+    fn is_connected(&self, peer: NodeId) -> bool {
+        mesh::Handle::is_connected(self, peer)
     }
 
     fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool> {

@@ -33,6 +33,27 @@ async fn a_follower_without_a_majority_serves_marked_stale_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_node_names_no_leader_and_counts_the_dead_voters() {
+    let mut cluster = Cluster::start(3, 0).await;
+    let (leader, alone) = (cluster.leader().await, cluster.follower().await);
+    for (dead, node) in [(1, 3 - leader - alone), (2, leader)] {
+        cluster.kill(node);
+        until(secs(30), "the follower counts the dead voter", async || {
+            (cluster.client.get(alone, "/cluster").await?.body["dead_voters"].as_array()?.len() == dead).then_some(())
+        })
+        .await;
+    }
+    until(secs(30), "the node names no leader, and is unhealthy", async || {
+        let status = cluster.client.get(alone, "/status").await?.body;
+        let health = cluster.client.get(alone, "/health").await?.body;
+        (status["leader_id"].is_null() && health["components"]["raft"]["status"] == "unhealthy").then_some(())
+    })
+    .await;
+    let metrics = cluster.client.get(alone, "/metrics?format=json").await.expect("the node answers").body;
+    assert_eq!(metrics["metrics"]["ciro_raft_voters_dead"]["samples"][0]["value"], 2.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_with_an_unknown_outcome_can_be_repeated_with_its_key() {
     let mut cluster = Cluster::start(3, 1).await;
     let leader = cluster.leader().await;

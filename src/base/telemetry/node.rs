@@ -55,7 +55,7 @@ fn replicated(g: &Gauges) -> Vec<Metric> {
         gauge(
             "ciro_raft_voters_dead",
             Unit::None,
-            "Dead voters: not heard by the leader for a long time",
+            "Dead voters: not heard by this node for a long time",
             g.voters_dead,
         ),
         gauge("ciro_raft_states_differ", Unit::None, differ, u64::from(g.states_differ)),

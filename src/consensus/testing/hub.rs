@@ -210,6 +210,11 @@ impl Transport for Wire {
 
     fn learn(&self, _addresses: Vec<(NodeId, String)>) {}
 
+    fn is_connected(&self, peer: NodeId) -> bool {
+        let wires = self.hub.wires();
+        wires.nodes.contains_key(&peer) && !wires.cut(self.me, peer)
+    }
+
     fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool> {
         let wires = self.hub.wires();
         Box::pin(std::future::ready(!wires.nodes.contains_key(&peer) && !wires.cut(self.me, peer)))
