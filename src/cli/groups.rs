@@ -117,7 +117,7 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     bar.finish_and_clear();
     let (changed, mut failures) = split(answers);
     if change == Change::Cancel && jobs.tag.is_some() {
-        // These have ended since they were listed.
+        // Some jobs may have ended since they were listed.
         failures.retain(|failure| !failure.has_code("already_finished"));
     }
     match changed.as_slice() {

@@ -1,6 +1,6 @@
 //! Tells workers that jobs which failed on them were completed by others, so that a broken one can pause itself.
 //!
-//! This is best effort: a notice is sent once. It is a `Stop` for the failed attempts, which does nothing on a worker
+//! A notice is sent once, and may be lost. It is a `Stop` for the failed attempts, which does nothing on a worker
 //! that does not know its reason.
 
 use std::collections::BTreeMap;

@@ -72,7 +72,7 @@ async fn a_broken_worker_beside_a_busy_one_costs_no_job_and_pauses_itself() {
     assert_eq!(most, 2, "some jobs met the broken worker, and none met it twice");
     assert_eq!(cluster.cli(0, &["job", "logs", "--attempt", "1", retried]), "No space left on device\n");
 
-    // A new worker gets few jobs at first, so the evidence may need some more.
+    // A new worker may get few jobs at first, and the pause may have ended. Then further jobs bring the evidence.
     until(secs(60), "the broken worker shows its pause", async || {
         submit(&cluster, "render", 1);
         cluster.cli(0, &["worker", "list"]).contains("paused").then_some(())
@@ -89,9 +89,9 @@ async fn model_server(is_loaded: Arc<AtomicBool>, tasks: &Tasks) -> String {
         while let Ok((mut stream, _)) = listener.accept().await {
             let status = if is_loaded.load(Ordering::SeqCst) { 200 } else { 503 };
             let answer = format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok");
-            // The request is read to its end, since closing with unread bytes resets the connection.
-            stream.readable().await.ok();
+            stream.read_u8().await.ok();
             stream.write_all(answer.as_bytes()).await.ok();
+            // The request is read to its end, since closing with unread bytes resets the connection.
             stream.read_to_end(&mut Vec::new()).await.ok();
         }
     });

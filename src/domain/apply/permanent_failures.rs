@@ -10,6 +10,8 @@
 //! A worker that reported a retryable failure is not at fault just because a retry succeeds: jobs fail on all
 //! workers while something that they need is down, and clients can make their own jobs fail. But a worker that
 //! fails most of its jobs is at fault if another worker completes the job, unless that one mostly fails, too.
+//! A machine with a full disk fails dozens of jobs before the first is completed elsewhere. So from feature level 3 on,
+//! this rating ends when the worker wins no more jobs: it is not banned for one fault.
 //!
 //! Absent: jobs with redundancy, where such a failure is a vote.
 
@@ -17,10 +19,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Applier;
+use crate::feature_level::EXTENSIONS;
 use crate::ids::WorkerId;
 use crate::job::{Cause, Job, JobState, Transition};
 use crate::matching::fits;
-use crate::reputation::is_banned;
+use crate::reputation::{FLOOR, is_banned};
 use crate::state::state_without_load;
 use crate::worker::{Worker, WorkerState};
 
@@ -54,10 +57,15 @@ impl Applier<'_> {
     pub(super) fn workers_at_fault(&self, job: &Job, worker: WorkerId) -> BTreeSet<WorkerId> {
         let mut blamed = job.given_up_by();
         if !self.mostly_fails(worker) {
-            blamed.extend(job.left_by(Cause::Retry).into_iter().filter(|other| self.mostly_fails(*other)));
+            let is_at_fault = |other: &WorkerId| self.mostly_fails(*other) && !self.is_spared(*other);
+            blamed.extend(job.left_by(Cause::Retry).into_iter().filter(is_at_fault));
         }
         blamed.remove(&worker);
         blamed
+    }
+
+    fn is_spared(&self, worker: WorkerId) -> bool {
+        self.state.level >= EXTENSIONS && self.state.workers.get(&worker).is_some_and(|it| it.reputation < FLOOR)
     }
 
     fn mostly_fails(&self, worker: WorkerId) -> bool {

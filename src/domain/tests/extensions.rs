@@ -2,12 +2,14 @@
 
 use proptest::prelude::*;
 
+use super::fixture;
 use crate::apply::Position;
 use crate::chain::{Confirmation, Felt, Policy, SettlementTerms};
 use crate::command::{Command, LogEntry, Rejection, Reply, Submit};
 use crate::extension::{JobExtension, WorkerExtension};
 use crate::feature_level::{ACCESS, EXTENSIONS};
 use crate::job::{JobSpec, JobState, Source};
+use crate::reputation::{BAN_BELOW, FLOOR};
 use crate::worker::{Capabilities, REPUTATION_START};
 use crate::{Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures};
 
@@ -77,5 +79,35 @@ fn a_worker_that_is_not_ready_costs_no_attempt_and_from_level_3_on_no_reputation
         let job = state.job(JOB).unwrap();
         assert_eq!((job.state, job.failures), (JobState::Pending, 0));
         assert_eq!(state.worker(WORKER).unwrap().reputation, reputation);
+    }
+}
+
+#[test]
+fn from_level_3_on_a_worker_is_not_banned_for_failing_a_queue_that_another_completes() {
+    for (level, reputation) in [(ACCESS, 0..BAN_BELOW), (EXTENSIONS, BAN_BELOW..FLOOR)] {
+        let (mut state, broken, good) = (at_level(level), fixture::worker(2), fixture::worker(3));
+        let mut run = |command| apply(&mut state, command).unwrap();
+        let assign = |job, attempt, worker| Command::Assign {
+            job,
+            attempt,
+            worker,
+            price: Price(1),
+            lease_ms: 9,
+            evidence: None,
+        };
+        let mut spec = fixture::spec(b"x");
+        spec.retry.initial_delay_ms = 0;
+        run(fixture::register(broken, 1));
+        run(fixture::register(good, 1));
+        for job in (10..40).map(fixture::job) {
+            run(fixture::submit(job, spec.clone(), b"x"));
+            run(assign(job, 1, broken));
+            run(fixture::fail(job, 1, broken, true));
+        }
+        for job in (10..40).map(fixture::job) {
+            run(assign(job, 2, good));
+            run(fixture::complete(job, 2, good, b"y"));
+        }
+        assert!(reputation.contains(&state.worker(broken).unwrap().reputation), "level {level}");
     }
 }
