@@ -82,8 +82,7 @@ pub(super) async fn open(
     let (applied, archive) = (machine.applied(), machine.archive());
     let append_limit = options.append_limit();
     let factory = Factory { link: link.clone(), append_limit, elections: log.elections().clone() };
-    let config = Arc::new(config(&options)?);
-    let raft = Node::new(node, config, factory, log.clone(), machine).await;
+    let raft = Node::new(node, Arc::new(config(&options)?), factory, log.clone(), machine).await;
     let pause_detector = PauseDetector::new(clock::instant(), options.election_min, append_limit);
     let context = Arc::new(NodeContext {
         node,
