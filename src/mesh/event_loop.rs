@@ -26,10 +26,11 @@ use tracing::{debug, info, warn};
 use self::gossip_events::Unsent;
 use super::address_book::AddressBook;
 use super::behaviour::{Behaviour, BehaviourEvent};
+use super::counters::count;
 use super::gossip::{Gossip, Topics, ValidationResult};
 use super::identity::{from_libp2p, to_libp2p};
 use super::rate_limit::GossipLimiter;
-use super::shared::{Shared, count};
+use super::shared::Shared;
 use super::streams::{Open, OpenError};
 use super::{Audience, Options, Role, Topic};
 

@@ -1,7 +1,6 @@
 //! Starting the mesh, and the handle through which the rest of the program uses it.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,15 +10,10 @@ use ciro_base::tasks::Tasks;
 #[cfg(feature = "metrics")]
 use ciro_base::telemetry::metrics;
 use ciro_domain::{NodeId, PeerId};
-use futures::StreamExt as _;
 use libp2p::Multiaddr;
-use libp2p::core::transport::ListenerId;
-use libp2p::multiaddr::Protocol;
-use libp2p::swarm::SwarmEvent;
 #[cfg(feature = "metrics")]
 use prometheus_client::registry::Registry;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::address_book::{parse, parse_persistent};
@@ -28,9 +22,10 @@ use super::event_loop::{Command, EventLoop, Inputs, Outgoing, TICK_LIGHT};
 use super::gossip::{BODY_MAX, Gossip, Topics};
 use super::identity::to_libp2p;
 use super::inbound::{Acceptor, INBOX_QUEUE, Request, queues};
+use super::listen::bind;
 use super::outbound::Lanes;
 use super::shared::Shared;
-use super::{Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, process_probe};
+use super::{Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, process_probe, transports};
 
 /// Commands to the event loop. When the queue is full, opening a stream waits.
 const COMMANDS: usize = 1_024;
@@ -46,9 +41,6 @@ const VERDICTS: usize = 8_192;
 
 /// Streams that peers opened and that wait for the acceptor. When the queue is full, streams are dropped.
 const ACCEPTED: usize = 1_024;
-
-/// Binding is immediate; libp2p reports the actual port for port 0 in one event.
-const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends requests and gossip. Cheap to clone.
 #[derive(Clone)]
@@ -198,7 +190,7 @@ impl Parts {
             #[cfg(feature = "metrics")]
             registry.as_deref_mut(),
         )?;
-        let swarm = behaviour::swarm(
+        let swarm = transports::swarm(
             identity,
             behaviour,
             options,
@@ -246,61 +238,6 @@ impl Parts {
         };
         Ok((handle, Inbox { requests, gossip: self.gossip }))
     }
-}
-
-/// Listens on every address and waits until each is bound.
-async fn bind(event_loop: &mut EventLoop, addresses: &[Multiaddr]) -> Result<(), Error> {
-    let mut unbound: HashMap<ListenerId, &Multiaddr> = HashMap::new();
-    for address in addresses {
-        probe(address)?;
-        let id = event_loop.swarm.listen_on(address.clone()).map_err(|error| cannot_listen(address, &root(&error)))?;
-        unbound.insert(id, address);
-    }
-    while let Some(waiting) = unbound.values().next().copied() {
-        let event = timeout(BIND_TIMEOUT, event_loop.swarm.select_next_some());
-        let event = event.await.map_err(|_| cannot_listen(waiting, &"not bound in time"))?;
-        match &event {
-            SwarmEvent::NewListenAddr { listener_id, .. } => drop(unbound.remove(listener_id)),
-            SwarmEvent::ListenerClosed { listener_id, reason, .. } => {
-                if let Some(address) = unbound.get(listener_id) {
-                    return Err(cannot_listen(address, &format!("{reason:?}")));
-                }
-            }
-            _ => {}
-        }
-        event_loop.on_event(event);
-    }
-    Ok(())
-}
-
-/// Fails if the TCP port is taken. libp2p shares TCP ports, so a second node on the same port would start and get some
-/// of the first one's connections; this bind does not share.
-fn probe(address: &Multiaddr) -> Result<(), Error> {
-    let mut parts = address.iter();
-    let ip = match parts.next() {
-        Some(Protocol::Ip4(ip)) => ip.into(),
-        Some(Protocol::Ip6(ip)) => std::net::IpAddr::from(ip),
-        _ => return Ok(()),
-    };
-    match parts.next() {
-        Some(Protocol::Tcp(port)) if port != 0 => {
-            TcpListener::bind((ip, port)).map(drop).map_err(|error| cannot_listen(address, &error))
-        }
-        _ => Ok(()),
-    }
-}
-
-fn cannot_listen(address: &Multiaddr, error: &dyn std::fmt::Display) -> Error {
-    Error::Setup(format!("listen on {address}: {error}"))
-}
-
-/// The innermost error: the messages of libp2p's outer layers add nothing.
-fn root(error: &dyn std::error::Error) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 impl Handle {

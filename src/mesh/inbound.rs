@@ -23,9 +23,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::Lane;
+use super::counters::count;
 use super::event_loop::Command;
 use super::frame::{self, Head, Kind};
-use super::shared::{Shared, count};
+use super::shared::Shared;
 use super::streams::Inbound;
 use super::token_bucket::Bucket;
 

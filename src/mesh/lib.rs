@@ -9,6 +9,7 @@
 mod address_book;
 mod agent_version;
 mod behaviour;
+mod counters;
 mod event_loop;
 pub mod fetch;
 mod frame;
@@ -19,6 +20,7 @@ mod hosts;
 mod identity;
 mod inbound;
 mod learn_network;
+mod listen;
 mod outbound;
 mod pings;
 mod process_probe;
@@ -28,6 +30,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod token_bucket;
+mod transports;
 
 pub use gossip::{Gossip, Validation};
 #[cfg(feature = "metrics")]

@@ -27,9 +27,10 @@ use tokio::time::timeout;
 use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 use tracing::debug;
 
+use super::counters::count;
 use super::event_loop::Command;
 use super::frame::{self, Kind};
-use super::shared::{Shared, count};
+use super::shared::Shared;
 use super::streams::{Open, OpenError};
 use super::{Error, Lane};
 

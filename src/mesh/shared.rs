@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -15,8 +15,9 @@ use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+use super::counters::{LaneCounters, TopicCounters, read};
 use super::token_bucket::Bucket;
-use super::{Lane, LaneStats, PeerView, Role, Stats, Topic, TopicStats};
+use super::{Lane, PeerView, Role, Stats, Topic};
 
 /// Peers with a record. Beyond this those without a connection are forgotten.
 const RECORDS_MAX: usize = 20_000;
@@ -82,37 +83,6 @@ pub(super) struct Link {
     pub remote: Multiaddr,
     /// Identifies the peer's process at the other end. `None` if it did not report one, or not yet.
     pub process_id: Option<u64>,
-}
-
-#[derive(Default)]
-pub(super) struct LaneCounters {
-    pub requests_in: AtomicU64,
-    pub requests_out: AtomicU64,
-    pub bytes_in: AtomicU64,
-    pub bytes_out: AtomicU64,
-    pub errors: AtomicU64,
-    pub refused: AtomicU64,
-}
-
-#[derive(Default)]
-pub(super) struct TopicCounters {
-    pub messages_in: AtomicU64,
-    pub messages_out: AtomicU64,
-    pub bytes_in: AtomicU64,
-    pub bytes_out: AtomicU64,
-    pub rejected: AtomicU64,
-    pub ignored: AtomicU64,
-    pub dropped: AtomicU64,
-    pub mesh_peers: AtomicU64,
-}
-
-/// Adds to a counter.
-pub(super) fn count(counter: &AtomicU64, by: usize) {
-    counter.fetch_add(by as u64, Ordering::Relaxed);
-}
-
-fn read(counter: &AtomicU64) -> u64 {
-    counter.load(Ordering::Relaxed)
 }
 
 impl Shared {
@@ -358,36 +328,6 @@ impl Record {
             gossip_score: self.gossip_score,
             member,
             offences: self.offences,
-        }
-    }
-}
-
-impl LaneCounters {
-    fn view(&self, lane: &'static str) -> LaneStats {
-        LaneStats {
-            lane,
-            requests_in: read(&self.requests_in),
-            requests_out: read(&self.requests_out),
-            bytes_in: read(&self.bytes_in),
-            bytes_out: read(&self.bytes_out),
-            errors: read(&self.errors),
-            refused: read(&self.refused),
-        }
-    }
-}
-
-impl TopicCounters {
-    fn view(&self, topic: &'static str) -> TopicStats {
-        TopicStats {
-            topic,
-            messages_in: read(&self.messages_in),
-            messages_out: read(&self.messages_out),
-            bytes_in: read(&self.bytes_in),
-            bytes_out: read(&self.bytes_out),
-            rejected: read(&self.rejected),
-            ignored: read(&self.ignored),
-            dropped: read(&self.dropped),
-            mesh_peers: read(&self.mesh_peers),
         }
     }
 }

@@ -10,10 +10,10 @@ use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::{EventLoop, Outgoing};
+use crate::counters::count;
 use crate::gossip::{GRAYLIST_SCORE, Gossip, ValidationResult};
 use crate::identity::from_libp2p;
 use crate::rate_limit::Admission;
-use crate::shared::count;
 use crate::{Audience, Topic};
 
 /// Messages that wait for a first subscriber. Beyond this the oldest is dropped.

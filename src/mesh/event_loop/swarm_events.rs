@@ -13,10 +13,11 @@ use tracing::{debug, warn};
 
 use super::EventLoop;
 use crate::behaviour::{BehaviourEvent, network_name, network_protocol};
+use crate::counters::count;
 use crate::gossip::{Gossip, Validation, ValidationResult};
 use crate::identity::{from_libp2p, to_libp2p};
 use crate::rate_limit::Admission;
-use crate::shared::{Link, count};
+use crate::shared::Link;
 use crate::{address_book, agent_version, gossip_filter};
 
 /// A connection this old cannot be the other half of a simultaneous dial.
