@@ -59,6 +59,9 @@ pub struct Job {
     /// a label, such as a file's name; needs feature level 3
     #[prost(string, optional, tag = "19")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// how long a run waits for its offline worker; needs feature level 3
+    #[prost(uint32, optional, tag = "20")]
+    pub disconnect_grace_secs: ::core::option::Option<u32>,
 }
 /// An input that the worker fetches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -78,6 +78,9 @@ pub struct JobArgs {
     /// Maximum duration of one attempt in seconds
     #[arg(long, value_name = "SECONDS")]
     timeout_secs: Option<u64>,
+    /// How long a run waits for its worker if that goes offline. By default this grows with the run's age
+    #[arg(long, value_name = "SECONDS")]
+    disconnect_grace_secs: Option<u64>,
     /// Number of attempts before the job fails
     #[arg(long, value_name = "COUNT")]
     max_attempts: Option<u64>,
@@ -146,6 +149,7 @@ impl JobArgs {
         set("max_price", self.max_price.clone().map(Value::from));
         set("deadline", self.deadline.clone().map(Value::from));
         set("timeout_secs", self.timeout_secs.map(Value::from));
+        set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));
         set("redundancy", self.redundancy.map(Value::from));
         set("client_address", self.client_address.clone().map(Value::from));
         set("callback_url", self.callback.clone().map(Value::from));

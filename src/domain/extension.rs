@@ -28,6 +28,8 @@ pub trait Extension: Sized {
 pub enum JobExtension {
     /// The client's label for the job, such as the name of its input file.
     Name(Box<str>),
+    /// How long a run waits for its offline worker: see [`super::disconnect_grace`].
+    DisconnectGraceSecs(u32),
 }
 
 impl JobExtension {
@@ -35,6 +37,7 @@ impl JobExtension {
     pub fn field(&self) -> &'static str {
         match self {
             Self::Name(_) => "name",
+            Self::DisconnectGraceSecs(_) => "disconnect_grace_secs",
         }
     }
 
@@ -42,6 +45,7 @@ impl JobExtension {
     pub fn is_in_fingerprint(&self) -> bool {
         match self {
             Self::Name(_) => false,
+            Self::DisconnectGraceSecs(_) => true,
         }
     }
 
@@ -49,6 +53,7 @@ impl JobExtension {
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::Name(name) => Some(name),
+            Self::DisconnectGraceSecs(_) => None,
         }
     }
 }
@@ -56,7 +61,7 @@ impl JobExtension {
 impl Extension for JobExtension {
     fn level(&self) -> u32 {
         match self {
-            Self::Name(_) => EXTENSIONS,
+            Self::Name(_) | Self::DisconnectGraceSecs(_) => EXTENSIONS,
         }
     }
 }

@@ -104,7 +104,10 @@ serde_with_extensions!(JobSpec, settlement);
 
 impl JobSpec {
     pub fn name(&self) -> Option<&str> {
-        self.extensions.iter().map(|JobExtension::Name(name)| &**name).next()
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::Name(name) => Some(&**name),
+            _ => None,
+        })
     }
 
     /// Postpones the deadline, for a log whose clock is ahead of the real time by `ms` milliseconds.

@@ -18,6 +18,7 @@ pub mod clearing;
 pub mod command;
 mod cow_map;
 pub mod declaration;
+pub mod disconnect_grace;
 pub mod ends;
 pub mod extension;
 mod fair_queueing;

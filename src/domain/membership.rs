@@ -17,6 +17,7 @@
 mod command;
 mod invitation_token;
 mod next_change;
+mod successor;
 
 pub use command::{MembershipCommand, MembershipError};
 pub use invitation_token::{Secret, Token};

@@ -13,6 +13,7 @@ use super::auction::{PackedEvidence, SEALED_MAX};
 use super::callback::CallbackOutcome;
 use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, JobStage, StageToPark};
 use super::command::{Command, Complete, Fail, Submit};
+use super::disconnect_grace::GRACE_MAX_SECS;
 use super::extension::{JobExtension, WorkerExtension};
 use super::ids::Digest;
 use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry};
@@ -250,6 +251,9 @@ fn spec(spec: &JobSpec) -> CheckResult {
     requirements(&spec.requirements)?;
     extensions(&spec.extensions, |extension| match extension {
         JobExtension::Name(value) => name("name", value),
+        JobExtension::DisconnectGraceSecs(secs) => {
+            ensure(*secs <= GRACE_MAX_SECS, || format!("disconnect_grace_secs is above {GRACE_MAX_SECS}"))
+        }
     })?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {

@@ -1,9 +1,10 @@
 //! The fields of a submission that are stored as [extensions](ciro_domain::extension), and need a feature level.
 
 use ciro_domain::JobSpec;
+use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
 
-use super::{FieldError, Submission, invalid, unavailable};
+use super::{FieldError, Submission, integer, invalid, small, unavailable};
 
 /// The hint for a request that needs a later feature level.
 pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
@@ -12,7 +13,11 @@ pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator c
 pub const JOB_NAME_MAX: usize = 255;
 
 pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldError> {
-    [submission.name.as_deref().map(name)].into_iter().flatten().collect()
+    let grace = submission.disconnect_grace_secs.map(|secs| {
+        let secs = integer("disconnect_grace_secs", Some(secs), 0..=GRACE_MAX_SECS.into(), 0)?;
+        Ok(JobExtension::DisconnectGraceSecs(small(secs)))
+    });
+    [submission.name.as_deref().map(name), grace].into_iter().flatten().collect()
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {

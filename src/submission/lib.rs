@@ -116,6 +116,10 @@ pub struct Submission {
     /// same. Needs feature level 3.
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$", example = "part-1.txt")]
     pub name: Option<String>,
+    /// How long a run waits for its worker if that goes offline. By default a quarter of the run's age, from 15 s to 10
+    /// minutes, and no time in its first 20 s. Needs feature level 3.
+    #[schema(value_type = Option<u32>, minimum = 0, maximum = 86_400)]
+    pub disconnect_grace_secs: Option<Int>,
 }
 
 /// Requirements that the worker must meet. Zero and empty values mean no requirement.

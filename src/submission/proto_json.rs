@@ -10,7 +10,7 @@ use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
 const NUMBERS: [(&str, &[&str]); 6] = [
-    ("", &["priority", "timeout_secs", "redundancy"]),
+    ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs"]),
     ("input", &["size"]),
     ("price_escalation", &["every_secs"]),
     (

@@ -38,6 +38,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         callback_url: job.callback_url,
         settlement: from_fields(job.settlement, job.settlement_confirmation),
         name: job.name,
+        disconnect_grace_secs: int(job.disconnect_grace_secs),
     };
     (submission, job.payload.map(Vec::from))
 }

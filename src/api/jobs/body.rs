@@ -64,6 +64,10 @@ pub struct JobBody {
     #[schema(format = DateTime)]
     deadline: Option<String>,
     timeout_secs: u32,
+    /// Only if the client has set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    disconnect_grace_secs: Option<u32>,
     /// Why the job or its last attempt failed.
     error: Option<ErrorBody>,
     input: InputBody,
@@ -202,6 +206,7 @@ impl JobBody {
             next_attempt_at: pending.then(|| json_format::time(job.next_attempt_at.max(job.submitted_at))),
             deadline: job.spec.deadline.map(json_format::time),
             timeout_secs: job.spec.timeout_secs,
+            disconnect_grace_secs: job.disconnect_grace_secs(),
             error: job.error.as_deref().map(ErrorBody::of),
             input: InputBody {
                 sha256: job.spec.input.sha256.to_string(),

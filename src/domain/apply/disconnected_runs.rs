@@ -1,6 +1,6 @@
 //! Runs whose worker went offline.
 //!
-//! When a worker goes offline, its jobs are offered to others at once. A run that it had started stays as a
+//! When a worker goes offline, its jobs are open to others, after a [grace](crate::disconnect_grace). A run that it had started stays as a
 //! disconnected run ([`Run::is_disconnected`]) until another worker is awarded its place, its lease expires, or the job
 //! ends. If the worker returns before that, it continues the same attempt, and its result counts. So a short
 //! network failure costs nothing if no other worker took over.
