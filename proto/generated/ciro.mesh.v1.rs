@@ -282,6 +282,9 @@ pub struct WorkerReply {
     /// not empty: nothing was decided, try again or elsewhere
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
+    /// with an accepted registration: the multiaddrs of all members
+    #[prost(string, repeated, tag = "3")]
+    pub coordinators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ItemReply {

@@ -10,6 +10,7 @@ pub mod process_history;
 pub mod progress;
 pub mod unavailable;
 pub mod unplaced;
+mod unreachable;
 
 pub use callback_tries::CallbackTries;
 pub use heartbeats::{Heartbeats, LastHeartbeat};
@@ -17,3 +18,4 @@ pub use process_history::ProcessHistory;
 pub use progress::Progress;
 pub use unavailable::UnavailableType;
 pub use unplaced::UnplacedRounds;
+pub use unreachable::UnreachableMembers;

@@ -32,7 +32,7 @@ const REQUEST_PAUSE: Duration = Duration::from_millis(200);
 const LOST_AFTER: u32 = 4;
 
 /// Addresses kept per peer. Beyond this the oldest learned one is dropped.
-const ADDRESSES_MAX: usize = 8;
+const ADDRESSES_MAX: usize = 16;
 
 /// Peers with known addresses. Beyond this an idle one is dropped for a new one; if none is idle, the new one is
 /// ignored.
@@ -129,12 +129,12 @@ impl AddressBook {
     }
 
     /// Addresses to dial now, all of one transport: a handshake over each transport would cost both sides twice. The
-    /// first choice is the transport of the last connection, or QUIC; after each failed dial the transport changes.
-    pub fn one_way(&self, peer: PeerId) -> Vec<Multiaddr> {
+    /// first choice is the transport of the last connection, or `first`; after each failed dial the transport changes.
+    pub fn one_way(&self, peer: PeerId, first: &str) -> Vec<Multiaddr> {
         let Some(entry) = self.entries.get(&peer) else { return vec![] };
         let is_quic = |address: &&Multiaddr| transport(address) == Some("quic");
         let (quic, tcp): (Vec<&Multiaddr>, Vec<_>) = entry.addresses.iter().partition(is_quic);
-        let by_quic = (entry.over != Some("tcp")) == entry.failures.is_multiple_of(2);
+        let by_quic = (entry.over.unwrap_or(first) == "quic") == entry.failures.is_multiple_of(2);
         let chosen = if tcp.is_empty() || (by_quic && !quic.is_empty()) { quic } else { tcp };
         chosen.into_iter().cloned().collect()
     }
@@ -143,6 +143,11 @@ impl AddressBook {
     pub fn due(&self, now: Instant) -> Vec<PeerId> {
         let due = |entry: &Entry| entry.wanted() && entry.idle() && entry.next.is_none_or(|next| next <= now);
         self.entries.iter().filter(|(_, entry)| due(entry)).map(|(peer, _)| *peer).collect()
+    }
+
+    /// Ends the pauses before the next dials.
+    pub fn end_pauses(&mut self) {
+        self.entries.values_mut().for_each(|entry| entry.next = None);
     }
 
     /// Members without a known or working address: other peers may know where they moved.
@@ -293,7 +298,7 @@ pub(super) fn plausible(address: &Multiaddr, from: &Multiaddr) -> bool {
         Some(Protocol::Ip6(ip)) => ip.is_loopback() || ip.is_unspecified(),
         _ => false,
     };
-    transport(address).is_some() && (!loopback(address) || loopback(from))
+    super::addresses::is_dialable(address) && (!loopback(address) || loopback(from))
 }
 
 #[cfg(test)]
@@ -388,19 +393,19 @@ mod tests {
         let (peer, now, mut book) = (PeerId([1; 32]), clock::instant(), AddressBook::new(PeerId::default()));
         let (tcp, quic): (_, Multiaddr) = (address(1), "/ip4/127.0.0.1/udp/1/quic-v1".parse().unwrap());
         book.keep(peer, tcp.clone());
-        assert_eq!(book.one_way(peer), from_ref(&tcp), "there is no other address");
+        assert_eq!(book.one_way(peer, "quic"), from_ref(&tcp), "there is no other address");
         book.keep(peer, quic.clone());
-        assert_eq!(book.one_way(peer), from_ref(&quic));
+        assert_eq!(book.one_way(peer, "quic"), from_ref(&quic));
         book.failed(peer, now, 1.0);
-        assert_eq!(book.one_way(peer), from_ref(&tcp), "UDP may be blocked");
+        assert_eq!(book.one_way(peer, "quic"), from_ref(&tcp), "UDP may be blocked");
         book.failed(peer, now, 1.0);
-        assert_eq!(book.one_way(peer), from_ref(&quic), "the peer may have been down");
+        assert_eq!(book.one_way(peer, "quic"), from_ref(&quic), "the peer may have been down");
         book.failed(peer, now, 1.0);
         book.connected(peer, "tcp", now);
         book.disconnected(peer, now + STABLE, 1.0);
-        assert_eq!(book.one_way(peer), from_ref(&tcp), "the transport that worked last");
+        assert_eq!(book.one_way(peer, "quic"), from_ref(&tcp), "the transport that worked last");
         book.failed(peer, now, 1.0);
-        assert_eq!(book.one_way(peer), from_ref(&quic));
+        assert_eq!(book.one_way(peer, "quic"), from_ref(&quic));
     }
 
     #[test]

@@ -69,6 +69,8 @@ pub(super) enum Command {
     /// [`Shared::admitted`] has changed.
     Admitted,
     Block(PeerId),
+    /// Dials without waiting for the back-off.
+    Redial,
     /// The peer's present process has run for this long only.
     Restarted(PeerId, Duration),
 }
@@ -113,6 +115,8 @@ pub(super) struct EventLoop {
     slow_at: Instant,
     looked_at: Instant,
     pub(super) tick: Duration,
+    /// What a worker dials first. TCP has the larger windows, and a host closes it when the process has ended.
+    pub(super) first_transport: &'static str,
     #[cfg(feature = "metrics")]
     pub(super) recorder: Option<libp2p::metrics::Metrics>,
 }
@@ -149,6 +153,7 @@ impl EventLoop {
             slow_at: now,
             looked_at: now,
             tick: TICK,
+            first_transport: "tcp",
             #[cfg(feature = "metrics")]
             recorder: None,
         }
@@ -196,7 +201,7 @@ impl EventLoop {
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, cause, .. } => {
                 debug!(peer = %peer_id, ?cause, "connection closed");
-                self.on_disconnected(&peer_id, connection_id);
+                self.on_disconnected(&peer_id, connection_id, cause.as_ref());
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), error, .. } => self.on_dial_error(&peer, &error),
             SwarmEvent::NewListenAddr { address, .. } => self.on_listening(&address),
@@ -230,9 +235,7 @@ impl EventLoop {
     }
 
     pub(super) fn show_listening(&self) {
-        let me = self.shared.me;
-        let addresses = self.swarm.listeners().map(|address| super::address_book::with_peer(address, me));
-        self.shared.set_listening(addresses.collect());
+        self.shared.set_listening(self.swarm.listeners().cloned().collect());
     }
 
     fn on_command(&mut self, command: Command) {
@@ -248,6 +251,7 @@ impl EventLoop {
             Command::Members => self.on_members(),
             Command::Admitted => self.on_admitted(),
             Command::Block(peer) => self.block(peer),
+            Command::Redial => self.address_book.end_pauses(),
             Command::Restarted(peer, uptime) => self.close_older(peer, uptime),
         }
     }
@@ -276,7 +280,7 @@ impl EventLoop {
         let addresses = match self.shared.role {
             // Members are needed for a majority: all addresses are dialled in parallel.
             Role::Coordinator => self.address_book.addresses(peer).to_vec(),
-            Role::Worker => self.address_book.one_way(peer),
+            Role::Worker => self.address_book.one_way(peer, self.first_transport),
         };
         let options =
             DialOpts::peer_id(to_libp2p(peer)).addresses(addresses).condition(PeerCondition::DisconnectedAndNotDialing);
@@ -433,6 +437,7 @@ impl EventLoop {
         if now.saturating_duration_since(self.slow_at) >= SLOW_TICK {
             self.slow_at = now;
             self.copy_scores();
+            self.disconnect_unsubscribed(now);
             self.make_room(now);
             self.waiting.retain(|_, waiting| waiting.iter().any(|open| !open.reply.is_closed()));
         }

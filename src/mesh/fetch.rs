@@ -1,26 +1,40 @@
 //! Fetching an output or a log that a worker stores, part by part.
 //!
-//! An output that is too large for the log stays with the worker that produced it. A coordinator requests one part at a
-//! time on a separate lane, directly or through a member that is connected to the worker. So other messages do not wait
-//! behind a large output, and neither side holds more than one part for each request.
+//! An output that is too large for the log stays with the worker that produced it. A coordinator requests its parts on
+//! a separate lane, directly or through a member that is connected to the worker, and no more at once than the link
+//! carries ([`window`]). So other messages do not wait behind a large output.
 //!
 //! Parts are not verified: only the whole output has a signed digest. A caller that fetches all of it must compare the
 //! digest; a caller that fetches less has to trust the worker.
 
+pub(super) mod window;
+
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, LogPart, LogRef};
+use ciro_base::{clock, wire};
 use ciro_domain::{Digest, WorkerId};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use tokio::sync::{mpsc, oneshot};
 
+use self::window::Reservation;
 use super::{Error, Handle, Lane};
 
 /// Largest part, in bytes.
 pub const PART_MAX: u32 = 256 * 1024;
 
-/// How long a request for a part may take, directly or through one member.
+/// Parts of one download that are requested or wait for their reader. Together with their size, this limits its memory.
+const PARTS_AHEAD: usize = 16;
+
+/// How long a request for a part may go without progress, directly or through one member.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+
+/// How long a download that has begun waits for a worker that can not be reached, and the pause between its tries.
+const OUTAGE_MAX: Duration = Duration::from_secs(20);
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Number of tries, and the pause between them, when a worker is busy.
 const BUSY_TRIES: u32 = 20;
@@ -45,12 +59,71 @@ pub enum Missed {
     Malformed(WorkerId),
 }
 
+/// The parts of one download, in order. The reader stops at the first error.
+pub type Parts = BoxStream<'static, Result<Bytes, Missed>>;
+
+/// Fetches `range` of the output with `digest` from `worker`, until the stream is dropped. The first part fails at
+/// once if the worker can not be reached; the others are asked for again.
+pub fn output(mesh: &Handle, worker: WorkerId, digest: Digest, range: Range<u64>) -> Parts {
+    let (requested, mut parts) = mpsc::channel(PARTS_AHEAD);
+    let download = Download { mesh: mesh.clone(), worker, digest, requested };
+    mesh.tasks.spawn_until_stopped("download", download.request_parts(range));
+    let arrived = move |part: Result<_, _>| part.unwrap_or(Err(Missed::Unreachable(worker)));
+    stream::poll_fn(move |context| parts.poll_recv(context)).then(std::convert::identity).map(arrived).boxed()
+}
+
+#[derive(Clone)]
+struct Download {
+    mesh: Handle,
+    worker: WorkerId,
+    digest: Digest,
+    requested: mpsc::Sender<oneshot::Receiver<Result<Bytes, Missed>>>,
+}
+
+impl Download {
+    /// Each part has a task of its own, so a slow reader does not hold the window of other downloads.
+    async fn request_parts(self, range: Range<u64>) {
+        let (window, mut offset) = (self.mesh.windows.of(self.worker), range.start);
+        while offset < range.end {
+            let Ok(place) = self.requested.reserve().await else { return };
+            let reservation = window.reserve(range.end - offset).await;
+            let (download, at, (arrived, part)) = (self.clone(), offset, oneshot::channel());
+            let patience = if at == range.start { Duration::ZERO } else { OUTAGE_MAX };
+            offset += u64::from(reservation.length);
+            place.send(part);
+            self.mesh.tasks.spawn_until_stopped("download-part", async move {
+                let _ = arrived.send(download.fetch(at, reservation, patience).await);
+            });
+        }
+    }
+
+    async fn fetch(&self, offset: u64, reservation: Reservation, patience: Duration) -> Result<Bytes, Missed> {
+        let give_up = clock::instant() + patience;
+        loop {
+            match part(&self.mesh, self.worker, &self.digest, offset, reservation.length).await {
+                Ok(bytes) => {
+                    reservation.deliver(self.mesh.round_trip(self.worker));
+                    return Ok(bytes);
+                }
+                Err(Missed::Unreachable(_) | Missed::Busy(_))
+                    if clock::instant() < give_up && !self.requested.is_closed() =>
+                {
+                    tokio::time::sleep(OUTAGE_PAUSE).await;
+                }
+                Err(missed) => return Err(missed),
+            }
+        }
+    }
+}
+
 /// Asks `worker` for `length` bytes at `offset` of the output with `digest`.
-///
-/// # Errors
-///
-/// See [`Missed`].
-pub async fn part(mesh: &Handle, worker: WorkerId, digest: &Digest, offset: u64, length: u32) -> Result<Bytes, Missed> {
+pub(super) async fn part(
+    mesh: &Handle,
+    worker: WorkerId,
+    digest: &Digest,
+    offset: u64,
+    length: u32,
+) -> Result<Bytes, Missed> {
     let question = FetchRange { sha256: Bytes::copy_from_slice(&digest.0), offset, length, log: None };
     let answer = ask_patiently(mesh, worker, wire::encode(&question)).await?;
     let reply: FetchReply = wire::decode(answer).ok_or(Missed::Malformed(worker))?;

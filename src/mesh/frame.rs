@@ -14,13 +14,15 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::distance::transfer_time;
+
 const HEAD: usize = 13;
 
 /// Memory allocated for a body before any of it has arrived, in bytes.
 const FIRST_ALLOCATION: usize = 64 * 1024;
 
-/// Time for a body to arrive: 8 MiB, at 300 kB a second.
-pub(super) const BODY_LIMIT: Duration = Duration::from_secs(30);
+/// Time for a body to arrive, besides what its bytes take on the slowest link.
+const BODY_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -66,10 +68,10 @@ pub(super) async fn read_head(reader: &mut (impl AsyncRead + Unpin), limit: usiz
     Ok(Some(Head { len, id: u64::from_be_bytes(id), kind }))
 }
 
-/// Reads the body after a checked head. All of it must arrive within `limit`, since an incomplete one occupies memory.
-pub(super) async fn read_body(reader: &mut (impl AsyncRead + Unpin), len: usize, limit: Duration) -> io::Result<Bytes> {
+/// Reads the body after a checked head. Its time is limited, since an incomplete one occupies memory.
+pub(super) async fn read_body(reader: &mut (impl AsyncRead + Unpin), len: usize) -> io::Result<Bytes> {
     let mut body = Vec::with_capacity(len.min(FIRST_ALLOCATION));
-    timeout(limit, reader.take(len as u64).read_to_end(&mut body)).await??;
+    timeout(BODY_LIMIT + transfer_time(len), reader.take(len as u64).read_to_end(&mut body)).await??;
     if body.len() < len {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
@@ -107,7 +109,7 @@ mod tests {
         let mut reader = wire.as_slice();
         let head = read_head(&mut reader, 5).await.unwrap().unwrap();
         assert_eq!((head.len, head.id, head.kind), (5, 7, Kind::Answer));
-        assert_eq!(&read_body(&mut reader, head.len, BODY_LIMIT).await.unwrap()[..], b"hello");
+        assert_eq!(&read_body(&mut reader, head.len).await.unwrap()[..], b"hello");
         assert!(read_head(&mut reader, 5).await.unwrap().is_none());
     }
 
@@ -124,7 +126,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_that_ends_early_is_an_error() {
-        let error = read_body(&mut b"hel".as_slice(), 5, BODY_LIMIT).await.unwrap_err();
+        let error = read_body(&mut b"hel".as_slice(), 5).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
@@ -132,7 +134,7 @@ mod tests {
     async fn reading_an_incomplete_body_times_out() {
         let (mut peer, mut reader) = tokio::io::duplex(16);
         peer.write_all(b"hel").await.unwrap();
-        let error = read_body(&mut reader, 5, Duration::from_millis(10)).await.unwrap_err();
+        let error = read_body(&mut reader, 5).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -8,7 +8,7 @@
 //! later, when the auction is over. Other coordinators have a large mesh too: they forward announcements to workers
 //! that lost their connection to the leader.
 //!
-//! In large networks most messages concern few peers: a round that asks thirty workers is announced to a group, and a
+//! In large networks most messages concern few peers: a round is announced to a group or to single workers, and a
 //! bid is for the leader. Each such [`Audience`] has its own gossipsub topic, which nobody forwards.
 
 use std::time::Duration;
@@ -167,7 +167,7 @@ impl Topics {
         match audience {
             Audience::Everyone => whole.clone(),
             Audience::Group(group) => IdentTopic::new(format!("{whole}/{group}")),
-            Audience::One(peer) => IdentTopic::new(format!("{whole}/{peer}")),
+            Audience::One(peer) | Audience::Worker(peer) => IdentTopic::new(format!("{whole}/{peer}")),
         }
     }
 
@@ -175,7 +175,9 @@ impl Topics {
     pub fn find(&self, hash: &TopicHash) -> Option<Topic> {
         let is_part = |topic: Topic, rest: &str| match (topic, rest.strip_prefix('/')) {
             (_, None) => rest.is_empty(),
-            (Topic::Announcements, Some(group)) => (0..wire::GROUPS).any(|known| *group == known.to_string()),
+            (Topic::Announcements, Some(part)) => {
+                (0..wire::GROUPS).any(|group| *part == group.to_string()) || part.parse::<PeerId>().is_ok()
+            }
             (Topic::Bids, Some(peer)) => peer.parse::<PeerId>().is_ok(),
             (Topic::Heartbeats, Some(_)) => false,
         };
@@ -195,7 +197,7 @@ impl Topics {
                 all.push(self.part(Topic::Bids, Audience::One(me)));
                 all
             }
-            Role::Worker => [Audience::Everyone, Audience::Group(wire::group(me))]
+            Role::Worker => [Audience::Everyone, Audience::Group(wire::group(me)), Audience::Worker(me)]
                 .map(|part| self.part(Topic::Announcements, part))
                 .into(),
         }

@@ -16,16 +16,19 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{debug, warn};
 
-use super::address_book::{parse, parse_persistent};
+use super::address_book::{parse, parse_persistent, with_peer};
 use super::behaviour;
 use super::event_loop::{Command, EventLoop, Inputs, Outgoing, TICK_LIGHT};
+use super::fetch::window::Windows;
 use super::gossip::{BODY_MAX, Gossip, Topics};
 use super::identity::to_libp2p;
 use super::inbound::{Acceptor, INBOX_QUEUE, Request, queues};
 use super::listen::bind;
 use super::outbound::Lanes;
 use super::shared::Shared;
-use super::{Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, process_probe, transports};
+use super::{
+    Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, addresses, process_probe, transports,
+};
 
 /// Commands to the event loop. When the queue is full, opening a stream waits.
 const COMMANDS: usize = 1_024;
@@ -50,7 +53,9 @@ pub struct Handle {
     commands: mpsc::Sender<Command>,
     publishes: mpsc::Sender<Outgoing>,
     gossip: bool,
-    tasks: Tasks,
+    external: Arc<[Multiaddr]>,
+    pub(super) windows: Windows,
+    pub(super) tasks: Tasks,
 }
 
 /// Inbound requests and gossip, for a single reader.
@@ -195,12 +200,14 @@ impl Parts {
             behaviour,
             options,
             footprint,
+            shared.clone(),
             #[cfg(feature = "metrics")]
             registry.as_deref_mut(),
         )?;
         let mut event_loop = EventLoop::new(swarm, shared.clone(), options, topics, gossip_out, verdicts);
         if footprint == Footprint::Light {
-            event_loop.tick = TICK_LIGHT;
+            // One QUIC socket serves all connections.
+            (event_loop.tick, event_loop.first_transport) = (TICK_LIGHT, "quic");
         }
         #[cfg(feature = "metrics")]
         if let Some(registry) = registry {
@@ -211,8 +218,8 @@ impl Parts {
     }
 
     async fn start(mut self, options: Options, plan: ParsedAddresses, tasks: &Tasks) -> Result<(Handle, Inbox), Error> {
-        for address in plan.external {
-            self.event_loop.swarm.add_external_address(address);
+        for address in &plan.external {
+            self.event_loop.swarm.add_external_address(address.clone());
         }
         for (address, peer) in plan.persistent {
             self.event_loop.add_persistent(peer, address);
@@ -234,6 +241,8 @@ impl Parts {
             commands: self.commands,
             publishes: self.publishes,
             gossip: options.gossip,
+            external: plan.external.into(),
+            windows: Windows::default(),
             tasks: tasks.clone(),
         };
         Ok((handle, Inbox { requests, gossip: self.gossip }))
@@ -245,8 +254,8 @@ impl Handle {
         self.shared.me
     }
 
-    /// Sends `body` and waits up to `timeout` for the answer. Opens the stream if necessary; if the peer is not
-    /// connected, dials it once.
+    /// Sends `body` and waits for the answer. `timeout` is the time for the peer's work; the network's time is added,
+    /// see [`super::progress`]. Opens the stream if necessary; if the peer is not connected, dials it once.
     ///
     /// # Errors
     ///
@@ -355,9 +364,30 @@ impl Handle {
         self.shared.is_key_shared(peer)
     }
 
-    /// Whether a peer's host reports that its process has ended. Takes at most 50 ms.
+    /// Whether a peer's host reports that its process has ended. Takes at most 50 ms and two round trips.
     pub async fn is_process_dead(&self, peer: PeerId) -> bool {
-        process_probe::is_gone(&self.shared.addresses(peer)).await
+        process_probe::is_gone(&self.shared.addresses(peer), self.round_trip(peer)).await
+    }
+
+    /// Time since the peer's host closed its connection, as it does when the process ends, unless there is a new one.
+    pub fn closed_for(&self, peer: PeerId) -> Option<Duration> {
+        self.shared.closed_for(peer)
+    }
+
+    /// Dials all peers that should be connected, without waiting for their back-off.
+    pub fn redial(&self) {
+        // If the command queue is full, the back-off applies.
+        let _ = self.commands.try_send(Command::Redial);
+    }
+
+    /// The distance to a peer, also if its connection has ended. Zero if it was never measured.
+    pub fn round_trip(&self, peer: PeerId) -> Duration {
+        self.shared.round_trip(peer)
+    }
+
+    /// How long the network may take for a request of `bytes` to a peer, and for a short answer.
+    pub fn network_time(&self, peer: PeerId, bytes: usize) -> Duration {
+        self.shared.network_time(peer, bytes)
     }
 
     /// The last round-trip time to a connected peer.
@@ -380,6 +410,29 @@ impl Handle {
     /// Actual listen addresses with `/p2p/…`, after port 0 was resolved.
     pub fn addresses(&self) -> Vec<String> {
         self.shared.listening()
+    }
+
+    /// The addresses at which others can reach this node, the best first, with `/p2p/…`.
+    pub fn own_addresses(&self) -> Vec<String> {
+        self.addresses_of(self.id()).iter().map(|address| with_peer(address, self.id())).collect()
+    }
+
+    /// The addresses of all members that workers are given, with `/p2p/…`.
+    pub fn member_addresses(&self) -> Vec<String> {
+        let members = self.members();
+        let of = |member: &NodeId| {
+            let best = addresses::for_workers(&self.addresses_of(*member)).into_iter();
+            best.take(super::KEEP_MAX / members.len()).map(|address| with_peer(&address, *member)).collect::<Vec<_>>()
+        };
+        members.iter().flat_map(of).collect()
+    }
+
+    fn addresses_of(&self, peer: PeerId) -> Vec<Multiaddr> {
+        match peer == self.id() {
+            true if self.external.is_empty() => self.shared.own_addresses(),
+            true => self.external.to_vec(),
+            false => self.shared.addresses(peer),
+        }
     }
 
     /// Sends a command that must arrive. If the queue is full, it waits in the background.

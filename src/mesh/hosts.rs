@@ -7,11 +7,14 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::str::FromStr;
 use std::time::Duration;
 
 use ciro_domain::PeerId;
-use futures::future::join_all;
+use futures::StreamExt as _;
+use futures::future::{join_all, ready};
+use futures::stream::FuturesUnordered;
 use libp2p::core::upgrade::OutboundConnectionUpgrade as _;
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
@@ -22,14 +25,18 @@ use tokio::time::timeout;
 use tokio_util::compat::TokioAsyncReadCompatExt as _;
 
 use super::KEEP_MAX;
-use super::address_book::with_peer;
+use super::address_book::{parse_persistent, with_peer};
 use super::identity::from_libp2p;
+use super::process_probe::host_and_port;
 
 const DEFAULT_PORT: u16 = 4001;
 
-/// Time limits for resolving a name, and for a handshake.
+/// Time limits for resolving a name, and for a handshake, which takes three round trips.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(6);
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(2);
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long the other addresses are waited for after an answer. Their hosts may be down.
+const OTHERS_WAIT: Duration = Duration::from_secs(2);
 
 /// A host name or an IP address, with the port of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +72,19 @@ pub async fn find(hosts: &[Host]) -> Vec<(PeerId, String)> {
         let peer = timeout(HANDSHAKE_LIMIT, identify(address)).await.ok()??;
         Some((peer, with_peer(&Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port())), peer)))
     });
-    join_all(identified).await.into_iter().flatten().collect()
+    let mut answers = pin!(identified.collect::<FuturesUnordered<_>>().filter_map(ready));
+    let mut found = Vec::from_iter(answers.next().await);
+    while let Ok(Some(next)) = timeout(OTHERS_WAIT, answers.next()).await {
+        found.push(next);
+    }
+    found
+}
+
+/// Whether the peer that a multiaddr names accepts connections there. `None` if it is no TCP address.
+pub async fn answers_at(address: &str) -> Option<bool> {
+    let (address, peer) = parse_persistent(address).ok()?;
+    let (name, port) = host_and_port(&address)?;
+    Some(find(&[Host { name, port }]).await.iter().any(|(found, _)| *found == peer))
 }
 
 async fn look_up(host: &Host) -> Vec<SocketAddr> {

@@ -293,7 +293,7 @@ impl Server {
             self.offend("not_a_member");
             return Ok(());
         }
-        let body = frame::read_body(reader, head.len, frame::BODY_LIMIT).await?;
+        let body = frame::read_body(reader, head.len).await?;
         let request = Request { peer: self.peer, lane: self.lane, body, reply };
         if !matches!(self.lane, Lane::Worker | Lane::Join) {
             return self.queue.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe.into());

@@ -7,9 +7,11 @@
 //! from [`Inbox`]. Every queue is bounded; the constant that sets the bound says what happens when the queue is full.
 
 mod address_book;
+mod addresses;
 mod agent_version;
 mod behaviour;
 mod counters;
+mod distance;
 mod event_loop;
 pub mod fetch;
 mod frame;
@@ -24,6 +26,7 @@ mod listen;
 mod outbound;
 mod pings;
 mod process_probe;
+mod progress;
 mod rate_limit;
 mod shared;
 mod streams;
@@ -32,12 +35,14 @@ mod tests;
 mod token_bucket;
 mod transports;
 
+pub use addresses::{is_loopback, is_public};
+pub use distance::transfer_time;
 pub use gossip::{Gossip, Validation};
 #[cfg(feature = "metrics")]
 pub use handle::start_with_metrics;
 pub use handle::{Handle, Inbox, start, start_light};
 
-pub use hosts::{Host, find};
+pub use hosts::{Host, answers_at, find};
 pub use identity::{Identity, verify};
 pub use inbound::{BUSY, Reply, Request};
 pub use learn_network::learn_network;
@@ -152,13 +157,15 @@ pub enum Audience {
     Group(u8),
     /// This coordinator, if the publisher is connected to it; else every subscriber.
     One(PeerId),
+    /// This worker, if the publisher is connected to it. A worker of an older build gets the message with its group.
+    Worker(PeerId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Subscribes to all topics, and to bids addressed to itself.
     Coordinator,
-    /// Subscribes to announcements only, for all and for its group; publishes to the other topics without subscribing.
+    /// Subscribes to announcements only, for all, for its group and for itself; publishes to the other topics without subscribing.
     Worker,
 }
 

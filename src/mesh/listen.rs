@@ -1,7 +1,9 @@
 //! Binding of the listen addresses.
+//!
+//! `0.0.0.0` and `::` both stand for all addresses of IPv4 and IPv6. Only the named one must exist.
 
 use std::collections::HashMap;
-use std::net::TcpListener;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -10,8 +12,10 @@ use libp2p::core::transport::ListenerId;
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::SwarmEvent;
 use tokio::time::timeout;
+use tracing::debug;
 
 use super::Error;
+use super::addresses::ip;
 use super::event_loop::EventLoop;
 
 /// Binding is immediate; libp2p reports the actual port for port 0 in one event.
@@ -39,20 +43,28 @@ pub(super) async fn bind(event_loop: &mut EventLoop, addresses: &[Multiaddr]) ->
         }
         event_loop.on_event(event);
     }
+    for address in addresses.iter().filter_map(in_other_family).filter(|other| !addresses.contains(other)) {
+        if let Err(error) = event_loop.swarm.listen_on(address.clone()) {
+            debug!(%address, error = root(&error), "not listening");
+        }
+    }
     Ok(())
+}
+
+/// For an address that stands for all of IPv4, the one for IPv6, and the other way round.
+fn in_other_family(address: &Multiaddr) -> Option<Multiaddr> {
+    let other: IpAddr = match ip(address).filter(IpAddr::is_unspecified)? {
+        IpAddr::V4(_) => Ipv6Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    address.replace(0, |_| Some(other.into()))
 }
 
 /// Fails if the TCP port is taken. libp2p shares TCP ports, so a second node on the same port would start and get some
 /// of the first one's connections; this bind does not share.
 fn probe(address: &Multiaddr) -> Result<(), Error> {
-    let mut parts = address.iter();
-    let ip = match parts.next() {
-        Some(Protocol::Ip4(ip)) => ip.into(),
-        Some(Protocol::Ip6(ip)) => std::net::IpAddr::from(ip),
-        _ => return Ok(()),
-    };
-    match parts.next() {
-        Some(Protocol::Tcp(port)) if port != 0 => {
+    match (ip(address), address.iter().nth(1)) {
+        (Some(ip), Some(Protocol::Tcp(port))) if port != 0 => {
             TcpListener::bind((ip, port)).map(drop).map_err(|error| cannot_listen(address, &error))
         }
         _ => Ok(()),

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_base::clock;
@@ -25,11 +25,13 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter}
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::compat::FuturesAsyncReadCompatExt as _;
+use tokio_util::io::InspectReader;
 use tracing::debug;
 
 use super::counters::count;
 use super::event_loop::Command;
 use super::frame::{self, Kind};
+use super::progress::Progress;
 use super::shared::Shared;
 use super::streams::{Open, OpenError};
 use super::{Error, Lane};
@@ -46,7 +48,7 @@ const LANES_MAX: usize = 65_536;
 /// A lane without a stream and without requests is closed after this time.
 const IDLE: Duration = Duration::from_secs(120);
 
-/// Longest wait for a stream, including a dial.
+/// Longest wait for a stream, including a dial, besides the network's time.
 const OPEN_WAIT: Duration = Duration::from_secs(3);
 
 /// A stream is closed if a request times out and nothing was received for this long.
@@ -73,8 +75,7 @@ pub(super) struct Lanes {
 /// The callers' end of a lane to a peer.
 struct Queue {
     sender: mpsc::Sender<Outgoing>,
-    /// When data last arrived on the stream.
-    heard: Mutex<Instant>,
+    progress: Progress,
     /// Tells the task to close its stream.
     reset: Notify,
 }
@@ -127,24 +128,26 @@ impl Lanes {
     }
 
     async fn exchange(&self, peer: PeerId, lane: Lane, body: Bytes, limit: Duration) -> Result<Bytes, Error> {
+        let queue = self.queue(peer, lane).ok_or(Error::Unreachable(peer))?;
+        let waiting = queue.progress.begin(body.len());
         let ticket = Ticket::default();
         let (answer, answered) = oneshot::channel();
         let outgoing = Outgoing { body, ticket: ticket.clone(), answer };
-        let mut queue = None;
         let exchange = async {
-            queue = self.enqueue(peer, lane, outgoing).await;
+            self.enqueue(peer, lane, outgoing).await;
             answered.await
         };
-        let end = timeout(limit, exchange).await;
-        match end {
-            Ok(Ok(Ok(body))) => Ok(body),
-            Ok(Ok(Err(reason))) => Err(Error::Refused { peer, reason }),
-            Ok(Err(_)) if ticket.cancel() => Err(Error::Unreachable(peer)),
-            Ok(Err(_)) => Err(Error::Lost(peer)),
-            Err(_) => {
+        tokio::select! {
+            biased;
+            answer = exchange => match answer {
+                Ok(answer) => answer.map_err(|reason| Error::Refused { peer, reason }),
+                Err(_) => Err(if ticket.cancel() { Error::Unreachable(peer) } else { Error::Lost(peer) }),
+            },
+            () = waiting.timed_out(limit, || self.shared.round_trip(peer)) => {
+                drop(waiting);
                 // Also after an unsent request: a stream that accepts no data is dead too.
-                if let Some(queue) = queue {
-                    queue.check_silence();
+                if queue.progress.is_silent(SILENCE, self.shared.round_trip(peer)) {
+                    queue.reset.notify_one();
                 }
                 Err(if ticket.cancel() { Error::Unreachable(peer) } else { Error::Timeout(peer) })
             }
@@ -152,16 +155,15 @@ impl Lanes {
     }
 
     /// Queues the request for the lane's task. Drops it if the lane cannot be opened.
-    async fn enqueue(&self, peer: PeerId, lane: Lane, mut outgoing: Outgoing) -> Option<Arc<Queue>> {
+    async fn enqueue(&self, peer: PeerId, lane: Lane, mut outgoing: Outgoing) {
         // An idle task may close its queue between the lookup and the send.
         for _ in 0..2 {
-            let queue = self.queue(peer, lane)?;
+            let Some(queue) = self.queue(peer, lane) else { return };
             match queue.sender.send(outgoing).await {
-                Ok(()) => return Some(queue),
+                Ok(()) => return,
                 Err(mpsc::error::SendError(returned)) => outgoing = returned,
             }
         }
-        None
     }
 
     fn queue(&self, peer: PeerId, lane: Lane) -> Option<Arc<Queue>> {
@@ -173,25 +175,11 @@ impl Lanes {
             return None;
         }
         let (sender, receiver) = mpsc::channel(QUEUE);
-        let queue = Arc::new(Queue { sender, heard: Mutex::new(clock::instant()), reset: Notify::new() });
+        let queue = Arc::new(Queue { sender, progress: Progress::new(), reset: Notify::new() });
         open.insert((peer, lane), queue.clone());
         let task = Task { lanes: self.clone(), peer, lane, queue: queue.clone(), receiver };
         self.tasks.spawn_until_stopped("mesh-lane", task.run());
         Some(queue)
-    }
-}
-
-impl Queue {
-    fn note_answer(&self) {
-        *self.heard.lock() = clock::instant();
-    }
-
-    /// After a time-out: closes the stream if it has been silent for too long.
-    fn check_silence(&self) {
-        let heard = *self.heard.lock();
-        if clock::instant().saturating_duration_since(heard) > SILENCE {
-            self.reset.notify_one();
-        }
     }
 }
 
@@ -250,7 +238,9 @@ impl Task {
             self.lanes.commands.send(open).await.map_err(|_| OpenError::NotConnected)?;
             opened.await.unwrap_or(Err(OpenError::Broken))
         };
-        timeout(OPEN_WAIT, attempt).await.unwrap_or(Err(OpenError::Broken))
+        timeout(OPEN_WAIT + self.lanes.shared.network_time(self.peer, 0), attempt)
+            .await
+            .unwrap_or(Err(OpenError::Broken))
     }
 
     /// Fails all queued requests, since the stream could not be opened.
@@ -269,13 +259,13 @@ impl Task {
         let (reader, writer) = tokio::io::split(stream.compat());
         let pending = Pending::default();
         let queue = self.queue.clone();
-        queue.note_answer();
+        queue.progress.note_received(0);
         // Discard a reset that was meant for the previous stream.
         let _ = queue.reset.notified().now_or_never();
         let shared = self.lanes.shared.clone();
         let limit = shared.frame_max(self.lane);
-        let reading =
-            read_answers(BufReader::with_capacity(BUFFER, reader), &pending, &shared, self.lane, limit, &queue);
+        let reader = InspectReader::new(reader, |bytes: &[u8]| queue.progress.note_received(bytes.len()));
+        let reading = read_answers(BufReader::with_capacity(BUFFER, reader), &pending, &shared, self.lane, limit);
         let writing = write_requests(
             BufWriter::with_capacity(BUFFER, writer),
             &pending,
@@ -374,11 +364,9 @@ async fn read_answers(
     shared: &Shared,
     lane: Lane,
     limit: usize,
-    queue: &Queue,
 ) -> io::Result<()> {
     while let Some(head) = frame::read_head(&mut reader, limit).await? {
-        let body = frame::read_body(&mut reader, head.len, frame::BODY_LIMIT).await?;
-        queue.note_answer();
+        let body = frame::read_body(&mut reader, head.len).await?;
         count(&shared.lane(lane).bytes_in, body.len());
         // The caller may have given up already.
         let Some(answer) = pending.take(head.id) else { continue };

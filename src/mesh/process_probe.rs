@@ -15,16 +15,17 @@ use tokio::time::timeout;
 
 use super::address_book::transport;
 
-/// Nearby hosts answer within this time; callers cannot wait longer.
+/// A host answers within this time and two round trips; callers cannot wait longer.
 const LIMIT: Duration = Duration::from_millis(50);
 
 /// True if at least one of these addresses refuses connections and none accepts them.
-pub(super) async fn is_gone(addresses: &[Multiaddr]) -> bool {
-    let refused = join_all(addresses.iter().filter_map(host_and_port).map(is_refused)).await;
+pub(super) async fn is_gone(addresses: &[Multiaddr], round_trip: Duration) -> bool {
+    let asked = addresses.iter().filter_map(host_and_port).map(|host| is_refused(host, LIMIT + round_trip * 2));
+    let refused = join_all(asked).await;
     refused.contains(&Some(true)) && !refused.contains(&Some(false))
 }
 
-fn host_and_port(address: &Multiaddr) -> Option<(String, u16)> {
+pub(super) fn host_and_port(address: &Multiaddr) -> Option<(String, u16)> {
     let mut parts = address.iter();
     let host = match parts.next().filter(|_| transport(address) == Some("tcp"))? {
         Protocol::Ip4(ip) => ip.to_string(),
@@ -39,8 +40,8 @@ fn host_and_port(address: &Multiaddr) -> Option<(String, u16)> {
 }
 
 /// Whether the connection is refused; `None` without an answer.
-async fn is_refused(host: (String, u16)) -> Option<bool> {
-    match timeout(LIMIT, TcpStream::connect(host)).await.ok()? {
+async fn is_refused(host: (String, u16), limit: Duration) -> Option<bool> {
+    match timeout(limit, TcpStream::connect(host)).await.ok()? {
         Ok(_) => Some(false),
         Err(error) => (error.kind() == ErrorKind::ConnectionRefused).then_some(true),
     }
@@ -50,7 +51,11 @@ async fn is_refused(host: (String, u16)) -> Option<bool> {
 mod tests {
     use std::net::TcpListener;
 
-    use super::{Multiaddr, is_gone};
+    use super::{Duration, Multiaddr};
+
+    async fn is_gone(addresses: &[Multiaddr]) -> bool {
+        super::is_gone(addresses, Duration::ZERO).await
+    }
 
     #[tokio::test]
     async fn only_closed_tcp_ports_show_that_a_process_is_gone() {

@@ -3,6 +3,7 @@
 //! The event loop writes most of it; the others read. Locks are held for a lookup or an update, never across an await.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -15,9 +16,11 @@ use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+use super::address_book::with_peer;
 use super::counters::{LaneCounters, TopicCounters, read};
+use super::distance::{Pings, network_time};
 use super::token_bucket::Bucket;
-use super::{Lane, PeerView, Role, Stats, Topic};
+use super::{Lane, PeerView, Role, Stats, Topic, addresses};
 
 /// Peers with a record. Beyond this those without a connection are forgotten.
 const RECORDS_MAX: usize = 20_000;
@@ -45,7 +48,7 @@ pub(super) struct Shared {
     admitted: RwLock<Option<Arc<BTreeSet<PeerId>>>>,
     persistent: RwLock<Arc<BTreeSet<PeerId>>>,
     peers: Mutex<BTreeMap<PeerId, Record>>,
-    listening: Mutex<Vec<String>>,
+    listening: Mutex<Vec<Multiaddr>>,
     lanes: [LaneCounters; Lane::ALL.len()],
     topics: [TopicCounters; Topic::ALL.len()],
     pub dials_failed: AtomicU64,
@@ -62,6 +65,12 @@ pub(super) struct Record {
     pub agent: Option<String>,
     pub protocols: Vec<String>,
     pub rtt_us: Option<u64>,
+    /// Kept when the connection ends.
+    pub pings: Pings,
+    /// The IP address that the peer sees this node's connections come from.
+    pub observed: Option<IpAddr>,
+    /// When the peer's host closed the last TCP connection, unless there is a new one.
+    pub closed_at: Option<Instant>,
     pub gossip_score: f64,
     /// Rate of the gossip that the peer sends.
     pub gossip: Option<Bucket>,
@@ -185,6 +194,34 @@ impl Shared {
         Some(u32::try_from(rtt).unwrap_or(u32::MAX))
     }
 
+    pub fn round_trip(&self, peer: PeerId) -> Duration {
+        self.lock().get(&peer).map(|record| record.pings.round_trip()).unwrap_or_default()
+    }
+
+    /// See [`network_time`].
+    pub fn network_time(&self, peer: PeerId, bytes: usize) -> Duration {
+        network_time(self.round_trip(peer), bytes)
+    }
+
+    pub fn closed_for(&self, peer: PeerId) -> Option<Duration> {
+        Some(self.lock().get(&peer)?.closed_at?.elapsed())
+    }
+
+    pub fn connections(&self) -> usize {
+        self.lock().values().map(|record| record.links.len()).sum()
+    }
+
+    /// Whether a peer has had `wait` and the network's time to name its topics: it speaks gossipsub, and is a
+    /// coordinator or a registered worker.
+    pub fn should_have_subscribed(&self, peer: PeerId, now: Instant, wait: Duration) -> bool {
+        let (is_coordinator, wait) = (self.is_coordinator(peer), wait + self.network_time(peer, 0));
+        self.lock().get(&peer).is_some_and(|record| {
+            (is_coordinator || record.useful.is_some())
+                && record.protocols.iter().any(|protocol| protocol.starts_with("/meshsub/"))
+                && record.links.iter().all(|link| now.saturating_duration_since(link.established) > wait)
+        })
+    }
+
     /// Notes that a known peer does useful work.
     pub fn note_useful(&self, peer: PeerId, now: Instant) {
         if let Some(record) = self.lock().get_mut(&peer) {
@@ -253,12 +290,18 @@ impl Shared {
         &self.topics[topic as usize]
     }
 
-    pub fn set_listening(&self, addresses: Vec<String>) {
+    pub fn set_listening(&self, addresses: Vec<Multiaddr>) {
         *self.listening.lock() = addresses;
     }
 
     pub fn listening(&self) -> Vec<String> {
-        self.listening.lock().clone()
+        self.listening.lock().iter().map(|address| with_peer(address, self.me)).collect()
+    }
+
+    /// See [`addresses::own`].
+    pub fn own_addresses(&self) -> Vec<Multiaddr> {
+        let observed: Vec<IpAddr> = self.members().iter().filter_map(|id| self.lock().get(id)?.observed).collect();
+        addresses::own(&self.listening.lock(), &observed)
     }
 
     /// The known addresses of a peer.

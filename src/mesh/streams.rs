@@ -29,8 +29,8 @@ use tracing::debug;
 use super::Lane;
 use super::identity::{from_libp2p, to_libp2p};
 
-/// Negotiating a stream takes one round trip. A connection that needs longer than this is unusable.
-const NEGOTIATION: Duration = Duration::from_secs(3);
+/// Negotiating a stream takes one round trip. This is the limit on the slowest link; callers give up earlier.
+const NEGOTIATION: Duration = Duration::from_secs(15);
 
 /// A stream that a peer opened.
 pub(super) struct Inbound {

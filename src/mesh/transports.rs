@@ -1,23 +1,31 @@
 //! The transports of the swarm, TCP and QUIC, with their time limits and flow-control windows.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_resolver::config::{ResolverConfig, ResolverOpts};
 use hickory_resolver::system_conf::read_system_conf;
+use libp2p::core::muxing::StreamMuxerBox;
+use libp2p::core::transport::Boxed;
+use libp2p::core::upgrade::Version;
 use libp2p::swarm::Swarm;
-use libp2p::{SwarmBuilder, noise, tcp, yamux};
+use libp2p::{PeerId, SwarmBuilder, Transport as _, noise, tcp, yamux};
 #[cfg(feature = "metrics")]
 use prometheus_client::registry::Registry;
-use tracing::warn;
+use socket2::SockRef;
+use tracing::{debug, warn};
 
 use super::behaviour::Behaviour;
+use super::identity::from_libp2p;
+use super::shared::Shared;
 use super::{Error, Footprint, Identity, Options, Role};
 
 /// Connections have no idle timeout: they stay until one side closes them or they break.
 const IDLE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection over TCP needs five round trips.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A QUIC dial to a closed port fails only after this time.
 const QUIC_HANDSHAKE: Duration = Duration::from_secs(2);
@@ -26,9 +34,9 @@ const QUIC_HANDSHAKE: Duration = Duration::from_secs(2);
 /// too early is repeated, and costs both sides the work again.
 const QUIC_HANDSHAKE_WORKER: Duration = Duration::from_secs(5);
 
-/// A QUIC connection without any packet for this long is dead. A process that is paused or gets no CPU time for 5 s
-/// keeps its connections.
-const QUIC_IDLE_MS: u32 = 6_000;
+/// A connection is dead after this long without any packet (QUIC), or without an acknowledgement of sent data (TCP). A
+/// process that is paused or gets no CPU time for 5 s keeps its connections.
+const DEAD_AFTER_MS: u32 = 6_000;
 
 /// Interval of QUIC keep-alive packets on a quiet connection. A worker's heartbeats have the same effect.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_millis(2_500);
@@ -36,6 +44,13 @@ const QUIC_KEEP_ALIVE: Duration = Duration::from_millis(2_500);
 /// Bytes that all peers together may send before this node reads them. Unread bytes stay in memory without a time
 /// limit.
 const UNREAD_MAX: u32 = 2 << 30;
+
+/// The window of a TCP connection to a member, or while there are few connections: 50 MB/s at a round trip of 150 ms.
+const WINDOW_LARGE: u32 = 8 << 20;
+const CONNECTIONS_FEW: usize = 128;
+
+/// Bytes that may wait in a TCP socket before they are sent. A heartbeat waits behind no more than these.
+const UNSENT_MAX: u32 = 32 << 10;
 
 /// QUIC streams that a peer may have open; a member needs about 20. Each can hold 32 KiB more than flow control counts,
 /// because whole packets are kept for single bytes in them.
@@ -47,24 +62,25 @@ pub(super) fn swarm(
     behaviour: Behaviour,
     options: &Options,
     footprint: Footprint,
+    shared: Arc<Shared>,
     #[cfg(feature = "metrics")] registry: Option<&mut Registry>,
 ) -> Result<Swarm<Behaviour>, Error> {
     let (role, window) = (options.role, window(options.max_connections));
-    let setup = |what: &str, error: &dyn std::fmt::Display| Error::Setup(format!("{what}: {error}"));
+    let tcp = tcp(identity, window, shared)?;
     let builder = SwarmBuilder::with_existing_identity(identity.keypair().clone())
         .with_tokio()
-        .with_tcp(tcp::Config::new().nodelay(true), noise::Config::new, move || multiplexing(window))
-        .map_err(|error| setup("set noise up", &error))?
         .with_quic_config(move |mut config| {
             config.handshake_timeout = if role == Role::Worker { QUIC_HANDSHAKE_WORKER } else { QUIC_HANDSHAKE };
             config.keep_alive_interval = QUIC_KEEP_ALIVE;
-            config.max_idle_timeout = QUIC_IDLE_MS;
+            config.max_idle_timeout = DEAD_AFTER_MS;
             config.max_concurrent_stream_limit = QUIC_STREAMS;
             config.max_connection_data = window;
             // One stream gets at most 3/4 of the window: heartbeats must not wait until a snapshot is read.
             config.max_stream_data = window / 4 * 3;
             config
-        });
+        })
+        .with_other_transport(|_| tcp)
+        .map_err(never)?;
     let idle = |config: libp2p::swarm::Config| config.with_idle_connection_timeout(IDLE);
     if footprint == Footprint::Light {
         let built = builder.with_behaviour(|_| behaviour).map_err(never)?;
@@ -82,6 +98,28 @@ pub(super) fn swarm(
     Ok(built.with_swarm_config(idle).with_connection_timeout(DIAL_TIMEOUT).build())
 }
 
+/// TCP with Noise and Yamux.
+fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(PeerId, StreamMuxerBox)>, Error> {
+    let noise =
+        noise::Config::new(identity.keypair()).map_err(|error| Error::Setup(format!("set noise up: {error}")))?;
+    let sockets = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true)).map(|stream, _| {
+        if let Err(error) = tune(&SockRef::from(&stream.0)) {
+            debug!(%error, "options of a TCP socket not set");
+        }
+        stream
+    });
+    let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, _| {
+        let is_member = from_libp2p(peer).is_some_and(|peer| shared.is_member(peer));
+        multiplexing(if is_member || shared.connections() < CONNECTIONS_FEW { WINDOW_LARGE } else { window })
+    });
+    Ok(streams.boxed())
+}
+
+fn tune(socket: &SockRef<'_>) -> std::io::Result<()> {
+    socket.set_tcp_user_timeout(Some(Duration::from_millis(DEAD_AFTER_MS.into())))?;
+    socket.set_tcp_notsent_lowat(UNSENT_MAX)
+}
+
 /// The system's DNS configuration. Containers may have none: IP addresses and `/etc/hosts` still work then.
 fn name_servers() -> (ResolverConfig, ResolverOpts) {
     read_system_conf().unwrap_or_else(|error| {
@@ -92,9 +130,8 @@ fn name_servers() -> (ResolverConfig, ResolverOpts) {
 
 /// Flow-control window of a connection, in bytes, given the maximum number of connections. It bounds the throughput to
 /// one window per round trip: with 4 096 connections it is 512 KiB, which is 10 MiB/s at a round-trip time of 50 ms.
-/// Members request at most 2 MiB from each other at once.
 fn window(connections: u32) -> u32 {
-    (UNREAD_MAX / connections.max(1)).clamp(256 << 10, 2 << 20)
+    (UNREAD_MAX / connections.max(1)).clamp(256 << 10, WINDOW_LARGE)
 }
 
 /// Yamux gives each stream 256 KiB. The streams of a connection may grow by 1 GiB together, less 256 KiB for each

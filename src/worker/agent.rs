@@ -41,6 +41,9 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 /// Time between the last message and the end of the mesh.
 const FAREWELL: Duration = Duration::from_millis(200);
 
+/// Longest pause between dials of a worker that runs jobs and has no coordinator.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(3);
+
 pub(super) struct Parts {
     pub running_attempts: RunningAttempts,
     pub attempt_runner: Arc<AttemptRunner>,
@@ -59,6 +62,7 @@ pub(super) struct Agent {
     bid_hook: Option<BidHook>,
     failure_pauses: FailurePauses,
     own_faults: OwnFaults,
+    redial_at: Instant,
     /// Another process has this worker's key, and this one was told to end.
     pub(super) displaced: bool,
     /// Moving average of the run time of each job type, in milliseconds.
@@ -91,6 +95,7 @@ impl Agent {
             bid_hook,
             failure_pauses: FailurePauses::default(),
             own_faults: OwnFaults::default(),
+            redial_at: clock::instant(),
             displaced: false,
             expected_ms: BTreeMap::new(),
         }
@@ -262,16 +267,31 @@ impl Agent {
         }
     }
 
-    /// Ends attempts with expired leases and sends heartbeats that are due.
+    /// Sends heartbeats that are due. Attempts run on while no coordinator answers, since the leader stops those that it
+    /// has given up. Only a worker that the cluster refuses gets no such order, and ends them with their leases.
     fn on_tick(&mut self) {
         let now = clock::instant();
-        for (job, attempt) in self.parts.running_attempts.expire(now) {
-            warn!(%job, attempt, "lease expired: attempt stopped");
+        if *self.parts.registration.borrow() == Registration::Refused {
+            for (job, attempt) in self.parts.running_attempts.expire(now) {
+                warn!(%job, attempt, "lease expired: attempt stopped");
+            }
         }
+        self.redial(now);
         if self.heartbeat_timer.is_due(now) {
             let status = self.status();
             if self.heartbeat_timer.is_worth_it(now, &status) {
                 self.publish_status(status);
+            }
+        }
+    }
+
+    /// While no coordinator is connected, running jobs lose their grace. So the back-off of dials stays short.
+    fn redial(&mut self, now: Instant) {
+        let Parts { running_attempts, coordinators, mesh, .. } = &self.parts;
+        if now >= self.redial_at && !running_attempts.is_idle() {
+            self.redial_at = now + REDIAL_INTERVAL;
+            if !coordinators.any(|peer| mesh.is_connected(peer)) {
+                mesh.redial();
             }
         }
     }

@@ -18,7 +18,8 @@ use super::coordinators::Coordinators;
 /// Longer than a coordinator may take to commit a log entry.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Time without an answer after which a second coordinator is asked too. The connections of a killed one look alive.
+/// Time without an answer, besides the network's, after which a second coordinator is asked too. The connections of
+/// a killed one may look alive.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
@@ -58,7 +59,7 @@ impl CoordinatorClient {
         let request = wire::encode(&WorkerRequest { body: Some(body) });
         let peer = self.next().ok_or(NoAnswer::Alone)?;
         let mut first = pin!(self.ask_peer(peer, request.clone(), items));
-        if let Ok(answer) = timeout(HEDGE_DELAY, &mut first).await {
+        if let Ok(answer) = timeout(HEDGE_DELAY + self.mesh.network_time(peer, request.len()), &mut first).await {
             return answer;
         }
         self.coordinators.avoid(peer, clock::instant());
@@ -103,6 +104,9 @@ impl CoordinatorClient {
         let reply: WorkerReply = wire::decode(answer).ok_or(NoAnswer::Malformed(peer))?;
         if !reply.error.is_empty() {
             return Err(NoAnswer::Undecided(peer, reply.error));
+        }
+        if !reply.coordinators.is_empty() {
+            self.mesh.add_peers(self.coordinators.learn_members(peer, &reply.coordinators));
         }
         if reply.items.len() == items { Ok(reply.items) } else { Err(NoAnswer::Malformed(peer)) }
     }

@@ -1,7 +1,7 @@
 //! The known coordinators, and which one to ask next.
 //!
 //! Configured coordinators are permanent, also those that were found at a configured host name. The others are those of
-//! the last announcement, so the list follows the cluster and stays bounded. It is saved on disk. A worker takes orders
+//! the last announcement or answer to a registration, so the list follows the cluster and stays bounded. It is saved on disk. A worker takes orders
 //! only from listed peers. It opens no port, so every announcement arrives through a coordinator that it dialled, and
 //! coordinators forward only announcements of members.
 
@@ -22,6 +22,9 @@ use super::settings;
 /// Most addresses taken from one announcement, and the longest allowed one in bytes.
 const ADDRESSES_MAX: usize = 64;
 const ADDRESS_LENGTH_MAX: usize = 256;
+
+/// A member keeps earlier addresses while it has fewer than this.
+const ADDRESSES_PER_MEMBER: usize = 8;
 
 /// How long a coordinator that did not answer is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(5);
@@ -68,16 +71,30 @@ impl Coordinators {
         if self.lock().repeats(leader, addresses) {
             return vec![];
         }
-        let mut named: BTreeMap<PeerId, BTreeSet<String>> = BTreeMap::from([(leader, BTreeSet::new())]);
+        let told = self.learn_members(leader, addresses);
+        let mut inner = self.lock();
+        inner.leader = Some(leader);
+        inner.heard = addresses.iter().take(ADDRESSES_MAX + 1).cloned().collect();
+        told
+    }
+
+    /// The same for a list from any coordinator. Each knows other addresses of the members, so a member keeps some of
+    /// its earlier ones.
+    pub fn learn_members(&self, from: PeerId, addresses: &[String]) -> Vec<String> {
+        let mut named: BTreeMap<PeerId, BTreeSet<String>> = BTreeMap::from([(from, BTreeSet::new())]);
         for address in addresses.iter().take(ADDRESSES_MAX).filter(|address| address.len() <= ADDRESS_LENGTH_MAX) {
             if let Some(peer) = settings::parse_peer(address) {
                 named.entry(peer).or_default().insert(address.clone());
             }
         }
         let mut inner = self.lock();
-        inner.leader = Some(leader);
-        inner.heard = addresses.iter().take(ADDRESSES_MAX + 1).cloned().collect();
-        if inner.learned == named || (addresses.is_empty() && inner.knows(leader)) {
+        let most = (ADDRESSES_MAX / named.len()).min(ADDRESSES_PER_MEMBER);
+        for (peer, addresses) in &mut named {
+            let earlier = inner.learned.get(peer).into_iter().flatten().filter(|it| !addresses.contains(*it));
+            let earlier: Vec<String> = earlier.take(most.saturating_sub(addresses.len())).cloned().collect();
+            addresses.extend(earlier);
+        }
+        if inner.learned == named || (addresses.is_empty() && inner.knows(from)) {
             return vec![];
         }
         let has_new = |(peer, addresses): (&PeerId, &BTreeSet<String>)| match inner.learned.get(peer) {
@@ -230,6 +247,15 @@ mod tests {
             [true, true, false, true, false],
             "configured ones stay, others are those of the last announcement"
         );
+    }
+
+    #[test]
+    fn an_announcement_does_not_replace_the_addresses_from_a_registration() {
+        let directory = tempfile::tempdir().unwrap();
+        let known = Coordinators::new(&[], directory.path().join("coordinators.json"));
+        let public = format!("/ip4/198.51.100.2/tcp/2/p2p/{}", peer(2));
+        assert_eq!(known.learn_members(peer(1), &[address(1), public.clone()]).len(), 2);
+        assert_eq!(known.learn(peer(2), &[address(1), address(2)]), [address(1), address(2), public]);
     }
 
     #[test]

@@ -46,6 +46,8 @@ const REFUSALS_PER_MESSAGE: u32 = 100;
 pub(super) enum Registration {
     Unregistered,
     Registered,
+    /// The cluster does not take this worker, so it sends no orders either.
+    Refused,
 }
 
 pub(super) struct Registrar {
@@ -76,18 +78,20 @@ impl Registrar {
             tokio::select! {
                 result = registration.wait_for(|current| !registered(current)) => if result.is_err() { return },
                 () = self.alone_too_long() => {}
-                never = self.refresh() => never,
+                () = self.refresh() => {}
             }
         }
     }
 
     /// Repeats the registration, so that a cluster whose feature level was raised stores what it left out before. An
-    /// unchanged one needs no log entry.
-    async fn refresh(&self) -> ! {
+    /// unchanged one needs no log entry. Completes when it is refused.
+    async fn refresh(&self) {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            if let Err(error) = self.coordinator_client.ask(Body::Register(self.register.clone()), 1).await {
-                debug!(%error, "registration not repeated");
+            match self.coordinator_client.ask(Body::Register(self.register.clone()), 1).await {
+                Ok(items) if items.iter().all(|item| item.accepted) => {}
+                Ok(_) => return,
+                Err(error) => debug!(%error, "registration not repeated"),
             }
         }
     }
@@ -100,11 +104,13 @@ impl Registrar {
             match self.coordinator_client.ask(Body::Register(self.register.clone()), 1).await {
                 Ok(items) => match items.into_iter().next() {
                     Some(item) if item.code == NOT_ADMITTED => {
+                        self.registration.send_replace(Registration::Refused);
                         self.seek_admission(times_refused).await;
                         times_refused += 1;
                     }
                     Some(item) if !item.accepted => {
                         warn!(code = item.code, "registration refused");
+                        self.registration.send_replace(Registration::Refused);
                         tokio::time::sleep(REFUSED_PAUSE).await;
                     }
                     _ => break,

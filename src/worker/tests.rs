@@ -269,17 +269,14 @@ async fn results_signed_with_another_key_are_not_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attempt_ends_with_its_lease() {
+async fn an_attempt_runs_on_after_its_lease() {
     let story = Story::new();
     let mut leader = Coordinator::start(1).await;
     let worker = story.worker(&mut leader, &[]).await;
-    leader.assign(worker.id, SCRIPT, attempt(1, 1), "exec sleep 60", 500).await;
-    leader.assign(worker.id, SCRIPT, attempt(2, 1), "sleep 5; echo renewed", 4_000).await;
-    let renewed = leader.renew(worker.id, &[attempt(2, 1), attempt(3, 1)], 30_000).await;
+    leader.assign(worker.id, SCRIPT, attempt(1, 1), "sleep 2; echo late", 100).await;
+    let renewed = leader.renew(worker.id, &[attempt(1, 1), attempt(3, 1)], 100).await;
     assert_eq!((renewed[0].accepted, renewed[1].code.as_str()), (true, "unknown_attempt"));
-    let lapsed = leader.hear_report(attempt(1, 1)).await;
-    assert_eq!(failure_code(&lapsed), ("lease_lost", true));
-    assert_eq!(output_of(&leader.hear_report(attempt(2, 1)).await).inline.as_ref(), b"renewed\n");
+    assert_eq!(output_of(&leader.hear_report(attempt(1, 1)).await).inline.as_ref(), b"late\n");
     worker.stop().await;
 }
 

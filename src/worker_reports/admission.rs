@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const OLD_MS: u64 = 1_000;
 
 fn answer(reply: &Reply) -> proto::WorkerReply {
-    proto::WorkerReply { items: vec![item(reply)], error: String::new() }
+    proto::WorkerReply { items: vec![item(reply)], ..Default::default() }
 }
 
 /// The refusal for a worker that is not admitted.

@@ -54,6 +54,7 @@ pub async fn serve(
     client: &consensus::Handle,
     worker: WorkerId,
     body: Bytes,
+    coordinators: impl FnOnce() -> Vec<String>,
     blame: impl Fn(&'static str),
 ) -> Result<Bytes, String> {
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
@@ -62,7 +63,7 @@ pub async fn serve(
             let register = parse_register(worker, register, client.read(State::level))?;
             match admission::refuse_not_admitted(client, worker) {
                 Some(reply) => reply,
-                None => take_register(client, register).await,
+                None => proto::WorkerReply { coordinators: coordinators(), ..take_register(client, register).await },
             }
         }
         Body::Redeem(redeem) => {
@@ -97,7 +98,7 @@ fn parse_register(worker: WorkerId, from: proto::Register, level: u32) -> Result
 
 async fn take_register(client: &consensus::Handle, register: Command) -> proto::WorkerReply {
     if client.read(|state| is_known(state, &register)) {
-        return proto::WorkerReply { items: vec![item(&Ok(Applied::Unchanged))], error: String::new() };
+        return proto::WorkerReply { items: vec![item(&Ok(Applied::Unchanged))], ..Default::default() };
     }
     let details = match &register {
         Command::RegisterWorker { worker, capabilities, .. } => {
@@ -135,7 +136,7 @@ fn is_known(state: &State, register: &Command) -> bool {
 fn refuse_unregistered(state: &State, worker: WorkerId, items: usize) -> Option<proto::WorkerReply> {
     let refusal = Err(Rejection::UnknownWorker(worker));
     let is_unregistered = state.worker(worker).is_none() || !state.access().admits(worker);
-    is_unregistered.then(|| proto::WorkerReply { items: vec![item(&refusal); items], error: String::new() })
+    is_unregistered.then(|| proto::WorkerReply { items: vec![item(&refusal); items], ..Default::default() })
 }
 
 /// `None` if a report is malformed, or if there are several for one attempt.
@@ -185,7 +186,7 @@ async fn take_reports(
     }
     let mut committed = committed.items.into_iter();
     let items = answers.iter().filter_map(|answer| answer.as_ref().map(item).or_else(|| committed.next()));
-    proto::WorkerReply { items: items.collect(), error: String::new() }
+    proto::WorkerReply { items: items.collect(), ..Default::default() }
 }
 
 /// `None` if the report is malformed, not signed by `worker`, or certain to be refused by the log: else the attempt
@@ -236,7 +237,7 @@ async fn submit(client: &consensus::Handle, commands: Vec<Command>, limit: Durat
     }
     match client.submit_many(commands, limit).await {
         Ok(committed) => {
-            proto::WorkerReply { items: committed.replies.iter().map(item).collect(), error: String::new() }
+            proto::WorkerReply { items: committed.replies.iter().map(item).collect(), ..Default::default() }
         }
         Err(error) => undecided(&error),
     }
@@ -244,7 +245,7 @@ async fn submit(client: &consensus::Handle, commands: Vec<Command>, limit: Durat
 
 fn undecided(error: &consensus::Error) -> proto::WorkerReply {
     debug!(%error, "worker's commands not committed");
-    proto::WorkerReply { items: vec![], error: error.to_string() }
+    proto::WorkerReply { error: error.to_string(), ..Default::default() }
 }
 
 fn item(reply: &Reply) -> proto::ItemReply {

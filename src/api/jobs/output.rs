@@ -14,7 +14,7 @@ use bytes::Bytes;
 use ciro_domain::job::Outcome;
 use ciro_domain::run::Run;
 use ciro_domain::{Digest, Job, WorkerId};
-use ciro_mesh::{self as mesh, fetch};
+use ciro_mesh::fetch;
 use futures::{StreamExt, stream};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -28,13 +28,8 @@ use crate::Api;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 
-/// Parts that are requested ahead of the next one.
-const AHEAD: usize = 2;
-
-/// Parts that are buffered for the client. Together with [`AHEAD`], this limits the memory of one download.
+/// Parts that are buffered for the client.
 const WAITING: usize = 1;
-
-const PART: u64 = fetch::PART_MAX as u64;
 
 /// An output and where it is stored.
 struct Output {
@@ -174,20 +169,20 @@ async fn body(api: &Api, output: &Output, span: Span, whole: bool) -> Result<Res
     let crowded = || Problem::new(Code::Overloaded, "too many outputs are being downloaded through this node");
     let permit = Arc::clone(&api.downloads).try_acquire_owned().map_err(|_| crowded())?;
     // The first part is fetched before the response begins, while an error can still be returned.
-    let (worker, first) = first_part(api, output, span).await.map_err(missed)?;
-    let mesh = api.context.mesh.clone();
-    let parts = Parts { mesh, worker, sha256: output.sha256, span, check: whole.then(Sha256::new) };
+    let (worker, fetched) = begin(api, output, span).await.map_err(missed)?;
+    let parts = Parts { worker, sha256: output.sha256, span, check: whole.then(Sha256::new) };
     let (out, bytes) = mpsc::channel(WAITING);
-    api.tasks.spawn_until_stopped("output", parts.feed(first, out, permit));
+    api.tasks.spawn_until_stopped("output", parts.feed(fetched, out, permit));
     Ok(warp::reply::stream(ReceiverStream::new(bytes)).into_response())
 }
 
-/// The first part, from the first worker that delivers it. If none does, one of the errors, see [`prefer_temporary`].
-async fn first_part(api: &Api, output: &Output, span: Span) -> Result<(WorkerId, Bytes), fetch::Missed> {
+/// The parts from the first worker that delivers one. If none does, one of the errors, see [`prefer_temporary`].
+async fn begin(api: &Api, output: &Output, span: Span) -> Result<(WorkerId, fetch::Parts), fetch::Missed> {
     let mut failed = None;
     for &worker in &output.workers {
-        match fetch_part(&api.context.mesh, worker, &output.sha256, span.start, span.end).await {
-            Ok(part) => return Ok((worker, part)),
+        let mut parts = fetch::output(&api.context.mesh, worker, output.sha256, span.start..span.end);
+        match parts.next().await.transpose() {
+            Ok(first) => return Ok((worker, stream::iter(first.map(Ok)).chain(parts).boxed())),
             Err(missed) => {
                 failed = Some(match failed {
                     Some(earlier) => prefer_temporary(earlier, missed),
@@ -226,7 +221,6 @@ enum DownloadError {
 
 /// The parts of an output that are sent from its worker to a client.
 struct Parts {
-    mesh: mesh::Handle,
     worker: WorkerId,
     sha256: Digest,
     span: Span,
@@ -237,14 +231,10 @@ impl Parts {
     /// Sends all parts in order. When the node stops, this future is dropped, which aborts the download.
     async fn feed(
         mut self,
-        first: Bytes,
+        mut parts: fetch::Parts,
         out: mpsc::Sender<Result<Bytes, DownloadError>>,
         permit: OwnedSemaphorePermit,
     ) {
-        let (mesh, worker, sha256, end) = (self.mesh.clone(), self.worker, self.sha256, self.span.end);
-        let offsets = (self.span.start + first.len() as u64..end).step_by(fetch::PART_MAX as usize);
-        let rest = offsets.map(|offset| fetch_part(&mesh, worker, &sha256, offset, end));
-        let mut parts = stream::once(async { Ok(first) }).chain(stream::iter(rest).buffered(AHEAD)).boxed();
         let mut sent = self.span.start;
         while let Some(part) = parts.next().await {
             let part = part.map_err(DownloadError::from).and_then(|part| {
@@ -254,7 +244,7 @@ impl Parts {
             });
             let broken = part.as_ref().err().map(ToString::to_string);
             if let Some(error) = &broken {
-                tracing::warn!(%worker, sha256 = %sha256, error, "download of an output failed");
+                tracing::warn!(worker = %self.worker, sha256 = %self.sha256, error, "download of an output failed");
             }
             if out.send(part).await.is_err() || broken.is_some() {
                 break;
@@ -272,17 +262,6 @@ impl Parts {
         }
         Err(DownloadError::Digest(self.worker))
     }
-}
-
-async fn fetch_part(
-    mesh: &mesh::Handle,
-    worker: WorkerId,
-    sha256: &Digest,
-    offset: u64,
-    end: u64,
-) -> Result<Bytes, fetch::Missed> {
-    let length = u32::try_from((end - offset).min(PART)).unwrap_or(fetch::PART_MAX);
-    fetch::part(mesh, worker, sha256, offset, length).await
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ciro_base::clock;
+use ciro_base::{clock, wire};
 use ciro_domain::PeerId;
 use libp2p::gossipsub::{MessageAcceptance, PublishError, TopicHash};
 use tokio::sync::mpsc;
@@ -12,7 +12,7 @@ use tracing::debug;
 use super::{EventLoop, Outgoing};
 use crate::counters::count;
 use crate::gossip::{GRAYLIST_SCORE, Gossip, ValidationResult};
-use crate::identity::from_libp2p;
+use crate::identity::{from_libp2p, to_libp2p};
 use crate::rate_limit::Admission;
 use crate::{Audience, Topic};
 
@@ -20,6 +20,9 @@ use crate::{Audience, Topic};
 const UNSENT_MAX: usize = 256;
 const UNSENT_TRIES: u32 = 12;
 const UNSENT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a connected peer may take to name its topics.
+const SUBSCRIBE_WAIT: Duration = Duration::from_secs(5);
 
 /// A message that had no subscriber yet.
 pub(super) struct Unsent {
@@ -52,6 +55,21 @@ impl EventLoop {
         }
     }
 
+    /// Disconnects peers that have named no topic, so that both sides start again. Gossipsub names its topics on a
+    /// peer's first connection only. If one side still had a dead connection when the new one was made, the other side
+    /// would never send it a message.
+    pub(super) fn disconnect_unsubscribed(&mut self, now: Instant) {
+        let Some(gossip) = self.swarm.behaviour().gossip.as_ref() else { return };
+        let unsubscribed = gossip.all_peers().filter(|(_, topics)| topics.is_empty());
+        let unsubscribed: Vec<PeerId> = unsubscribed.filter_map(|(peer, _)| from_libp2p(peer)).collect();
+        for peer in unsubscribed {
+            if self.shared.should_have_subscribed(peer, now, SUBSCRIBE_WAIT) {
+                debug!(%peer, "peer has named no topic, disconnected");
+                let _ = self.swarm.disconnect_peer_id(to_libp2p(peer));
+            }
+        }
+    }
+
     /// Publishes a message; retries later if nobody has subscribed yet.
     pub(super) fn publish(&mut self, mut message: Outgoing, tries: u32) {
         let name = self.topics.part(message.topic, message.audience).hash();
@@ -63,9 +81,8 @@ impl EventLoop {
                 count(&counters.bytes_out, message.body.len());
             }
             Err(PublishError::Duplicate) => {}
-            // The recipient is not connected: publish to all, so that others forward the message.
-            Err(PublishError::NoPeersSubscribedToTopic) if matches!(message.audience, Audience::One(_)) => {
-                message.audience = Audience::Everyone;
+            Err(PublishError::NoPeersSubscribedToTopic) if let Some(wider) = wider(message.audience) => {
+                message.audience = wider;
                 self.publish(message, tries);
             }
             // Only this error is retried: after others gossipsub treats a second try as a duplicate.
@@ -151,5 +168,15 @@ impl EventLoop {
             }
             Err(_) => false,
         }
+    }
+}
+
+/// The audience for a message whose single recipient has not subscribed to its own topic here.
+fn wider(audience: Audience) -> Option<Audience> {
+    match audience {
+        // Others forward the message.
+        Audience::One(_) => Some(Audience::Everyone),
+        Audience::Worker(worker) => Some(Audience::Group(wire::group(worker))),
+        Audience::Everyone | Audience::Group(_) => None,
     }
 }

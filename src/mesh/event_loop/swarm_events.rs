@@ -1,5 +1,6 @@
 //! The event loop's handling of behaviour events and connections.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use ciro_base::clock;
@@ -7,7 +8,7 @@ use ciro_domain::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::gossipsub::{self, MessageAcceptance, MessageId};
 use libp2p::multiaddr::Protocol;
-use libp2p::swarm::ConnectionId;
+use libp2p::swarm::{ConnectionError, ConnectionId};
 use libp2p::{identify, kad, mdns, ping};
 use tracing::{debug, warn};
 
@@ -18,7 +19,7 @@ use crate::gossip::{Gossip, Validation, ValidationResult};
 use crate::identity::{from_libp2p, to_libp2p};
 use crate::rate_limit::Admission;
 use crate::shared::Link;
-use crate::{address_book, agent_version, gossip_filter};
+use crate::{address_book, addresses, agent_version, gossip_filter};
 
 /// A connection this old cannot be the other half of a simultaneous dial.
 const NOT_SIMULTANEOUS: Duration = Duration::from_secs(3);
@@ -27,7 +28,7 @@ const NOT_SIMULTANEOUS: Duration = Duration::from_secs(3);
 const UNDER_WAY: Duration = Duration::from_secs(1);
 
 /// Addresses accepted from one peer's `identify` message.
-const LISTEN_ADDRESSES_MAX: usize = 8;
+const LISTEN_ADDRESSES_MAX: usize = 12;
 
 /// Protocol names kept per peer, and the longest text that is kept, in characters.
 const PROTOCOLS_MAX: usize = 32;
@@ -77,6 +78,7 @@ impl EventLoop {
             let old = |known: &Link| now.saturating_duration_since(known.established) > NOT_SIMULTANEOUS;
             let reborn = link.inbound && record.links.iter().any(old);
             record.links.push(link.clone());
+            record.closed_at = None;
             reborn
         });
         if reborn == Some(true) {
@@ -90,9 +92,11 @@ impl EventLoop {
         self.open_waiting(peer);
     }
 
-    pub(super) fn on_disconnected(&mut self, peer: &libp2p::PeerId, id: ConnectionId) {
+    pub(super) fn on_disconnected(&mut self, peer: &libp2p::PeerId, id: ConnectionId, cause: Option<&ConnectionError>) {
         let Some(peer) = from_libp2p(peer) else { return };
         let gone = self.shared.update(peer, |record| {
+            let was_only_tcp = matches!(&record.links[..], [link] if link.transport == "tcp");
+            record.closed_at = (was_only_tcp && cause.is_some_and(is_closed_by_peer)).then(clock::instant);
             record.links.retain(|link| link.id != id);
             if record.links.is_empty() {
                 record.rtt_us = None;
@@ -127,8 +131,10 @@ impl EventLoop {
         let Some(peer) = from_libp2p(&event.peer) else { return };
         match &event.result {
             Ok(rtt) => {
-                let rtt = u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX);
-                self.shared.update(peer, |record| record.rtt_us = Some(rtt));
+                self.shared.update(peer, |record| {
+                    record.rtt_us = Some(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
+                    record.pings.record(*rtt);
+                });
             }
             Err(ping::Failure::Unsupported) => debug!(%peer, "peer does not answer pings"),
             // No answer, or no stream for the ping: the connection is dead, and new streams would be opened on it.
@@ -172,15 +178,14 @@ impl EventLoop {
         let from = self.shared.update(peer, |record| {
             record.agent = Some(clip(agent));
             record.protocols = protocols;
+            record.observed = addresses::ip(&info.observed_addr);
             record.links.last().map(|link| link.remote.clone())
         });
         let Some(from) = from.flatten() else { return };
-        for mut address in info.listen_addrs.into_iter().take(LISTEN_ADDRESSES_MAX) {
+        let plausible = info.listen_addrs.into_iter().filter(|address| address_book::plausible(address, &from));
+        for mut address in plausible.take(LISTEN_ADDRESSES_MAX) {
             if let Some(Protocol::P2p(_)) = address.iter().last() {
                 address.pop();
-            }
-            if !address_book::plausible(&address, &from) {
-                continue;
             }
             if routes && let Some(kad) = self.swarm.behaviour_mut().kad.as_mut() {
                 kad.add_address(remote, address.clone());
@@ -270,6 +275,17 @@ impl EventLoop {
             self.on_judged(ignored);
         }
     }
+}
+
+/// Whether a TCP connection was closed or reset by the other host, and not lost on the way.
+fn is_closed_by_peer(cause: &ConnectionError) -> bool {
+    let is_lost = |error: &(dyn std::error::Error + 'static)| {
+        let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+        matches!(kind, Some(ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable))
+    };
+    let ConnectionError::IO(error) = cause else { return false };
+    let first: &(dyn std::error::Error + 'static) = error;
+    !std::iter::successors(Some(first), |error| error.source()).any(is_lost)
 }
 
 /// The beginning of a text that a peer sent, without control characters.

@@ -29,3 +29,15 @@ async fn an_invitation_admits_a_worker_at_once() {
     leader.hear(|heard| matches!(heard, Heard::Registered(_))).await;
     worker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_the_cluster_refuses_ends_its_attempts_with_their_leases() {
+    let story = Story::new();
+    let mut leader = Coordinator::start(1).await;
+    let worker = story.worker(&mut leader, &[]).await;
+    leader.assign(worker.id, SCRIPT, attempt(1, 1), "exec sleep 600", 500).await;
+    leader.set_temper(Temper::Closed);
+    leader.stop(worker.id, &[], "unknown_worker").await;
+    assert_eq!(failure_code(&leader.hear_report(attempt(1, 1)).await), ("lease_lost", true));
+    worker.stop().await;
+}

@@ -315,19 +315,19 @@ async fn answer(request: WorkerRequest, events: &mpsc::Sender<Heard>, state: &Mu
     match request.body.expect("a body") {
         Body::Register(_) if is_closed(state) => {
             events.send(Heard::NotAdmitted).await.ok();
-            Some(WorkerReply { items: vec![wire::refused("worker_not_admitted")], error: String::new() })
+            Some(WorkerReply { items: vec![wire::refused("worker_not_admitted")], ..Default::default() })
         }
         Body::Redeem(redeem) => {
             state.lock().temper = Temper::Accepting;
             events.send(Heard::Redeemed(redeem.invitation)).await.ok();
-            Some(WorkerReply { items: vec![ok()], error: String::new() })
+            Some(WorkerReply { items: vec![ok()], ..Default::default() })
         }
         Body::Register(register) => {
             registered(state);
             events.send(Heard::Registered(register)).await.ok();
-            Some(WorkerReply { items: vec![ok()], error: String::new() })
+            Some(WorkerReply { items: vec![ok()], ..Default::default() })
         }
-        Body::Leave(_) => Some(WorkerReply { items: vec![ok()], error: String::new() }),
+        Body::Leave(_) => Some(WorkerReply { items: vec![ok()], ..Default::default() }),
         Body::Finished(finished) => {
             let keys: Vec<Key> =
                 finished.reports.iter().filter_map(|r| wire::parse_attempt(r.attempt.as_ref())).collect();
@@ -338,13 +338,13 @@ async fn answer(request: WorkerRequest, events: &mpsc::Sender<Heard>, state: &Mu
             let refused = || wire::refused("unknown_worker");
             match state.temper {
                 Temper::Silent => None,
-                Temper::Undecided => Some(WorkerReply { items: vec![], error: "no leader".to_owned() }),
+                Temper::Undecided => Some(WorkerReply { error: "no leader".to_owned(), ..Default::default() }),
                 Temper::UnknownUntilRegistered | Temper::Closed => {
-                    Some(WorkerReply { items: keys.iter().map(|_| refused()).collect(), error: String::new() })
+                    Some(WorkerReply { items: keys.iter().map(|_| refused()).collect(), ..Default::default() })
                 }
                 Temper::Accepting => {
                     state.accepted.extend(&keys);
-                    Some(WorkerReply { items: keys.iter().map(|_| ok()).collect(), error: String::new() })
+                    Some(WorkerReply { items: keys.iter().map(|_| ok()).collect(), ..Default::default() })
                 }
             }
         }

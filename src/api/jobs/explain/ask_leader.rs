@@ -70,7 +70,7 @@ pub fn leads(client: &consensus::Handle) -> bool {
 pub fn other_leader(context: &Context) -> Option<(NodeId, Duration)> {
     let summary = context.client.summary();
     let leader = summary.leader.filter(|leader| *leader != summary.node)?;
-    Some((leader, LIMIT + Duration::from_micros(context.mesh.rtt_us(leader).unwrap_or(0).into())))
+    Some((leader, LIMIT))
 }
 
 /// The leader's explanation of a job that waits for workers, in JSON. `None` if this node leads or knows no leader, if
