@@ -73,9 +73,9 @@ pub(super) const ELECTION_MIN_MS: Key = integer(
     50,
     60_000,
     300,
-    "Shortest election timeout: a follower that has not heard the leader for this long starts an election. It \
-     waits at least half of election_max_ms and one heartbeat; only half of election_max_ms if the leader's \
-     host reports that the process has ended.",
+    "Shortest election timeout. It is a lower bound: a follower waits for a silent leader at least 1.5 s, which \
+     suits any distance. If the leader's host reports that the process has ended, it waits only a quarter of \
+     election_max_ms, unless api.lease_reads is on.",
 );
 
 pub(super) const ELECTION_MAX_MS: Key = integer(
@@ -83,8 +83,8 @@ pub(super) const ELECTION_MAX_MS: Key = integer(
     60,
     120_000,
     600,
-    "Longest election timeout. Each timeout is random between the two. Must be the same on all nodes with \
-     lease reads.",
+    "Longest election timeout, a lower bound too. Each timeout is random between the two. Must be the same on all \
+     nodes with lease reads.",
 );
 
 fn host(text: &str) -> Result<(), &'static str> {

@@ -95,7 +95,7 @@ const KEYS: &[Key] = &[
         "api.lease_reads",
         OFF,
         "Serve ?consistency=lease reads, which rely on clocks; see docs/internals/consistency.md. On all nodes or \
-         none.",
+         none. With it a crashed leader is replaced only after 1.5 s.",
     ),
     access_keys::RATE_WITHOUT_TOKEN,
     access_keys::CUT_OFF_SECS,
@@ -118,7 +118,7 @@ const KEYS: &[Key] = &[
         "network.listen_address",
         rule::ip_address,
         Default::By(|environment| Const::Text(if environment.is_local() { "127.0.0.1" } else { "0.0.0.0" })),
-        "IP address of the interface to listen on.",
+        "IP address of the interface to listen on. 0.0.0.0 and :: both stand for all of IPv4 and IPv6.",
     ),
     flag("network.discovery_enabled", ON, "Find further peers through known ones (Kademlia)."),
     flag("network.gossip_enabled", ON, "Exchange announcements and bids. A leader without gossip awards no jobs."),
@@ -144,7 +144,7 @@ const KEYS: &[Key] = &[
         rule::multiaddr,
         &[],
         "Addresses that others should use for this node, for instance behind a port forward: multiaddrs without \
-         /p2p/. Empty: those that it listens on.",
+         /p2p/. Empty: those that it listens on, and the public IP address that other members see.",
     ),
     integer("network.max_connections", 8, 100_000, 4_096, "Maximum number of connected peers, including workers."),
     // cluster
@@ -197,14 +197,14 @@ const KEYS: &[Key] = &[
     integer("cluster.slow_disk_for_secs", 1, 3_600, 10, "How long syncs must be slow before the hand-over."),
     // scheduler
     integer("scheduler.tick_ms", 5, 5_000, 50, "Interval at which the leader looks for open jobs."),
-    integer("scheduler.window_ms", 10, 60_000, 200, "How long the leader collects bids for an announcement."),
+    integer("scheduler.window_ms", 10, 60_000, 200, "How long the leader collects the bids of near workers."),
     integer("scheduler.lease_secs", 2, 86_400, 60, "A worker that does not renew its lease in time loses the job."),
     integer(
         "scheduler.offline_after_ms",
         500,
         600_000,
         4_000,
-        "A worker without heartbeats for this long is offline, and its jobs are offered to others.",
+        "A worker without heartbeats for this long is offline. Its jobs go to others after their grace.",
     ),
     integer("scheduler.max_open_per_announcement", 1, 512, 512, "Maximum of jobs in one announcement."),
     // blockchain

@@ -45,8 +45,11 @@ const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of measuring the size of the store, which reads the size of every file.
 const USED_SPACE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Upper bound for the duration of a leadership transfer.
+/// Upper bound for the duration of a leadership transfer, besides its three round trips.
 const HAND_OVER: Duration = Duration::from_secs(1);
+
+/// Round trips that a follower loses if a packet and its repetition are lost, with the read that ends the silence.
+const STALL_ROUND_TRIPS: u32 = 8;
 
 pub(super) struct NodeContext {
     pub node: NodeId,
@@ -150,11 +153,12 @@ impl NodeContext {
         }
     }
 
-    /// Whether a leader, here or elsewhere, was alive a moment ago.
+    /// Whether a leader, here or elsewhere, was alive a moment ago. The moment is longer for a far one.
     pub fn has_leader(&self) -> bool {
         let metrics = self.raft.metrics();
         let silence = self.silence_by(&metrics.borrow_watched());
-        self.route() != Route::Nowhere && silence.is_some_and(|age| age <= self.options.election_max)
+        let limit = self.options.leader_timeout() + self.leader_round_trip() * STALL_ROUND_TRIPS;
+        self.route() != Route::Nowhere && silence.is_some_and(|age| age <= limit)
     }
 
     /// Age of the newest message from a leader whose commits this node has applied: 0 on a leader with a quorum.
@@ -185,7 +189,7 @@ impl NodeContext {
     /// have been elected.
     pub fn may_be_deposed(&self, metrics: &Metrics) -> bool {
         metrics.state == ServerState::Leader
-            && self.quorum_age(metrics).is_some_and(|age| age > self.options.election_max)
+            && self.quorum_age(metrics).is_some_and(|age| age > self.options.leader_timeout())
     }
 
     /// On a leader: time since a quorum last acknowledged it.
@@ -217,7 +221,7 @@ impl NodeContext {
     /// Records that a leader's request arrived at `came` and was accepted; `sign`: see [`Self::sign`].
     pub fn hear_leader(&self, came: Instant, sign: Option<u64>) {
         // First, so that a message received after a pause never counts as fresh.
-        self.pause_detector.on_leader_message(came);
+        self.pause_detector.on_leader_message(came, self.leader_round_trip());
         self.hear_leader_at(clock::instant());
         if let Some(index) = sign {
             let applied = *self.applied.index().borrow();
@@ -252,7 +256,7 @@ impl NodeContext {
     /// Whether a planned leadership transfer is under way or has just ended.
     pub fn is_handed_over(&self) -> bool {
         let heard = *self.transfer.lock();
-        heard.is_some_and(|at| at.elapsed() < HAND_OVER)
+        heard.is_some_and(|at| at.elapsed() < HAND_OVER + self.leader_round_trip() * 3)
     }
 
     pub fn is_member(&self, peer: NodeId) -> bool {
@@ -287,9 +291,12 @@ impl NodeContext {
         if !self.options.external.is_empty() {
             return self.options.external.clone();
         }
-        let mut own = self.transport.addresses();
-        own.sort_by_key(|address| is_loopback(address));
-        own
+        self.transport.addresses()
+    }
+
+    /// The distance to the leader; zero without one.
+    pub fn leader_round_trip(&self) -> Duration {
+        if let Route::There(leader) = self.route() { self.transport.round_trip(leader) } else { Duration::ZERO }
     }
 
     /// Silence after which a voter is reported as dead.
@@ -363,9 +370,4 @@ impl NodeContext {
     pub fn fail(&self, error: Error) {
         fail(&self.failure, error);
     }
-}
-
-/// Other hosts can not dial a loopback address.
-pub(super) fn is_loopback(address: &str) -> bool {
-    address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/")
 }

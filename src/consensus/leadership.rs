@@ -94,7 +94,7 @@ fn leadership(context: &NodeContext, metrics: &Metrics) -> Leadership {
     let elected = metrics.state == ServerState::Leader && metrics.current_leader == Some(context.node);
     let term = metrics.current_term;
     let caught_up = metrics.last_applied.is_some_and(|id| id.leader_id.term == term);
-    let heard = context.quorum_age(metrics).is_some_and(|age| age <= context.options.election_max);
+    let heard = context.quorum_age(metrics).is_some_and(|age| age <= context.options.leader_timeout());
     if elected && caught_up && heard { Leadership::Leading { term } } else { Leadership::Following }
 }
 

@@ -8,7 +8,7 @@
 //! * Start: [`startup`] opens the [`stores`] and forms a cluster.
 //! * Shared by all tasks: [`context`], which holds the [`trackers`].
 //! * Storage: [`log_store`], [`state_machine`], [`snapshot`], and [`archive`] for finished jobs that left the state.
-//! * Network: [`transport`], [`link`], [`network`], [`rpc_server`], [`messages`], [`snapshot::streaming`].
+//! * Network: [`transport`], [`link`], [`network`], [`pipeline`], [`rpc_server`], [`messages`], [`snapshot::streaming`].
 //!   [`handshake`] checks identities.
 //! * Reads and writes: [`handle`], [`proposal_queue`], [`propose`], [`linearizable_read`], [`status`].
 //! * Leadership: [`leadership`] watches it, [`leadership::transfer`] hands it over, [`leadership::step_down`] decides
@@ -16,7 +16,7 @@
 //! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`],
 //!   [`membership::formation`].
 //! * Upgrades: [`feature_level`].
-//! * Time: [`log_clock`], corrected by [`wall_clocks`].
+//! * Time: [`log_clock`], corrected by [`wall_clocks`]; [`timers`] for leases and elections.
 //! * Faults: [`pause_detector`] detects that this process was suspended, [`divergence`] that its state is wrong.
 //!   [`recovery`] changes the store of a stopped node.
 //!
@@ -41,6 +41,7 @@ mod membership;
 mod messages;
 mod network;
 mod pause_detector;
+mod pipeline;
 mod proposal;
 mod proposal_queue;
 mod propose;
@@ -58,6 +59,7 @@ mod stores;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod trackers;
 mod transport;
 mod types;
@@ -293,27 +295,6 @@ pub struct Options {
     /// A leader whose p99 sync time exceeds this for `slow_disk_for` hands leadership over. 0: never.
     pub slow_disk: Duration,
     pub slow_disk_for: Duration,
-}
-
-impl Options {
-    /// Range of the random delay between the end of the lease and a voter's candidacy. Lease and delay together span
-    /// `election_min` to `election_max`.
-    fn draws(&self) -> std::ops::Range<Duration> {
-        let lease = self.lease();
-        let shortest = self.heartbeat.max(Duration::from_millis(1)) + Duration::from_millis(1);
-        self.election_min.saturating_sub(lease).clamp(shortest, lease - Duration::from_millis(1))..lease
-    }
-
-    /// How long a member may take to make entries durable before they are sent again. Sending them again earlier does
-    /// not help a slow disk or a node that is catching up.
-    fn append_limit(&self) -> Duration {
-        self.election_max * 4
-    }
-
-    /// A voter that heard the leader votes for nobody else during this time.
-    fn lease(&self) -> Duration {
-        (self.election_max / 2).max(self.heartbeat.max(Duration::from_millis(1)) + Duration::from_millis(2))
-    }
 }
 
 /// The disk, as health and metrics show it.

@@ -5,7 +5,7 @@
 //! is used for one read only. A retry asks again, because it must see what was committed in between.
 //!
 //! A lease relies on clocks. A quorum that acknowledged a message sent at `t` elects nobody before `t` + the lease,
-//! by its own clocks; the leader relies on two thirds of that time, by its own clock. So a lease is wrong only if a
+//! by its own clocks; the leader relies on two thirds of the configured lease, by its own clock. So a lease is wrong only if a
 //! voter's clock runs 1.5 times as fast as the leader's, or if the leader's whole machine is suspended, with its
 //! clock. Stopping only the process does no harm: the clock continues, and the lease is checked when the process
 //! does. A restarted voter has forgotten what it acknowledged, so with lease reads enabled it waits for the length of
@@ -15,17 +15,15 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::telemetry::request;
+use ciro_domain::NodeId;
 use ciro_mesh::Lane;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::time::{sleep, timeout};
 
 use super::Error;
 use super::context::{NodeContext, Route};
-use super::messages::{LeaseIndex, ReadIndex};
+use super::messages::{Frame, LeaseIndex, ReadIndex, RemoteError};
 use super::transport::jitter;
-
-/// After this time, a leader that does not answer is asked again.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Waits until this node has applied everything that was committed before the call.
 pub(super) async fn linearize(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
@@ -39,10 +37,7 @@ pub(super) async fn linearize_by_lease(context: &NodeContext, limit: Duration) -
     let deadline = clock::instant() + limit;
     let leased = match context.route() {
         Route::Here { .. } => lease_index(context).await.ok(),
-        Route::There(leader) => {
-            let ask = context.link.send(leader, Lane::Forward, &LeaseIndex {}, limit.min(ASK_LIMIT));
-            ask.await.ok().and_then(Result::ok)
-        }
+        Route::There(leader) => ask(context, leader, &LeaseIndex {}, limit).await,
         Route::Nowhere => None,
     };
     let index = match leased {
@@ -60,16 +55,29 @@ pub(super) async fn committed(context: &NodeContext, deadline: Instant) -> Resul
             Route::Here { .. } => read_index(context, left).await.ok(),
             Route::Nowhere => None,
             Route::There(leader) => {
-                let limit = left.min(ASK_LIMIT);
+                // The leader's quorum may be farther away than this node.
+                let limit = left.min(context.options.lease());
                 let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
                 let frame = ReadIndex { limit_ms, request_id: request::current().map(|id| id.to_string()) };
-                context.link.send(leader, Lane::Forward, &frame, limit).await.ok().and_then(Result::ok)
+                ask(context, leader, &frame, left).await
             }
         };
         if let Some(index) = asked {
             return Ok(index);
         }
         sleep(jitter().min(left)).await;
+    }
+}
+
+/// The leader's answer, unless `left` is over or another node leads before it comes.
+async fn ask<F>(context: &NodeContext, leader: NodeId, frame: &F, left: Duration) -> Option<u64>
+where
+    F: Frame<Answer = Result<u64, RemoteError>> + Sync,
+{
+    let asked = context.link.send(leader, Lane::Forward, frame, context.options.lease());
+    tokio::select! {
+        answer = timeout(left, asked) => answer.ok()?.ok()?.ok(),
+        () = context.route_changed(Route::There(leader)) => None,
     }
 }
 
@@ -88,9 +96,11 @@ pub(super) async fn lease_index(context: &NodeContext) -> Result<u64, Error> {
     if !context.options.lease_reads {
         return Err(Error::NoLeader);
     }
-    let trusted = context.options.lease() * 2 / 3;
+    let trusted = context.options.configured_lease() * 2 / 3;
     let option = LinearizerOption::new(Some(trusted), false).with_wait_timeout(Duration::ZERO);
     // Raft answers at once, unless it is blocked by a disk that hangs.
-    let linearizer = timeout(ASK_LIMIT, context.raft.get_read_linearizer(option)).await.map_err(|_| Error::NoLeader)?;
+    let linearizer = timeout(context.options.lease(), context.raft.get_read_linearizer(option))
+        .await
+        .map_err(|_| Error::NoLeader)?;
     linearizer.map(|linearizer| linearizer.read_log_id().index()).map_err(|_| Error::NoLeader)
 }

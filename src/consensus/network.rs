@@ -11,13 +11,17 @@ use std::time::Duration;
 use ciro_base::clock;
 use ciro_domain::NodeId;
 use ciro_mesh::Lane;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::link::{FRAME_LIMIT, Link};
@@ -27,12 +31,12 @@ use super::snapshot::{self, Snapshot, streaming};
 use super::trackers::elections::{Elections, PATIENCE_MAX};
 use super::transport::Failure;
 use super::types::{RpcError, TypeConfig, Vote};
+use super::{Options, pipeline};
 
 /// Creates a client for each member and purpose.
 pub(super) struct Factory {
     pub link: Link,
-    /// How long a member may take to make entries durable before they are sent again.
-    pub append_limit: Duration,
+    pub options: Options,
     /// Records how long votes take.
     pub elections: Arc<Elections>,
 }
@@ -40,7 +44,9 @@ pub(super) struct Factory {
 impl Factory {
     fn client(&self, target: NodeId, lane: Lane) -> Handle {
         let (link, elections) = (self.link.clone(), self.elections.clone());
-        Handle { link, target, lane, append_limit: self.append_limit, elections, acknowledged: None }
+        // Raft's own limit is one heartbeat. A far member or a slow disk needs longer, and sending again helps neither.
+        let limit = if lane == Lane::Control { self.options.lease() } else { self.options.append_limit() };
+        Handle { link, target, lane, limit, elections, acknowledged: Mutex::default() }
     }
 }
 
@@ -59,30 +65,46 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 pub(super) struct Handle {
     link: Link,
     target: NodeId,
-    /// The lane for entries and heartbeats.
+    /// The lane for entries or heartbeats, and the time limit for their answers.
     lane: Lane,
-    append_limit: Duration,
+    limit: Duration,
     elections: Arc<Elections>,
     /// The highest index that the member acknowledged to this client; `None`: it acknowledged none.
-    acknowledged: Option<u64>,
+    acknowledged: Mutex<Option<u64>>,
 }
 
 impl Handle {
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+        // This error makes Raft release the log and send a snapshot. Heartbeats have no entries and are not affected.
+        let log_from = self.link.log_from.load(Ordering::Relaxed);
+        if rpc.entries.first().is_some_and(|first| first.log_id.index < log_from) {
+            return Err(RpcError::Unreachable(Unreachable::from_string(
+                "the member needs log entries that were removed: sending a snapshot",
+            )));
+        }
+        let sent = self.link.send(self.target, self.lane, &Append(rpc), self.limit).await;
+        sent.map_err(|failure| self.rpc_error(failure, RPCTypes::AppendEntries, self.limit))
+    }
+
     /// Compares a member's answer with what it acknowledged before: if it has less now, it has lost data.
-    fn compare(&mut self, before: u64, through: u64, answer: &AppendEntriesResponse<TypeConfig>) {
+    fn compare(&self, answer: &StreamAppendResult<TypeConfig>) {
+        let mut acknowledged = self.acknowledged.lock();
         match answer {
-            AppendEntriesResponse::Success => self.acknowledged = self.acknowledged.max(Some(through)),
-            AppendEntriesResponse::Conflict if Some(before) <= self.acknowledged => {
-                let acknowledged = self.acknowledged.take();
+            Ok(through) => *acknowledged = (*acknowledged).max(through.map(|id| id.index)),
+            Err(StreamAppendError::Conflict(missing)) if Some(missing.index) <= *acknowledged => {
+                let acknowledged = acknowledged.take();
                 warn!(
                     member = %self.target,
                     acknowledged,
-                    missing = before,
+                    missing = missing.index,
                     "a member has lost log entries and gets them again. Check the member: its data directory was \
                      restored from a copy, a copy runs elsewhere with the same key, or its disk lost writes"
                 );
             }
-            _ => {}
+            Err(_) => {}
         }
     }
 
@@ -110,26 +132,23 @@ impl RaftNetworkV2<TypeConfig> for Handle {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        // This error makes Raft release the log and send a snapshot. Heartbeats have no entries and are not affected.
-        let log_from = self.link.log_from.load(Ordering::Relaxed);
-        if rpc.entries.first().is_some_and(|first| first.log_id.index < log_from) {
-            return Err(RpcError::Unreachable(Unreachable::from_string(
-                "the member needs log entries that were removed: sending a snapshot",
-            )));
-        }
-        // Raft's limit is one heartbeat. A slow disk may need longer, and sending the same entries again would not
-        // help it.
-        let limit =
-            if self.lane == Lane::Control { option.soft_ttl() } else { self.append_limit.max(option.soft_ttl()) };
-        let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
-        let through = rpc.entries.last().map_or(before, |entry| entry.log_id.index);
-        let sent = self.link.send(self.target, self.lane, &Append(rpc), limit).await;
-        if let Ok(answer) = &sent {
-            self.compare(before, through, answer);
-        }
-        sent.map_err(|failure| self.rpc_error(failure, RPCTypes::AppendEntries, limit))
+        self.append(rpc).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let this: &Self = self;
+        let depth = move || pipeline::depth(this.link.transport.round_trip(this.target));
+        let answers = pipeline::answers(input, depth, move |rpc| this.append(rpc));
+        Box::pin(std::future::ready(Ok(answers.inspect_ok(move |answer| this.compare(answer)).boxed())))
     }
 
     async fn vote(

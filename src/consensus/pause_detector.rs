@@ -14,8 +14,8 @@ use super::linearizable_read;
 /// Interval of the periodic task.
 const BEAT: Duration = Duration::from_millis(50);
 
-/// How long to wait for the leader's answer after a pause before it is asked again.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
+/// How long the read after a pause may take before it is repeated. It asks a new leader at once.
+const ASK_LIMIT: Duration = Duration::from_secs(5);
 
 /// The periodic task. Runs as long as the node.
 pub(super) async fn watch(context: Arc<NodeContext>) {

@@ -26,7 +26,7 @@ use super::{Committed, Error, first_entry, wall_clocks};
 /// How long to wait for the answer to a forwarded batch after the leader was replaced. A dead leader never answers.
 const REPLACED_LEADER_WAIT: Duration = Duration::from_millis(15);
 
-/// The same if the leader handed over: it answers once its successor has committed the pending entries.
+/// The same if the leader handed over, besides the round trips: it answers once its successor has committed the pending entries.
 const HANDED_OVER_LEADER_WAIT: Duration = Duration::from_millis(300);
 
 /// The outcome of sending a batch once.
@@ -155,7 +155,8 @@ async fn forward(context: &NodeContext, route: Route, proposals: &[PendingPropos
     let frame = Submit { commands: join(proposals), limit_ms, request_ids: request_ids(proposals) };
     let replaced = async {
         context.route_changed(route).await;
-        sleep(if context.is_handed_over() { HANDED_OVER_LEADER_WAIT } else { REPLACED_LEADER_WAIT }).await;
+        let handed_over_wait = HANDED_OVER_LEADER_WAIT + context.transport.round_trip(leader) * 4;
+        sleep(if context.is_handed_over() { handed_over_wait } else { REPLACED_LEADER_WAIT }).await;
     };
     let sent = tokio::select! {
         sent = send(context, leader, frame, left) => sent,

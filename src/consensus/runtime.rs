@@ -1,8 +1,8 @@
 //! The async runtime for Raft's library: tokio, except that futures may outlast the library's time limits.
 //!
-//! The library abandons a vote after the shortest election timeout, a constant. But a vote is answered once it is
-//! durable, which takes as long as the voter's disk needs. So the network sets a limit of its own for votes, and
-//! marks them with [`own_limit`]; all other limits of the library apply.
+//! The library abandons a vote after the shortest election timeout, and a heartbeat after its interval. But a vote is
+//! answered once it is durable, and a heartbeat after a round trip. So the network sets limits of its own for both,
+//! and marks them with [`own_limit`]; all other limits of the library apply.
 //!
 //! Deliberately absent: any other difference from tokio.
 

@@ -77,13 +77,12 @@ pub(super) async fn open(
     if options.lease_reads && !pristine {
         // This node may have acknowledged a leader's lease before it stopped, and has forgotten that: wait until it
         // is over.
-        tokio::time::sleep(options.lease()).await;
+        tokio::time::sleep(options.configured_lease()).await;
     }
     let (applied, archive) = (machine.applied(), machine.archive());
-    let append_limit = options.append_limit();
-    let factory = Factory { link: link.clone(), append_limit, elections: log.elections().clone() };
+    let factory = Factory { link: link.clone(), options: options.clone(), elections: log.elections().clone() };
     let raft = Node::new(node, Arc::new(config(&options)?), factory, log.clone(), machine).await;
-    let pause_detector = PauseDetector::new(clock::instant(), options.election_min, append_limit);
+    let pause_detector = PauseDetector::new(clock::instant(), options.election_min, options.append_limit());
     let context = Arc::new(NodeContext {
         node,
         raft: raft.map_err(|fatal| Error::Setup(format!("recover the state: {fatal}")))?,

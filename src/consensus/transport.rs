@@ -22,13 +22,16 @@ pub(super) trait Transport: Send + Sync + 'static {
     /// Replaces the set of peers that may use the members' lanes.
     fn set_members(&self, members: BTreeSet<NodeId>);
 
-    /// Listen addresses of this node: multiaddrs with `/p2p/…`.
+    /// Addresses of this node, the best first: multiaddrs with `/p2p/…`.
     fn addresses(&self) -> Vec<String>;
 
     /// Passes addresses of members to the mesh.
     fn learn(&self, addresses: Vec<(NodeId, String)>);
 
     fn is_connected(&self, peer: NodeId) -> bool;
+
+    /// The distance to a peer; zero if it is not known.
+    fn round_trip(&self, peer: NodeId) -> Duration;
 
     /// Whether a peer's host reports that the peer's process has ended.
     fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool>;
@@ -57,7 +60,7 @@ impl Transport for mesh::Handle {
     }
 
     fn addresses(&self) -> Vec<String> {
-        mesh::Handle::addresses(self)
+        self.own_addresses()
     }
 
     fn learn(&self, addresses: Vec<(NodeId, String)>) {
@@ -66,6 +69,10 @@ impl Transport for mesh::Handle {
 
     fn is_connected(&self, peer: NodeId) -> bool {
         mesh::Handle::is_connected(self, peer)
+    }
+
+    fn round_trip(&self, peer: NodeId) -> Duration {
+        mesh::Handle::round_trip(self, peer)
     }
 
     fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool> {

@@ -68,8 +68,12 @@ pub(super) fn start(
     tasks.spawn_until_stopped("requests", async move {
         let memory = RequestMemory::new();
         while let Some(request) = requests.recv().await {
-            let (raft, mesh, explain) = (Arc::clone(&raft), mesh.clone(), explain.clone());
-            group.spawn_until_stopped("request", answer(raft, mesh, explain, memory.clone(), request));
+            let (raft, mesh, explain, lane) = (Arc::clone(&raft), mesh.clone(), explain.clone(), request.lane);
+            let mut answering = Box::pin(answer(raft, mesh, explain, memory.clone(), request));
+            // The first poll hands log entries to Raft, so it gets them in order. Tasks would start in any order.
+            if lane != Lane::Append || futures::poll!(&mut answering).is_pending() {
+                group.spawn_until_stopped("request", answering);
+            }
         }
     });
     let (heartbeats, bid_inbox) = (heartbeats.clone(), bid_inbox.clone());
@@ -109,9 +113,11 @@ async fn answer(raft: Arc<Raft>, mesh: Handle, explain: ExplainService, memory: 
         },
         Lane::Worker => {
             let Some(_held) = memory.take(body.len()) else {
-                return reply.send(wire::encode(&proto::WorkerReply { items: vec![], error: "busy".to_owned() }));
+                return reply
+                    .send(wire::encode(&proto::WorkerReply { error: "busy".to_owned(), ..Default::default() }));
             };
-            match worker_reports::serve(&raft.client(), peer, body, |offence| mesh.penalise(peer, offence)).await {
+            let blame = |offence| mesh.penalise(peer, offence);
+            match worker_reports::serve(&raft.client(), peer, body, || mesh.member_addresses(), blame).await {
                 Ok(answer) => reply.send(answer),
                 Err(reason) => {
                     mesh.penalise(peer, "malformed_request");

@@ -3,10 +3,11 @@
 //! Raft's library would use timers of a fixed length. But a vote counts only once it is durable, on the candidate and
 //! on a majority: where syncs take longer than such a timer, each election is cut short by the next, and nobody is
 //! ever elected. So those timers are off. A voter that misses the leader waits for the end of the lease and a random
-//! time. During an election, its own or another's, it waits as long as the disks need, and twice as long after each
-//! failed election.
+//! time. During an election, its own or another's, it waits as long as the disks and the distances need, and twice as
+//! long after each failed election.
 //!
-//! If the leader's process has ended, its host says so when asked. Then a voter stands as soon as the lease is over.
+//! If the leader's process has ended, its host says so when asked. Then a voter ends the lease and stands in its
+//! turn. With lease reads it keeps the lease, because a firewall can answer as the host of an ended process does.
 //!
 //! Invariants
 //!
@@ -22,15 +23,18 @@ use ciro_base::clock;
 use ciro_domain::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
 use tokio::time::sleep;
 
 use super::step_down;
-use crate::context::{NodeContext, Route};
-use crate::trackers::elections::{Candidacy, TURN};
-use crate::types::Metrics;
+use crate::context::NodeContext;
+use crate::trackers::elections::{Candidacy, Pace, TURN};
 
 /// Interval of checks whether an election is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for the other voters to find out as well that the leader's process has ended.
+const PROBES_DONE: Duration = Duration::from_millis(10);
 
 /// Interval of log messages about a missing leader, and of the candidacies of a removed node.
 const SAY_EVERY: Duration = Duration::from_secs(10);
@@ -59,41 +63,52 @@ fn part(context: &NodeContext) -> Part {
 
 /// Stands for election whenever that is due. Runs as long as the node.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
-    // Half the lease is early enough to find out whether the leader's process has ended before the lease is over.
-    let missed = (context.options.lease() / 2).max(context.options.heartbeat);
-    let (mut draw, mut turn) = (draw(&context), None);
+    let (mut draw, mut is_gone) = (draw(&context), false);
     let (mut ask_at, mut say_at) = (clock::instant(), clock::instant() + SAY_EVERY);
     loop {
         let (part, now) = (part(&context), clock::instant());
+        let missed = context.options.missed_after(context.leader_round_trip());
         if context.unheard() < missed {
-            turn = None;
-        } else if part == Part::Voter && now >= ask_at {
+            is_gone = false;
+        } else if part == Part::Voter && !is_gone && now >= ask_at {
             // Limits how often a slow leader's host is asked.
             ask_at = now + missed;
-            turn = gone_turn(&context).await;
+            is_gone = release_gone_leader(&context).await;
         }
         // A removed node stands rarely. Its removal may be incomplete, and the others may need its log to finish it.
         let is_removed = context.removed.load(Ordering::Acquire);
-        let due = due(&context, part, turn.unwrap_or(draw)).map(|due| if is_removed { due.max(say_at) } else { due });
+        let due = due(&context, part, draw, is_gone.then_some(missed));
+        let due = due.map(|due| if is_removed { due.max(say_at) } else { due });
         if due.is_some_and(|due| due <= now) {
             if now >= say_at {
                 say_at = now + SAY_EVERY;
                 report(&context);
             }
             stand(&context, part).await;
-            (draw, turn) = (self::draw(&context), None);
+            (draw, is_gone) = (self::draw(&context), false);
         }
-        let left = due.map_or(CHECK_INTERVAL, |due| due.saturating_duration_since(clock::instant()));
+        let missed_at = context.heard_at().map(|at| at + missed).filter(|at| *at > now);
+        let next = due.into_iter().chain(missed_at).min();
+        let left = next.map_or(CHECK_INTERVAL, |next| next.saturating_duration_since(clock::instant()));
         sleep(left.clamp(Duration::from_millis(1), CHECK_INTERVAL)).await;
     }
 }
 
-fn due(context: &NodeContext, part: Part, draw: Duration) -> Option<Instant> {
-    let elections = context.elections();
+/// When this node stands. `gone_after`: the leader's process has ended, which voters find out after this silence.
+fn due(context: &NodeContext, part: Part, draw: Duration, gone_after: Option<Duration>) -> Option<Instant> {
+    let (elections, heard) = (context.elections(), context.heard_at());
     match part {
         Part::None => None,
-        Part::Voter => elections.due(context.heard_at(), context.options.lease(), draw, sync_time(context)),
-        Part::OnlyVoter => elections.due(None, Duration::ZERO, Duration::ZERO, Duration::ZERO),
+        Part::OnlyVoter => elections.due(None, Duration::ZERO, Duration::ZERO, Pace::default()),
+        Part::Voter => {
+            let (pace, turn) = pace_and_turn(context);
+            let (lease, delay) = match gone_after {
+                Some(missed) => (missed + PROBES_DONE, TURN * turn),
+                None if heard.is_some() => (context.options.lease(), draw),
+                None => (context.options.configured_lease(), draw),
+            };
+            elections.due(heard, lease, delay + pace.stagger(turn), pace)
+        }
     }
 }
 
@@ -130,20 +145,29 @@ fn sync_time(context: &NodeContext) -> Duration {
     Duration::from_micros(recent.max(context.store.sync_stats().p99_us))
 }
 
-/// This node's delay after the lease if the leader's process has ended. `None` if the leader's host does not report
-/// that.
-async fn gone_turn(context: &NodeContext) -> Option<Duration> {
-    let Route::There(leader) = context.route() else { return None };
+/// Ends the lease of the leader if its host reports that the process has ended. Returns whether it did.
+async fn release_gone_leader(context: &NodeContext) -> bool {
+    let metrics = context.metrics();
+    let Some(leader) = metrics.current_leader.filter(|_| !context.options.lease_reads) else { return false };
     if !context.transport.is_gone(leader).await {
-        return None;
+        return false;
     }
     tracing::debug!(%leader, "the leader's process has ended");
-    Some(TURN * turn(&context.metrics(), context.node, leader)?)
+    // A transfer to another node ends this voter's lease, and nothing else. It is ignored if the vote has changed.
+    context.raft.handle_transfer_leader(TransferLeaderRequest::new(metrics.vote, leader, None)).await.is_ok()
 }
 
-/// The number of voters that stand before `node`, in a ring that begins after `gone`. `None` if it is not a voter.
-fn turn(metrics: &Metrics, node: NodeId, gone: NodeId) -> Option<u32> {
-    let mut voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().filter(|id| *id != gone).collect();
-    voters.sort_by_key(|id| (*id < gone, *id));
-    voters.iter().position(|id| *id == node).and_then(|at| u32::try_from(at).ok())
+/// How quick an election can be, and the number of voters that stand before this node. They form a ring that begins
+/// after the last leader.
+fn pace_and_turn(context: &NodeContext) -> (Pace, u32) {
+    let (mut voters, last) = {
+        let metrics = context.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.membership_config.membership().voter_ids().collect::<Vec<NodeId>>(), metrics.current_leader)
+    };
+    voters.retain(|id| Some(*id) != last);
+    voters.sort_by_key(|id| (Some(*id) < last, *id));
+    let round_trip = voters.iter().map(|id| context.transport.round_trip(*id)).max().unwrap_or_default();
+    let turn = voters.iter().position(|id| *id == context.node).and_then(|at| u32::try_from(at).ok());
+    (Pace { sync: sync_time(context), round_trip }, turn.unwrap_or(0))
 }

@@ -22,7 +22,7 @@ use crate::transport::{Failure, jitter};
 use crate::{Error, types};
 
 /// A member that acknowledged an append or heartbeat within this time counts as alive.
-const RECENT: Duration = Duration::from_secs(1);
+const RECENT: Duration = Duration::from_millis(1_500);
 
 /// Log entries that the next leader may lack when the transfer begins. It gets them before it stands for election.
 const LAG_MAX: u64 = 256;

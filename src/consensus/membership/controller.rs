@@ -4,14 +4,15 @@
 //! the leader dies in between, the next one continues from there, even in the middle of a joint change.
 //!
 //! The controller also logs members that are dead or do not catch up, see [`crate::trackers::followers`].
-//! If the configuration allows it, it replaces a dead voter by a learner.
+//! If the configuration allows it, it replaces a dead voter by a learner. In a cluster with a secret, a new node takes
+//! the place of a dead voter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ciro_domain::NodeId;
 use ciro_domain::command::Command;
 use ciro_domain::membership::{MembershipCommand, Move};
+use ciro_domain::{NodeId, Timestamp};
 use openraft::ChangeMembers;
 use tokio::time::{sleep, timeout};
 
@@ -60,7 +61,7 @@ pub(crate) async fn watch(client: Handle) {
 async fn step(client: &Handle, term: u64, seen: &Metrics) {
     let context = &client.context;
     let ready = |node: NodeId| is_ready(context, seen, node);
-    if let Some(act) = missing(client).or_else(|| replacement(client, ready)) {
+    if let Some(act) = missing(client).or_else(|| succession(client)).or_else(|| replacement(client, ready)) {
         let written = client.submit_as_leader(term, vec![Command::Member(act.clone())], MOVE_LIMIT).await;
         tracing::debug!(?act, ?written, "membership recorded");
         return;
@@ -119,6 +120,22 @@ fn missing(client: &Handle) -> Option<MembershipCommand> {
         if *node == context.node { Some(context.store.incarnation()) } else { context.peers.known(*node) }
     };
     unmet.into_iter().find_map(|node| Some(MembershipCommand::Met { node, incarnation: known(&node)? }))
+}
+
+/// In a cluster with a secret: takes the vote from a dead voter whose machine was replaced.
+fn succession(client: &Handle) -> Option<MembershipCommand> {
+    let context = &client.context;
+    let expected = context.options.formation.as_ref()?.expect as usize;
+    let now = context.log_now();
+    let died_at = |node: NodeId| {
+        let silence = context.followers.silence(node).filter(|silence| *silence >= context.dead_after())?;
+        // A new leader counts silence from its election, and a connection ends some seconds after its peer.
+        let since = silence.max(context.disconnected.duration(node)? + context.dead_after() * 2);
+        Some(Timestamp(now.0.saturating_sub(u64::try_from(since.as_millis()).ok()?)))
+    };
+    let act = client.read(|state| state.members().succession(expected, died_at))?;
+    tracing::warn!(?act, "a node has joined in the place of a dead voter, which no longer votes");
+    Some(act)
 }
 
 fn replacement(client: &Handle, ready: impl Fn(NodeId) -> bool) -> Option<MembershipCommand> {

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_domain::NodeId;
 use ciro_domain::command::Command;
-use ciro_domain::membership::{MembershipCommand, MembershipError};
-use ciro_mesh::Lane;
+use ciro_domain::membership::{MemberRecord, MembershipCommand, MembershipError};
+use ciro_mesh::{Lane, is_loopback, is_public};
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::context::{NodeContext, is_loopback};
+use crate::context::NodeContext;
 use crate::handle::Handle;
 use crate::handshake::WAY_OUT;
 use crate::messages::{self, Answer, JoinRequest};
@@ -68,7 +68,7 @@ impl JoinState {
         let inside = logged == Some(true);
         // A node that believes that it was removed gets no confirmation of what it hears; hearing a leader is enough.
         let led = context.has_leader()
-            || context.removed.load(Ordering::Acquire) && context.unheard() <= context.options.election_max;
+            || context.removed.load(Ordering::Acquire) && context.unheard() <= context.options.leader_timeout();
         // A leader that is not in this node's log was admitted while this node was away; the log will catch up.
         if inside && led && context.leader_is_logged() {
             self.lost = None;
@@ -161,7 +161,15 @@ impl JoinState {
         let own = context.own_addresses();
         let address = context.applied.read(|state| {
             let known = state.members().known(context.node)?;
-            (known.is_wanted() && !is_there(&known.address, &own)).then(|| own.first().cloned())?
+            let best = own.first()?;
+            let is_local = |(node, other): (NodeId, &MemberRecord)| node != context.node && is_loopback(&other.address);
+            // Members on one machine keep their loopback addresses.
+            let is_better = context.options.external.is_empty()
+                && is_better(best, &known.address)
+                && !state.members().raft_members().any(is_local);
+            let is_wrong =
+                !is_there(&known.address, &own) || (is_better && own.iter().any(|own| *own == *known.address));
+            (known.is_wanted() && is_wrong).then(|| best.clone())
         });
         let Some(address) = address else { return };
         let act = MembershipCommand::Moved { node: context.node, address: address.clone() };
@@ -233,6 +241,12 @@ fn mark_readmitted(context: &NodeContext) {
     if context.removed.swap(false, Ordering::AcqRel) {
         tracing::info!("this node is a member again");
     }
+}
+
+/// Whether more hosts can reach `address` than `other`.
+fn is_better(address: &str, other: &str) -> bool {
+    let reach = |address| (is_public(address), !is_loopback(address));
+    reach(address) > reach(other)
 }
 
 /// Whether `address` is one of `own`, or the same with a DNS name as host.

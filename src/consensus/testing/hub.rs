@@ -215,6 +215,10 @@ impl Transport for Wire {
         wires.nodes.contains_key(&peer) && !wires.cut(self.me, peer)
     }
 
+    fn round_trip(&self, _peer: NodeId) -> Duration {
+        self.hub.wires().delay
+    }
+
     fn is_gone(&self, peer: NodeId) -> BoxFuture<'_, bool> {
         let wires = self.hub.wires();
         Box::pin(std::future::ready(!wires.nodes.contains_key(&peer) && !wires.cut(self.me, peer)))

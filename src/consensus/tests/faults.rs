@@ -55,8 +55,7 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_election_begins_when_the_lease_of_a_dead_leader_expires() {
-    // Raft alone would wait for nearly twice the lease.
+async fn an_election_begins_before_the_lease_of_an_ended_leader_expires() {
     let (election_min, election_max) = (Duration::from_millis(17_900), Duration::from_secs(18));
     let mut cluster = Cluster::with(3, Options { election_min, election_max, ..options() }).await;
     let (leader, term) = cluster.leader().await;
@@ -65,7 +64,7 @@ async fn an_election_begins_when_the_lease_of_a_dead_leader_expires() {
     // On a busy machine both voters may stand and split the vote. Then the next election is Raft's own.
     let stood = |id: NodeId| cluster.client(id).context.metrics().current_term > term;
     wait_until("a node is a candidate", || cluster.running().into_iter().any(stood)).await;
-    assert!(begun.elapsed() < election_min, "the election did not begin early");
+    assert!(begun.elapsed() < cluster.options.lease(), "the election did not begin early");
     cluster.shutdown().await;
 }
 

@@ -138,10 +138,10 @@ async fn a_follower_of_a_leader_without_a_quorum_reports_its_state_as_old() {
     wait_until("the others elect a leader", || others.iter().any(|id| leads(&id))).await;
     let elected = *others.iter().find(leads).unwrap();
     let written = cluster.client(elected).submit(submission(1), LIMIT).await.unwrap().0;
-    let election = cluster.options.election_max;
-    // The old leader still looks for a quorum now and then.
-    while cut.elapsed() < election * 8 {
-        let least = cut.elapsed().saturating_sub(election);
+    let lease = cluster.options.leader_timeout();
+    // The old leader sends heartbeats during its lease, and then still looks for a quorum now and then.
+    while cut.elapsed() < lease * 4 {
+        let least = cut.elapsed().saturating_sub(lease + cluster.options.heartbeat);
         let status = cluster.client(follower).status();
         let staleness = status.staleness_ms.map(Duration::from_millis);
         assert!(

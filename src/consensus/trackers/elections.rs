@@ -18,8 +18,27 @@ pub(crate) const TURN: Duration = Duration::from_millis(50);
 /// on the candidate, and that on the last voter that it needs.
 const SYNCS: u32 = 3;
 
+/// Round trips of an election: the pre-vote and the vote.
+const ROUND_TRIPS: u32 = 2;
+
 /// Upper bound for the wait for an election or a vote, however slow the disks are.
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(10);
+
+/// What the steps of an election take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pace {
+    pub sync: Duration,
+    /// To the farthest voter.
+    pub round_trip: Duration,
+}
+
+impl Pace {
+    /// How long a voter waits for the elections of the `turn` voters before it. A random delay alone is too short to
+    /// keep far voters from splitting the vote.
+    pub fn stagger(self, turn: u32) -> Duration {
+        self.round_trip * ROUND_TRIPS * turn
+    }
+}
 
 /// The elections that a voter takes part in. `I` is an instant of the real or of a simulated clock.
 #[derive(Clone, Copy, Debug)]
@@ -60,13 +79,13 @@ impl<I: Copy + Ord + Add<Duration, Output = I>> Ballots<I> {
         *self = Self::default();
     }
 
-    /// When a voter should stand that last heard a leader at `heard`, with disks that need `sync`; `None`: it is
-    /// saving a vote.
-    pub fn due(&self, heard: I, lease: Duration, draw: Duration, sync: Duration) -> Option<I> {
+    /// When a voter should stand that last heard a leader at `heard`; `None`: it is saving a vote.
+    pub fn due(&self, heard: I, lease: Duration, draw: Duration, pace: Pace) -> Option<I> {
         if self.saving.is_some() {
             return None;
         }
-        let patience = (sync * SYNCS).max(TURN) * 2_u32.pow(self.cast.saturating_sub(1).min(8));
+        let patience = (pace.sync * SYNCS + pace.round_trip * ROUND_TRIPS).max(TURN)
+            * 2_u32.pow(self.cast.saturating_sub(1).min(8));
         let over = self.last.map(|last| last + patience.min(PATIENCE_MAX));
         Some(over.max(Some(heard + lease))? + draw)
     }
@@ -179,9 +198,9 @@ impl Elections {
         seen.asked.clear();
     }
 
-    pub fn due(&self, heard: Option<Instant>, lease: Duration, draw: Duration, sync: Duration) -> Option<Instant> {
+    pub fn due(&self, heard: Option<Instant>, lease: Duration, draw: Duration, pace: Pace) -> Option<Instant> {
         let seen = self.seen();
-        seen.ballots.due(heard.unwrap_or(self.begun), lease, draw, sync.max(seen.saved_in))
+        seen.ballots.due(heard.unwrap_or(self.begun), lease, draw, Pace { sync: pace.sync.max(seen.saved_in), ..pace })
     }
 }
 
@@ -198,7 +217,9 @@ mod tests {
 
     /// Times are in ms since an arbitrary origin; the leader was heard at 1000.
     fn due(ballots: &Ballots<Duration>, sync: u64) -> Option<u64> {
-        ballots.due(ms(1_000), LEASE, DRAW, ms(sync)).map(|due| due.as_millis() as u64)
+        ballots
+            .due(ms(1_000), LEASE, DRAW, Pace { sync: ms(sync), ..Pace::default() })
+            .map(|due| due.as_millis() as u64)
     }
 
     #[test]

@@ -70,14 +70,15 @@ impl PauseDetector {
         paused
     }
 
-    /// Records that a leader's message arrived at `at`.
-    pub fn on_leader_message(&self, at: Instant) {
+    /// Records that a leader's message arrived at `at`. A far leader sends one in each round trip, or later after a lost
+    /// packet.
+    pub fn on_leader_message(&self, at: Instant, round_trip: Duration) {
         let mut seen = self.seen();
         // Requests that arrived one after the other may be processed in any order.
         let last = seen.heard;
         seen.heard = last.max(Some(at));
         let last = last.or(at.checked_sub(self.wait)).unwrap_or(at);
-        if at.saturating_duration_since(last) > self.silence {
+        if at.saturating_duration_since(last) > self.silence + round_trip * 2 {
             seen.note_pause(last, at);
             self.woke.notify_one();
         }
@@ -128,10 +129,10 @@ mod tests {
         let start = clock::instant() + Duration::from_secs(10);
         let at = |ms: u64| start + Duration::from_millis(ms);
         let pause_detector = pause_detector(start);
-        pause_detector.on_leader_message(at(100));
+        pause_detector.on_leader_message(at(100), Duration::ZERO);
         assert_eq!(pause_detector.possible_age(at(150)), Some(Duration::from_millis(3_050)));
         assert!(pause_detector.confirm(at(110)));
-        pause_detector.on_leader_message(at(200));
+        pause_detector.on_leader_message(at(200), Duration::ZERO);
         assert_eq!(pause_detector.possible_age(at(210)), None);
     }
 
@@ -171,23 +172,23 @@ mod tests {
         let start = clock::instant();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let pause_detector = pause_detector(start);
-        pause_detector.on_leader_message(at(10));
+        pause_detector.on_leader_message(at(10), Duration::ZERO);
         pause_detector.confirm(at(10));
-        pause_detector.on_leader_message(at(900));
+        pause_detector.on_leader_message(at(900), Duration::ZERO);
         pause_detector.record_running(at(5_000));
         pause_detector.confirm(at(5_000));
         assert_eq!(pause_detector.possible_age(at(5_000)), None, "a steady silence is reported as staleness already");
-        pause_detector.on_leader_message(at(5_010));
+        pause_detector.on_leader_message(at(5_010), Duration::ZERO);
         assert_eq!(pause_detector.possible_age(at(5_010)), Some(Duration::from_millis(4_110)));
-        pause_detector.on_leader_message(at(5_020));
+        pause_detector.on_leader_message(at(5_020), Duration::ZERO);
         assert_eq!(
             pause_detector.possible_age(at(5_020)),
             Some(Duration::from_millis(4_120)),
             "further delayed messages"
         );
         assert!(pause_detector.confirm(at(5_010)));
-        pause_detector.on_leader_message(at(4_000));
-        pause_detector.on_leader_message(at(5_900));
+        pause_detector.on_leader_message(at(4_000), Duration::ZERO);
+        pause_detector.on_leader_message(at(5_900), Duration::ZERO);
         assert!(!pause_detector.is_unconfirmed(), "only the processing was late, without a silence");
     }
 
@@ -196,15 +197,15 @@ mod tests {
         let start = clock::instant();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let pause_detector = pause_detector(start);
-        pause_detector.on_leader_message(at(10));
+        pause_detector.on_leader_message(at(10), Duration::ZERO);
         pause_detector.confirm(at(10));
         for turn in 0..100 {
             pause_detector.on_quorum(at(turn * 50));
             pause_detector.record_running(at(turn * 50));
         }
-        pause_detector.on_leader_message(at(5_500));
+        pause_detector.on_leader_message(at(5_500), Duration::ZERO);
         assert_eq!(pause_detector.possible_age(at(5_010)), None, "the node was the leader until then");
-        pause_detector.on_leader_message(at(7_000));
+        pause_detector.on_leader_message(at(7_000), Duration::ZERO);
         assert_eq!(
             pause_detector.possible_age(at(7_000)),
             Some(Duration::from_millis(1_500)),

@@ -5,9 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_domain::NodeId;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+};
 use openraft::{AsyncRuntime as _, Instant as _};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use rand::Rng as _;
@@ -15,9 +20,9 @@ use rand::Rng as _;
 use super::runtime::{Instant, Runtime};
 use super::voter::Voter;
 use super::{Incarnation, Raft, Simulated, settings};
-use crate::heartbeat;
 use crate::runtime::own_limit;
 use crate::types::Vote;
+use crate::{heartbeat, pipeline};
 
 type Error = RPCError<Simulated>;
 type Snapshot = openraft::alias::SnapshotOf<Simulated, Bytes>;
@@ -29,7 +34,7 @@ type Ballot = VoteRequest<Simulated>;
 const VOTE: Duration = Duration::from_secs(10);
 
 /// Time limit for the installation of a snapshot.
-const SNAPSHOT: Duration = Duration::from_secs(1);
+const SNAPSHOT: Duration = Duration::from_secs(3);
 
 /// Creates the connections of one node to the others.
 pub struct Wires(pub Incarnation);
@@ -54,13 +59,22 @@ impl RaftNetworkFactory<Simulated> for Wires {
 }
 
 impl Wire {
+    async fn append(&self, rpc: Append) -> Result<AppendAnswer, Error> {
+        let heartbeat = self.heartbeats;
+        let limit = if heartbeat { settings().lease() } else { settings().append_limit() };
+        self.ask(limit, |raft, incarnation| follow(raft, incarnation, rpc.clone(), heartbeat)).await
+    }
+
     /// The transport of one message. Never completes if the message is lost.
     async fn pass(&self) {
         let (delay, lost) = self.from.world.with(|it| {
             let cut = it.cut[self.from.node()] || it.cut[self.to];
-            (it.rng.random_range(1..=it.delay), cut || it.rng.random_range(0..1_000) < it.loss)
+            (
+                Duration::from_millis(it.rng.random_range(1..=it.delay)) + it.round_trip(self.from.node(), self.to) / 2,
+                cut || it.rng.random_range(0..1_000) < it.loss,
+            )
         });
-        Runtime::sleep(Duration::from_millis(delay)).await;
+        Runtime::sleep(delay).await;
         if lost || self.from.is_over() {
             pending::<()>().await;
         }
@@ -127,10 +141,21 @@ async fn promise(
 impl RaftNetworkV2<Simulated> for Wire {
     type SnapshotData = Bytes;
 
-    async fn append_entries(&mut self, rpc: Append, option: RPCOption) -> Result<AppendAnswer, Error> {
-        let heartbeat = self.heartbeats;
-        let limit = if heartbeat { option.soft_ttl() } else { settings().append_limit() };
-        self.ask(limit, |raft, incarnation| follow(raft, incarnation, rpc.clone(), heartbeat)).await
+    async fn append_entries(&mut self, rpc: Append, _: RPCOption) -> Result<AppendAnswer, Error> {
+        self.append(rpc).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Simulated>, Error>>, Error>>
+    where
+        S: Stream<Item = Append> + Send + Unpin + 'static,
+    {
+        let this: &Self = self;
+        let depth = pipeline::depth(this.from.world.with(|it| it.round_trip(this.from.node(), this.to)));
+        Box::pin(std::future::ready(Ok(pipeline::answers(input, move || depth, move |rpc| this.append(rpc)).boxed())))
     }
 
     async fn vote(&mut self, rpc: Ballot, _: RPCOption) -> Result<VoteResponse<Simulated>, Error> {
