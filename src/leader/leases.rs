@@ -8,7 +8,8 @@
 //! A lease ends in four cases:
 //!
 //! * The worker went offline (`failure_detector`), and another worker took over the job.
-//! * The lease expired, and the worker does not report the attempt.
+//! * The lease expired, and the worker does not report the attempt. If it is offline, its grace must be
+//!   over too ([`ciro_domain::disconnect_grace`]).
 //! * The worker is online, but its heartbeats omit an attempt that the log has as running.
 //! * The worker still reports an attempt that it should have ended at its timeout: such a lease is
 //!   not renewed. The time is also measured within this term, so that a jump of the log's clock
@@ -180,7 +181,9 @@ impl Leases {
         let LeaseInput { at: now, lease, .. } = input;
         let (key, award) = ((job.id, run.attempt), &run.award);
         let lapsed = award.lease_until <= now && !self.is_new(award, input);
-        let Some(report) = report else { return if lapsed { Need::Expire } else { Need::Nothing } };
+        let Some(report) = report else {
+            return if lapsed && !job.is_in_grace(run, now) { Need::Expire } else { Need::Nothing };
+        };
         if report.running.contains(&key) {
             self.omitted.remove(&key);
             if self.overran(key, job, award, input) {

@@ -1,11 +1,11 @@
 //! The market: auction rounds that announce open jobs, collect bids and award the jobs.
 //!
-//! One round is open at a time:
+//! One round is open at a time, and no round waits for a far worker; only jobs do ([`far_bids`]).
 //!
 //! 1. **Plan.** The [`planner`] picks jobs at the head of the queue, and workers to ask about them.
 //! 2. **Announce.** One message by gossip names all jobs of the round.
 //! 3. **Collect.** Each asked worker answers with one message, even if it bids for nothing. The
-//!    round ends when all of them have answered, or when its window is over.
+//!    round ends when all near ones have answered, or when its window is over.
 //! 4. **Award.** The planner picks the winners. Their awards are committed as one batch, while the
 //!    next round is already open ([`pending_awards`]). `dispatch` delivers the awarded jobs.
 //!
@@ -17,6 +17,7 @@
 pub(super) mod auctioneer;
 pub(super) mod bid_signatures;
 pub(super) mod fanout;
+pub(super) mod far_bids;
 pub(super) mod newcomers;
 pub(super) mod pauses;
 pub(super) mod pending_awards;
@@ -33,16 +34,16 @@ use tokio::sync::mpsc;
 use tracing::{debug, info};
 
 use super::{BidMessage, TermContext};
-use auctioneer::{Auctioneer, OpenRound};
+use auctioneer::{Auctioneer, Decision, OpenRound};
 use ciro_base::telemetry::metrics;
 use ciro_base::{clock, wire};
 use ciro_domain::auction::Win;
 use ciro_domain::{JobId, State};
-use ciro_mesh::{Audience, KEEP_MAX, Topic};
+use ciro_mesh::{KEEP_MAX, Topic, is_loopback};
 use fanout::TimeToAward;
 use pauses::{Idle, Linger};
 use pending_awards::{Commits, CompletedCommit};
-use planner::{PlannerInput, RoundResult};
+use planner::PlannerInput;
 use round::Round;
 
 /// Longest pause after a check that found nothing to announce.
@@ -55,8 +56,11 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
     let mut commits = Commits::default();
     loop {
         applied.borrow_and_update();
-        while commits.is_full() {
-            market.on_commit(pauses::counted("commits", commits.next_completed()).await);
+        market.wait_for_room(&mut commits).await;
+        let wins = market.decide_waiting(&mut inbox);
+        if !wins.is_empty() {
+            commits.push(market.commit_awards(wins));
+            market.wait_for_room(&mut commits).await;
         }
         let begun = clock::instant();
         let (outcome, completed) = commits.alongside(market.round(&mut inbox)).await;
@@ -71,8 +75,10 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
         if awarded {
             continue;
         }
-        let tick = market.linger.next_scan_in(market.term.context.options.tick);
+        let far_due = market.auctioneer.next_far_deadline().map(|at| at.saturating_duration_since(clock::instant()));
+        let tick = market.linger.next_scan_in(market.term.context.options.tick).min(far_due.unwrap_or(Duration::MAX));
         tokio::select! {
+            Some(answer) = inbox.recv(), if far_due.is_some() => market.receive(None, answer),
             commit = commits.next_completed() => market.on_commit(commit),
             _ = applied.changed() => {}
             () = tokio::time::sleep(tick) => {}
@@ -106,9 +112,6 @@ impl Market {
 
     async fn round(&mut self, inbox: &mut mpsc::Receiver<BidMessage>) -> Outcome {
         self.auctioneer.seq += 1;
-        while let Ok(late) = inbox.try_recv() {
-            self.receive(None, late);
-        }
         let mut round = match self.plan() {
             Ok(round) => round,
             Err(idle) => return Outcome::NotAnnounced(idle),
@@ -118,18 +121,40 @@ impl Market {
             debug!(%error, "announcement not published");
             return Outcome::NotAnnounced(Idle::Unsent);
         }
-        let mut open = self.auctioneer.begin(round, started);
+        let mut open = self.auctioneer.begin(round, started, &|worker| self.term.context.mesh.round_trip(worker));
         self.time_to_award.announced(open.round.jobs.iter().map(|job| job.id), started);
         self.collect(&mut open, inbox).await;
         let mesh = &self.term.context.mesh;
         let mut blame = |worker| mesh.penalise(worker, "unsigned_bid");
-        let RoundResult { wins, bids, overpriced } = self.auctioneer.close(&mut open, clock::instant(), &mut blame);
-        let OpenRound { round, answers, .. } = open;
-        metrics::auction_closed(started.elapsed(), round.jobs.len(), bids.len(), wins.len());
-        for (job, note) in round.unplaced(&wins, bids.iter().chain(&overpriced), answers.len()) {
+        let decision = self.auctioneer.close(open, clock::instant(), &mut blame);
+        let wins = self.note(decision);
+        if wins.is_empty() { Outcome::Announced } else { Outcome::Awarded(wins) }
+    }
+
+    /// Takes the answers to closed rounds, and returns the awards of the jobs that have waited for them.
+    fn decide_waiting(&mut self, inbox: &mut mpsc::Receiver<BidMessage>) -> Vec<Win> {
+        while let Ok(answer) = inbox.try_recv() {
+            self.receive(None, answer);
+        }
+        let (context, now) = (&self.term.context, clock::instant());
+        if self.auctioneer.next_far_deadline().is_none_or(|due| due > now) {
+            return Vec::new();
+        }
+        let mut blame = |worker| context.mesh.penalise(worker, "unsigned_bid");
+        let decisions = context.client.read(|state| self.auctioneer.decide_waiting(state, now, &mut blame));
+        decisions.into_iter().flat_map(|decision| self.note(decision)).collect()
+    }
+
+    /// Records a decision for metrics and explanations, and returns its awards.
+    fn note(&self, decision: Decision) -> Vec<Win> {
+        let Decision { jobs, took, wins, bids, unplaced, .. } = decision;
+        if !jobs.is_empty() {
+            metrics::auction_closed(took, jobs.len(), bids, wins.len());
+        }
+        for (job, note) in unplaced {
             self.term.context.lost_bids.note(job, note);
         }
-        if wins.is_empty() { Outcome::Announced } else { Outcome::Awarded(wins) }
+        wins
     }
 
     /// Picks the jobs and workers of a round, or returns why none can be opened.
@@ -143,11 +168,23 @@ impl Market {
         if context.client.read(idle) {
             return Err(Idle::NoJob);
         }
-        let connected = |worker| context.mesh.is_connected(worker);
+        let (offline_after, announced_max) = (context.options.offline_after, context.options.announced_max);
+        let connected = &|worker| context.mesh.is_connected(worker);
+        let is_far = &|worker| far_bids::is_far(context.mesh.round_trip(worker), context.options.window);
+        // A worker that closes its connection to dial again is back sooner.
+        let has_ended = &|worker| context.mesh.closed_for(worker).is_some_and(|time| time > offline_after * 3 / 4);
         let round = self.auctioneer.plan(&context.heartbeats, now, |planner, fresh, pending_awards| {
-            let (offline_after, announced_max) = (context.options.offline_after, context.options.announced_max);
-            let input =
-                PlannerInput { now, at, fresh, pending_awards, offline_after, announced_max, connected: &connected };
+            let input = PlannerInput {
+                now,
+                at,
+                fresh,
+                pending_awards,
+                offline_after,
+                announced_max,
+                connected,
+                is_far,
+                has_ended,
+            };
             // A read blocks `apply`, so a long scan uses a frozen view, which costs memory.
             if planner.takes_long() {
                 planner.plan(&context.client.view(), &input)
@@ -167,8 +204,8 @@ impl Market {
         let modules = self.term.context.client.read(|state| round.modules(state));
         let message = self.auctioneer.announcement(round, modules, self.coordinators());
         let (mesh, body) = (&self.term.context.mesh, wire::encode(&message));
-        let Some((groups, _)) = &round.asked.groups else { return mesh.publish(Topic::Announcements, body) };
-        groups.iter().try_for_each(|group| mesh.publish_to(Topic::Announcements, Audience::Group(*group), body.clone()))
+        let mut audiences = round.asked.audiences().into_iter();
+        audiences.try_for_each(|audience| mesh.publish_to(Topic::Announcements, audience, body.clone()))
     }
 
     /// Addresses of the members, for workers: as in the replicated state, and as configured.
@@ -178,7 +215,9 @@ impl Market {
             state.members().raft_members().map(|(node, known)| (node.to_string(), known.address.to_string())).collect()
         });
         let is_second_address = |configured: &&String| {
-            members.iter().any(|(node, address)| configured.ends_with(node) && address != *configured)
+            let is_useful =
+                |address: &String| address != *configured && (!is_loopback(configured) || is_loopback(address));
+            members.iter().any(|(node, address)| configured.ends_with(node) && is_useful(address))
         };
         let configured = coordinators.iter().filter(is_second_address).cloned();
         let replicated = members.iter().map(|(_, address)| address.clone());
@@ -195,7 +234,7 @@ impl Market {
 
     fn receive(&mut self, open: Option<&mut OpenRound>, message: BidMessage) {
         let (mesh, worker) = (&self.term.context.mesh, message.worker);
-        if let Err(offence) = self.auctioneer.receive(open, message, mesh.rtt_us(worker)) {
+        if let Err(offence) = self.auctioneer.receive(open, message, mesh.rtt_us(worker), clock::instant()) {
             mesh.penalise(worker, offence);
         }
     }
@@ -231,6 +270,12 @@ impl Market {
             };
             CompletedCommit { commit_id, awarded }
         })
+    }
+
+    async fn wait_for_room(&mut self, commits: &mut Commits) {
+        while commits.is_full() {
+            self.on_commit(pauses::counted("commits", commits.next_completed()).await);
+        }
     }
 
     fn on_commit(&mut self, commit: CompletedCommit) {

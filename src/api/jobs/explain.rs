@@ -178,9 +178,9 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         _ if !pending => why(job),
         (_, Some(chain)) => chain.clone(),
         (Some(round), None) if !waits => {
-            bids::too_low(job, round, *now).unwrap_or_else(|| why_pending(job, &crowd, waits))
+            bids::too_low(job, round, *now).unwrap_or_else(|| why_pending(job, &crowd, waits, *now))
         }
-        _ => why_pending(job, &crowd, waits),
+        _ => why_pending(job, &crowd, waits, *now),
     };
     if let Some(module) = &glance.module {
         let _ = write!(
@@ -224,13 +224,20 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     }
 }
 
-fn why_pending(job: &Job, workers: &Candidates, waits: bool) -> (&'static str, String) {
-    if let Some(run) = job.runs_held().find(|run| run.is_disconnected() && !job.needs_run()) {
-        let (worker, until) = (run.award.worker, json_format::time(run.award.lease_until));
-        let detail = format!(
-            "worker {worker}, which has the last attempt, does not answer; the attempt continues if the worker is back \
-             by {until}"
-        );
+/// Names the offline worker that the job waits for, if there is one.
+fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
+    let is_last = !job.needs_run();
+    let run = job.runs_held().find(|run| run.is_disconnected() && (is_last || job.is_in_grace(run, now)))?;
+    let (worker, grace) = (run.award.worker, job.grace_until(run)?);
+    let which = if is_last { "the last attempt".to_owned() } else { format!("attempt {}", run.attempt) };
+    let until = json_format::time(if is_last { grace.max(run.award.lease_until) } else { grace });
+    Some(format!(
+        "worker {worker}, which has {which}, does not answer; the attempt continues if the worker is back by {until}"
+    ))
+}
+
+fn why_pending(job: &Job, workers: &Candidates, waits: bool, now: Timestamp) -> (&'static str, String) {
+    if let Some(detail) = silent_worker(job, now) {
         return ("worker_silent", detail);
     }
     if waits {

@@ -1,9 +1,11 @@
 //! The steps of an auction round, without I/O: plan, announce, collect answers, close, award.
 //!
 //! The market's duty and simulated histories run the same steps. Their types keep the order: a [`Round`] is planned,
-//! [`Auctioneer::begin`] turns it into an [`OpenRound`], and closing that gives the [`RoundResult`].
+//! [`Auctioneer::begin`] turns it into an [`OpenRound`], and closing that gives a [`Decision`]. A round that asked far
+//! workers stays until they have answered, and may give more decisions: see [`super::far_bids`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,14 +13,17 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, PackedEvidence, Win};
-use ciro_domain::{Command, JobId, WorkerId};
+use ciro_domain::unplaced::UnplacedRound;
+use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::{debug, info};
 
+use super::fanout::{BIDDERS_MIN, Recipients, ResponseRate};
+use super::far_bids::{FarWorkers, Reservations, WAIT_MAX, is_far};
 use super::pauses::Idle;
 use super::pending_awards::PendingAwards;
 use super::planner::{RoundPlanner, RoundResult};
 use super::responders::{PendingResponses, UnresponsiveWorkers};
-use super::round::{INVENTED, Round, check_round, parse};
+use super::round::{INVENTED, LATE, Round, check_round, parse};
 use crate::BidMessage;
 use crate::leases::millis;
 
@@ -41,25 +46,61 @@ pub(crate) struct Auctioneer {
     pub planner: RoundPlanner,
     pub pending_awards: PendingAwards,
     unresponsive: UnresponsiveWorkers,
+    far_workers: FarWorkers,
+    /// Closed rounds whose far workers have not all answered, by their numbers.
+    waiting: BTreeMap<u64, OpenRound>,
+    /// The numbers and times of the last announcements.
+    announced_at: VecDeque<(u64, Instant)>,
     /// Workers that received the last announcement.
     pub recipients: usize,
 }
 
 /// A round that was announced and collects answers.
 pub(crate) struct OpenRound {
+    /// Has the jobs that are not decided yet.
     pub round: Round,
-    pub answers: BTreeMap<WorkerId, proto::Bids>,
-    pub started: Instant,
+    answers: BTreeMap<WorkerId, proto::Bids>,
+    started: Instant,
+    /// How long the near workers were waited for.
+    took: Duration,
+    /// Whether its jobs must be decided again.
+    has_news: bool,
+    jobs: Vec<Arc<Job>>,
     /// The announced attempt of each job.
     announced: BTreeMap<JobId, u32>,
     responses: PendingResponses,
     bids: Vec<Bid>,
 }
 
+/// The outcome for the jobs of a round that wait no longer.
+pub(crate) struct Decision {
+    pub jobs: Vec<Arc<Job>>,
+    /// The log's clock when they were announced, and the time since.
+    #[cfg_attr(not(test), expect(dead_code, reason = "the simulation checks prices with it"))]
+    pub at: Timestamp,
+    pub took: Duration,
+    pub wins: Vec<Win>,
+    /// Number of bids that the jobs could afford.
+    pub bids: usize,
+    /// Why jobs found no worker. Bids that were too expensive are left out if a cheaper one may be late.
+    pub unplaced: Vec<(JobId, UnplacedRound)>,
+}
+
 impl Auctioneer {
     pub fn new(term: u64, seq: u64, window: Duration) -> Self {
-        let (planner, pending_awards, unresponsive) = Default::default();
-        Self { term, seq, window, planner, pending_awards, unresponsive, recipients: 0 }
+        let (planner, pending_awards, unresponsive, far_workers, waiting, announced_at) = Default::default();
+        Self {
+            term,
+            seq,
+            window,
+            planner,
+            pending_awards,
+            unresponsive,
+            far_workers,
+            waiting,
+            announced_at,
+            recipients: 0,
+        }
     }
 
     /// Plans a round, or returns why none can be opened. `plan_round` calls the planner with the state and the
@@ -72,8 +113,15 @@ impl Auctioneer {
     ) -> Result<Round, Idle> {
         let fresh =
             heartbeats.fresher_than(now, HEARTBEAT_MAX_AGE).into_iter().filter(|(_, h)| !h.stopping).map(|(w, _)| w);
-        let fresh = self.unresponsive.among(fresh.collect(), now);
-        let round = plan_round(&mut self.planner, &fresh, &self.pending_awards);
+        let fresh = fresh.collect();
+        self.far_workers.retain(&fresh);
+        let fresh = self.unresponsive.among(fresh, now);
+        let mut round = plan_round(&mut self.planner, &fresh, &self.pending_awards);
+        // The connection to a worker that has missed a round may be dead. Other members may still reach it.
+        let few = round.free_workers.len() <= BIDDERS_MIN;
+        if few && round.awaited(self.term, self.seq).iter().any(|worker| self.unresponsive.has_missed(*worker)) {
+            round.asked = Recipients::default();
+        }
         round.obstacle(!self.pending_awards.is_empty()).map_or(Ok(round), Err)
     }
 
@@ -99,20 +147,29 @@ impl Auctioneer {
     }
 
     /// Starts to collect answers. The round has been announced.
-    pub fn begin(&mut self, round: Round, started: Instant) -> OpenRound {
+    pub fn begin(&mut self, round: Round, started: Instant, round_trip: &dyn Fn(WorkerId) -> Duration) -> OpenRound {
         self.recipients = self.planner.announced(&round.asked);
+        self.announced_at.push_back((self.seq, started));
+        while self.announced_at.pop_front_if(|(_, at)| started.saturating_duration_since(*at) > WAIT_MAX).is_some() {}
+        let mut responses = self.unresponsive.expected_responses(round.awaited(self.term, self.seq));
+        responses.set_far_apart(|worker| {
+            let delay = self.far_workers.delay(worker, round_trip(worker));
+            is_far(delay, self.window).then(|| started + (delay + self.window).min(WAIT_MAX.max(self.window)))
+        });
         OpenRound {
             announced: round.jobs.iter().map(|job| (job.id, job.attempt + 1)).collect(),
-            responses: self.unresponsive.expected_responses(round.awaited(self.term, self.seq)),
+            jobs: round.jobs.clone(),
+            responses,
             round,
             answers: BTreeMap::new(),
             started,
+            took: Duration::ZERO,
+            has_news: false,
             bids: vec![],
         }
     }
 
-    /// Records an answer to an announcement, whether its round is open or not. Answers to earlier rounds only show that
-    /// the worker responds.
+    /// Records an answer to an announcement. One that no round waits for only shows that the worker responds.
     ///
     /// # Errors
     ///
@@ -122,45 +179,162 @@ impl Auctioneer {
         open: Option<&mut OpenRound>,
         message: BidMessage,
         rtt_us: Option<u32>,
+        now: Instant,
     ) -> Result<(), &'static str> {
+        let (worker, seq) = (message.worker, message.bids.seq);
         let checked = check_round(&message.bids, self.term, self.seq);
-        if let Err(why) = checked {
-            metrics::bids_ignored(why);
-        }
         if checked == Err(INVENTED) {
+            metrics::bids_ignored(INVENTED);
             return Err("invented_round");
         }
-        self.unresponsive.answered(message.worker);
-        let Some(open) = open.filter(|_| checked.is_ok()) else { return Ok(()) };
-        if !open.responses.accept(message.worker) {
+        self.unresponsive.answered(worker);
+        let open = match checked {
+            Ok(()) | Err(LATE) => {
+                self.note_answer(worker, seq, now);
+                open.filter(|_| checked.is_ok()).or(self.waiting.get_mut(&seq))
+            }
+            Err(_) => None,
+        };
+        let Some(open) = open else {
+            checked.unwrap_or_else(metrics::bids_ignored);
+            return Ok(());
+        };
+        let is_far = open.responses.accept_far(worker);
+        if !is_far && !open.responses.accept(worker) {
             metrics::bids_ignored("unasked");
             return Ok(());
         }
-        open.bids.extend(parse(&message, &open.announced, rtt_us).ok_or("invalid_bid")?);
-        if let Some(free) = open.round.free_workers.get_mut(&message.worker) {
+        open.has_news = true;
+        let bids = parse(&message, &open.announced, rtt_us).ok_or("invalid_bid")?;
+        if is_far && message.bids.room > 0 {
+            self.far_workers.note_bids(&open.round, worker, &open.jobs, &bids);
+        }
+        let round_trip = Duration::from_micros(rtt_us.unwrap_or(0).into());
+        if is_far && now > open.started + round_trip + self.window * 3 / 2 {
+            open.responses.note_far_miss(worker);
+        }
+        open.bids.extend(bids);
+        if let Some(free) = open.round.free_workers.get_mut(&worker) {
             free.room = free.room.min(message.bids.room);
         }
-        open.answers.insert(message.worker, message.bids);
+        open.answers.insert(worker, message.bids);
         Ok(())
     }
 
-    /// When the round ends if no more answers arrive: later if hardly any worker has answered. `None`: all have.
+    /// Notes how long an answer to round `seq` took. A worker answers only the newest announcement that it has, so
+    /// earlier rounds wait for it no longer.
+    fn note_answer(&mut self, worker: WorkerId, seq: u64, now: Instant) {
+        if let Ok(found) = self.announced_at.binary_search_by_key(&seq, |(seq, _)| *seq) {
+            let took = now.saturating_duration_since(self.announced_at[found].1);
+            self.far_workers.note_delay(worker, took, self.window);
+        }
+        for (_, earlier) in self.waiting.range_mut(..seq) {
+            earlier.has_news |= earlier.responses.accept_far(worker);
+        }
+    }
+
+    /// When the round ends if no more answers arrive: later if hardly any worker has answered. `None`: all near ones
+    /// have.
     pub fn deadline(&self, open: &OpenRound) -> Option<Instant> {
         open.responses.patience(self.window).map(|patience| open.started + patience)
     }
 
-    /// Ends a round. `blame` is called with workers that did not sign their bids.
-    pub fn close(&mut self, open: &mut OpenRound, now: Instant, blame: &mut dyn FnMut(WorkerId)) -> RoundResult {
-        let response_rate = open.responses.response_rate(self.window, now.saturating_duration_since(open.started));
+    /// Ends the wait for a round's near workers. `blame` is called with workers that did not sign their bids.
+    pub fn close(&mut self, mut open: OpenRound, now: Instant, blame: &mut dyn FnMut(WorkerId)) -> Decision {
+        open.took = now.saturating_duration_since(open.started);
+        let response_rate = self.response_rate(&open);
         let silent = self.unresponsive.record_round(&open.responses, response_rate);
         if silent > 0 {
             info!(workers = silent, "ignoring workers that do not answer announcements, until they answer again");
         }
-        let bids = std::mem::take(&mut open.bids);
-        let closed = self.planner.close(&open.round, bids, &open.answers, response_rate, now, blame);
-        let (jobs, answers, wins) = (open.round.jobs.len(), open.answers.len(), closed.wins.len());
+        let decision = self.decide(&mut open, now, blame);
+        let (jobs, answers, wins) = (open.jobs.len(), open.answers.len(), decision.wins.len());
         debug!(jobs, asked = self.recipients, answers, heard = ?response_rate, wins, "round");
-        closed
+        self.keep(self.seq, open);
+        decision
+    }
+
+    /// When [`Self::decide_waiting`] is due without another answer. `None`: no far worker is waited for.
+    pub fn next_far_deadline(&self) -> Option<Instant> {
+        let due = |open: &OpenRound| if open.has_news { Some(open.started) } else { open.responses.far_deadline() };
+        self.waiting.values().filter_map(due).min()
+    }
+
+    /// Decides the jobs whose far workers have answered, or have missed their time. `state` has the free slots.
+    pub fn decide_waiting(&mut self, state: &State, now: Instant, blame: &mut dyn FnMut(WorkerId)) -> Vec<Decision> {
+        let (mut taken, mut decisions) = (self.pending_awards.taken(state), Vec::new());
+        let is_due = |open: &OpenRound| open.has_news || open.responses.far_deadline().is_none_or(|at| at <= now);
+        let due: Vec<_> = self.waiting.extract_if(.., |_, open| is_due(open)).collect();
+        for (seq, mut open) in due {
+            for worker in open.responses.expire(now) {
+                self.unresponsive.record_far_miss(worker);
+                self.far_workers.note_bids(&open.round, worker, &open.jobs, &[]);
+            }
+            if !open.round.jobs.is_empty() {
+                for job in &open.round.jobs {
+                    self.pending_awards.reserved.remove(&job.id);
+                }
+                open.round.update(state, &taken);
+                let decision = self.decide(&mut open, now, blame);
+                decision.wins.iter().for_each(|win| *taken.entry(win.worker).or_default() += 1);
+                decisions.push(decision);
+            }
+            self.keep(seq, open);
+        }
+        decisions
+    }
+
+    /// Keeps a round while far workers may answer it.
+    fn keep(&mut self, seq: u64, mut open: OpenRound) {
+        open.has_news = false;
+        if open.responses.far_deadline().is_some() {
+            self.waiting.insert(seq, open);
+        } else {
+            self.planner.learn(open.jobs.len(), self.response_rate(&open));
+        }
+    }
+
+    fn response_rate(&self, open: &OpenRound) -> ResponseRate {
+        open.responses.response_rate(self.window, open.took)
+    }
+
+    /// Decides all jobs of the round but those that wait for a far worker, which stay in it.
+    fn decide(&mut self, open: &mut OpenRound, now: Instant, blame: &mut dyn FnMut(WorkerId)) -> Decision {
+        let (reserved, response_rate) = (self.reserve(open, now), self.response_rate(open));
+        let OpenRound { round, answers, .. } = open;
+        let waiting: Vec<Arc<Job>> = round.jobs.extract_if(.., |job| reserved.contains_key(&job.id)).collect();
+        let decided: BTreeSet<JobId> = round.jobs.iter().map(|job| job.id).collect();
+        let bids = open.bids.extract_if(.., |bid| decided.contains(&bid.job)).collect();
+        let RoundResult { wins, bids, overpriced } =
+            self.planner.close(round, bids, answers, response_rate, now, blame);
+        let unheard: BTreeSet<WorkerId> = open.responses.unheard().collect();
+        let is_late = |job: &Job| round.fits_any(job, &unheard) || self.is_expected_elsewhere(job);
+        let mut late: BTreeSet<JobId> = overpriced.iter().map(|bid| bid.job).collect();
+        late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
+        let overpriced = overpriced.iter().filter(|bid| !late.contains(&bid.job));
+        let unplaced = round.unplaced(&wins, bids.iter().chain(overpriced), answers.len());
+        for win in &wins {
+            round.free_workers.entry(win.worker).and_modify(|free| free.room = free.room.saturating_sub(1));
+        }
+        self.pending_awards.reserved.extend(reserved);
+        let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));
+        Decision { jobs, at: round.at, took, wins, bids: bids.len(), unplaced }
+    }
+
+    /// Whether a worker that could run the job was not asked, because its slots are reserved for other jobs.
+    fn is_expected_elsewhere(&self, job: &Job) -> bool {
+        let mut reserving = self.waiting.values().filter(|open| !open.round.jobs.is_empty());
+        reserving.any(|open| open.round.fits_any(job, &open.responses.far()))
+    }
+
+    fn reserve(&self, open: &OpenRound, now: Instant) -> Reservations {
+        let awaited = open.responses.far();
+        if awaited.is_empty() {
+            return Reservations::new();
+        }
+        let mut bids = self.far_workers.expected_bids(&open.round, &awaited);
+        bids.extend(open.bids.iter().cloned());
+        self.planner.reserve(&open.round, bids, &awaited, now)
     }
 
     /// The commands that record awards, and the number of their commit.
@@ -174,3 +348,6 @@ impl Auctioneer {
         (commit_id, wins.into_iter().map(assign).collect())
     }
 }
+
+#[cfg(test)]
+mod tests;

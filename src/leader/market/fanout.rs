@@ -7,6 +7,8 @@
 //! late, more workers would make them later still. The interval between rounds grows with the
 //! number of workers that receive them, and after late answers rounds ask fewer workers.
 //!
+//! Only workers of the round's job types are asked, and no other worker pays for its traffic.
+//!
 //! A group receives announcements from the leader alone. Workers that are not connected to the
 //! leader are reached through the other coordinators, which pass an announcement on to everybody,
 //! so each worker gets a copy from every coordinator. Where workers are many, that is done only for
@@ -17,10 +19,11 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire;
 use ciro_domain::{JobId, WorkerId};
+use ciro_mesh::Audience;
 
 /// Fewest workers that a round asks. Otherwise it asks one per job: each bids for at least sixteen jobs, which is
 /// choice enough.
-const BIDDERS_MIN: usize = 32;
+pub(super) const BIDDERS_MIN: usize = 32;
 
 /// Factor on the number of asked workers for each time that a job has found no bidder.
 const MORE_EACH_TIME: usize = 4;
@@ -57,8 +60,7 @@ const JOBS_PER_BIDDER: usize = 2;
 
 /// How long a round lasts, from its announcement, if `missing` of `asked` workers have not answered yet.
 ///
-/// Answers to a closed round are worthless. If all answers take longer than the window (an overloaded machine, a
-/// distant leader), rounds would end without them forever, and the load of these rounds would keep it so.
+/// Answers to a closed round are worthless. If all answers take longer than the window (an overloaded machine), rounds would end without them forever, and the load of these rounds would keep it so.
 pub(crate) fn patience(window: Duration, asked: usize, missing: usize) -> Duration {
     if is_enough(asked, missing) { window } else { window * WINDOWS_MAX }
 }
@@ -134,6 +136,8 @@ pub(crate) struct Recipients {
     pub groups: Option<(Vec<u8>, BTreeSet<WorkerId>)>,
     /// How many in a thousand receivers must answer. 0: all of them.
     pub permille: u32,
+    /// Groups with workers that run none of the round's job types. Their receivers are addressed one by one.
+    mixed: BTreeSet<u8>,
 }
 
 impl Recipients {
@@ -149,8 +153,9 @@ impl Recipients {
     ) -> Self {
         let wanted = bidders.max(BIDDERS_MIN).saturating_mul(MORE_EACH_TIME.saturating_pow(rounds_without_bids));
         let all = wanted.saturating_mul(5) >= free_workers.saturating_mul(4) || wanted >= connected.len();
-        let through_others = connected.len() < free_workers && rounds_without_bids >= THROUGH_OTHERS;
-        if all && (free_workers <= BIDDERS_MIN || connected.is_empty() || through_others) {
+        let has_unconnected = connected.len() < free_workers;
+        let through_others = has_unconnected && rounds_without_bids >= THROUGH_OTHERS;
+        if all && (has_unconnected && free_workers <= BIDDERS_MIN || connected.is_empty() || through_others) {
             return Self::default();
         }
         let wanted = if all { connected.len() } else { wanted };
@@ -166,7 +171,20 @@ impl Recipients {
             }
         }
         let permille = if receivers.len() * 4 > wanted * 5 { (wanted * 1_000).div_ceil(receivers.len()) } else { 0 };
-        Self { permille: u32::try_from(permille).unwrap_or(0), groups: Some((groups, receivers)) }
+        Self { permille: u32::try_from(permille).unwrap_or(0), groups: Some((groups, receivers)), ..Self::default() }
+    }
+
+    /// Keeps the announcement from these workers, which could not bid.
+    pub fn sparing(self, workers: impl Iterator<Item = WorkerId>) -> Self {
+        Self { mixed: workers.map(wire::group).collect(), ..self }
+    }
+
+    /// Where the announcement is published.
+    pub fn audiences(&self) -> Vec<Audience> {
+        let Some((groups, receivers)) = &self.groups else { return vec![Audience::Everyone] };
+        let whole = groups.iter().filter(|group| !self.mixed.contains(group)).map(|group| Audience::Group(*group));
+        let single = receivers.iter().filter(|worker| self.mixed.contains(&wire::group(**worker)));
+        whole.chain(single.map(|worker| Audience::Worker(*worker))).collect()
     }
 
     pub fn includes(&self, worker: WorkerId, term: u64, seq: u64) -> bool {
@@ -263,6 +281,14 @@ mod tests {
         assert_eq!(Recipients::among(1_000, near, 0, 900, 2), Recipients::default());
         let (groups, receivers) = Recipients::among(1_000, &all, 9, 1, 9).groups.expect("one copy for each is enough");
         assert_eq!((groups.len(), receivers.len()), (usize::from(wire::GROUPS), 1_000));
+    }
+
+    #[test]
+    fn a_worker_of_another_job_type_gets_no_announcement() {
+        let [alone, beside, other] = [1, 2, 2 + wire::GROUPS].map(|n| ciro_domain::PeerId([n; 32]));
+        let asked = Recipients::among(2, &[alone, beside], 0, 1, 0).sparing([other].into_iter());
+        assert_eq!(asked.audiences(), [Audience::Group(1), Audience::Worker(beside)]);
+        assert_eq!(Recipients::among(2, &[alone], 0, 1, 0).audiences(), [Audience::Everyone], "one is not connected");
     }
 
     #[test]

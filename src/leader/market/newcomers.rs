@@ -19,7 +19,7 @@ use super::round::{FreeWorker, Round};
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct NewcomerTrials {
     last: Option<(Instant, WorkerId)>,
 }

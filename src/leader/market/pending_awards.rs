@@ -20,6 +20,8 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 
+use super::far_bids::Reservations;
+
 /// Rounds whose awards may be committing. Beyond it the market waits for one of the commits.
 const COMMITS_MAX: usize = 2;
 
@@ -68,6 +70,8 @@ impl Commits {
 #[derive(Default)]
 pub(crate) struct PendingAwards {
     awards: BTreeMap<JobId, Award>,
+    /// Jobs that wait for the bid of a far worker.
+    pub(super) reserved: Reservations,
     last: u64,
 }
 
@@ -106,9 +110,16 @@ impl PendingAwards {
         taken
     }
 
-    /// Whether an award of `job` is under way.
+    /// The same, and the slots that are reserved for jobs which wait for their worker's bid.
+    pub(crate) fn taken_or_reserved(&self, state: &State) -> BTreeMap<WorkerId, u32> {
+        let mut taken = self.taken(state);
+        self.reserved.values().flatten().for_each(|worker| *taken.entry(*worker).or_default() += 1);
+        taken
+    }
+
+    /// Whether an award of `job` is under way, or the job waits for a bid.
     pub(crate) fn holds(&self, state: &State, job: JobId) -> bool {
-        self.awards.get(&job).is_some_and(|award| award.is_unseen(state, job))
+        self.reserved.contains_key(&job) || self.awards.get(&job).is_some_and(|award| award.is_unseen(state, job))
     }
 }
 

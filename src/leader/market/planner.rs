@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{self, Bid, Win};
+use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::{Class, may_win};
 use ciro_domain::queue::ScanCursor;
 use ciro_domain::worker::Worker;
@@ -20,10 +20,11 @@ use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::bid_signatures::VerifiedBids;
 use super::fanout::{CongestionWindow, Recipients, ResponseRate};
+use super::far_bids::{self, Reservations};
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
-use super::round::{FreeWorker, Round, able, free_worker};
+use super::round::{FreeWorker, Round, able, free_worker, kinds, runs_any};
 use super::untried::{UntriedWorkers, drop_bids_of_failed};
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
@@ -59,6 +60,9 @@ pub(crate) struct PlannerInput<'a> {
     pub announced_max: usize,
     /// Whether this leader has a connection to a worker.
     pub connected: &'a dyn Fn(WorkerId) -> bool,
+    pub is_far: &'a dyn Fn(WorkerId) -> bool,
+    /// Whether the process of an offline worker is known to have ended.
+    pub has_ended: &'a dyn Fn(WorkerId) -> bool,
 }
 
 #[derive(Default)]
@@ -121,25 +125,25 @@ impl RoundPlanner {
     pub fn plan(&mut self, state: &State, input: &PlannerInput<'_>) -> Round {
         let (now, at) = (input.now, input.at);
         let able: Vec<&Arc<Worker>> = able(state, input.fresh).collect();
-        self.slots = able.iter().map(|worker| worker.capabilities.max_parallel_jobs).fold(0, u32::saturating_add);
+        let near = able.iter().filter(|worker| !(input.is_far)(worker.id));
+        self.slots = near.map(|worker| worker.capabilities.max_parallel_jobs).fold(0, u32::saturating_add);
         self.notice_joined(able.iter().map(|worker| worker.id), now, input.offline_after);
         self.forget(state, now);
-        let taken = input.pending_awards.taken(state);
+        let taken = input.pending_awards.taken_or_reserved(state);
         let free = |worker: &Arc<Worker>| free_worker(state, worker, taken.get(&worker.id).copied().unwrap_or(0));
         let free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
         self.notice_new_room(free_workers.keys().copied().collect());
         let jobs = self.pick(state, &able, &free_workers, input);
         let times = |job: &Arc<Job>| self.backoffs.get(&job.id).map_or(0, |backoff| backoff.rounds_without_bids);
         let rounds_without_bids = jobs.iter().map(times).max().unwrap_or(0);
-        let connected: Vec<WorkerId> =
-            free_workers.keys().copied().filter(|worker| (input.connected)(*worker)).collect();
-        let asked = Recipients::among(
-            free_workers.len(),
-            &connected,
-            self.first_group,
-            self.congestion_window.bidders(jobs.len()),
-            rounds_without_bids,
-        );
+        let kinds = kinds(&jobs);
+        let (bidders, others): (Vec<&Arc<Worker>>, Vec<_>) = able.iter().partition(|worker| runs_any(worker, &kinds));
+        let mut bidders: Vec<WorkerId> =
+            bidders.iter().map(|it| it.id).filter(|id| free_workers.contains_key(id)).collect();
+        let (all, wanted) = (bidders.len(), self.congestion_window.bidders(jobs.len()));
+        bidders.retain(|worker| (input.connected)(*worker));
+        let asked = Recipients::among(all, &bidders, self.first_group, wanted, rounds_without_bids)
+            .sparing(others.iter().map(|worker| worker.id));
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
         let awaiting_untried =
@@ -219,8 +223,8 @@ impl RoundPlanner {
         };
         let is_due = |job: &Job| backoffs.get(&job.id).is_none_or(|backoff| backoff.is_over(job, now, at));
         let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && untried.have_room(job, able, free_workers);
-        let wanted =
-            |job: &Job| is_due(job) && has_bidder(job) && !pending_awards.holds(state, job.id) && gate.may_go_on(job);
+        let is_taken = |job: &Job| pending_awards.holds(state, job.id) || job.waits_for_worker(at, input.has_ended);
+        let wanted = |job: &Job| is_due(job) && has_bidder(job) && !is_taken(job) && gate.may_go_on(job);
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
         let mut serving = state.serving(at, class_fits, wanted).within(CHECKS_MAX).since(cut_at);
@@ -254,7 +258,26 @@ impl RoundPlanner {
         asked.count(self.seen.len())
     }
 
-    /// Ends a round: picks the winners and starts back-offs. `blame` is called with workers that did not sign their
+    /// The jobs that wait for one of the `awaited` workers. `bids` include their expected ones.
+    pub fn reserve(
+        &self,
+        round: &Round,
+        mut bids: Vec<Bid>,
+        awaited: &BTreeSet<WorkerId>,
+        now: Instant,
+    ) -> Reservations {
+        round.split_overpriced(&mut bids);
+        self.trials.clone().hold_trial(round, &mut bids, now);
+        drop_bids_of_failed(round, &mut bids);
+        far_bids::reserve(round, &bids, awaited)
+    }
+
+    /// Records how well a round with this many jobs was answered.
+    pub fn learn(&mut self, jobs: usize, response_rate: ResponseRate) {
+        self.congestion_window.learn(jobs, response_rate);
+    }
+
+    /// Decides a round's jobs: picks the winners and starts back-offs. `blame` is called with workers that did not sign their
     /// bids.
     pub fn close(
         &mut self,
@@ -265,7 +288,6 @@ impl RoundPlanner {
         now: Instant,
         blame: &mut dyn FnMut(WorkerId),
     ) -> RoundResult {
-        self.congestion_window.learn(round.jobs.len(), response_rate);
         let overpriced = round.split_overpriced(&mut bids);
         self.trials.hold_trial(round, &mut bids, now);
         drop_bids_of_failed(round, &mut bids);
@@ -308,7 +330,7 @@ impl RoundPlanner {
         self.backoffs.len() > BACKOFFS_MANY
     }
 
-    /// Slots, free or taken, of all workers that accept jobs.
+    /// Slots, free or taken, of all near workers that accept jobs.
     pub fn slots(&self) -> u32 {
         self.slots
     }
@@ -331,14 +353,7 @@ fn wanted(round: &Round, bids: &[Bid], wins: &[Win]) -> BTreeSet<JobId> {
     for win in wins {
         room.entry(win.worker).and_modify(|room| *room = room.saturating_sub(1));
     }
-    let jobs: BTreeMap<JobId, &Arc<Job>> = round.jobs.iter().map(|job| (job.id, job)).collect();
-    let bidders = round.bidders();
-    let is_outdone = |bid: &&Bid| {
-        let (job, bidder) = (jobs.get(&bid.job), bidders.get(&bid.worker));
-        let is_valid = job.zip(bidder).is_some_and(|(job, bidder)| auction::is_valid(job, bid, bidder));
-        is_valid && room.get(&bid.worker) == Some(&0)
-    };
-    let outdone = bids.iter().filter(is_outdone).map(|bid| bid.job);
+    let outdone = round.with_valid_bids(bids.iter().filter(|bid| room.get(&bid.worker) == Some(&0)));
     wins.iter().map(|win| win.job).chain(outdone).collect()
 }
 

@@ -48,6 +48,16 @@ impl UnresponsiveWorkers {
         self.windows_waited.get(&worker).is_some_and(|windows| *windows >= WINDOWS_WAITED_MAX)
     }
 
+    /// Whether a round has waited for the worker in vain since its last answer.
+    pub fn has_missed(&self, worker: WorkerId) -> bool {
+        self.windows_waited.contains_key(&worker)
+    }
+
+    /// Records that a far worker has not answered in time.
+    pub fn record_far_miss(&mut self, worker: WorkerId) {
+        *self.windows_waited.entry(worker).or_default() += WINDOWS_MAX;
+    }
+
     /// Records an answer, to whichever round.
     pub fn answered(&mut self, worker: WorkerId) {
         self.windows_waited.remove(&worker);
@@ -57,7 +67,7 @@ impl UnresponsiveWorkers {
     pub fn expected_responses(&self, workers: BTreeSet<WorkerId>) -> PendingResponses {
         let (silent, missing): (BTreeSet<_>, BTreeSet<_>) =
             workers.into_iter().partition(|worker| self.is_silent(*worker));
-        PendingResponses { asked: missing.len(), missing, silent }
+        PendingResponses { asked: missing.len(), missing, silent, ..PendingResponses::default() }
     }
 
     /// Records how a round ended. Returns how many of its workers count as silent now.
@@ -74,17 +84,60 @@ impl UnresponsiveWorkers {
 }
 
 /// The answers that a round accepts.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PendingResponses {
-    /// How many workers the round waits for.
+    /// How many near workers the round waits for.
     asked: usize,
     /// Those that have not answered.
     missing: BTreeSet<WorkerId>,
     /// Silent workers that were asked as well and have not answered.
     silent: BTreeSet<WorkerId>,
+    /// Far workers whose answers are under way, and until when they count.
+    far: BTreeMap<WorkerId, Instant>,
+    far_asked: usize,
+    /// Far workers that have answered late or not at all.
+    far_missed: BTreeSet<WorkerId>,
 }
 
 impl PendingResponses {
+    /// Stops waiting for the workers that have a `deadline`: their answers are accepted until then.
+    pub fn set_far_apart(&mut self, deadline: impl Fn(WorkerId) -> Option<Instant>) {
+        self.far = self.missing.iter().filter_map(|worker| Some((*worker, deadline(*worker)?))).collect();
+        self.missing.retain(|worker| !self.far.contains_key(worker));
+        (self.asked, self.far_asked) = (self.missing.len(), self.far.len());
+    }
+
+    pub fn far(&self) -> BTreeSet<WorkerId> {
+        self.far.keys().copied().collect()
+    }
+
+    /// When the first far answer stops counting. `None`: none is under way.
+    pub fn far_deadline(&self) -> Option<Instant> {
+        self.far.values().min().copied()
+    }
+
+    /// Stops waiting for a far worker; false if it was not waited for.
+    pub fn accept_far(&mut self, worker: WorkerId) -> bool {
+        self.far.remove(&worker).is_some()
+    }
+
+    /// Counts a far worker's answer as a sign of overload.
+    pub fn note_far_miss(&mut self, worker: WorkerId) {
+        self.far_missed.insert(worker);
+    }
+
+    /// Stops waiting for the far workers whose time is over, and returns them.
+    pub fn expire(&mut self, now: Instant) -> Vec<WorkerId> {
+        let expired: Vec<_> = self.far.extract_if(.., |_, until| *until <= now).map(|(worker, _)| worker).collect();
+        self.far_missed.extend(&expired);
+        expired
+    }
+
+    /// Workers that were asked and may still bid, or have bid too late.
+    pub fn unheard(&self) -> impl Iterator<Item = WorkerId> {
+        self.missing.iter().chain(self.far.keys()).chain(&self.far_missed).copied()
+    }
+
     /// Records that a worker has answered; false if no answer of it was expected.
     pub fn accept(&mut self, worker: WorkerId) -> bool {
         self.missing.remove(&worker) || self.silent.remove(&worker)
@@ -101,13 +154,13 @@ impl PendingResponses {
         if self.asks_only_silent() {
             ResponseRate::Hardly
         } else {
-            ResponseRate::of(window, took, self.asked, self.missing.len())
+            ResponseRate::of(window, took, self.asked + self.far_asked, self.missing.len() + self.far_missed.len())
         }
     }
 
     /// Whether only silent workers were asked.
     fn asks_only_silent(&self) -> bool {
-        self.asked == 0 && !self.silent.is_empty()
+        self.asked + self.far_asked == 0 && !self.silent.is_empty()
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{self, Bid, Bidder, Win};
+use ciro_domain::matching::may_win;
 use ciro_domain::reputation::is_banned;
 use ciro_domain::unplaced::{UnplacedRound, lost};
 use ciro_domain::worker::{Liveness, Worker};
@@ -45,10 +46,13 @@ pub(crate) struct FreeWorker {
     pub room: u32,
 }
 
-impl FreeWorker {
-    fn kinds(&self) -> impl Iterator<Item = &str> {
-        self.worker.capabilities.job_types.iter().map(String::as_str)
-    }
+/// The types of these jobs.
+pub(super) fn kinds(jobs: &[Arc<Job>]) -> BTreeSet<&str> {
+    jobs.iter().map(|job| job.spec.kind.as_str()).collect()
+}
+
+pub(super) fn runs_any(worker: &Worker, kinds: &BTreeSet<&str>) -> bool {
+    worker.capabilities.job_types.iter().any(|kind| kinds.contains(kind.as_str()))
 }
 
 impl Round {
@@ -88,6 +92,33 @@ impl Round {
         let free = self.free_workers.iter().map(|(id, free)| (*id, Bidder { worker: &free.worker, room: free.room }));
         // For a worker in both, the entry with room is kept.
         involved.chain(free).collect()
+    }
+
+    /// Removes the jobs that have changed since the announcement, and the slots that were taken since. `taken`: slots
+    /// of uncommitted awards.
+    pub(super) fn update(&mut self, state: &State, taken: &BTreeMap<WorkerId, u32>) {
+        self.jobs.retain(|job| state.job(job.id).is_some_and(|now| now.attempt == job.attempt && now.needs_run()));
+        for (id, free) in &mut self.free_workers {
+            let now =
+                state.worker(*id).and_then(|worker| free_worker(state, worker, taken.get(id).copied().unwrap_or(0)));
+            free.room = now.map_or(0, |(_, now)| now.room.min(free.room));
+        }
+    }
+
+    /// The jobs for which one of `bids` could win if its worker had a free slot.
+    pub(super) fn with_valid_bids<'a>(&self, bids: impl Iterator<Item = &'a Bid>) -> BTreeSet<JobId> {
+        let jobs: BTreeMap<JobId, &Arc<Job>> = self.jobs.iter().map(|job| (job.id, job)).collect();
+        let is_valid = |bid: &&Bid| {
+            let both = jobs.get(&bid.job).zip(self.free_workers.get(&bid.worker));
+            both.is_some_and(|(job, free)| auction::is_valid(job, bid, &Bidder { worker: &free.worker, room: 1 }))
+        };
+        bids.filter(is_valid).map(|bid| bid.job).collect()
+    }
+
+    /// Whether one of these workers of the round meets the job's requirements.
+    pub(super) fn fits_any(&self, job: &Job, workers: &BTreeSet<WorkerId>) -> bool {
+        let mut workers = workers.iter().filter_map(|worker| self.free_workers.get(worker));
+        workers.any(|free| !job.has_worker(free.worker.id) && may_win(&job.spec, &free.worker, None))
     }
 
     /// Removes and returns the bids above what their jobs offer now.
@@ -132,10 +163,9 @@ impl Round {
 
     /// The workers that will answer: those that are asked and run one of the job types.
     pub(crate) fn awaited(&self, term: u64, seq: u64) -> BTreeSet<WorkerId> {
-        let kinds: BTreeSet<&str> = self.jobs.iter().map(|job| job.spec.kind.as_str()).collect();
+        let kinds = kinds(&self.jobs);
         let asked = |worker| self.asked.includes(worker, term, seq);
-        let awaited =
-            self.free_workers.iter().filter(|(id, free)| asked(**id) && free.kinds().any(|kind| kinds.contains(kind)));
+        let awaited = self.free_workers.iter().filter(|(id, free)| asked(**id) && runs_any(&free.worker, &kinds));
         awaited.map(|(id, _)| *id).collect()
     }
 
@@ -202,11 +232,14 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
 /// Reason for ignoring an answer to a round that this leader never announced. Honest workers never send one.
 pub(super) const INVENTED: &str = "never_announced";
 
+/// Reason for ignoring an answer to an earlier round, unless that round waits for it.
+pub(super) const LATE: &str = "late";
+
 /// Whether an answer belongs to the last announced round, `seq` in `term`; else why not.
 pub(crate) fn check_round(answer: &proto::Bids, term: u64, seq: u64) -> Result<(), &'static str> {
     match answer.seq.cmp(&seq) {
         _ if answer.term != term => Err("other_term"),
-        Ordering::Less => Err("late"),
+        Ordering::Less => Err(LATE),
         Ordering::Equal => Ok(()),
         Ordering::Greater => Err(INVENTED),
     }

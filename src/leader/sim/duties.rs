@@ -5,6 +5,7 @@
 //! notices.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ciro_base::wire::proto::mesh::v1::{self as proto, coordinator_request::Body};
 use ciro_consensus::Error;
@@ -174,15 +175,14 @@ impl World {
 
     fn market(&mut self, leader: Leader) {
         let now = self.instant();
-        if !self.duties(leader).market.is_open() {
-            let message = self.decide(leader, |duties, input| duties.market.open(input));
-            if let Some(message) = message {
-                note!(self, "node {} term {} announces {} jobs", leader.node, leader.term, message.jobs.len());
-                self.announce(leader.node, leader.life, &message);
-            }
-            return;
-        }
-        let Some((commit_id, commands)) = self.duties(leader).market.close(now) else { return };
+        let awards = match self.duties(leader).market.is_open() {
+            true => self.duties(leader).market.close(now),
+            false => self.decide(leader, |duties, input| duties.market.decide_waiting(input)).or_else(|| {
+                self.open_round(leader);
+                None
+            }),
+        };
+        let Some((commit_id, commands)) = awards else { return };
         self.record(leader, Duty::Market, commands, move |world, outcome| {
             if let Outcome::Done(replies) = &outcome {
                 world.checks.awards(replies, world.log.leader == Some(leader.node));
@@ -191,11 +191,19 @@ impl World {
         });
     }
 
+    fn open_round(&mut self, leader: Leader) {
+        let round_trips = self.crew.iter().map(|hand| (hand.id, Duration::from_millis(hand.round_trip))).collect();
+        if let Some(message) = self.decide(leader, |duties, input| duties.market.open(input, &round_trips)) {
+            note!(self, "node {} term {} announces {} jobs", leader.node, leader.term, message.jobs.len());
+            self.announce(leader.node, leader.life, &message);
+        }
+    }
+
     /// Handles bids at a node that may be the leader.
     pub(super) fn receive_bids(&mut self, node: usize, worker: WorkerId, bids: proto::Bids) {
-        let paused = self.is_paused(node);
+        let (paused, now) = (self.is_paused(node), self.instant());
         if let Some(duties) = self.nodes[node].duties.as_mut().filter(|_| !paused) {
-            duties.market.receive(worker, bids);
+            duties.market.receive(worker, bids, now);
         }
     }
 

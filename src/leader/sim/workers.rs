@@ -31,6 +31,8 @@ pub(super) struct SimWorker {
     identity: Identity,
     pub id: WorkerId,
     pub up: bool,
+    /// Its distance to the nodes, in milliseconds.
+    pub round_trip: u64,
     /// End of its partition: until then it runs, but no message reaches or leaves it.
     pub cut_until: u64,
     life: u32,
@@ -74,6 +76,7 @@ impl SimWorker {
             id: identity.id(),
             identity,
             up: true,
+            round_trip: if rng.random() { rng.random_range(0..=400) } else { 0 },
             cut_until: 0,
             life: 0,
             started: START,
@@ -117,6 +120,11 @@ impl World {
         hand.up && hand.cut_until <= self.now
     }
 
+    /// Posts a message to or from a worker.
+    fn post_far(&mut self, worker: usize, label: &'static str, deed: impl FnOnce(&mut Self) + Clone + 'static) {
+        self.after(self.crew[worker].round_trip / 2, label, move |world| world.post(label, deed));
+    }
+
     fn register(&mut self, worker: usize) {
         if self.reaches(worker) && !self.crew[worker].registered {
             let (node, life) = (self.rng.random_range(0..NODES), self.crew[worker].life);
@@ -144,7 +152,7 @@ impl World {
             self.crew[worker].seq += 1;
             for node in 0..NODES {
                 let heard = self.heard(worker);
-                self.post("beat", move |world| world.hear(node, worker, heard));
+                self.post_far(worker, "beat", move |world| world.hear(node, worker, heard));
             }
         }
         let next = self.between(900, 1_100);
@@ -188,9 +196,9 @@ impl World {
     pub(super) fn announce(&mut self, node: usize, life: u32, message: &proto::Announcement) {
         for worker in 0..self.crew.len() {
             let message = message.clone();
-            self.post("announce", move |world| {
+            self.post_far(worker, "announce", move |world| {
                 let Some(bids) = world.bid(worker, &message) else { return };
-                world.post("bid", move |world| {
+                world.post_far(worker, "bid", move |world| {
                     if world.nodes[node].life == life {
                         let id = world.crew[worker].id;
                         world.receive_bids(node, id, bids);
@@ -234,9 +242,9 @@ impl World {
         self.requests.insert(id, Box::new(then));
         self.after(1_500, "no answer", move |world| world.requested(id, None));
         let Some(worker) = self.crew.iter().position(|hand| hand.id == worker) else { return };
-        self.post("order", move |world| {
+        self.post_far(worker, "order", move |world| {
             if let Some(answer) = world.obey(worker, &body) {
-                world.post("reply", move |world| world.requested(id, Some(answer)));
+                world.post_far(worker, "reply", move |world| world.requested(id, Some(answer)));
             }
         });
     }
@@ -300,7 +308,10 @@ impl World {
     fn work(&mut self, worker: usize) {
         let now = self.instant();
         let hand = &mut self.crew[worker];
-        hand.running_attempts.expire(now);
+        // Workers of older builds end an attempt with its lease.
+        if worker.is_multiple_of(2) {
+            hand.running_attempts.expire(now);
+        }
         let told = |(key, stop): (&Key, &mut Receiver<_>)| stop.try_recv().is_ok().then_some(*key);
         let stopped: Vec<Key> = hand.stops.iter_mut().filter_map(told).collect();
         for key in stopped {
@@ -347,13 +358,12 @@ impl World {
     }
 
     fn run_ends(&mut self, worker: usize, life: u32, key: Key) {
-        let (now, fails, retryable) = (self.instant(), self.chance(self.faults.failure), self.chance(800));
+        let (fails, retryable) = (self.chance(self.faults.failure), self.chance(800));
         let wrong = self.chance(self.faults.wrong);
         let hand = &mut self.crew[worker];
         if hand.life != life {
             return;
         }
-        hand.running_attempts.expire(now);
         let Some(mut stop) = hand.stops.remove(&key) else { return };
         let stopped = stop.try_recv().is_ok();
         hand.running_attempts.finish(key);

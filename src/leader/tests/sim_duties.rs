@@ -10,15 +10,14 @@ use std::time::{Duration, Instant};
 use super::dispatch::{self, CompletedDelivery, DeliveryLog};
 use super::failure_detector::{FailureDetector, Need};
 use super::leases::{self, Leases};
-use super::market::auctioneer::{Auctioneer, OpenRound};
-use super::market::planner::{PlannerInput, RoundResult};
-use super::market::round::Round;
+use super::market::auctioneer::{Auctioneer, Decision, OpenRound};
+use super::market::planner::PlannerInput;
 pub(crate) use super::publish::sim::{Publisher, SimBatch as Records};
 pub(crate) use super::settle::sim as settle;
 use super::{BidMessage, reconcile};
 use ciro_base::soft_state::Heartbeats;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::Win;
+use ciro_domain::worker::Worker;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 
 pub(crate) type Key = (JobId, u32);
@@ -58,12 +57,27 @@ impl Market {
     }
 
     /// Opens a round, if there are jobs to announce and workers to ask.
-    pub fn open(&mut self, input: &DutyInput<'_>) -> Option<proto::Announcement> {
+    pub fn open(
+        &mut self,
+        input: &DutyInput<'_>,
+        round_trips: &BTreeMap<WorkerId, Duration>,
+    ) -> Option<proto::Announcement> {
         let DutyInput { now, at, state, heartbeats } = *input;
         self.auctioneer.seq += 1;
         let planned = self.auctioneer.plan(heartbeats, now, |planner, fresh, pending_awards| {
             let (offline_after, announced_max, connected) = (OFFLINE_AFTER, ANNOUNCED_MAX, &|_| true);
-            let input = PlannerInput { now, at, fresh, pending_awards, offline_after, announced_max, connected };
+            let (is_far, has_ended) = (&|_| false, &|_| false);
+            let input = PlannerInput {
+                now,
+                at,
+                fresh,
+                pending_awards,
+                offline_after,
+                announced_max,
+                connected,
+                is_far,
+                has_ended,
+            };
             planner.plan(state, &input)
         });
         let mut round = planned.ok()?;
@@ -73,12 +87,12 @@ impl Market {
         }
         let modules = round.modules(state);
         let message = self.auctioneer.announcement(&mut round, modules, vec![]);
-        self.open = Some(self.auctioneer.begin(round, now));
+        self.open = Some(self.auctioneer.begin(round, now, &|worker| round_trips[&worker]));
         Some(message)
     }
 
-    pub fn receive(&mut self, worker: WorkerId, bids: proto::Bids) {
-        let received = self.auctioneer.receive(self.open.as_mut(), BidMessage { worker, bids }, None);
+    pub fn receive(&mut self, worker: WorkerId, bids: proto::Bids, now: Instant) {
+        let received = self.auctioneer.receive(self.open.as_mut(), BidMessage { worker, bids }, None, now);
         received.expect("honest workers bid for what is announced");
     }
 
@@ -86,9 +100,24 @@ impl Market {
     /// commands.
     pub fn close(&mut self, now: Instant) -> Option<(u64, Vec<Command>)> {
         let is_over = |open: &mut OpenRound| self.auctioneer.deadline(open).is_none_or(|deadline| now >= deadline);
-        let mut open = self.open.take_if(is_over)?;
-        let RoundResult { wins, .. } = self.auctioneer.close(&mut open, now, &mut |_| {});
-        audit(&open.round, &wins, &self.rooms);
+        let open = self.open.take_if(is_over)?;
+        let decision = self.auctioneer.close(open, now, &mut |_| {});
+        self.award(vec![decision])
+    }
+
+    /// Like [`Self::close`], for the jobs that wait for far workers.
+    pub fn decide_waiting(&mut self, input: &DutyInput<'_>) -> Option<(u64, Vec<Command>)> {
+        let taken = self.auctioneer.pending_awards.taken(input.state);
+        let room =
+            |worker: &Arc<Worker>| input.state.free_slots(worker).saturating_sub(*taken.get(&worker.id).unwrap_or(&0));
+        self.rooms = input.state.workers().map(|worker| (worker.id, room(worker))).collect();
+        let decisions = self.auctioneer.decide_waiting(input.state, input.now, &mut |_| {});
+        self.award(decisions)
+    }
+
+    fn award(&mut self, decisions: Vec<Decision>) -> Option<(u64, Vec<Command>)> {
+        audit(&decisions, &self.rooms);
+        let wins: Vec<_> = decisions.into_iter().flat_map(|decision| decision.wins).collect();
         (!wins.is_empty()).then(|| self.auctioneer.award(wins, LEASE))
     }
 
@@ -99,10 +128,10 @@ impl Market {
 }
 
 /// Asserts that no worker wins more than it has room for, and no job is awarded twice or above its maximum price.
-fn audit(round: &Round, wins: &[Win], rooms: &BTreeMap<WorkerId, u32>) {
+fn audit(decisions: &[Decision], rooms: &BTreeMap<WorkerId, u32>) {
     let mut taken: BTreeMap<WorkerId, u32> = BTreeMap::new();
     let mut jobs = BTreeSet::new();
-    for win in wins {
+    for (round, win) in decisions.iter().flat_map(|round| round.wins.iter().map(move |win| (round, win))) {
         *taken.entry(win.worker).or_default() += 1;
         assert!(jobs.insert(win.job), "a round awarded job {} twice", win.job);
         let job = round.jobs.iter().find(|job| job.id == win.job).expect("what was announced");

@@ -27,6 +27,8 @@ fn plan(planner: &mut RoundPlanner, state: &State, now: Instant) -> Round {
         offline_after: Duration::from_secs(4),
         announced_max: 512,
         connected: &|_| true,
+        is_far: &|_| false,
+        has_ended: &|_| false,
     };
     planner.plan(state, &input)
 }
