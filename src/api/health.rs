@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_base::soft_state::UnreachableMembers;
 use ciro_chain as chain;
 use ciro_consensus as consensus;
 use ciro_domain::State;
@@ -196,9 +197,16 @@ fn mesh(api: &Api, status: &consensus::Status) -> Component {
         let what = "two processes use its key: find and stop the copy of its data directory";
         return Component::new(Condition::Degraded, format!("member {}: {what}", member.id));
     }
-    let reached = others.iter().filter(|member| api.context.mesh.is_connected(member.id)).count();
-    let condition = if reached == others.len() { Condition::Healthy } else { Condition::Degraded };
-    Component::new(condition, format!("{reached} of {} other members are connected", others.len()))
+    let missing: Vec<_> = others.iter().filter(|member| !api.context.mesh.is_connected(member.id)).collect();
+    let connected = format!("{} of {} other members are connected", others.len() - missing.len(), others.len());
+    if let Some(member) = missing.first() {
+        let advice = "if it runs, open its network.p2p_port, or set network.external_addresses on it";
+        return Component::new(Condition::Degraded, format!("{connected}; not {}: {advice}", member.address));
+    }
+    if let Some((_, address)) = api.context.unreachable.get().first() {
+        return Component::new(Condition::Degraded, format!("{connected}; {address}: {}", UnreachableMembers::ADVICE));
+    }
+    Component::new(Condition::Healthy, connected)
 }
 
 fn workers(api: &Api) -> Component {

@@ -84,6 +84,7 @@ pub struct Context {
     pub heartbeats: ciro_base::soft_state::Heartbeats,
     /// The last rounds in which jobs found no worker.
     pub lost_bids: ciro_base::soft_state::UnplacedRounds,
+    pub unreachable: ciro_base::soft_state::UnreachableMembers,
     /// Signs receipts.
     pub identity: mesh::Identity,
     pub info: NodeInfo,

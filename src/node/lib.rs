@@ -12,6 +12,7 @@ mod join;
 mod leadership;
 mod node_file;
 mod peers;
+mod reachability;
 mod restart_notice;
 mod route;
 
@@ -153,7 +154,7 @@ async fn start(
     let (mesh, inbox) = start_mesh(identity.clone(), mesh_options, &groups.mesh).await.map_err(Error::Mesh)?;
     restart_notice::start(&mesh, &groups.mesh);
     let formation = cluster_key.map(|key| peers::start(&config, key, &mesh, &groups.mesh));
-    let options = config.consensus_options(&mesh.addresses(), plan, formation);
+    let options = config.consensus_options(&mesh.own_addresses(), plan, formation);
     let raft = consensus::start(store, mesh.clone(), options, &groups.mesh).await;
     let raft = Arc::new(raft.map_err(Error::Consensus)?);
     let heartbeats = Heartbeats::default();
@@ -168,7 +169,7 @@ async fn start(
         heartbeats: heartbeats.clone(),
         lost_bids: lost_bids.clone(),
         options: config.leader_options(),
-        coordinators: config.coordinator_addresses(&mesh.addresses()),
+        coordinators: config.coordinator_addresses(&mesh.own_addresses()),
         kafka: kafka.clone(),
         chain: chain.clone(),
         callbacks,
@@ -182,6 +183,7 @@ async fn start(
         certificates: certificate::open(&config, &identity).map_err(Error::Certificate)?,
         heartbeats,
         lost_bids,
+        unreachable: reachability::start(raft.client(), &mesh, &groups.mesh),
         identity,
         info: node_info(&config, ignored_join),
         limits: config.api_limits(),
