@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use ciro_base::clock;
 use ciro_domain::{JobId, NodeId, WorkerId};
+use ciro_mesh::transfer_time;
 use futures::{Stream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warp::http::{HeaderMap, header};
@@ -232,15 +233,15 @@ impl UnreadBody {
         if body.is_empty() { Ok(()) } else { Err(refused()) }
     }
 
+    /// Reads up to `bytes`. The body may pause for `limit`, and take that much longer than on the slowest link.
     async fn within(&mut self, bytes: usize, limit: Duration) -> Result<Bytes, Problem> {
-        let late =
-            || Problem::new(Code::BodyTimeout, format!("the body was not complete after {} seconds", limit.as_secs()));
-        tokio::time::timeout(limit, self.collect(bytes)).await.unwrap_or_else(|_| Err(late()))
-    }
-
-    async fn collect(&mut self, bytes: usize) -> Result<Bytes, Problem> {
-        let mut body = BytesMut::new();
-        while let Some(part) = self.next().await {
+        let (mut body, begun) = (BytesMut::new(), clock::instant());
+        let late = |_| {
+            let detail = format!("the body was not complete after {} seconds", begun.elapsed().as_secs());
+            Problem::new(Code::BodyTimeout, detail)
+        };
+        let left = |arrived| (limit + transfer_time(arrived)).saturating_sub(begun.elapsed()).min(limit);
+        while let Some(part) = tokio::time::timeout(left(body.len()), self.next()).await.map_err(late)? {
             let part = part.map_err(|error| {
                 tracing::debug!(%error, "request body incomplete");
                 Problem::new(Code::UnreadableBody, "the body is incomplete, or its framing is wrong")

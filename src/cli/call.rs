@@ -37,6 +37,11 @@ impl Call {
         Self::new(Method::POST, path.into(), false)
     }
 
+    /// The limit for an answer, and the time that the body takes on the slowest link.
+    pub fn time_limit(&self) -> Duration {
+        self.limit + ciro_mesh::transfer_time(self.body.as_ref().map_or(0, |body| body.to_string().len()))
+    }
+
     fn new(method: Method, path: String, repeatable: bool) -> Self {
         let limit = Duration::from_secs(15);
         Self {

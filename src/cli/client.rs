@@ -23,7 +23,8 @@ use super::tls;
 use ciro_api::is_older_session;
 use ciro_base::{clock, egress};
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+/// Covers a name lookup, TLS and a lost packet on a far link.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -311,7 +312,8 @@ impl Client {
     }
 
     async fn attempt(&self, node: usize, call: &Call) -> Attempt {
-        let mut request = self.request(node, call.method.clone(), &call.path).timeout(call.limit).query(&call.query);
+        let mut request =
+            self.request(node, call.method.clone(), &call.path).timeout(call.time_limit()).query(&call.query);
         if !call.any_status {
             // Calls for the view of a particular node send no session, because they want that view even if it is old.
             request = self.in_session(request);

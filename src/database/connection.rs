@@ -23,8 +23,8 @@ use super::{Options, tls};
 const HOST_LIMIT: Duration = Duration::from_secs(3);
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Time limit for telling the server to end a statement that took too long.
-const CANCEL_LIMIT: Duration = Duration::from_secs(1);
+/// Time limit for telling the server to end a statement that took too long. It needs a new connection.
+const CANCEL_LIMIT: Duration = Duration::from_secs(3);
 
 /// A value for a statement, and its type.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);

@@ -29,7 +29,8 @@ use crate::{Error, OffsetRange, Options};
 /// The next offset of each partition, and the leader epoch of the record before it.
 pub(super) type Epochs = BTreeMap<Partition, (u64, i32)>;
 
-/// How long a fully read partition may take to report that it now ends earlier.
+/// How long a fully read partition may take to report that it now ends earlier, besides twice the time that
+/// its consumer took to start. That time grows with the distance to the brokers.
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// Pause before a refused request is repeated.
@@ -82,6 +83,7 @@ pub(super) fn find(
     if known.count() == 0 {
         return Ok(None);
     }
+    let created = clock::instant();
     let consumer: BaseConsumer<ClientCallbacks> = settings::consumer(options, Some(&options.intake_group()))
         .set("auto.offset.reset", "earliest")
         .create_with_context(ClientCallbacks::new("truncation"))
@@ -93,8 +95,8 @@ pub(super) fn find(
     let has_more = |mark: &&OffsetRange| next.get(&mark.partition).is_some_and(|next| *next < mark.high);
     let mut silent: BTreeSet<&Partition> =
         watermarks.iter().filter(has_more).map(|mark| &mark.partition).filter(|one| is_asked(one)).collect();
-    let begun = clock::instant();
-    while !silent.is_empty() || begun.elapsed() < SILENCE {
+    let (begun, silence) = (clock::instant(), SILENCE + created.elapsed() * 2);
+    while !silent.is_empty() || begun.elapsed() < silence {
         let Some(message) = consumer.poll(deadline.step(STEP_MAX)?) else { continue };
         let message = message.map_err(|error| errors::of(&error, None, ""))?;
         let partition = partition(message.topic(), message.partition());
