@@ -14,13 +14,14 @@ set -uo pipefail
 . "$(dirname "$0")/test-deploy.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts clippy tests broker chaos demo contracts chain features proto stories upgrade places manifests packages image docs dependencies advisories fuzz)
-LONG=' features proto stories upgrade places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
+STEPS=(format scripts alerts clippy tests broker chaos demo contracts chain features proto stories upgrade wan places manifests packages image docs dependencies advisories fuzz)
+LONG=' features proto stories upgrade wan places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
 TOOLS=$(cache_dir)/tools
 DENY_VERSION=0.20.2
 SCHEMATHESIS_VERSION=4.32.5
+RUFF_VERSION=0.14.0
 FUZZ_SECS=100
 OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the first commit whose programs can be replaced by today's
 WANTED_THREADS=${RUST_TEST_THREADS:-}
@@ -38,9 +39,18 @@ step_format() {
 }
 
 step_scripts() {
+  local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+}
+
+# Nodes and workers in network namespaces, over far, slow and lossy links.
+step_wan() {
+  unshare --net true 2>/dev/null || skip 'network namespaces need root' || return
+  need_tools python3 ip:iproute2 nft:nftables conntrack && cargo programs --locked || return
+  CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug python3 -B tests/wan/trials.py
 }
 
 step_alerts() {

@@ -126,6 +126,13 @@ impl Cluster {
         cluster
     }
 
+    /// Three nodes without workers, at these distances from each other and from the workers that will be added.
+    pub async fn start_far_apart(links: Links) -> Self {
+        let mut cluster = Self::prepare(3, 3, Some(links), vec![]).await;
+        cluster.begin(0).await;
+        cluster
+    }
+
     /// Like [`Self::start`], with `spare` nodes that do not run and are not members.
     pub async fn start_with_spares(nodes: usize, spare: usize, workers: usize) -> Self {
         let mut cluster = Self::prepare(nodes + spare, nodes, None, vec![]).await;

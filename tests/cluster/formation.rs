@@ -61,15 +61,34 @@ async fn nodes_with_one_secret_wait_for_each_other_and_later_ones_join() {
     until_health_says(&cluster, 3, "1 of 3 nodes (cluster.expect) found; 3 more with another cluster.secret").await;
     cluster.kill(3);
     until_voters(&mut cluster, 3).await;
-    run_job(&cluster, 1).await;
+    cluster.workers_online(1).await;
 
     launch(&mut cluster, 3, SECRET);
     until_voters(&mut cluster, 4).await;
 
-    // The worker was given only this node.
+    // The worker was given only this node, and has heard of no job.
     cluster.kill(0);
     run_job(&cluster, 3).await;
     launch(&mut cluster, 0, SECRET);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_machines_that_are_replaced_one_after_the_other_take_the_places_of_their_voters() {
+    let mut cluster = Cluster::not_started(3).await;
+    (0..3).for_each(|node| launch(&mut cluster, node, SECRET));
+    until_voters(&mut cluster, 3).await;
+    for node in [2, 1] {
+        let old = cluster.nodes[node].id.clone();
+        cluster.kill(node);
+        cluster.nodes[node].absent = true;
+        cluster.replace_node(node);
+        cluster.nodes[node].absent = false;
+        launch(&mut cluster, node, SECRET);
+        cluster.all_ready().await;
+        cluster.until_shows("/cluster", |list| !list["members"].to_string().contains(&old)).await;
+        until_voters(&mut cluster, 3).await;
+    }
     cluster.finish().await;
 }
 

@@ -1,4 +1,4 @@
-//! Network links between the processes, and how to cut them.
+//! Network links between the processes, and how to cut and delay them.
 //!
 //! Every node is reached through a relay, whose address is the only one that others know. The relay finds out by the
 //! socket which process has connected. So a link has two known ends, and each direction can be cut separately. A cut
@@ -12,10 +12,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
@@ -29,12 +31,23 @@ type Way = (Party, Party);
 #[derive(Clone)]
 pub struct Links {
     cut: watch::Sender<BTreeSet<Way>>,
+    delays: Arc<BTreeMap<Way, Duration>>,
     pids: Arc<Mutex<BTreeMap<u32, Party>>>,
 }
 
 impl Links {
     pub fn new() -> Self {
-        Self { cut: watch::Sender::default(), pids: Arc::default() }
+        Self::with_round_trips(&[])
+    }
+
+    /// Links of which these have a round trip, in milliseconds.
+    pub fn with_round_trips(round_trips: &[(Party, Party, u64)]) -> Self {
+        let ways = |&(a, b, ms): &(Party, Party, u64)| [(a, b), (b, a)].map(|way| (way, Duration::from_millis(ms / 2)));
+        Self {
+            cut: watch::Sender::default(),
+            delays: Arc::new(round_trips.iter().flat_map(ways).collect()),
+            pids: Arc::default(),
+        }
     }
 
     /// Starts the relay in front of `node`, and returns its port.
@@ -98,9 +111,31 @@ impl Links {
         let Ok(served) = TcpStream::connect(("127.0.0.1", port)).await else { return };
         let _ = (dialled.set_nodelay(true), served.set_nodelay(true));
         let ((from_a, to_a), (from_b, to_b)) = (dialled.into_split(), served.into_split());
-        let there = pump(from_a, to_b, there, self.cut.subscribe());
-        let back = pump(from_b, to_a, back, self.cut.subscribe());
-        tokio::join!(there, back);
+        tokio::join!(self.pump(from_a, to_b, there), self.pump(from_b, to_a, back));
+    }
+
+    async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, way: Way) {
+        let (delay, mut cut) = (self.delays.get(&way).copied().unwrap_or_default(), self.cut.subscribe());
+        let (sent, mut under_way) = mpsc::channel(if delay.is_zero() { 1 } else { 1_024 });
+        let reading = async move {
+            let mut buffer = vec![0; 64 * 1024];
+            while let Ok(read @ 1..) = from.read(&mut buffer).await
+                && sent.send((clock::instant() + delay, buffer[..read].to_vec())).await.is_ok()
+            {}
+        };
+        let writing = async move {
+            while let Some((due, bytes)) = under_way.recv().await {
+                if !delay.is_zero() {
+                    tokio::time::sleep_until(due.into()).await;
+                }
+                until_mended(&mut cut, way).await;
+                if to.write_all(&bytes).await.is_err() {
+                    return;
+                }
+            }
+            until_mended(&mut cut, way).await;
+        };
+        tokio::join!(reading, writing);
     }
 
     /// The process whose socket is connected from `local` to `remote`.
@@ -108,23 +143,6 @@ impl Links {
         let socket = format!("socket:[{}]", inode(local, remote)?);
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
         pids.into_iter().find(|(pid, _)| has_socket(*pid, &socket)).map(|(_, party)| party)
-    }
-}
-
-async fn pump(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
-    way: Way,
-    mut cut: watch::Receiver<BTreeSet<Way>>,
-) {
-    let mut buffer = vec![0; 64 * 1024];
-    loop {
-        let read = from.read(&mut buffer).await.unwrap_or(0);
-        until_mended(&mut cut, way).await;
-        if read == 0 || to.write_all(&buffer[..read]).await.is_err() {
-            let _ = to.shutdown().await;
-            return;
-        }
     }
 }
 

@@ -74,6 +74,7 @@ mod chain_submission_only;
 mod chaos;
 mod containers;
 mod disk_faults;
+mod distances;
 mod events;
 mod executors;
 mod explain;

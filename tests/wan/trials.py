@@ -1,0 +1,255 @@
+"""Nodes and workers with default settings over far, slow and lossy links. Prints the figures of the guide on distances.
+
+Usage: trials.py [TRIAL...]. A trial fails if something is lost, refused or restarted. Times and rates are only printed,
+because they depend on the machine.
+"""
+import concurrent.futures
+import contextlib
+import hashlib
+import itertools
+import os
+import signal
+import statistics
+import sys
+import time
+
+from wan import World, job, until
+
+REGIONS = {(0, 1): 80, (0, 2): 150, (1, 2): 250}
+NODES = [0, 1, 2]
+SECONDS = int(os.environ.get('WAN_SECONDS', 180))
+JOB_TYPES = """
+[jobs.noop]
+builtin = "noop"
+
+[jobs.script]
+command = ["sh"]
+"""
+
+
+def show(what, value):
+    print(f'  {what}: {value}', flush=True)
+
+
+def start_worker(world, n, nodes, *arguments):
+    with open(f'{world.dir}/worker.toml', 'w') as file:
+        file.write(JOB_TYPES)
+    world.worker(n, nodes, '--config', f'{world.dir}/worker.toml', '--max-parallel-jobs', '2', *arguments)
+    return world.worker_id(n, 60)
+
+
+def start_nodes(world):
+    processes = [world.node(n, NODES) for n in NODES]
+    assert world.ready(NODES, 60), 'the cluster does not form'
+    return processes
+
+
+def start_node(world):
+    world.node(0, [0])
+    assert world.ready([0]), 'the node does not start'
+
+
+def run(world, kind, payload=b'x', node=0, **fields):
+    done = world.wait(node, world.submit(node, kind, payload, **fields)[1]['id'], 60)
+    assert done['state'] == 'completed', done
+    return world.get(node, f'/jobs/{done["id"]}/result')
+
+
+def timed(action):
+    begun = time.monotonic()
+    action()
+    return time.monotonic() - begun
+
+
+def first_write(world, nodes):
+    """Writes through these nodes in turn until one write is acknowledged."""
+    turns = itertools.cycle(nodes)
+    assert until(30, lambda: world.call(next(turns), '/jobs', job('noop'), timeout=10)[0] in (200, 201, 202), 0.005)
+
+
+def regions():
+    with World(3) as world:
+        for (a, b), round_trip in REGIONS.items():
+            world.path(a, b, round_trip, jitter_ms=5, loss_percent=1)
+        start_nodes(world)
+        term, leader = world.get(0, '/status')['term'], world.leader(NODES)
+
+        def check():
+            assert all(world.call(n, '/health/ready')[0] == 200 for n in NODES), 'a node is not ready'
+            assert all(world.get(n, '/status')['term'] == term for n in NODES), 'there was an election'
+            assert world.get(leader, '/health')['components']['raft']['status'] == 'healthy'
+
+        def write(node):
+            took, end = [], time.monotonic() + SECONDS
+            while time.monotonic() < end:
+                begun, (status, answer) = time.monotonic(), world.submit(node, 'noop')
+                assert status < 300, answer
+                took.append(time.monotonic() - begun)
+                time.sleep(0.05)
+            return took
+
+        until(SECONDS, check)
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            writes = [pool.submit(write, node) for node in NODES]
+            until(SECONDS, check)
+        majority = min(round_trip for pair, round_trip in REGIONS.items() if leader in pair)
+        show('writes, none refused', sum(len(took.result()) for took in writes))
+        show('round trips of a write at the leader', round(statistics.median(writes[leader].result()) * 1000 / majority, 2))
+        for _ in range(5):
+            leader = until(30, lambda: [n for n in NODES if world.get(n, '/status').get('role') == 'leader'])[0]
+            world.table.cut[leader] = 1
+            seconds = timed(lambda: first_write(world, [n for n in NODES if n != leader]))
+            show(f'first write after node {leader} is cut off', f'{seconds:.1f} s')
+            world.table.cut[leader] = 0
+            time.sleep(10)
+            assert world.ready(NODES)
+
+
+def failover():
+    with World(3) as world:
+        processes, took = start_nodes(world), {signal.SIGKILL: [], signal.SIGSTOP: []}
+        for fault in [signal.SIGKILL] * 9 + [signal.SIGSTOP] * 5:
+            time.sleep(3)
+            leader = world.leader(NODES)
+            processes[leader].send_signal(fault)
+            took[fault].append(timed(lambda: first_write(world, [n for n in NODES if n != leader])))
+            processes[leader].kill()
+            processes[leader].wait()
+            processes[leader] = world.node(leader, NODES)
+            assert world.ready(NODES)
+        for fault, times in took.items():
+            show(f'first write after {fault.name}', f'median {statistics.median(times):.2f} s, at most {max(times):.2f} s')
+
+
+def cheapest():
+    with World(6) as world:
+        start_node(world)
+        for n, (round_trip, price) in enumerate([(10, 10), (150, 10), (300, 5), (600, 4), (1100, 1)], 1):
+            world.path(0, n, round_trip)
+            farthest = start_worker(world, n, [0], '--price', str(price))
+        time.sleep(5)
+        winners = [run(world, 'noop', policy='lowest_cost')['worker_id'] for _ in range(20)]
+        show('lowest_cost jobs that the farthest worker won', f'{winners.count(farthest)} of 20')
+        assert winners[-10:] == [farthest] * 10
+        run(world, 'noop', redundancy=5)
+
+
+def throughput():
+    def near_jobs_per_second():
+        ids = [answer['job']['id'] for answer in world.call(0, '/jobs/batch', [job('noop')] * 1000)[1]['results']]
+        seconds = timed(lambda: world.wait(0, ids[-1], 60))
+        winners.append([world.wait(0, id, 60)['worker_id'] for id in ids])
+        return winners[-1].count(near) / seconds
+
+    with World(3) as world:
+        start_node(world)
+        world.path(0, 1, 10)
+        world.path(0, 2, 300)
+        near, far = [start_worker(world, n, [0]) for n in (1, 2)]
+        rates, winners = {'drain': [], 'resume': []}, []
+        for action in ['drain', 'resume'] * 3:
+            assert world.call(0, f'/workers/{far}/{action}', method='POST')[0] == 200
+            rates[action].append(near_jobs_per_second())
+        alone, beside = (statistics.median(rates[action]) for action in rates)
+        show('jobs/s of a near worker', f'{alone:.0f} alone, {beside:.0f} beside one at 300 ms ({beside / alone:.0%})')
+        assert far in winners[-1]
+
+
+def download(world, id, digest):
+    with contextlib.closing(world.connect(0, 60)) as connection:
+        connection.request('GET', f'/jobs/{id}/output')
+        assert '0x' + hashlib.file_digest(connection.getresponse(), 'sha256').hexdigest() == digest
+
+
+def outputs():
+    for kbit, round_trip, loss, clients, megabytes in [
+        (500, 40, 0, 1, 2), (5000, 40, 0, 4, 4), (0, 150, 1, 1, 4), (0, 150, 0, 1, 100),
+    ]:
+        with World(2) as world:
+            world.ip(world.space(1), 'route change 198.18.0.0/15 dev wan congctl cubic')  # the usual default
+            start_node(world)
+            world.path(0, 1, round_trip, loss_percent=loss)
+            world.table.up_kbit[1] = kbit
+            start_worker(world, 1, [0])
+            done = run(world, 'script', f'head -c {megabytes}000000 /dev/urandom'.encode())
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                begun, fetch = time.monotonic(), lambda: download(world, done['job_id'], done['output_sha256'])
+                downloads = [pool.submit(fetch) for _ in range(clients)]
+                time.sleep(3)
+                other_job = timed(lambda: run(world, 'noop'))
+                for ended in downloads:
+                    ended.result()
+                rate = clients * megabytes / (time.monotonic() - begun)
+            assert 'worker is offline' not in world.log('node-0')
+            share = f' ({rate * 8000 / kbit:.0%} of {kbit} kbit/s)' if kbit else ''
+            show(f'{clients} × {megabytes} MB at {round_trip} ms, {loss} % loss',
+                 f'{rate:.2f} MB/s{share}; a job meanwhile: {other_job:.1f} s')
+
+
+def breaks():
+    with World(3) as world:
+        start_node(world)
+        world.home(1)
+        world.path(0, 1, 40)
+        worker = start_worker(world, 1, [0])
+        gate = f'{world.dir}/gate'
+        id = world.submit(0, 'script', f'until [ -e {gate} ]; do sleep 1; done'.encode())[1]['id']
+        assert until(30, lambda: world.get(0, f'/jobs/{id}')['state'] == 'running')
+        start_worker(world, 2, [0])
+        time.sleep(180)
+        reputation = world.get(0, f'/workers/{worker}')['reputation']
+
+        def outage():
+            world.table.cut[1] = 1
+            time.sleep(30)
+            assert world.get(0, f'/jobs/{id}/explain')['reason'] == 'worker_silent'
+            world.table.cut[1] = 0
+
+        for name, fault in [('30 s of outage', outage), ('a new NAT mapping', lambda: world.forget_mappings(1)),
+                            ('a new address', lambda: world.change_address(1))]:
+            fault()
+            begun, heard = time.monotonic(), world.get(0, f'/workers/{worker}')['last_heartbeat_at']
+            assert until(60, lambda: world.get(0, f'/workers/{worker}')['last_heartbeat_at'] != heard)
+            show(f'heard again after {name}', f'{time.monotonic() - begun:.1f} s')
+            time.sleep(10)
+            assert world.get(0, f'/jobs/{id}')['state'] == 'running'
+        open(gate, 'w').close()
+        done, record = world.wait(0, id, 30), world.get(0, f'/workers/{worker}')
+        assert (done['state'], done['attempt'], record['reputation'] >= reputation) == ('completed', 1, True), done
+
+
+def addresses():
+    with World(5) as world:
+        for n in NODES:
+            world.home(n, one_to_one=True)
+        processes = start_nodes(world)
+
+        def listed():
+            return sorted(member['address'].split('/')[2] for member in world.get(1, '/cluster')['members'])
+
+        assert until(20, lambda: listed() == [world.address(n) for n in NODES]), listed()
+        world.table.no_udp[3] = 1
+        start_worker(world, 3, [0])
+        processes[0].kill()
+        first_write(world, [1, 2])
+        run(world, 'noop', node=1)
+        show('nodes behind 1:1 NAT', 'a worker without UDP outlives the only node that it was given')
+    with World(3) as world:
+        world.home(2)
+        start_nodes(world)
+        assert until(90, lambda: 'network.external_addresses' in world.get(0, '/health')['components']['mesh']['detail'])
+        show('a node without an open port', world.get(0, '/health')['components']['mesh']['detail'])
+    with World(4, ipv6=True) as world:
+        start_nodes(world)
+        start_worker(world, 3, [0])
+        run(world, 'noop')
+        show('IPv6 only', 'works')
+
+
+if __name__ == '__main__':
+    trials = {trial.__name__: trial for trial in [regions, failover, cheapest, throughput, outputs, breaks, addresses]}
+    if unknown := set(sys.argv[1:]) - set(trials):
+        sys.exit(f'unknown trial {unknown.pop()}: expected one of {", ".join(trials)}')
+    for name in sys.argv[1:] or trials:
+        print(name, flush=True)
+        trials[name]()
