@@ -28,12 +28,14 @@ async fn far_nodes_keep_their_leader_and_the_cheapest_worker_wins_from_afar() {
     cluster.workers_online(3).await;
     let before = terms(&cluster).await;
 
-    // Only the far worker can afford the first job, and is no newcomer after it.
+    // Only the far worker can afford the first job, and is no newcomer after it. The near one gets one trial job.
+    let mut lost = Vec::new();
     for (n, max_price) in [5, 100, 100, 100].into_iter().enumerate() {
         let body = json!({"type": "noop", "payload": "", "policy": "lowest_cost", "max_price": max_price.to_string()});
         let job = cluster.client.ended(0, &submit(&cluster, &format!("cheap-{n}"), body).await, secs(40)).await;
-        assert_eq!(cluster.worker_by_id(job["worker_id"].as_str().unwrap()), far, "{job}");
+        lost.extend((cluster.worker_by_id(job["worker_id"].as_str().unwrap()) != far).then_some(job));
     }
+    assert!(lost.len() <= 1, "{lost:?}");
     let (id, _) = large_result(&cluster, 1, 8).await;
     assert_eq!(
         cluster.client.output(2, &id, None).await.map(|(status, bytes)| (status, bytes.len())),
