@@ -43,9 +43,9 @@ use ciro_domain::Digest;
 use tokio::sync::oneshot;
 
 use self::output::Sink;
-use super::blob_store::Pin;
 use super::job_logs::AttemptLog;
 use super::running_attempts::{Cause, Key};
+use ciro_blobs::blob_store::Pin;
 
 /// One attempt to run.
 #[derive(Clone, Debug)]

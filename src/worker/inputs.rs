@@ -32,9 +32,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::oneshot;
 use tracing::{debug, info};
 
-use super::blob_store::{self, BlobStore, BlobWriter, Pin};
 use super::executor::{Attempt, AttemptResult, Failure, Reference};
 use super::running_attempts::Cause;
+use ciro_blobs::blob_store::{self, BlobStore, BlobWriter, Pin};
 
 /// Most URIs that are remembered. Inputs from others are fetched again.
 const ORIGINS_MAX: usize = 1_024;

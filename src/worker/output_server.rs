@@ -14,9 +14,9 @@ use ciro_mesh::{BUSY, Reply, fetch};
 use tokio::sync::Semaphore;
 use tracing::{error, warn};
 
-use super::blob_store::{BlobStore, Missing};
 use super::job_logs::{JobLogs, Stream};
 use super::running_attempts::Key;
+use ciro_blobs::blob_store::{BlobStore, Missing};
 
 /// Parts read at once.
 const READS_MAX: usize = 16;

@@ -19,7 +19,6 @@ use tracing::{info, warn};
 
 use super::agent::{Agent, AgentInputs, Parts};
 use super::attempt::{AttemptRunner, interrupted};
-use super::blob_store::{self, BlobStore};
 use super::coordinator_client::CoordinatorClient;
 use super::coordinators::Coordinators;
 use super::executor::{self, Action, Executor, OutputPolicy, Workspace};
@@ -32,6 +31,7 @@ use super::registrar::{Registrar, Registration};
 use super::reporter::Reporter;
 use super::running_attempts::{Key, RunningAttempts};
 use super::{Error, Settings, gpu};
+use ciro_blobs::blob_store::{self, BlobStore};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
 const DONE_MAX: usize = 1_024;

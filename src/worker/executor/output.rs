@@ -4,7 +4,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::pipes;
 use super::{AttemptResult, Failure};
-use crate::blob_store::{self, BlobStore, BlobWriter};
+use ciro_blobs::blob_store::{self, BlobStore, BlobWriter};
 
 const CHUNK: usize = 64 * 1024;
 

@@ -22,10 +22,10 @@ use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure, FailureScope, orphans, progress};
-use crate::blob_store::Pin;
 use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
 use crate::{cgroup, exec_error, rlimits, wasm};
+use ciro_blobs::blob_store::Pin;
 
 /// Exit code of a process that SIGKILL ended.
 const KILLED: i32 = 137;

@@ -15,8 +15,8 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use super::{Action, Attempt, AttemptResult, Executor, Failure, JobTypeConfig, Program, Reference, Workspace, orphans};
-use crate::blob_store::BlobStore;
 use crate::running_attempts::Cause;
+use ciro_blobs::blob_store::BlobStore;
 
 struct Bench {
     executor: Executor,

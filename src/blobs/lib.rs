@@ -1,0 +1,3 @@
+//! Large files on a disk, for workers, nodes and the command line.
+
+pub mod blob_store;
