@@ -1,9 +1,9 @@
 //! A directory of files that are named by their SHA-256, with a limit on their total size.
 //!
-//! A worker has two: one for outputs that are too large for the log, one for fetched inputs. A file is written through
-//! a [`BlobWriter`], synced, and only then renamed to its digest, so every named file is complete, also after a crash.
-//! Next to it are the digests of its blocks: each block that is read is checked, so data that the disk damaged is never
-//! returned.
+//! A worker has one for large outputs and one for fetched inputs, and a node has one without limits. A file is written
+//! through a [`BlobWriter`], synced, and only then renamed to its digest, so every named file is complete, also after a
+//! crash. Next to it are the digests of its blocks: each block that is read is checked, so data that the disk damaged is
+//! never returned. These digests are BLAKE3; workers up to state format 12 wrote SHA-256.
 //!
 //! At the limit the oldest files are removed, except pinned ones; if that is not enough, the write fails. Unfinished
 //! files count as they grow. Each file counts with the disk space that it takes ([`footprint`]), which also limits the
@@ -19,6 +19,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, SeekFrom};
 use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,10 +35,13 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
 /// Bytes of a block. Each block has its own digest.
-const BLOCK: u64 = 256 * 1024;
+pub const BLOCK: u64 = 256 * 1024;
 
 /// Least disk space that a file takes, in bytes.
 const DISK_BLOCK: u64 = 4 * 1024;
+
+/// Bytes after which a growing file is synced. One sync of gigabytes would stall all others on the disk.
+const SYNC_EVERY: u64 = 16 << 20;
 
 const DRAFT: &str = "draft";
 const BLOCKS: &str = "blocks";
@@ -67,6 +71,14 @@ pub enum Missing {
 pub fn footprint(size: u64) -> u64 {
     let digests = size.div_ceil(BLOCK) * 32;
     size.max(DISK_BLOCK).saturating_add(digests + DISK_BLOCK)
+}
+
+/// Offsets and lengths of the parts of `range`. Parts end at multiples of `size`, which is below 4 GiB.
+pub fn parts(range: Range<u64>, size: u64) -> impl Iterator<Item = (u64, u32)> {
+    let end_of = move |offset: u64| ((offset / size + 1) * size).min(range.end);
+    let offsets = std::iter::successors(Some(range.start), move |offset| Some(end_of(*offset)));
+    let offsets = offsets.take_while(move |offset| *offset < range.end);
+    offsets.map(move |offset| (offset, u32::try_from(end_of(offset) - offset).unwrap_or(u32::MAX)))
 }
 
 /// Cheap to clone.
@@ -175,7 +187,7 @@ impl BlobStore {
         let number = self.0.drafts.fetch_add(1, Ordering::Relaxed);
         let path = self.0.directory.join(format!("{number}.{DRAFT}"));
         let file = File::create(&path).await?;
-        let (whole, block) = (Sha256::new(), Sha256::new());
+        let (whole, block) = (Sha256::new(), blake3::Hasher::new());
         let blocks = Vec::new();
         let mut draft = BlobWriter { blobs: self.clone(), path, file, size: 0, counted: 0, whole, block, blocks };
         draft.count(0)?;
@@ -190,6 +202,28 @@ impl BlobStore {
 
     pub fn size(&self, digest: &Digest) -> Option<u64> {
         self.lock().files.get(digest).map(|entry| entry.size)
+    }
+
+    /// When the newest file was stored.
+    pub fn newest(&self) -> Option<Timestamp> {
+        self.lock().by_age.last().map(|(since, _)| *since)
+    }
+
+    pub fn digests(&self) -> Vec<Digest> {
+        self.lock().files.keys().copied().collect()
+    }
+
+    /// Reads a whole file, and checks every block.
+    ///
+    /// # Errors
+    ///
+    /// See [`Missing`].
+    pub async fn verify(&self, digest: &Digest) -> Result<(), Missing> {
+        let size = self.size(digest).ok_or(Missing::Gone)?;
+        for (offset, length) in parts(0..size, 4 * BLOCK) {
+            self.read(digest, offset, length).await?;
+        }
+        Ok(())
     }
 
     /// Removes a file, unless it is pinned.
@@ -219,7 +253,8 @@ impl BlobStore {
         let sums = read_at(&pin.path().with_extension(BLOCKS), first * 32, (last - first + 1) * 32).await;
         let sums = sums.map_err(spoiled)?;
         let blocks = bytes.chunks(usize::try_from(BLOCK).unwrap_or(usize::MAX));
-        if !blocks.flat_map(Sha256::digest).eq(sums.iter().copied()) {
+        let is_intact = |(block, sum): (&[u8], &[u8])| blake3::hash(block) == *sum || Digest::of(block).0 == sum;
+        if !blocks.zip(sums.chunks(32)).all(is_intact) {
             return Err(Missing::Damaged);
         }
         let from = usize::try_from(offset - start).map_err(|_| Missing::Range)?;
@@ -301,7 +336,7 @@ pub struct BlobWriter {
     /// The footprint that the index counts for this file.
     counted: u64,
     whole: Sha256,
-    block: Sha256,
+    block: blake3::Hasher,
     blocks: Vec<u8>,
 }
 
@@ -323,6 +358,10 @@ impl BlobWriter {
         self.count(self.size.saturating_add(more))?;
         self.note(bytes);
         self.file.write_all(bytes).await?;
+        if self.size % SYNC_EVERY < more {
+            self.file.flush().await?;
+            self.file.sync_data().await?;
+        }
         Ok(())
     }
 
@@ -342,10 +381,15 @@ impl BlobWriter {
             self.block.update(now);
             self.size += now.len() as u64;
             if self.size.is_multiple_of(BLOCK) {
-                self.blocks.extend_from_slice(&self.block.finalize_reset());
+                self.end_block();
             }
             bytes = later;
         }
+    }
+
+    fn end_block(&mut self) {
+        self.blocks.extend_from_slice(self.block.finalize().as_bytes());
+        self.block.reset();
     }
 
     /// Syncs the file and names it by its digest. Returns digest and size.
@@ -355,8 +399,7 @@ impl BlobWriter {
     /// The disk fails.
     pub async fn keep(mut self) -> Result<(Digest, u64), Error> {
         if !self.size.is_multiple_of(BLOCK) {
-            let last = self.block.finalize_reset();
-            self.blocks.extend_from_slice(&last);
+            self.end_block();
         }
         self.file.flush().await?;
         self.file.sync_all().await?;

@@ -1,3 +1,5 @@
 //! Large files on a disk, for workers, nodes and the command line.
 
+pub mod archive;
 pub mod blob_store;
+pub mod disk;
