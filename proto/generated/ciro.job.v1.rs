@@ -20,7 +20,7 @@ pub struct Requirements {
     #[prost(uint32, tag = "8")]
     pub min_reputation: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Capabilities {
     #[prost(uint32, tag = "1")]
     pub cpu_cores: u32,
@@ -57,6 +57,55 @@ pub struct Capabilities {
     /// parts of the protocol that it supports beyond the first release: logs
     #[prost(string, repeated, tag = "16")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// of the job types that take more than an input
+    #[prost(message, repeated, tag = "17")]
+    pub accepted_inputs: ::prost::alloc::vec::Vec<AcceptedInputs>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptedInputs {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub attachments: bool,
+    /// names of the variables that a client may set
+    #[prost(string, repeated, tag = "3")]
+    pub env: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A file that the coordinators store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileRef {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub sha256: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Attachment {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub file: ::core::option::Option<FileRef>,
+    /// the file is a tar archive, and becomes a directory
+    #[prost(bool, tag = "3")]
+    pub unpack: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Variable {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+/// The content of the file with a job's secrets.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Secrets {
+    /// random, so that the file's digest reveals nothing
+    #[prost(bytes = "bytes", tag = "1")]
+    pub salt: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub variables: ::prost::alloc::vec::Vec<Variable>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Location {
@@ -77,7 +126,7 @@ pub struct Input {
     pub sha256: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub size: u64,
-    /// empty = inline
+    /// empty = inline; "ciro:" = a file that the coordinators store
     #[prost(string, tag = "3")]
     pub uri: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "4")]

@@ -62,11 +62,35 @@ pub struct Job {
     /// how long a run waits for its offline worker; needs feature level 3
     #[prost(uint32, optional, tag = "20")]
     pub disconnect_grace_secs: ::core::option::Option<u32>,
+    /// uploaded files for the job's command; needs feature level 3
+    #[prost(message, repeated, tag = "21")]
+    pub files: ::prost::alloc::vec::Vec<Attachment>,
+    /// variables for the job's command; needs feature level 3
+    #[prost(map = "string, string", tag = "22")]
+    pub env: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// An uploaded file that a job gets under a name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Attachment {
+    #[prost(string, optional, tag = "1")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// 64 hex digits
+    #[prost(string, optional, tag = "2")]
+    pub sha256: ::core::option::Option<::prost::alloc::string::String>,
+    /// bytes
+    #[prost(uint64, optional, tag = "3")]
+    pub size: ::core::option::Option<u64>,
+    /// the file is a tar archive, and becomes a directory
+    #[prost(bool, optional, tag = "4")]
+    pub unpack: ::core::option::Option<bool>,
 }
 /// An input that the worker fetches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Input {
-    /// http, https or file
+    /// http, https or file; "ciro:" for an uploaded file
     #[prost(string, optional, tag = "1")]
     pub uri: ::core::option::Option<::prost::alloc::string::String>,
     /// 64 hex digits

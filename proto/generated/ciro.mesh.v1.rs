@@ -80,6 +80,9 @@ pub struct OpenJob {
     /// SHA-256 of a WebAssembly module that the payload names but does not contain. A worker bids only if it has the module.
     #[prost(bytes = "bytes", tag = "13")]
     pub module: ::prost::bytes::Bytes,
+    /// bytes of all attached files
+    #[prost(uint64, tag = "14")]
+    pub attachments_size: u64,
 }
 /// Worker to coordinators: the answer to one announcement, also when it is empty. A worker does not answer if it is
 /// not asked, runs none of the announced types, or has no free slot.
@@ -200,7 +203,7 @@ pub mod worker_request {
         Redeem(super::Redeem),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Register {
     #[prost(message, optional, tag = "1")]
     pub capabilities: ::core::option::Option<super::super::job::v1::Capabilities>,
@@ -316,7 +319,7 @@ pub struct Assign {
     #[prost(message, repeated, tag = "1")]
     pub assignments: ::prost::alloc::vec::Vec<Assignment>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignment {
     #[prost(message, optional, tag = "1")]
     pub attempt: ::core::option::Option<AttemptRef>,
@@ -335,6 +338,16 @@ pub struct Assignment {
     /// W3C Trace Context of the attempt; empty if the job is not traced
     #[prost(string, tag = "7")]
     pub traceparent: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "8")]
+    pub attachments: ::prost::alloc::vec::Vec<super::super::job::v1::Attachment>,
+    #[prost(message, repeated, tag = "9")]
+    pub env: ::prost::alloc::vec::Vec<super::super::job::v1::Variable>,
+    /// a file with ciro.job.v1.Secrets
+    #[prost(message, optional, tag = "10")]
+    pub secrets: ::core::option::Option<super::super::job::v1::FileRef>,
+    /// the largest output that the cluster stores; 0: it stores none
+    #[prost(uint64, tag = "11")]
+    pub file_max_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {
@@ -411,4 +424,44 @@ pub struct LogPart {
     /// this stream is the job's output
     #[prost(bool, tag = "4")]
     pub is_result: bool,
+}
+/// A worker may only read, and only the files of attempts that it holds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileRequest {
+    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4")]
+    pub body: ::core::option::Option<file_request::Body>,
+}
+/// Nested message and enum types in `FileRequest`.
+pub mod file_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        /// answered with FetchReply, all others with FileReply
+        #[prost(message, tag = "1")]
+        Read(super::FetchRange),
+        /// the digest of a file that the worker would download from the bucket itself
+        #[prost(bytes, tag = "2")]
+        Link(::prost::bytes::Bytes),
+        /// the receiver is to copy this file from the sender
+        #[prost(message, tag = "3")]
+        Copy(super::super::super::job::v1::FileRef),
+        #[prost(message, tag = "4")]
+        CheckCopies(super::CheckCopies),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckCopies {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileReply {
+    /// to copy: empty if the file is on disk, else copying, no_room or failed
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// to copy: grows while the receiver copies any file
+    #[prost(uint64, tag = "2")]
+    pub copied_bytes: u64,
+    /// to check_copies: the receiver has the files of the state at this log index
+    #[prost(uint64, tag = "3")]
+    pub complete_through: u64,
+    /// to link: valid for some minutes. Empty: read the file from a coordinator
+    #[prost(string, tag = "4")]
+    pub url: ::prost::alloc::string::String,
 }

@@ -16,6 +16,7 @@ mod backup;
 mod chain;
 mod counters;
 pub mod database;
+pub mod files;
 pub mod gauges;
 pub mod graphite;
 mod histogram;

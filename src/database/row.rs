@@ -127,7 +127,8 @@ fn without_texts(archived: &Archived) -> Archived {
     let mut job = Job::clone(&archived.job);
     (job.spec.callback_url, job.callback) = (None, None);
     job.spec.input.uri = job.spec.input.uri.map(|_| "".into());
-    job.spec.extensions = job.spec.extensions.iter().filter(|extension| extension.text().is_none()).cloned().collect();
+    job.spec.extensions =
+        job.spec.extensions.iter().filter(|extension| extension.client_bytes() == 0).cloned().collect();
     job.error.as_deref_mut().into_iter().for_each(keep_only_exit_code);
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {

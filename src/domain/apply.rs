@@ -16,6 +16,7 @@ mod callbacks;
 mod chain;
 mod disconnected_runs;
 mod feature_level;
+mod files;
 mod jobs;
 mod kafka;
 mod membership;
@@ -36,6 +37,7 @@ use super::byte_serde::encode;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
 use super::feature_level::{ACCESS, EXTENSIONS, needs};
+use super::files::FileKey;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
 use super::job::{Cause, HISTORY_MAX, Job, JobError, JobState, Transition};
@@ -129,11 +131,21 @@ impl State {
         if touched.archive {
             absorb(&mut hash, &mut buffer, &self.archive.summary());
         }
+        self.absorb_files(touched, &mut hash, &mut buffer);
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
         }
         absorb(&mut hash, &mut buffer, &replies);
         self.hash = Digest(hash.finalize().into());
+    }
+
+    fn absorb_files(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
+        for key in &touched.files {
+            absorb(hash, buffer, &(key, self.files.get(key)));
+        }
+        if touched.file_totals {
+            absorb(hash, buffer, &(self.files.quotas, self.files.usage(), self.files.produced.len()));
+        }
     }
 
     /// Hashes the counters, tracked transactions and items to retry. Settlements are hashed one by one, when they
@@ -186,6 +198,9 @@ struct Touched {
     /// Access, except its tokens.
     access: bool,
     tokens: BTreeSet<TokenId>,
+    files: BTreeSet<FileKey>,
+    /// The quotas and sums of files.
+    file_totals: bool,
 }
 
 impl Touched {
@@ -197,6 +212,7 @@ impl Touched {
             Part::Access => self.access = true,
             Part::Members => self.members = true,
             Part::Archive => self.archive = true,
+            Part::Files => self.file_totals = true,
         }
     }
 }
@@ -250,6 +266,7 @@ impl Applier<'_> {
             Command::Access(act) => self.access(act),
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
             Command::NotReady { job, attempt, worker } => self.reopen_declined(*job, *attempt, *worker),
+            Command::File(command) => self.file(command),
         }
     }
 
@@ -264,6 +281,7 @@ impl Applier<'_> {
         let state = job.state;
         self.state.index.change(Some(&was), Some(&IndexEntries::of(job, now)), &mut self.state.shares);
         self.touched.jobs.insert(id);
+        self.drop_produced(id);
         Ok(Applied::Job { job: id, state })
     }
 
@@ -307,6 +325,7 @@ impl Applier<'_> {
         }
         let ended = &mut self.state.ended_total[state_index(state)];
         *ended = ended.saturating_add(1);
+        self.release_files(id);
         self.create_callback(id);
         Ok(reply)
     }

@@ -11,6 +11,7 @@ use super::auction::PackedEvidence;
 use super::byte_serde;
 use super::callback::CallbackOutcome;
 use super::chain::ChainCommand;
+use super::files::{FileCommand, FileError};
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::job::{JobSpec, JobState, Source};
 use super::journal::Sink;
@@ -164,6 +165,14 @@ pub enum Command {
         attempt: u32,
         worker: WorkerId,
     },
+    /// Changes the list of stored files.
+    File(Box<FileCommand>),
+}
+
+impl From<FileCommand> for Command {
+    fn from(command: FileCommand) -> Self {
+        Self::File(Box::new(command))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -258,6 +267,8 @@ pub enum Applied {
     Ruled,
     /// Access was changed.
     Access,
+    /// The list of files was changed.
+    Files,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -320,6 +331,8 @@ pub enum Rejection {
     ClientFull { client: Option<Box<str>> },
     #[error("{0}")]
     Access(AccessError),
+    #[error(transparent)]
+    File(#[from] FileError),
 }
 
 impl Rejection {
@@ -356,6 +369,7 @@ impl Rejection {
             Self::Refunded { .. } => "escrow_refunded",
             Self::Member(denied) => denied.code(),
             Self::Access(denied) => denied.code(),
+            Self::File(denied) => denied.code(),
         }
     }
 }

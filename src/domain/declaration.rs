@@ -19,6 +19,7 @@ pub enum Part {
     Access,
     Members,
     Archive,
+    Files,
 }
 
 /// The action and target of an entry in the audit.
@@ -36,11 +37,11 @@ impl Command {
 
     fn level_and_part(&self) -> (u32, Part) {
         match self {
-            Self::Submit(submit) => (Extension::level_of(&submit.spec.extensions), Part::Records),
+            Self::Submit(submit) => (submit.spec.level(), Part::Records),
             Self::RegisterWorker { capabilities, .. } => (Extension::level_of(&capabilities.extensions), Part::Records),
             Self::Ingest(ingest) => {
                 let levels = ingest.items.iter().map(|item| match &item.content {
-                    IntakeItem::Job(submit) => Extension::level_of(&submit.spec.extensions),
+                    IntakeItem::Job(submit) => submit.spec.level(),
                     IntakeItem::Letter(_) => FIRST,
                 });
                 (levels.max().unwrap_or(FIRST), Part::Records)
@@ -76,6 +77,7 @@ impl Command {
             Self::Access(command) => (access_level(command), Part::Access),
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
             Self::NotReady { .. } => (EXTENSIONS, Part::Records),
+            Self::File(_) => (EXTENSIONS, Part::Files),
         }
     }
 
@@ -118,7 +120,8 @@ impl Command {
             | Self::MarkPartitionStuck { .. }
             | Self::ByClient { .. }
             | Self::NoteEpochs(_)
-            | Self::NotReady { .. } => return None,
+            | Self::NotReady { .. }
+            | Self::File(_) => return None,
         })
     }
 }

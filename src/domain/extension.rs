@@ -9,9 +9,12 @@
 //! * A record without extensions has the bytes that it had at the first feature level.
 //! * A record has each extension at most once, and only if the cluster's level has it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::feature_level::{EXTENSIONS, FIRST};
+use super::files::{AcceptedInputs, Attachment, FileRef};
 
 pub trait Extension: Sized {
     /// The feature level that added this extension.
@@ -30,6 +33,12 @@ pub enum JobExtension {
     Name(Box<str>),
     /// How long a run waits for its offline worker: see [`super::disconnect_grace`].
     DisconnectGraceSecs(u32),
+    Attachments(Box<[Attachment]>),
+    /// Variables for the job's command.
+    Env(BTreeMap<String, String>),
+    SecretNames(Box<[String]>),
+    /// The stored file with the values of the secrets. It has random bytes too, so its digest reveals nothing.
+    SecretsFile(FileRef),
 }
 
 impl JobExtension {
@@ -38,22 +47,30 @@ impl JobExtension {
         match self {
             Self::Name(_) => "name",
             Self::DisconnectGraceSecs(_) => "disconnect_grace_secs",
+            Self::Attachments(_) => "files",
+            Self::Env(_) => "env",
+            Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
         }
     }
 
     /// Whether two submissions that differ in it are different jobs.
     pub fn is_in_fingerprint(&self) -> bool {
         match self {
-            Self::Name(_) => false,
-            Self::DisconnectGraceSecs(_) => true,
+            Self::Name(_) | Self::SecretsFile(_) => false,
+            Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
         }
     }
 
-    /// The client's text in it. The text counts towards the backlog's size, and stays out of the history.
-    pub fn text(&self) -> Option<&str> {
+    /// Bytes of the client's data in it. They count towards the backlog's size, and stay out of the history.
+    pub fn client_bytes(&self) -> usize {
+        let text = |text: &String| text.len() + size_of::<[u64; 3]>();
         match self {
-            Self::Name(name) => Some(name),
-            Self::DisconnectGraceSecs(_) => None,
+            Self::Name(name) => name.len(),
+            Self::DisconnectGraceSecs(_) => 0,
+            Self::Attachments(all) => all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum(),
+            Self::Env(env) => env.keys().chain(env.values()).map(text).sum(),
+            Self::SecretNames(names) => names.iter().map(text).sum(),
+            Self::SecretsFile(_) => size_of::<FileRef>(),
         }
     }
 }
@@ -62,6 +79,7 @@ impl Extension for JobExtension {
     fn level(&self) -> u32 {
         match self {
             Self::Name(_) | Self::DisconnectGraceSecs(_) => EXTENSIONS,
+            Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
         }
     }
 }
@@ -71,12 +89,14 @@ pub enum WorkerExtension {
     /// The parts of the protocol that the worker supports beyond the first release, such as `logs`. A worker ignores
     /// fields that it does not know, so a job that depends on one must not go to a worker without its feature.
     Features(Vec<String>),
+    /// The job types that take more than an input.
+    AcceptedInputs(Vec<AcceptedInputs>),
 }
 
 impl Extension for WorkerExtension {
     fn level(&self) -> u32 {
         match self {
-            Self::Features(_) => EXTENSIONS,
+            Self::Features(_) | Self::AcceptedInputs(_) => EXTENSIONS,
         }
     }
 }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use super::auction::PackedEvidence;
 use super::cow_map::{Map, Set};
 use super::fair_queueing::{Client, ClientShares, client};
+use super::files::FileKey;
 use super::ids::{JobId, WorkerId};
 use super::job::{Job, JobSpec, JobState, Outcome, Source};
 use super::matching::Class;
@@ -64,6 +65,8 @@ pub(super) struct Index {
     pub(super) finished_bytes: usize,
     /// Bytes of undecided votes.
     pub(super) ballot_bytes: usize,
+    /// How often unfinished jobs need each file.
+    pub(super) held_files: Map<FileKey, usize>,
 }
 
 /// The index entries of one job.
@@ -89,6 +92,7 @@ pub(super) struct IndexEntries {
     evidence: usize,
     bytes: usize,
     ballots: usize,
+    files: Vec<FileKey>,
 }
 
 impl IndexEntries {
@@ -117,6 +121,7 @@ impl IndexEntries {
             evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
             bytes: weight(job),
             ballots: if is_final { 0 } else { ballots(job) },
+            files: if is_final { vec![] } else { job.needed_files().collect() },
         }
     }
 
@@ -159,7 +164,7 @@ pub(super) fn text_bytes(spec: &JobSpec) -> usize {
     let options = [&spec.client_address, &spec.callback_url, &spec.input.uri];
     let listed: usize = lists.iter().flat_map(|list| list.iter()).map(|text| text.len() + size_of::<u64>() * 3).sum();
     let single: usize = options.iter().filter_map(|text| text.as_deref()).map(str::len).sum();
-    let extended: usize = spec.extensions.iter().filter_map(|extension| extension.text()).map(str::len).sum();
+    let extended: usize = spec.extensions.iter().map(|extension| extension.client_bytes()).sum();
     spec.kind.len() + listed + single + extended
 }
 
@@ -199,6 +204,7 @@ impl Index {
         swap(&mut self.stalled, was.and_then(|f| f.stalled), is.and_then(|f| f.stalled));
         self.hand_over(was, is);
         self.deliver(was, is);
+        self.hold_files(was.map_or(&[], |f| &f.files), is.map_or(&[], |f| &f.files));
         if let Some(was) = was {
             *self.count(was.state) -= 1;
             *self.bytes(was.state) -= was.bytes;
@@ -287,6 +293,20 @@ impl Index {
         }
         for worker in is.into_iter().filter(|worker| !was.contains(worker)) {
             self.undelivered.add((worker, job));
+        }
+    }
+
+    fn hold_files(&mut self, was: &[FileKey], is: &[FileKey]) {
+        if was == is {
+            return;
+        }
+        for key in is {
+            self.held_files.insert(*key, self.held_files.get(key).map_or(1, |holds| holds + 1));
+        }
+        for key in was {
+            if let Some(holds @ 2..) = self.held_files.remove(key) {
+                self.held_files.insert(*key, holds - 1);
+            }
         }
     }
 

@@ -55,7 +55,8 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert_eq!(job.finished_at.is_some(), job.state.is_final());
     assert_eq!(job.outcome.is_some(), job.state == JobState::Completed);
     assert_eq!(state.output(id).is_some(), job.outcome.as_ref().is_some_and(|outcome| !outcome.kept));
-    assert_eq!(state.payload(id).is_some(), !matches!(job.state, JobState::Completed | JobState::Cancelled));
+    let can_run_again = !matches!(job.state, JobState::Completed | JobState::Cancelled);
+    assert_eq!(state.payload(id).is_some(), can_run_again && job.spec.input.uri.is_none());
     assert!((1..=HISTORY_MAX).contains(&job.history.len()));
     let last = job.history.last().unwrap();
     assert_eq!(last.state, job.state);

@@ -18,7 +18,8 @@ use super::boxed_default::{BoxedDefault, StaticDefault};
 use super::byte_serde;
 use super::callback::Callback;
 use super::chain::SettlementTerms;
-use super::extension::{JobExtension, serde_with_extensions};
+use super::extension::{Extension, JobExtension, serde_with_extensions};
+use super::feature_level::EXTENSIONS;
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::price_limit::Escalation;
 use super::run::Run;
@@ -103,6 +104,11 @@ pub struct JobSpec {
 serde_with_extensions!(JobSpec, settlement);
 
 impl JobSpec {
+    /// The feature level that a cluster needs for this job.
+    pub fn level(&self) -> u32 {
+        if self.has_stored_input() { EXTENSIONS } else { Extension::level_of(&self.extensions) }
+    }
+
     pub fn name(&self) -> Option<&str> {
         self.extensions.iter().find_map(|extension| match extension {
             JobExtension::Name(name) => Some(&**name),
@@ -197,7 +203,7 @@ pub struct Award {
 }
 
 impl Outcome {
-    /// Size of the output if the state has it; `None` if only the worker has it.
+    /// Size of the output if the state has it; `None` for a large one.
     pub fn inline_size(&self) -> Option<u64> {
         (!self.kept).then_some(self.output_size)
     }
@@ -210,7 +216,7 @@ pub struct Outcome {
     pub worker: WorkerId,
     pub output_sha256: Digest,
     pub output_size: u64,
-    /// The output is stored by `worker`, not in the state.
+    /// The output is not in the state. It is a [stored file](super::files), or only `worker` has it.
     pub kept: bool,
     pub exit_code: i32,
     pub duration_ms: u64,

@@ -23,6 +23,7 @@ pub mod ends;
 pub mod extension;
 mod fair_queueing;
 pub mod feature_level;
+pub mod files;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
 mod idempotency_keys;

@@ -48,6 +48,7 @@ pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Ve
         let wanted = format!("fetches {scheme} references");
         lacking.push(misfit("input", wanted, has.input_schemes.join(", ")));
     }
+    lacking.extend(has.refused_inputs(spec).into_iter().map(|(field, wanted, offered)| misfit(field, wanted, offered)));
     for Shortage { requirement, wanted, offered, unit } in shortages(spec, worker) {
         lacking.push(misfit(requirement, format!("at least {wanted}{unit}"), format!("{offered}{unit}")));
     }
@@ -71,6 +72,7 @@ pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Ve
 pub fn fits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool {
     worker.capabilities.job_types.contains(&spec.kind)
         && unfetchable(spec, worker).is_none()
+        && worker.capabilities.refused_inputs(spec).is_empty()
         && shortages(spec, worker).next().is_none()
         && missing_frameworks(spec, worker).next().is_none()
         && live.is_none_or(|live| !overloaded(spec, &live) && !too_far(spec, &live))
@@ -96,7 +98,8 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
         live.is_some_and(|live| too_far(spec, &live)),
         !is_payable(spec, worker),
     ];
-    shortages(spec, worker).count() + one.into_iter().filter(|lacks| *lacks).count()
+    let refused_inputs = worker.capabilities.refused_inputs(spec).len();
+    shortages(spec, worker).count() + refused_inputs + one.into_iter().filter(|lacks| *lacks).count()
 }
 
 /// Whether [`obstacles`] is empty, without building the list.
@@ -132,6 +135,13 @@ pub fn class(spec: &JobSpec) -> Class {
     for text in kind.into_iter().chain(needs.required_frameworks.iter().map(String::as_str)) {
         bytes.extend((text.len() as u64).to_be_bytes());
         bytes.extend_from_slice(text.as_bytes());
+    }
+    // A job without these adds nothing, so it keeps the class that earlier feature levels gave it.
+    bytes.extend(spec.attachments().first().map(|_| b'f'));
+    let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
+    for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {
+        bytes.push(mark);
+        bytes.extend_from_slice(name.as_bytes());
     }
     let digest: [u8; 32] = blake3::hash(&bytes).into();
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))

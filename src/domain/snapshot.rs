@@ -16,6 +16,8 @@
 //! * Input is not trusted: it never causes a panic, or an allocation larger than the received bytes plus one frame.
 //! * Indexes are not stored, but computed from the records.
 
+mod access;
+mod files;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +26,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TOKENS_MAX, Token};
+use self::access::read_access;
 use super::archive::{Archive, Segment};
 use super::attempt_fence::AttemptFence;
 use super::byte_serde::{Owned, Slice};
@@ -41,7 +43,7 @@ use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, keeps_payload};
 use super::job::{Job, JobState, Outcome};
 use super::journal::{Entry, Journal, Passed, Sink};
-use super::kafka::{Epochs, Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
+use super::kafka::{Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
 use super::membership::Members;
 use super::reputation::Rules;
 use super::state::{LIMITS, Limits, State};
@@ -57,7 +59,7 @@ const VERSION: u32 = 11;
 /// The format since [`ACCESS`]: four more sections at the end.
 const ACCESS_VERSION: u32 = 12;
 
-/// The format since [`EXTENSIONS`], and the newest that this build reads: jobs and workers may have extensions.
+/// The format since [`EXTENSIONS`], and the newest that this build reads: extensions, and the list of files.
 pub const FORMAT: u32 = 13;
 
 #[derive(Debug, thiserror::Error)]
@@ -95,16 +97,9 @@ enum Section {
     Tokens = 21,
     Admitted = 22,
     Audit = 23,
-}
-
-/// The fields that [`ACCESS`] adds to the head.
-#[derive(Serialize, Deserialize)]
-struct AccessHead {
-    policy: Policy,
-    epochs: Epochs,
-    tokens: u64,
-    admitted: u64,
-    audit: u64,
+    Quotas = 24,
+    Files = 25,
+    Produced = 26,
 }
 
 /// Everything that is not in the items.
@@ -176,6 +171,9 @@ impl State {
         if self.format() >= ACCESS_VERSION {
             self.write_access(&mut writer)?;
         }
+        if self.format() >= FORMAT {
+            files::write(&self.files, &mut writer)?;
+        }
         writer.end()
     }
 
@@ -186,22 +184,6 @@ impl State {
             ACCESS => ACCESS_VERSION,
             _ => VERSION,
         }
-    }
-
-    fn write_access<W: Write>(&self, writer: &mut Writer<'_, W>) -> Result<(), Error> {
-        let access = &self.access;
-        let count = |items: usize| u64::try_from(items).unwrap_or(u64::MAX);
-        let head = AccessHead {
-            policy: access.policy.clone(),
-            epochs: self.kafka.epochs.clone(),
-            tokens: count(access.tokens.len()),
-            admitted: count(access.admitted.len()),
-            audit: count(access.audit.len()),
-        };
-        writer.section(Section::Access, std::iter::once((0u8, head)))?;
-        writer.section(Section::Tokens, access.tokens())?;
-        writer.section(Section::Admitted, access.admitted())?;
-        writer.section(Section::Audit, access.audit_after(None))
     }
 
     fn write_chain<W: Write>(&self, writer: &mut Writer<'_, W>) -> Result<(), Error> {
@@ -243,13 +225,12 @@ impl State {
         let [last, dropped, removed, count] = head.archive;
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
+        let files = if layout >= FORMAT { files::read(&mut reader, &jobs)? } else { Default::default() };
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let kafka = Kafka::from_parts(head.kafka_cluster, head.intake, head.published, letters, epochs);
-        if kafka.letters_after(None).any(|dead| dead.id > head.journal_last_seq) {
-            return Err(damaged("a dead letter is newer than the journal"));
-        }
+        check_letters(&kafka, head.journal_last_seq)?;
         let idempotency_keys =
             IdempotencyKeys::from_parts(idempotency_keys).ok_or_else(|| damaged("a forgotten job is listed twice"))?;
         let journal = Journal::from_parts(head.journal_last_seq, head.cursors, entries, head.passed)
@@ -291,6 +272,7 @@ impl State {
             members: head.members,
             access,
             archive,
+            files,
             fence: head.fence,
         };
         if state.format() == layout { Ok(state) } else { Err(damaged("its layout is not that of its level")) }
@@ -348,21 +330,6 @@ impl State {
             rules: self.rules,
         }
     }
-}
-
-fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access, Epochs), Error> {
-    let head = reader.map(Section::Access, 1, |head: (u8, Arc<AccessHead>)| head)?;
-    let head = head.get(&0).ok_or_else(|| damaged("the head of access is missing"))?;
-    let access = Access {
-        policy: head.policy.clone(),
-        tokens: reader.map(Section::Tokens, head.tokens, |token: Arc<Token>| (token.id, token))?,
-        admitted: reader.map(Section::Admitted, head.admitted, |worker: WorkerId| (worker, ()))?,
-        audit: reader.map(Section::Audit, head.audit, |entry: Arc<AuditEntry>| (entry.number, entry))?,
-    };
-    if access.tokens.len() > TOKENS_MAX || access.audit.len() > AUDIT_MAX || access.admitted.len() > ADMITTED_MAX {
-        return Err(damaged("access is beyond its limits"));
-    }
-    Ok((access, head.epochs.clone()))
 }
 
 fn read_chain<R: Read>(
@@ -442,6 +409,11 @@ fn runs_fit(job: &Job) -> bool {
         && workers.len() == job.runs.len()
         && job.runs.len() <= job.redundancy()
         && job.runs.iter().all(|run| run.voting.is_some() == (is_redundant || run.is_disconnected()))
+}
+
+fn check_letters(kafka: &Kafka, newest: u64) -> Result<(), Error> {
+    let fits = kafka.letters_after(None).all(|dead| dead.id <= newest);
+    if fits { Ok(()) } else { Err(damaged("a dead letter is newer than the journal")) }
 }
 
 /// Checks that all stored clients have unfinished jobs.

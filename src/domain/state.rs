@@ -23,6 +23,7 @@ use super::command::Command;
 use super::cow_map::Map;
 use super::fair_queueing::ClientShares;
 use super::feature_level;
+use super::files::Files;
 use super::idempotency_keys::IdempotencyKeys;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, state_index};
@@ -135,6 +136,7 @@ pub struct State {
     pub(super) members: Members,
     pub(super) access: Access,
     pub(super) archive: Archive,
+    pub(super) files: Files,
     /// Set by the last restore from a backup.
     pub(super) fence: AttemptFence,
     pub(super) shares: ClientShares,
@@ -176,6 +178,7 @@ impl State {
             members: Members::default(),
             access: Access::default(),
             archive: Archive::default(),
+            files: Files::default(),
             fence: AttemptFence::default(),
             shares: ClientShares::default(),
             index: Index::default(),

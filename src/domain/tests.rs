@@ -7,6 +7,7 @@ mod chain;
 mod clearing;
 mod cluster_id;
 mod extensions;
+mod files;
 mod fixture;
 mod formats;
 mod golden;

@@ -15,6 +15,7 @@ use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, JobStage, StageToPa
 use super::command::{Command, Complete, Fail, Submit};
 use super::disconnect_grace::GRACE_MAX_SECS;
 use super::extension::{JobExtension, WorkerExtension};
+use super::files::{ATTACHMENTS_MAX, ENV_BYTES, is_attachment_name, is_variable_name};
 use super::ids::Digest;
 use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry};
 use super::kafka::{DeadLetter, Ingest, IntakeItem, LETTER_BYTES, Partition};
@@ -107,6 +108,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Expire { .. }
         | Command::Decline { .. }
         | Command::NotReady { .. }
+        | Command::File(_)
         | Command::PassDeadline { .. }
         | Command::Retry { .. }
         | Command::RaiseLevel { .. }
@@ -249,17 +251,30 @@ fn spec(spec: &JobSpec) -> CheckResult {
         text(name, address.as_deref().unwrap_or_default(), ADDRESS_MAX)?;
     }
     requirements(&spec.requirements)?;
-    extensions(&spec.extensions, |extension| match extension {
-        JobExtension::Name(value) => name("name", value),
-        JobExtension::DisconnectGraceSecs(secs) => {
-            ensure(*secs <= GRACE_MAX_SECS, || format!("disconnect_grace_secs is above {GRACE_MAX_SECS}"))
-        }
-    })?;
+    extensions(&spec.extensions, job_extension)?;
+    ensure(spec.secret_names().is_empty() == spec.secrets_file().is_none(), || "secrets are not stored".to_owned())?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
         format!("weights are not all from 0 to {WEIGHT_MAX}, or all 0")
     })?;
     retry(&spec.retry)
+}
+
+fn job_extension(extension: &JobExtension) -> CheckResult {
+    let is_valid = match extension {
+        JobExtension::Name(value) => return name("name", value),
+        JobExtension::DisconnectGraceSecs(secs) => *secs <= GRACE_MAX_SECS,
+        JobExtension::Attachments(all) => {
+            all.len() <= ATTACHMENTS_MAX && all.iter().all(|attachment| is_attachment_name(&attachment.name))
+        }
+        JobExtension::Env(env) => {
+            env.keys().all(|name| is_variable_name(name))
+                && env.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= ENV_BYTES
+        }
+        JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
+        JobExtension::SecretsFile(_) => true,
+    };
+    ensure(is_valid, || format!("{} is beyond its limits", extension.field()))
 }
 
 fn requirements(requirements: &Requirements) -> CheckResult {
@@ -291,6 +306,14 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     list("input_schemes", &capabilities.input_schemes)?;
     extensions(&capabilities.extensions, |extension| match extension {
         WorkerExtension::Features(features) => list("features", features),
+        WorkerExtension::AcceptedInputs(all) => {
+            range("accepted_inputs", all.len() as u64, 0, LIST_MAX as u64)?;
+            all.iter().try_for_each(|accepted| {
+                name("type", &accepted.kind)?;
+                list("env", &accepted.env)?;
+                list("secrets", &accepted.secrets)
+            })
+        }
     })?;
     text("gpu_model", &capabilities.gpu_model, NAME_MAX)?;
     text("cuda_compute_capability", &capabilities.cuda_compute_capability, NAME_MAX)?;

@@ -43,7 +43,11 @@ serde_with_extensions!(Capabilities, payout_address);
 impl Capabilities {
     /// See [`WorkerExtension::Features`].
     pub fn features(&self) -> &[String] {
-        self.extensions.iter().map(|WorkerExtension::Features(features)| &features[..]).next().unwrap_or_default()
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            WorkerExtension::Features(features) => Some(&features[..]),
+            WorkerExtension::AcceptedInputs(_) => None,
+        });
+        found.unwrap_or_default()
     }
 
     /// Removes the extensions that a cluster at this feature level can not store.

@@ -17,6 +17,8 @@ use ciro_base::telemetry::{metrics, traces};
 use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
+use ciro_domain::extension::JobExtension;
+use ciro_domain::feature_level::EXTENSIONS;
 use ciro_domain::run::Run;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::StreamExt;
@@ -91,6 +93,7 @@ pub(super) struct Item {
     pub attempt: u32,
     payload: Option<Arc<[u8]>>,
     lease_ms: u64,
+    file_max_bytes: u64,
 }
 
 pub(super) async fn run(term: TermContext) {
@@ -144,7 +147,9 @@ pub(super) fn choose(
             Due::Doubtful => (&mut doubtful, doubtful_max),
         };
         let payload = state.payload(job.id).cloned();
-        let item = Item { job: Arc::clone(job), attempt: key.1, payload, lease_ms: award.lease_until.since(at) };
+        let file_max_bytes = if state.level() >= EXTENSIONS { state.files().quotas().file_bytes } else { 0 };
+        let lease_ms = award.lease_until.since(at);
+        let item = Item { job: Arc::clone(job), attempt: key.1, payload, lease_ms, file_max_bytes };
         pack(batches, award.worker, item, most, due == Due::Doubtful);
     }
     sent.forget(&waiting, now);
@@ -160,7 +165,8 @@ fn is_unanswered(run: &Run) -> bool {
 
 /// Adds `item` to the last batch or a new one; runs come sorted by worker. Drops it if there are `most` batches.
 fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: usize, doubtful: bool) {
-    let bytes = item.payload.as_ref().map_or(0, |payload| payload.len());
+    let extended: usize = item.job.spec.extensions.iter().map(JobExtension::client_bytes).sum();
+    let bytes = item.payload.as_ref().map_or(0, |payload| payload.len()) + extended;
     let fits = |last: &&mut AssignmentBatch| {
         last.worker == worker && last.items.len() < BATCH_ITEMS && last.bytes + bytes <= BATCH_BYTES
     };
@@ -175,7 +181,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes } = item;
     let input = &job.spec.input;
     proto::Assignment {
         attempt: Some(wire::attempt_ref(job.id, *attempt)),
@@ -190,6 +196,10 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         lease_ms: u32::try_from(*lease_ms).unwrap_or(u32::MAX),
         request_id: job.id.to_string(),
         traceparent: traces::traceparent(job.id, traces::Name::Run(*attempt)).unwrap_or_default(),
+        attachments: job.spec.attachments().iter().map(wire::attachment_to_proto).collect(),
+        env: job.spec.env().into_iter().flatten().map(wire::variable).collect(),
+        secrets: job.spec.secrets_file().map(wire::file_to_proto),
+        file_max_bytes: *file_max_bytes,
     }
 }
 

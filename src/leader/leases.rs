@@ -119,7 +119,9 @@ fn has_started(job: &Job, attempt: u32) -> bool {
 }
 
 pub(super) fn held(state: &State) -> Vec<(Arc<Job>, u32)> {
-    state.held_runs().map(|(job, run)| (Arc::clone(job), run.attempt)).collect()
+    // A run whose output is being copied has ended on its worker. The copy has limits of its own.
+    let running = state.held_runs().filter(|(job, run)| state.files().produced_by(job.id, run.attempt).is_none());
+    running.map(|(job, run)| (Arc::clone(job), run.attempt)).collect()
 }
 
 pub(super) fn reports(
@@ -208,7 +210,8 @@ impl Leases {
     /// Whether the worker should have ended the attempt at its timeout, more than a lease ago.
     fn overran(&self, key: Key, job: &Job, award: &Award, input: LeaseInput) -> bool {
         let began = award.started_at.unwrap_or(award.assigned_at);
-        let longest = Duration::from_secs(job.spec.timeout_secs.into()) + input.lease;
+        let download = Duration::from_millis(job.spec.download_ms());
+        let longest = download + Duration::from_secs(job.spec.timeout_secs.into()) + input.lease;
         let seen = self.seen.get(&key).map(|first| input.instant.saturating_duration_since(*first));
         input.at.since(began) > millis(longest) && seen.is_some_and(|seen| seen > longest)
     }

@@ -4,7 +4,7 @@ use ciro_domain::JobSpec;
 use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
 
-use super::{FieldError, Submission, integer, invalid, small, unavailable};
+use super::{FieldError, Submission, files, integer, invalid, small, unavailable};
 
 /// The hint for a request that needs a later feature level.
 pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
@@ -17,7 +17,10 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
         let secs = integer("disconnect_grace_secs", Some(secs), 0..=GRACE_MAX_SECS.into(), 0)?;
         Ok(JobExtension::DisconnectGraceSecs(small(secs)))
     });
-    [submission.name.as_deref().map(name), grace].into_iter().flatten().collect()
+    let attachments = submission.files.as_deref().filter(|all| !all.is_empty()).map(files::attachments);
+    let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
+    let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
+    [submission.name.as_deref().map(name), grace, attachments, env, secrets].into_iter().flatten().collect()
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {
@@ -33,8 +36,11 @@ fn name(name: &str) -> Result<JobExtension, FieldError> {
 ///
 /// The first field that needs a later level.
 pub fn check_level(spec: &JobSpec, level: u32) -> Result<(), FieldError> {
-    let Some(later) = spec.extensions.iter().find(|extension| extension.level() > level) else { return Ok(()) };
-    let detail =
-        format!("{} needs feature level {}, and the cluster is at level {level}", later.field(), later.level());
-    Err(unavailable(later.field(), &detail, RAISE_LEVEL))
+    if spec.level() <= level {
+        return Ok(());
+    }
+    let later = spec.extensions.iter().find(|extension| extension.level() > level);
+    let field = later.map_or("input", JobExtension::field);
+    let detail = format!("{field} needs feature level {}, and the cluster is at level {level}", spec.level());
+    Err(unavailable(field, &detail, RAISE_LEVEL))
 }

@@ -1,7 +1,7 @@
 //! Validation of an input that is given by reference.
 
-use ciro_domain::Digest;
 use ciro_domain::job::Input;
+use ciro_domain::{Digest, files};
 use reqwest::Url;
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -13,19 +13,20 @@ use super::{ErrorKind, FieldError, integer, invalid};
 const URI_MAX: usize = 2_000;
 
 /// Maximum size of an input. No worker downloads more.
-const SIZE_MAX: u64 = 1 << 40;
+pub(super) const SIZE_MAX: u64 = 1 << 40;
 
 /// A reference to the input, with its expected digest and size.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = InputIn)]
 pub struct InputDto {
-    /// An http, https or file URI. Only workers whose operators allow it download the input.
+    /// `ciro:` for a file that was uploaded with PUT /files/{sha256}. Or an http, https or file URI, which only workers
+    /// download whose operators allow it.
     #[schema(
         required,
         nullable = false,
         max_length = 2000,
-        pattern = "^(https?|file)://",
+        pattern = "^((https?|file)://|ciro:$)",
         example = "https://example.org/data.bin"
     )]
     pub(super) uri: Option<String>,
@@ -44,7 +45,7 @@ impl InputDto {
         let sha256 = self.sha256.ok_or_else(|| missing("input.sha256", "input.sha256 is required"))?;
         let size = self.size.ok_or_else(|| missing("input.size", "input.size is required"))?;
         Ok(Input {
-            sha256: digest(&sha256)?,
+            sha256: digest("input.sha256", &sha256)?,
             size: integer("input.size", Some(size), 0..=SIZE_MAX, 0)?,
             uri: Some(uri.into()),
         })
@@ -56,20 +57,23 @@ fn missing(field: &'static str, detail: &str) -> FieldError {
     FieldError { fault: ErrorKind::Missing, field, detail: detail.to_owned(), hint }
 }
 
-fn digest(text: &str) -> Result<Digest, FieldError> {
+pub(super) fn digest(field: &'static str, text: &str) -> Result<Digest, FieldError> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let bytes = hex::decode(digits).ok().and_then(|bytes| bytes.try_into().ok());
-    bytes.map(Digest).ok_or_else(|| invalid("input.sha256", "input.sha256 must be 64 hex digits".to_owned()))
+    bytes.map(Digest).ok_or_else(|| invalid(field, format!("{field} must be 64 hex digits")))
 }
 
 fn check_uri(uri: &str) -> Result<(), FieldError> {
     let refuse = |what: &str| Err(invalid("input.uri", format!("input.uri {what}")));
+    if uri == files::URI {
+        return Ok(());
+    }
     if uri.len() > URI_MAX {
         return refuse(&format!("must have at most {URI_MAX} characters, not {}", uri.len()));
     }
     let known = ["http://", "https://", "file://"].iter().any(|scheme| uri.starts_with(scheme));
     if !known {
-        return refuse("must begin with http://, https:// or file://");
+        return refuse("must begin with http://, https:// or file://, or be \"ciro:\" for an uploaded file");
     }
     if !uri.bytes().all(|byte| byte.is_ascii_graphic()) {
         return refuse("must be visible ASCII characters; percent-encode all others");

@@ -11,6 +11,7 @@ mod callback;
 pub mod decode;
 pub mod escalation;
 mod extensions;
+mod files;
 mod fingerprint;
 mod input;
 pub mod json_format;
@@ -19,24 +20,29 @@ mod proto_json;
 mod protobuf;
 pub mod record;
 mod rejected;
+mod requirements;
 mod serialized;
 pub mod settlement;
 pub mod spec_file;
 mod weights;
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 pub use callback::Callbacks;
+use ciro_base::secret::Secret;
 use ciro_domain::chain::SettlementTerms;
 use ciro_domain::job::{Input, REDUNDANCY_MAX, Requirements, Retry};
 use ciro_domain::{Digest, JobSpec, Price, Timestamp};
 use decode::Int;
 pub use extensions::{JOB_NAME_MAX, RAISE_LEVEL, check_level};
+pub use files::AttachmentDto;
 pub use input::InputDto;
 pub use rejected::{Rejected, code};
+pub use requirements::{RequirementsDto, RetryDto};
 pub use settlement::SettlementDto;
 pub use weights::WeightsDto;
 
@@ -120,48 +126,14 @@ pub struct Submission {
     /// minutes, and no time in its first 20 s. Needs feature level 3.
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 86_400)]
     pub disconnect_grace_secs: Option<Int>,
-}
-
-/// Requirements that the worker must meet. Zero and empty values mean no requirement.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = RequirementsIn)]
-pub struct RequirementsDto {
-    #[schema(value_type = Option<u32>, minimum = 0, maximum = 65536)]
-    pub min_cpu_cores: Option<Int>,
-    #[schema(minimum = 0, maximum = 1048576)]
-    pub min_ram_gb: Option<f64>,
-    #[schema(minimum = 0, maximum = 1048576)]
-    pub min_gpu_memory_gb: Option<f64>,
-    #[schema(schema_with = names_schema)]
-    pub required_frameworks: Option<Vec<String>>,
-    /// Preferred, not required: workers elsewhere are compared as if they were the most distant. `eu` includes all of
-    /// `eu-…`, and a worker's country counts as well.
-    #[schema(schema_with = names_schema)]
-    pub preferred_regions: Option<Vec<String>>,
-    /// Maximum round trip between the leader and the worker, as measured by the leader.
-    #[schema(value_type = Option<u32>, minimum = 0, maximum = 3600000)]
-    pub max_network_latency_ms: Option<Int>,
-    /// From 0 to 1.
-    #[schema(minimum = 0, maximum = 1)]
-    pub max_worker_load: Option<f64>,
-    #[schema(value_type = Option<u32>, minimum = 0, maximum = 1000)]
-    pub min_reputation: Option<Int>,
-}
-
-/// When and how often failed attempts are repeated.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = RetryIn)]
-pub struct RetryDto {
-    #[schema(value_type = Option<u32>, minimum = 1, maximum = 100, default = 3)]
-    pub max_attempts: Option<Int>,
-    #[schema(value_type = Option<u64>, minimum = 0, maximum = 86400000, default = 5000)]
-    pub initial_delay_ms: Option<Int>,
-    #[schema(minimum = 1, maximum = 100, default = 2)]
-    pub multiplier: Option<f64>,
-    #[schema(value_type = Option<u64>, minimum = 0, maximum = 86400000, default = 300000)]
-    pub max_delay_ms: Option<Int>,
+    /// Uploaded files for the job's command. Needs feature level 3, as `env` and `secrets` do.
+    #[schema(max_items = 64)]
+    pub files: Option<Vec<AttachmentDto>>,
+    /// Variables for the job's command, 8 KiB in all. Only workers that allow their names get the job.
+    pub env: Option<BTreeMap<String, String>>,
+    /// As `env`, but never shown, and deleted when the job ends. Only in POST /jobs, and only in a closed cluster.
+    #[schema(value_type = Option<BTreeMap<String, String>>)]
+    pub secrets: Option<BTreeMap<String, Secret>>,
 }
 
 /// An error in a field.
@@ -210,6 +182,8 @@ pub struct ValidSubmission {
     pub spec: JobSpec,
     /// `None` if the input is a reference.
     pub payload: Option<Vec<u8>>,
+    /// The caller stores them, and adds the file to `spec`.
+    pub secrets: BTreeMap<String, Secret>,
     /// What the client itself specified for fields whose defaults are configured.
     asked: Asked,
 }
@@ -221,6 +195,16 @@ struct Asked {
 }
 
 impl ValidSubmission {
+    /// For the ways on which secrets can not be kept secret, or stored one by one.
+    ///
+    /// # Errors
+    ///
+    /// The submission has secrets.
+    pub fn without_secrets(self) -> Result<Self, FieldError> {
+        let refusal = || unavailable("secrets", "secrets are not accepted here", "Submit the job alone: POST /jobs.");
+        if self.secrets.is_empty() { Ok(self) } else { Err(refusal()) }
+    }
+
     /// # Errors
     ///
     /// The deadline is not after `now`.
@@ -290,7 +274,7 @@ impl Submission {
             extensions,
         };
         settlement::affordable(&spec, limits.settlement.as_ref())?;
-        Ok(ValidSubmission { spec, payload, asked })
+        Ok(ValidSubmission { spec, payload, secrets: self.secrets.unwrap_or_default(), asked })
     }
 }
 

@@ -9,9 +9,10 @@ use serde_json::{Map, Number, Value};
 use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
-const NUMBERS: [(&str, &[&str]); 6] = [
+const NUMBERS: [(&str, &[&str]); 7] = [
     ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs"]),
     ("input", &["size"]),
+    ("files", &["size"]),
     ("price_escalation", &["every_secs"]),
     (
         "requirements",
@@ -85,6 +86,15 @@ fn object(path: &str, fields: Map<String, Value>, changed: &mut bool) -> Result<
         let renamed = snake_case(&name);
         *changed |= renamed != name;
         let value = match value {
+            // The names of variables are the client's.
+            variables if path.is_empty() && matches!(name.as_str(), "env" | "secrets") => variables,
+            Value::Array(files) if path.is_empty() && name == "files" => {
+                let file = |file| match file {
+                    Value::Object(inner) => object("files", inner, changed).map(Value::Object),
+                    other => Ok(other),
+                };
+                files.into_iter().map(file).collect::<Result<_, _>>()?
+            }
             Value::Object(inner) if path.is_empty() => Value::Object(object(&renamed, inner, changed)?),
             Value::String(text) if numbers.contains(&renamed.as_str()) => number(text, changed),
             other => other,

@@ -9,7 +9,8 @@ use super::decode::Int;
 use super::escalation::EscalationDto;
 use super::settlement::from_fields;
 use super::{
-    FieldError, InputDto, RequirementsDto, RetryDto, Submission, SubmissionLimits, ValidSubmission, WeightsDto,
+    AttachmentDto, FieldError, InputDto, RequirementsDto, RetryDto, Submission, SubmissionLimits, ValidSubmission,
+    WeightsDto,
 };
 
 /// Validates a job by the common rules for submissions.
@@ -39,12 +40,20 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         settlement: from_fields(job.settlement, job.settlement_confirmation),
         name: job.name,
         disconnect_grace_secs: int(job.disconnect_grace_secs),
+        files: Some(job.files.into_iter().map(attachment).collect()),
+        env: Some(job.env.into_iter().collect()),
+        secrets: None,
     };
     (submission, job.payload.map(Vec::from))
 }
 
 fn input(input: proto::Input) -> InputDto {
     InputDto { uri: input.uri, sha256: input.sha256, size: int(input.size) }
+}
+
+fn attachment(file: proto::Attachment) -> AttachmentDto {
+    let (size, unpack) = (Int(file.size().into()), file.unpack());
+    AttachmentDto { name: file.name.unwrap_or_default(), sha256: file.sha256.unwrap_or_default(), size, unpack }
 }
 
 fn escalation(escalation: proto::PriceEscalation) -> EscalationDto {

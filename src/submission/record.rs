@@ -76,7 +76,7 @@ pub fn from_record(parts: &Parts, limits: impl Into<SubmissionLimits>) -> Result
         }
         Form::Json => {
             let read = Submission::from_json(value).map_err(|error| explained(error.into()));
-            Ok(read?.check(limits)?)
+            Ok(read?.check(limits)?.without_secrets()?)
         }
     }
 }

@@ -36,6 +36,7 @@ pub struct Gauges {
     pub uptime_secs: u64,
     /// When the certificate of the API expires, in seconds since 1970.
     pub tls_expires_secs: u64,
+    pub files: super::files::Gauges,
     pub kafka: Kafka,
     pub chain: Chain,
     /// `None`: no backups are scheduled.

@@ -6,6 +6,7 @@ use ciro_domain::job::Requirements;
 use ciro_domain::worker::{Capabilities, Location, Tee};
 use ciro_domain::{Digest, JobId, Price};
 
+use super::files::{accepted_from_proto, accepted_to_proto};
 use super::proto::job::v1 as proto;
 
 /// Longest text and longest list in a worker's registration.
@@ -78,6 +79,7 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         input_schemes: from.input_schemes.clone(),
         payout_address: from.payout_address.map(|address| address.to_string()).unwrap_or_default(),
         features: from.features().to_vec(),
+        accepted_inputs: from.accepted_inputs().iter().map(accepted_to_proto).collect(),
     }
 }
 
@@ -98,7 +100,8 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
             "the capabilities have a name of more than {TEXT_MAX} bytes, or a list of more than {LIST_MAX} names"
         ));
     }
-    let names: usize = lists.into_iter().flatten().map(|name| name.len() + size_of::<String>()).sum();
+    let accepted = from.accepted_inputs.iter().flat_map(|of| of.env.iter().chain(&of.secrets).chain([&of.r#type]));
+    let names: usize = lists.into_iter().flatten().chain(accepted).map(|name| name.len() + size_of::<String>()).sum();
     if names > NAMES_MAX {
         return Err(format!("the names in the capabilities have {names} bytes, the limit is {NAMES_MAX}"));
     }
@@ -107,6 +110,8 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         address => Some(address.parse().map_err(|_| "payout_address is not an account".to_owned())?),
     };
     let features = Some(from.features).filter(|features| !features.is_empty());
+    let accepted: Vec<_> = from.accepted_inputs.into_iter().map(accepted_from_proto).collect();
+    let accepted = (!accepted.is_empty()).then_some(WorkerExtension::AcceptedInputs(accepted));
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -123,7 +128,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: features.map(WorkerExtension::Features).into_iter().collect(),
+        extensions: features.map(WorkerExtension::Features).into_iter().chain(accepted).collect(),
     })
 }
 

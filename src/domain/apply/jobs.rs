@@ -10,6 +10,8 @@ use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
 use crate::command::{Applied, Complete, Fail, Rejection, Reply, Submit};
 use crate::fair_queueing::{client, share};
+use crate::feature_level::EXTENSIONS;
+use crate::files::RATE_MIN;
 use crate::ids::{Digest, JobId, Price, WorkerId};
 use crate::index::{IndexEntries, text_bytes};
 use crate::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
@@ -44,6 +46,7 @@ impl Applier<'_> {
             Some(_) => return Err(Rejection::Forgotten { job: id }),
             None => {}
         }
+        self.check_files(submit.source, &submit.spec)?;
         let bytes = submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec);
         self.room_for(submit.source, &submit.spec, bytes)?;
         // Jobs from the chain are already paid for, and later payments are read only after they are accepted.
@@ -268,12 +271,24 @@ impl Applier<'_> {
     }
 
     pub(super) fn complete(&mut self, complete: &Complete) -> Reply {
-        let id = complete.job;
-        if self.job(id)?.has_taken(complete) {
+        if self.job(complete.job)?.has_taken(complete) {
             return Ok(Applied::Unchanged);
         }
+        let is_copied = complete.kept_size > 0 && self.state.level >= EXTENSIONS;
+        if is_copied { self.produce(complete) } else { self.accept_result(complete) }
+    }
+
+    /// The time at which a run would have ended without the transfers of its files, on the slowest link.
+    pub(super) fn without_transfers(&self, job: &Job, output_size: u64, end: Timestamp) -> Timestamp {
+        let transfers_ms = job.spec.download_ms().saturating_add(output_size / RATE_MIN);
+        if self.state.level >= EXTENSIONS { Timestamp(end.0.saturating_sub(transfers_ms)) } else { end }
+    }
+
+    pub(super) fn accept_result(&mut self, complete: &Complete) -> Reply {
+        let id = complete.job;
         let (job, run) = self.current_run(id, complete.attempt, Some(complete.worker))?;
-        let (compared, late) = (job.spec.redundancy > 1, is_late(&run.award, self.state.now));
+        let ended_at = self.without_transfers(job, complete.kept_size, self.state.now);
+        let (compared, late) = (job.spec.redundancy > 1, is_late(&run.award, ended_at));
         let outcome = Outcome {
             attempt: complete.attempt,
             worker: complete.worker,
@@ -353,7 +368,12 @@ impl Applier<'_> {
     }
 
     /// The job and its run `attempt`, if that is in force and, when given, `worker` holds it.
-    fn current_run(&self, id: JobId, attempt: u32, worker: Option<WorkerId>) -> Result<(&Job, &Run), Rejection> {
+    pub(super) fn current_run(
+        &self,
+        id: JobId,
+        attempt: u32,
+        worker: Option<WorkerId>,
+    ) -> Result<(&Job, &Run), Rejection> {
         let job = self.job(id)?;
         if job.state.is_final() {
             return Err(Rejection::Finished { job: id, state: job.state });

@@ -42,6 +42,7 @@ impl Applier<'_> {
         };
         let payload = if keeps_payload(job) { usize::try_from(job.spec.input.size).unwrap_or(usize::MAX) } else { 0 };
         let (source, spec) = (job.source, job.spec.clone());
+        self.check_files(source, &spec)?;
         self.room_for(source, &spec, payload.saturating_add(text_bytes(&spec)))?;
         self.room_for_client(source, &spec)?;
         let reply = self.transition(id, None, Cause::Reopened, |job| {

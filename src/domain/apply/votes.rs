@@ -68,7 +68,9 @@ impl Applier<'_> {
 
     fn judge_vote(&mut self, id: JobId, run: &Run, agrees: bool) {
         let worker = run.award.worker;
+        let copied = run.output().filter(|vote| vote.kept).map_or(0, |vote| vote.output_size);
         let voted_at = run.voted_at().unwrap_or_default();
+        let voted_at = self.job(id).map_or(voted_at, |job| self.without_transfers(job, copied, voted_at));
         self.change_worker(worker, |worker| {
             let counter = if agrees { &mut worker.completed } else { &mut worker.failed };
             *counter = counter.saturating_add(1);

@@ -51,6 +51,7 @@ impl State {
         (beside.now, beside.applied, beside.applied_term, beside.hash) =
             (self.now, self.applied, self.applied_term, self.hash);
         beside.chain.counters = self.chain.counters.clone();
+        beside.files = self.files.clone();
         beside.index.open = self.index.open;
         beside.jobs.insert(id, job);
         if let Some(payload) = payload {

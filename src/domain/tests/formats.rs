@@ -75,6 +75,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Access(act) => access_kind(act),
         Command::NoteEpochs(_) => "note_epochs",
         Command::NotReady { .. } => "not_ready",
+        Command::File(_) => "file",
     }
 }
 

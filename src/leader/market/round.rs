@@ -226,6 +226,7 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         client: job.spec.client_address.as_deref().unwrap_or_default().to_owned(),
         input_scheme: job.spec.input.scheme().unwrap_or_default().to_owned(),
         module: bytes::Bytes::new(),
+        attachments_size: job.spec.attachments().iter().map(|attachment| attachment.file.size).sum(),
     }
 }
 

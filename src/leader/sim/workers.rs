@@ -216,6 +216,7 @@ impl World {
             terms: &hand.terms,
             expected_ms: &BTreeMap::new(),
             fetched_max: 0,
+            stored_max: 0,
             room: hand.running_attempts.room(),
             load_permille: hand.running_attempts.load_permille(),
             turn,

@@ -1,0 +1,126 @@
+//! Commands on stored files, and what the life of a job does to its files.
+
+use std::sync::Arc;
+
+use super::Applier;
+use crate::command::{Applied, Complete, Rejection, Reply};
+use crate::files::{Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Place, is_majority};
+use crate::ids::JobId;
+use crate::job::{JobSpec, Source};
+
+impl Applier<'_> {
+    pub(super) fn file(&mut self, command: &FileCommand) -> Reply {
+        let now = self.state.now;
+        match *command {
+            FileCommand::Put { key, size, kind, ref copies } => self.put_file(key, size, kind, copies)?,
+            FileCommand::Renew { key, kind } => {
+                let file = self.known_file(key)?;
+                self.set_file(key, Some(File { kind: file.kind.max(kind), used_at: now, is_spare: false, ..file }));
+            }
+            FileCommand::Downloaded(key) => {
+                let file = self.known_file(key)?;
+                self.set_file(key, Some(File { is_spare: true, ..file }));
+            }
+            FileCommand::Remove(key) if self.state.holds_file(&key) => {
+                return Err(FileError::InUse(key.sha256).into());
+            }
+            FileCommand::Remove(key) => {
+                self.known_file(key)?;
+                self.set_file(key, None);
+            }
+            FileCommand::Expire { most } => {
+                let expired: Vec<FileKey> = self.state.expired_files(now).take(most as usize).collect();
+                expired.into_iter().for_each(|key| self.set_file(key, None));
+            }
+            FileCommand::AcceptOutput { job, attempt, ref copies } => {
+                return self.accept_output(job, attempt, copies.as_ref());
+            }
+            FileCommand::SetQuotas(quotas) => self.state.files.quotas = quotas,
+        }
+        Ok(Applied::Files)
+    }
+
+    fn known_file(&self, key: FileKey) -> Result<File, FileError> {
+        self.state.files.get(&key).filter(|file| file.kind != Kind::Secrets).ok_or(FileError::Unknown(key.sha256))
+    }
+
+    fn set_file(&mut self, key: FileKey, file: Option<File>) {
+        match file {
+            Some(file) => self.state.files.insert(key, file),
+            None => self.state.files.remove(&key),
+        }
+        self.touched.files.insert(key);
+    }
+
+    fn put_file(&mut self, key: FileKey, size: u64, kind: Kind, copies: &Copies) -> Result<(), FileError> {
+        let place = match copies {
+            Copies::Members(holders) if is_majority(holders, &self.state.members.voters()) => Place::Members,
+            Copies::Members(_) => return Err(FileError::TooFewCopies),
+            Copies::Bucket(object) => Place::Bucket(*object),
+        };
+        for evicted in self.state.room_for_file(key, size)? {
+            self.set_file(evicted, None);
+        }
+        let kind = self.state.files.get(&key).map_or(kind, |file| file.kind.max(kind));
+        self.set_file(key, Some(File { size, kind, place, used_at: self.state.now, is_spare: false }));
+        Ok(())
+    }
+
+    /// Lets a result wait until its output is copied from the worker. The first result of a run counts.
+    pub(super) fn produce(&mut self, result: &Complete) -> Reply {
+        let (id, attempt) = (result.job, result.attempt);
+        self.current_run(id, attempt, Some(result.worker))?;
+        if self.state.files.produced_by(id, attempt).is_some() {
+            return Ok(Applied::Unchanged);
+        }
+        self.reconnect_run(id, attempt)?;
+        self.started(id, attempt, result.worker)?;
+        self.state.files.produced.insert((id, attempt), Arc::new(result.clone()));
+        Ok(Applied::Job { job: id, state: self.job(id)?.state })
+    }
+
+    fn accept_output(&mut self, id: JobId, attempt: u32, copies: Option<&Copies>) -> Reply {
+        let source = self.current_run(id, attempt, None)?.0.source;
+        let no_result = || Rejection::Invalid(format!("attempt {attempt} of job {id} has no result"));
+        let result = self.state.files.produced_by(id, attempt).cloned().ok_or_else(no_result)?;
+        if let Some(copies) = copies {
+            self.put_file(FileKey::of(source, result.output_sha256), result.kept_size, Kind::Output, copies)?;
+        }
+        self.accept_result(&result)
+    }
+
+    /// Forgets the results of runs that have ended.
+    pub(super) fn drop_produced(&mut self, id: JobId) {
+        let waiting = self.state.files.produced.after(Some((id, 0))).map(|(key, _)| *key);
+        let has_ended = |(_, attempt): &(JobId, u32)| self.job(id).ok().and_then(|job| job.run(*attempt)).is_none();
+        let ended: Vec<(JobId, u32)> = waiting.take_while(|(job, _)| *job == id).filter(has_ended).collect();
+        ended.iter().for_each(|key| drop(self.state.files.produced.remove(key)));
+    }
+
+    /// Fails unless the job's owner has all its files.
+    pub(super) fn check_files(&self, source: Source, spec: &JobSpec) -> Result<(), FileError> {
+        let secrets = spec.secrets_file();
+        if secrets.is_some() && !self.state.access.is_closed() {
+            return Err(FileError::SecretsInOpenCluster);
+        }
+        spec.input_files().try_for_each(|named @ FileRef { sha256, size }| {
+            let is_secret = secrets == Some(named);
+            match self.state.files.get(&FileKey::of(source, sha256)) {
+                Some(file) if file.size == size && (file.kind == Kind::Secrets) == is_secret => Ok(()),
+                _ if is_secret => Err(FileError::SecretsDeleted),
+                _ => Err(FileError::Missing { sha256, size }),
+            }
+        })
+    }
+
+    /// Starts the time of the files of a job that has ended, and removes its secrets.
+    pub(super) fn release_files(&mut self, id: JobId) {
+        let Some(job) = self.state.jobs.get(&id) else { return };
+        for key in job.needed_files().collect::<Vec<_>>() {
+            let Some(file) = self.state.files.get(&key) else { continue };
+            let is_spare = file.is_spare || file.kind == Kind::Upload;
+            let stays = file.kind != Kind::Secrets || self.state.holds_file(&key);
+            self.set_file(key, stays.then_some(File { used_at: self.state.now, is_spare, ..file }));
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! The list of the files that the cluster stores. Their bytes are not in the log.
+//!
+//! An entry belongs to an [`Owner`]. Receipts and Kafka records show digests, so a digest alone gives no access: an
+//! owner gets an entry only by delivering the bytes.
+//!
+//! Invariants
+//!
+//! * Every input of an unfinished job has an entry. The job holds it, and nothing removes it.
+//! * An entry is made only within the [`Quotas`].
+//! * Only spare files are removed before their time.
+
+mod job_inputs;
+mod queries;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::job_inputs::{
+    ATTACHMENTS_MAX, AcceptedInputs, Attachment, ENV_BYTES, FileRef, SCHEME, URI, is_attachment_name, is_variable_name,
+};
+use super::access::ClientId;
+use super::command::Complete;
+use super::cow_map::{Map, Set};
+use super::ids::{Digest, JobId, NodeId};
+use super::job::Source;
+use super::time::Timestamp;
+
+/// The slowest link that is supported, in bytes per millisecond: 128 kbit/s.
+pub const RATE_MIN: u64 = 16;
+
+/// An owner may add files while it has at most this many times the free room.
+const SHARE: u64 = 9;
+
+/// How long secrets wait for their job, in milliseconds.
+const SECRETS_WAIT_MS: u64 = 60_000;
+
+/// Whose file it is: a client, or [`Self::SHARED`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Owner(pub [u8; 8]);
+
+impl Owner {
+    /// Callers without a token, jobs from Kafka and from the chain, and tokens of the client `kafka`.
+    pub const SHARED: Self = Self([0; 8]);
+
+    pub fn of(source: Source) -> Self {
+        match source {
+            Source::Client(client) if client != ClientId::of("kafka") => Self(client.0),
+            _ => Self::SHARED,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileKey {
+    pub owner: Owner,
+    pub sha256: Digest,
+}
+
+impl FileKey {
+    pub fn of(source: Source, sha256: Digest) -> Self {
+        Self { owner: Owner::of(source), sha256 }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct File {
+    pub size: u64,
+    pub kind: Kind,
+    pub place: Place,
+    pub used_at: Timestamp,
+    /// Its owner has probably no more use for it: an upload after its job, or an output after its download.
+    pub is_spare: bool,
+}
+
+/// An entry that is made again keeps the later of its two kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Kind {
+    Upload,
+    Output,
+    /// The secrets of one job. They go to its workers only, and are removed when it ends.
+    Secrets,
+}
+
+/// Where the bytes are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Place {
+    /// On every member, and on a majority of the voters for certain.
+    Members,
+    Bucket(Object),
+}
+
+/// An object in a bucket. Its name is used once, so an object that is deleted is never needed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Object {
+    /// The cluster that wrote it. A restored cluster has another id, and deletes no object of the old one.
+    pub cluster_id: u64,
+    pub uuid: [u8; 16],
+}
+
+/// The copies that were made of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Copies {
+    Members(BTreeSet<NodeId>),
+    Bucket(Object),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quotas {
+    pub file_bytes: u64,
+    pub total_bytes: u64,
+    pub files: u64,
+    /// How long a file stays after its last use.
+    pub keep_ms: u64,
+}
+
+impl Default for Quotas {
+    fn default() -> Self {
+        Self { file_bytes: 2 << 30, total_bytes: 20 << 30, files: 100_000, keep_ms: 7 * 86_400_000 }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileCommand {
+    /// Makes an entry. Refused unless the copies are on a majority of the voters, or in a bucket.
+    Put {
+        key: FileKey,
+        size: u64,
+        kind: Kind,
+        copies: Copies,
+    },
+    /// Starts the time of an entry anew, in place of storing the same bytes again.
+    Renew {
+        key: FileKey,
+        kind: Kind,
+    },
+    /// An output was downloaded whole.
+    Downloaded(FileKey),
+    Remove(FileKey),
+    /// Removes up to this many files whose time is over.
+    Expire {
+        most: u32,
+    },
+    /// Accepts the result that waits in [`Files::produced`]. With `copies`, its output gets an entry in the same step.
+    AcceptOutput {
+        job: JobId,
+        attempt: u32,
+        copies: Option<Copies>,
+    },
+    SetQuotas(Quotas),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum FileError {
+    #[error("there is no file {sha256} of {size} bytes")]
+    Missing { sha256: Digest, size: u64 },
+    #[error("there is no file {0}")]
+    Unknown(Digest),
+    #[error("file {0} is needed by an unfinished job")]
+    InUse(Digest),
+    #[error("the file has {size} bytes, the limit is {limit}")]
+    TooLarge { size: u64, limit: u64 },
+    #[error("the store has no room for {size} more bytes: its limits are {bytes} bytes and {files} files")]
+    Full { size: u64, bytes: u64, files: u64 },
+    #[error("this client has its share of the store: {bytes} bytes in {files} files")]
+    OwnerFull { bytes: u64, files: u64 },
+    #[error("the voters have changed, and too few of them have the file")]
+    TooFewCopies,
+    #[error("secrets are accepted only while the cluster is closed for unknown workers")]
+    SecretsInOpenCluster,
+    #[error("the job's secrets were deleted when it ended: submit it again")]
+    SecretsDeleted,
+}
+
+impl FileError {
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Missing { .. } | Self::Unknown(_) | Self::SecretsDeleted => "unknown_file",
+            Self::InUse(_) => "file_in_use",
+            Self::TooLarge { .. } => "file_too_large",
+            Self::Full { .. } | Self::OwnerFull { .. } => "files_full",
+            Self::TooFewCopies => "files_unavailable",
+            Self::SecretsInOpenCluster => "not_available",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Usage {
+    pub files: u64,
+    pub bytes: u64,
+}
+
+impl Usage {
+    fn plus(self, size: u64) -> Self {
+        Self { files: self.files + 1, bytes: self.bytes.saturating_add(size) }
+    }
+
+    fn minus(self, size: u64) -> Self {
+        Self { files: self.files - 1, bytes: self.bytes.saturating_sub(size) }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    pub(super) quotas: Quotas,
+    pub(super) entries: Map<FileKey, File>,
+    pub(super) produced: Map<(JobId, u32), Arc<Complete>>,
+    // The rest is computed from the entries.
+    by_use: Set<(Timestamp, FileKey)>,
+    spare: Set<(Timestamp, FileKey)>,
+    secrets: Set<(Timestamp, FileKey)>,
+    on_members: Set<(Digest, Owner)>,
+    owners: Map<Owner, Usage>,
+    usage: Usage,
+}
+
+impl Files {
+    pub fn quotas(&self) -> Quotas {
+        self.quotas
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    pub fn usage_of(&self, owner: Owner) -> Usage {
+        self.owners.get(&owner).copied().unwrap_or_default()
+    }
+
+    pub fn get(&self, key: &FileKey) -> Option<File> {
+        self.entries.get(key).copied()
+    }
+
+    /// The entries after `cursor`, by owner and digest.
+    pub fn after(&self, cursor: Option<FileKey>) -> impl Iterator<Item = (FileKey, File)> {
+        self.entries.after(cursor).map(|(key, file)| (*key, *file))
+    }
+
+    /// Whether members must keep these bytes.
+    pub fn is_on_members(&self, sha256: Digest) -> bool {
+        let first = (sha256, Owner::SHARED);
+        self.on_members.contains(&first)
+            || self.on_members.keys_after(Some(first)).next().is_some_and(|(next, _)| *next == sha256)
+    }
+
+    pub fn are_any_on_members(&self) -> bool {
+        self.on_members.len() > 0
+    }
+
+    /// Results whose outputs are still on their workers only. Their runs go on until the outputs are copied.
+    pub fn produced(&self) -> impl Iterator<Item = &Arc<Complete>> {
+        self.produced.iter().map(|(_, result)| result)
+    }
+
+    pub fn produced_by(&self, job: JobId, attempt: u32) -> Option<&Arc<Complete>> {
+        self.produced.get(&(job, attempt))
+    }
+
+    pub(super) fn insert(&mut self, key: FileKey, file: File) {
+        self.remove(&key);
+        self.entries.insert(key, file);
+        self.by_use.add((file.used_at, key));
+        if file.is_spare {
+            self.spare.add((file.used_at, key));
+        }
+        if file.kind == Kind::Secrets {
+            self.secrets.add((file.used_at, key));
+        }
+        if file.place == Place::Members {
+            self.on_members.add((key.sha256, key.owner));
+        }
+        self.owners.insert(key.owner, self.usage_of(key.owner).plus(file.size));
+        self.usage = self.usage.plus(file.size);
+    }
+
+    pub(super) fn remove(&mut self, key: &FileKey) {
+        let Some(file) = self.entries.remove(key) else { return };
+        for order in [&mut self.by_use, &mut self.spare, &mut self.secrets] {
+            order.remove(&(file.used_at, *key));
+        }
+        self.on_members.remove(&(key.sha256, key.owner));
+        match self.usage_of(key.owner).minus(file.size) {
+            Usage { files: 0, .. } => self.owners.remove(&key.owner),
+            left => self.owners.insert(key.owner, left),
+        };
+        self.usage = self.usage.minus(file.size);
+    }
+}
+
+/// Whether `holders` are more than half of `voters`.
+pub fn is_majority(holders: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) -> bool {
+    holders.intersection(voters).count() * 2 > voters.len()
+}
+
+impl Quotas {
+    fn admit(self, all: Usage, own: Usage, size: u64) -> Result<(), FileError> {
+        if all.bytes.saturating_add(size) > self.total_bytes || all.files >= self.files {
+            return Err(FileError::Full { size, bytes: self.total_bytes, files: self.files });
+        }
+        let is_fair = |own: u64, free: u64| own <= free.saturating_mul(SHARE);
+        match is_fair(own.bytes, self.total_bytes - all.bytes) && is_fair(own.files, self.files - all.files) {
+            true => Ok(()),
+            false => Err(FileError::OwnerFull { bytes: own.bytes, files: own.files }),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! What a job brings besides a payload: stored files, variables and secrets. And which of them a worker accepts.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{FileKey, RATE_MIN};
+use crate::extension::{JobExtension, WorkerExtension};
+use crate::ids::Digest;
+use crate::job::{Job, JobSpec};
+use crate::run::Run;
+use crate::worker::Capabilities;
+
+/// The URI of an input that is a stored file, and its scheme.
+pub const URI: &str = "ciro:";
+pub const SCHEME: &str = "ciro";
+
+pub const ATTACHMENTS_MAX: usize = 64;
+
+/// Most bytes of the names and values of a job's variables. The same holds for its secrets.
+pub const ENV_BYTES: usize = 8 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileRef {
+    pub sha256: Digest,
+    pub size: u64,
+}
+
+/// A stored file that a job gets under a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attachment {
+    pub name: String,
+    pub file: FileRef,
+    /// The file is a tar archive, and becomes a directory.
+    pub unpack: bool,
+}
+
+/// What the operator of a worker allows for one job type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptedInputs {
+    pub kind: String,
+    pub attachments: bool,
+    /// Names of variables.
+    pub env: Vec<String>,
+    pub secrets: Vec<String>,
+}
+
+/// Whether the name is that of a file in a directory, without a path.
+pub fn is_attachment_name(name: &str) -> bool {
+    (1..=255).contains(&name.len())
+        && !matches!(name, "." | "..")
+        && !name.contains(|c: char| c == '/' || c.is_control())
+}
+
+pub fn is_variable_name(name: &str) -> bool {
+    name.len() <= 64
+        && name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+impl JobSpec {
+    pub fn attachments(&self) -> &[Attachment] {
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::Attachments(attachments) => Some(&attachments[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    pub fn env(&self) -> Option<&BTreeMap<String, String>> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::Env(env) => Some(env),
+            _ => None,
+        })
+    }
+
+    pub fn secret_names(&self) -> &[String] {
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::SecretNames(names) => Some(&names[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    pub fn secrets_file(&self) -> Option<FileRef> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::SecretsFile(file) => Some(*file),
+            _ => None,
+        })
+    }
+
+    pub fn has_stored_input(&self) -> bool {
+        self.input.uri.as_deref() == Some(URI)
+    }
+
+    /// The stored files that a worker needs for the job.
+    pub fn input_files(&self) -> impl Iterator<Item = FileRef> {
+        let input = self.has_stored_input().then_some(FileRef { sha256: self.input.sha256, size: self.input.size });
+        input.into_iter().chain(self.attachments().iter().map(|attachment| attachment.file)).chain(self.secrets_file())
+    }
+
+    /// How long a worker on the slowest link needs to download [`Self::input_files`], in milliseconds.
+    pub fn download_ms(&self) -> u64 {
+        self.input_files().map(|file| file.size / RATE_MIN).fold(0, u64::saturating_add)
+    }
+}
+
+impl Job {
+    /// The files that must stay while the job is unfinished: its inputs, and the outputs that runs have voted for.
+    pub(crate) fn needed_files(&self) -> impl Iterator<Item = FileKey> {
+        let votes = self.runs.iter().filter_map(Run::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
+        self.spec.input_files().map(|file| file.sha256).chain(votes).map(|sha256| FileKey::of(self.source, sha256))
+    }
+}
+
+impl Capabilities {
+    pub fn accepted_inputs(&self) -> &[AcceptedInputs] {
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            WorkerExtension::AcceptedInputs(accepted) => Some(&accepted[..]),
+            WorkerExtension::Features(_) => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
+    pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(&'static str, String, String)> {
+        if spec.extensions.is_empty() {
+            return Vec::new();
+        }
+        let none = AcceptedInputs::default();
+        let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
+        let files = (!accepted.attachments && !spec.attachments().is_empty())
+            .then(|| ("files", "a command with {files}".to_owned(), String::new()));
+        let env = refused_names("env", spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
+        let secrets = refused_names("secrets", spec.secret_names().iter(), &accepted.secrets);
+        [files, env, secrets].into_iter().flatten().collect()
+    }
+}
+
+fn refused_names<'a>(
+    field: &'static str,
+    wanted: impl Iterator<Item = &'a String>,
+    offered: &[String],
+) -> Option<(&'static str, String, String)> {
+    let refused: Vec<&str> = wanted.filter(|name| !offered.contains(name)).map(String::as_str).collect();
+    (!refused.is_empty()).then(|| (field, refused.join(", "), offered.join(", ")))
+}

@@ -1,0 +1,59 @@
+//! What the state says about files: which are needed, which have expired, and whether another one fits.
+
+use super::{File, FileError, FileKey, Files, Kind, SECRETS_WAIT_MS};
+use crate::job::Job;
+use crate::state::State;
+use crate::time::Timestamp;
+
+impl State {
+    pub fn files(&self) -> &Files {
+        &self.files
+    }
+
+    /// Whether an unfinished job needs the file.
+    pub fn holds_file(&self, key: &FileKey) -> bool {
+        self.index.held_files.contains(key)
+    }
+
+    /// The entry of a completed job's large output, as long as there is one.
+    pub fn stored_output(&self, job: &Job) -> Option<(FileKey, File)> {
+        let outcome = job.outcome.as_ref().filter(|outcome| outcome.kept)?;
+        let key = FileKey::of(job.source, outcome.output_sha256);
+        let file = self.files.get(&key).filter(|file| file.size == outcome.output_size && file.kind == Kind::Output)?;
+        Some((key, file))
+    }
+
+    /// The files whose time is over at `now`.
+    pub fn expired_files(&self, now: Timestamp) -> impl Iterator<Item = FileKey> {
+        let Files { by_use, secrets, quotas, .. } = &self.files;
+        let expired =
+            [(secrets, SECRETS_WAIT_MS), (by_use, quotas.keep_ms)].into_iter().flat_map(move |(order, keep_ms)| {
+                order.keys().take_while(move |(used_at, _)| used_at.after_ms(keep_ms) <= now)
+            });
+        expired.map(|(_, key)| *key).filter(|key| !self.holds_file(key))
+    }
+
+    /// The spare files that must go, oldest first, so that `key` can get an entry of `size` bytes.
+    ///
+    /// # Errors
+    ///
+    /// The quota that does not allow the entry.
+    pub fn room_for_file(&self, key: FileKey, size: u64) -> Result<Vec<FileKey>, FileError> {
+        let (files, quotas) = (&self.files, self.files.quotas);
+        if size > quotas.file_bytes {
+            return Err(FileError::TooLarge { size, limit: quotas.file_bytes });
+        }
+        if files.get(&key).is_some_and(|file| file.size == size) {
+            return Ok(vec![]);
+        }
+        let (mut all, mut own, mut evicted) = (files.usage, files.usage_of(key.owner), vec![]);
+        let mut spare = files.spare.keys().map(|(_, key)| *key).filter(|key| !self.holds_file(key));
+        while let Err(refusal) = quotas.admit(all, own, size) {
+            let (oldest, file) = spare.next().and_then(|key| Some((key, files.get(&key)?))).ok_or(refusal)?;
+            all = all.minus(file.size);
+            own = if oldest.owner == key.owner { own.minus(file.size) } else { own };
+            evicted.push(oldest);
+        }
+        Ok(evicted)
+    }
+}

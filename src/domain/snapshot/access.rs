@@ -1,0 +1,56 @@
+//! The sections of a snapshot with tokens, admitted workers and the audit.
+
+use std::io::{Read, Write};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::stream::{Reader, Writer};
+use super::{Error, Section, damaged};
+use crate::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TOKENS_MAX, Token};
+use crate::ids::WorkerId;
+use crate::kafka::Epochs;
+use crate::state::State;
+
+/// The fields that [`crate::feature_level::ACCESS`] adds to the head.
+#[derive(Serialize, Deserialize)]
+struct AccessHead {
+    policy: Policy,
+    epochs: Epochs,
+    tokens: u64,
+    admitted: u64,
+    audit: u64,
+}
+
+impl State {
+    pub(super) fn write_access<W: Write>(&self, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+        let access = &self.access;
+        let count = |items: usize| u64::try_from(items).unwrap_or(u64::MAX);
+        let head = AccessHead {
+            policy: access.policy.clone(),
+            epochs: self.kafka.epochs.clone(),
+            tokens: count(access.tokens.len()),
+            admitted: count(access.admitted.len()),
+            audit: count(access.audit.len()),
+        };
+        writer.section(Section::Access, std::iter::once((0u8, head)))?;
+        writer.section(Section::Tokens, access.tokens())?;
+        writer.section(Section::Admitted, access.admitted())?;
+        writer.section(Section::Audit, access.audit_after(None))
+    }
+}
+
+pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access, Epochs), Error> {
+    let head = reader.map(Section::Access, 1, |head: (u8, Arc<AccessHead>)| head)?;
+    let head = head.get(&0).ok_or_else(|| damaged("the head of access is missing"))?;
+    let access = Access {
+        policy: head.policy.clone(),
+        tokens: reader.map(Section::Tokens, head.tokens, |token: Arc<Token>| (token.id, token))?,
+        admitted: reader.map(Section::Admitted, head.admitted, |worker: WorkerId| (worker, ()))?,
+        audit: reader.map(Section::Audit, head.audit, |entry: Arc<AuditEntry>| (entry.number, entry))?,
+    };
+    if access.tokens.len() > TOKENS_MAX || access.audit.len() > AUDIT_MAX || access.admitted.len() > ADMITTED_MAX {
+        return Err(damaged("access is beyond its limits"));
+    }
+    Ok((access, head.epochs.clone()))
+}

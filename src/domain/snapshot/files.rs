@@ -1,0 +1,36 @@
+//! The sections of a snapshot with the list of files.
+
+use std::io::{Read, Write};
+use std::sync::Arc;
+
+use super::stream::{Reader, Writer};
+use super::{Error, Section, damaged};
+use crate::command::Complete;
+use crate::cow_map::Map;
+use crate::files::{File, FileKey, Files, Quotas};
+use crate::ids::JobId;
+use crate::job::Job;
+
+/// The quotas, and the numbers of entries and of results.
+type Head = (Quotas, u64, u64);
+
+pub(super) fn write<W: Write>(files: &Files, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+    let head: Head = (files.quotas, files.entries.len() as u64, files.produced.len() as u64);
+    writer.section(Section::Quotas, std::iter::once((0u8, head)))?;
+    writer.section(Section::Files, files.entries.iter())?;
+    writer.section(Section::Produced, files.produced())
+}
+
+pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>, jobs: &Map<JobId, Arc<Job>>) -> Result<Files, Error> {
+    let head = reader.map(Section::Quotas, 1, |head: (u8, Head)| head)?;
+    let &(quotas, entries, results) = head.get(&0).ok_or_else(|| damaged("the quotas of files are missing"))?;
+    let mut files = Files::default();
+    files.quotas = quotas;
+    for (key, file) in reader.map(Section::Files, entries, |entry: (FileKey, File)| entry)?.iter() {
+        files.insert(*key, *file);
+    }
+    files.produced =
+        reader.map(Section::Produced, results, |result: Arc<Complete>| ((result.job, result.attempt), result))?;
+    let has_run = |result: &Arc<Complete>| jobs.get(&result.job).is_some_and(|job| job.run(result.attempt).is_some());
+    if files.produced().all(has_run) { Ok(files) } else { Err(damaged("a result waits for no run")) }
+}

@@ -1,0 +1,83 @@
+//! Validation of what a job brings besides its input: attached files, variables and secrets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ciro_base::secret::Secret;
+use ciro_domain::extension::JobExtension;
+use ciro_domain::files::{ATTACHMENTS_MAX, Attachment, ENV_BYTES, FileRef, is_attachment_name, is_variable_name};
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::decode::Int;
+use super::input::{SIZE_MAX, digest};
+use super::{FieldError, integer, invalid};
+
+/// Most variables of a job, and most secrets.
+const VARIABLES_MAX: usize = 64;
+
+/// An uploaded file that the job's command finds in the directory `{files}`.
+#[derive(Clone, Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = AttachmentIn)]
+pub struct AttachmentDto {
+    /// Its name there, without a slash.
+    #[schema(min_length = 1, max_length = 255, example = "model.onnx")]
+    pub(super) name: String,
+    #[schema(pattern = "^(0x)?[0-9a-fA-F]{64}$")]
+    pub(super) sha256: String,
+    /// In bytes.
+    #[schema(value_type = u64, minimum = 0, maximum = 1099511627776_u64)]
+    pub(super) size: Int,
+    /// The file is a tar archive without compression, and becomes a directory.
+    #[serde(default)]
+    pub(super) unpack: bool,
+}
+
+pub(super) fn attachments(files: &[AttachmentDto]) -> Result<JobExtension, FieldError> {
+    if files.len() > ATTACHMENTS_MAX {
+        return Err(invalid("files", format!("files must have at most {ATTACHMENTS_MAX} items: pack more into one")));
+    }
+    let mut names = BTreeSet::new();
+    let check = |file: &AttachmentDto| {
+        if !is_attachment_name(&file.name) || !names.insert(file.name.clone()) {
+            return Err(invalid(
+                "files",
+                "files must have different names of 1 to 255 bytes, without a slash".to_owned(),
+            ));
+        }
+        let (sha256, size) =
+            (digest("files.sha256", &file.sha256)?, integer("files.size", Some(file.size), 0..=SIZE_MAX, 0)?);
+        Ok(Attachment { name: file.name.clone(), file: FileRef { sha256, size }, unpack: file.unpack })
+    };
+    let mut all: Box<[Attachment]> = files.iter().map(check).collect::<Result<_, _>>()?;
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(JobExtension::Attachments(all))
+}
+
+pub(super) fn env(env: &BTreeMap<String, String>) -> Result<JobExtension, FieldError> {
+    check_variables("env", env.iter().map(|(name, value)| (name.as_str(), value.as_str())))?;
+    Ok(JobExtension::Env(env.clone()))
+}
+
+pub(super) fn secret_names(secrets: &BTreeMap<String, Secret>) -> Result<JobExtension, FieldError> {
+    check_variables("secrets", secrets.iter().map(|(name, value)| (name.as_str(), value.expose())))?;
+    Ok(JobExtension::SecretNames(secrets.keys().cloned().collect()))
+}
+
+/// No error repeats a name or a value, since either may be a secret.
+fn check_variables<'a>(
+    field: &'static str,
+    variables: impl ExactSizeIterator<Item = (&'a str, &'a str)> + Clone,
+) -> Result<(), FieldError> {
+    let bytes: usize = variables.clone().map(|(name, value)| name.len() + value.len()).sum();
+    let rule = if variables.len() > VARIABLES_MAX || bytes > ENV_BYTES {
+        format!("at most {VARIABLES_MAX} variables with {ENV_BYTES} bytes in all")
+    } else if !variables.clone().all(|(name, _)| is_variable_name(name)) {
+        "names of 1 to 64 letters, digits and _, which begin with no digit".to_owned()
+    } else if variables.clone().any(|(_, value)| value.contains('\0')) {
+        "values without a zero byte".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(invalid(field, format!("{field} must have {rule}")))
+}
