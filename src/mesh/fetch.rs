@@ -1,8 +1,7 @@
-//! Fetching an output or a log that a worker stores, part by part.
+//! Fetching large data part by part: an output or a log from a worker, or a stored file from a coordinator.
 //!
-//! An output that is too large for the log stays with the worker that produced it. A coordinator requests its parts on
-//! a separate lane, directly or through a member that is connected to the worker, and no more at once than the link
-//! carries ([`window`]). So other messages do not wait behind a large output.
+//! The parts are requested on a separate lane, and no more at once than the link carries ([`window`]). So other
+//! messages do not wait behind them. A worker is asked directly, or through a member that is connected to it.
 //!
 //! Parts are not verified: only the whole output has a signed digest. A caller that fetches all of it must compare the
 //! digest; a caller that fetches less has to trust the worker.
@@ -13,9 +12,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, LogPart, LogRef};
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileRequest, LogPart, LogRef, file_request};
 use ciro_base::{clock, wire};
-use ciro_domain::{Digest, WorkerId};
+use ciro_domain::{Digest, NodeId, PeerId, WorkerId};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tokio::sync::{mpsc, oneshot};
@@ -31,6 +30,9 @@ const PARTS_AHEAD: usize = 16;
 
 /// How long a request for a part may go without progress, directly or through one member.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+
+/// The same for a coordinator, which may have to ask other members or a bucket.
+const NODE_LIMIT: Duration = Duration::from_secs(10);
 
 /// How long a download that has begun waits for a worker that can not be reached, and the pause between its tries.
 const OUTAGE_MAX: Duration = Duration::from_secs(20);
@@ -65,17 +67,39 @@ pub type Parts = BoxStream<'static, Result<Bytes, Missed>>;
 /// Fetches `range` of the output with `digest` from `worker`, until the stream is dropped. The first part fails at
 /// once if the worker can not be reached; the others are asked for again.
 pub fn output(mesh: &Handle, worker: WorkerId, digest: Digest, range: Range<u64>) -> Parts {
+    download(mesh, Source::Worker(worker), digest, range)
+}
+
+/// As [`output`], for a stored file on a coordinator. Its errors call the coordinator a worker, so they are not shown.
+pub fn file(mesh: &Handle, node: NodeId, digest: Digest, range: Range<u64>) -> Parts {
+    download(mesh, Source::Node(node), digest, range)
+}
+
+#[derive(Clone, Copy)]
+pub enum Source {
+    Worker(WorkerId),
+    Node(NodeId),
+}
+
+impl Source {
+    fn peer(self) -> PeerId {
+        let (Self::Worker(peer) | Self::Node(peer)) = self;
+        peer
+    }
+}
+
+fn download(mesh: &Handle, source: Source, digest: Digest, range: Range<u64>) -> Parts {
     let (requested, mut parts) = mpsc::channel(PARTS_AHEAD);
-    let download = Download { mesh: mesh.clone(), worker, digest, requested };
+    let download = Download { mesh: mesh.clone(), source, digest, requested };
     mesh.tasks.spawn_until_stopped("download", download.request_parts(range));
-    let arrived = move |part: Result<_, _>| part.unwrap_or(Err(Missed::Unreachable(worker)));
+    let arrived = move |part: Result<_, _>| part.unwrap_or(Err(Missed::Unreachable(source.peer())));
     stream::poll_fn(move |context| parts.poll_recv(context)).then(std::convert::identity).map(arrived).boxed()
 }
 
 #[derive(Clone)]
 struct Download {
     mesh: Handle,
-    worker: WorkerId,
+    source: Source,
     digest: Digest,
     requested: mpsc::Sender<oneshot::Receiver<Result<Bytes, Missed>>>,
 }
@@ -83,7 +107,7 @@ struct Download {
 impl Download {
     /// Each part has a task of its own, so a slow reader does not hold the window of other downloads.
     async fn request_parts(self, range: Range<u64>) {
-        let (window, mut offset) = (self.mesh.windows.of(self.worker), range.start);
+        let (window, mut offset) = (self.mesh.windows.of(self.source.peer()), range.start);
         while offset < range.end {
             let Ok(place) = self.requested.reserve().await else { return };
             let reservation = window.reserve(range.end - offset).await;
@@ -100,9 +124,9 @@ impl Download {
     async fn fetch(&self, offset: u64, reservation: Reservation, patience: Duration) -> Result<Bytes, Missed> {
         let give_up = clock::instant() + patience;
         loop {
-            match part(&self.mesh, self.worker, &self.digest, offset, reservation.length).await {
+            match part(&self.mesh, self.source, &self.digest, offset, reservation.length).await {
                 Ok(bytes) => {
-                    reservation.deliver(self.mesh.round_trip(self.worker));
+                    reservation.deliver(self.mesh.round_trip(self.source.peer()));
                     return Ok(bytes);
                 }
                 Err(Missed::Unreachable(_) | Missed::Busy(_))
@@ -116,16 +140,14 @@ impl Download {
     }
 }
 
-/// Asks `worker` for `length` bytes at `offset` of the output with `digest`.
-pub(super) async fn part(
-    mesh: &Handle,
-    worker: WorkerId,
-    digest: &Digest,
-    offset: u64,
-    length: u32,
-) -> Result<Bytes, Missed> {
+/// Asks for `length` bytes at `offset` of the data with `digest`.
+///
+/// # Errors
+///
+/// See [`Missed`].
+pub async fn part(mesh: &Handle, source: Source, digest: &Digest, offset: u64, length: u32) -> Result<Bytes, Missed> {
     let question = FetchRange { sha256: Bytes::copy_from_slice(&digest.0), offset, length, log: None };
-    let answer = ask_patiently(mesh, worker, wire::encode(&question)).await?;
+    let (worker, answer) = (source.peer(), ask_patiently(mesh, source, question).await?);
     let reply: FetchReply = wire::decode(answer).ok_or(Missed::Malformed(worker))?;
     match reply.code.as_str() {
         "" if reply.data.len() == length as usize => Ok(reply.data),
@@ -153,7 +175,7 @@ pub enum Log {
 /// See [`Missed`].
 pub async fn log(mesh: &Handle, worker: WorkerId, log: LogRef, offset: u64, length: u32) -> Result<Log, Missed> {
     let question = FetchRange { sha256: Bytes::from_static(&[0; 32]), offset, length, log: Some(log) };
-    let answer = ask_patiently(mesh, worker, wire::encode(&question)).await?;
+    let answer = ask_patiently(mesh, Source::Worker(worker), question).await?;
     let FetchReply { code, data, log } = wire::decode(answer).ok_or(Missed::Malformed(worker))?;
     let fits = |part: &LogPart| {
         let end = part.offset.checked_add(data.len() as u64);
@@ -170,14 +192,21 @@ pub async fn log(mesh: &Handle, worker: WorkerId, log: LogRef, offset: u64, leng
     }
 }
 
-async fn ask_patiently(mesh: &Handle, worker: WorkerId, question: Bytes) -> Result<Bytes, Missed> {
+async fn ask_patiently(mesh: &Handle, source: Source, range: FetchRange) -> Result<Bytes, Missed> {
     for _ in 0..BUSY_TRIES {
-        match ask(mesh, worker, &question).await {
+        let answer = match source {
+            Source::Worker(worker) => ask(mesh, worker, &wire::encode(&range)).await,
+            Source::Node(node) => {
+                let request = FileRequest { body: Some(file_request::Body::Read(range.clone())) };
+                mesh.request(node, Lane::Files, wire::encode(&request), NODE_LIMIT).await
+            }
+        };
+        match answer {
             Err(Error::Refused { reason, .. }) if reason == super::BUSY => tokio::time::sleep(BUSY_PAUSE).await,
-            answer => return answer.map_err(|_| Missed::Unreachable(worker)),
+            answer => return answer.map_err(|_| Missed::Unreachable(source.peer())),
         }
     }
-    Err(Missed::Busy(worker))
+    Err(Missed::Busy(source.peer()))
 }
 
 /// Asks the worker directly if it is connected, else through each other member in turn.

@@ -56,7 +56,7 @@ pub const BUSY: &str = "busy";
 /// Longest reason of a refusal, in bytes.
 const REASON_MAX: usize = 512;
 
-/// Buffer per stream and direction. Small, since any peer may open eighteen idle streams; larger messages bypass it.
+/// Buffer per stream and direction. Small, since any peer may open twenty idle streams; larger messages bypass it.
 const BUFFER: usize = 8 * 1024;
 
 /// A request from an authenticated peer. Dropping `reply` unused answers with an error.
@@ -128,7 +128,7 @@ impl Drop for Reply {
 pub(super) type Queues = HashMap<Lane, mpsc::Sender<Request>>;
 
 /// Lanes by urgency: a late Raft heartbeat can cause an election, a late bid is harmless.
-const URGENCY: [Lane; 9] = [
+const URGENCY: [Lane; 10] = [
     Lane::Control,
     Lane::Append,
     Lane::Forward,
@@ -137,6 +137,7 @@ const URGENCY: [Lane; 9] = [
     Lane::Snapshot,
     Lane::Worker,
     Lane::Fetch,
+    Lane::Files,
     Lane::Join,
 ];
 
@@ -152,8 +153,8 @@ pub(super) fn queues(tasks: &Tasks, inbox: mpsc::Sender<Request>) -> Queues {
 }
 
 async fn merge(lanes: [mpsc::Receiver<Request>; URGENCY.len()], inbox: mpsc::Sender<Request>) {
-    let [mut control, mut append, mut forward, mut relay, mut ask, mut snapshot, mut worker, mut fetch, mut join] =
-        lanes;
+    let [mut control, mut append, mut forward, mut relay, mut ask, mut snapshot, mut worker, rest @ ..] = lanes;
+    let [mut fetch, mut files, mut join] = rest;
     while let Ok(slot) = inbox.reserve().await {
         let request = tokio::select! {
             biased;
@@ -165,6 +166,7 @@ async fn merge(lanes: [mpsc::Receiver<Request>; URGENCY.len()], inbox: mpsc::Sen
             Some(request) = snapshot.recv() => request,
             Some(request) = worker.recv() => request,
             Some(request) = fetch.recv() => request,
+            Some(request) = files.recv() => request,
             Some(request) = join.recv() => request,
             else => return,
         };
@@ -233,6 +235,7 @@ impl Server {
             Lane::Worker => 64,
             // Small requests with large answers.
             Lane::Fetch | Lane::Ask => 8,
+            Lane::Files if !self.shared.is_member(self.peer) => 8,
             // One request at a time, repeated until it succeeds.
             Lane::Join => 2,
             _ => 256,
@@ -295,7 +298,7 @@ impl Server {
         }
         let body = frame::read_body(reader, head.len).await?;
         let request = Request { peer: self.peer, lane: self.lane, body, reply };
-        if !matches!(self.lane, Lane::Worker | Lane::Join) {
+        if !matches!(self.lane, Lane::Worker | Lane::Join | Lane::Files) {
             return self.queue.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe.into());
         }
         if let Err(error) = self.queue.try_send(request) {

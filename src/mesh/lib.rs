@@ -99,10 +99,12 @@ pub enum Lane {
     /// Requests of nodes that want to join, or that check whether they are still members. Open to anyone, so few and
     /// short.
     Join,
+    /// Files that the cluster stores: members copy them, and workers read those of their jobs.
+    Files,
 }
 
 impl Lane {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Append,
         Self::Control,
         Self::Snapshot,
@@ -112,6 +114,7 @@ impl Lane {
         Self::Worker,
         Self::Fetch,
         Self::Join,
+        Self::Files,
     ];
 
     pub fn name(self) -> &'static str {
@@ -125,6 +128,7 @@ impl Lane {
             Self::Worker => "worker",
             Self::Fetch => "fetch",
             Self::Join => "join",
+            Self::Files => "files",
         }
     }
 }

@@ -114,7 +114,7 @@ impl Shared {
     /// Largest body on a lane, in bytes.
     pub fn frame_max(&self, lane: Lane) -> usize {
         match lane {
-            Lane::Worker => WORKER_FRAME_MAX.min(self.max_frame),
+            Lane::Worker | Lane::Files => WORKER_FRAME_MAX.min(self.max_frame),
             Lane::Join => JOIN_FRAME_MAX.min(self.max_frame),
             _ => self.max_frame,
         }
@@ -169,7 +169,7 @@ impl Shared {
     /// Whether `peer` may send requests on `lane`.
     pub fn serves(&self, peer: PeerId, lane: Lane) -> bool {
         // A worker checks by itself which peers are its coordinators.
-        matches!(lane, Lane::Worker | Lane::Join)
+        matches!(lane, Lane::Worker | Lane::Join | Lane::Files)
             || (lane == Lane::Fetch && self.role == Role::Worker)
             || self.is_member(peer)
     }

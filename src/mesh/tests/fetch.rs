@@ -47,9 +47,11 @@ async fn a_part_is_fetched_directly_or_through_another_member() {
     assert!(!far.handle.is_connected(w.id()));
     let digest = Digest::default();
     for from in [&near, &far] {
-        let part = fetch::part(&from.handle, w.id(), &digest, 1_000, PART_MAX).await.unwrap();
+        let part =
+            fetch::part(&from.handle, crate::fetch::Source::Worker(w.id()), &digest, 1_000, PART_MAX).await.unwrap();
         assert_eq!(part.len(), PART_MAX as usize);
-        let missed = fetch::part(&from.handle, w.id(), &digest, 1 << 20, 1).await.unwrap_err();
+        let missed =
+            fetch::part(&from.handle, crate::fetch::Source::Worker(w.id()), &digest, 1 << 20, 1).await.unwrap_err();
         assert_eq!(missed, Missed::Gone(w.id()));
     }
     let raft: u64 = far.handle.stats().lanes.iter().filter(|lane| lane.lane != "fetch").map(|lane| lane.bytes_in).sum();
@@ -59,7 +61,7 @@ async fn a_part_is_fetched_directly_or_through_another_member() {
     w.stop().await;
     eventually("the worker is gone", || !near.handle.is_connected(id)).await;
     for from in [&near, &far] {
-        let missed = fetch::part(&from.handle, id, &digest, 0, 1).await.unwrap_err();
+        let missed = fetch::part(&from.handle, crate::fetch::Source::Worker(id), &digest, 0, 1).await.unwrap_err();
         assert_eq!(missed, Missed::Unreachable(id));
     }
 }
@@ -82,7 +84,8 @@ async fn answers_with_a_wrong_length_or_kind_are_refused() {
     });
     c.connected_to(w.id()).await;
     for _ in 0..3 {
-        let missed = fetch::part(&c.handle, w.id(), &Digest::default(), 0, 10).await.unwrap_err();
+        let missed =
+            fetch::part(&c.handle, crate::fetch::Source::Worker(w.id()), &Digest::default(), 0, 10).await.unwrap_err();
         assert_eq!(missed, Missed::Malformed(w.id()));
     }
 }
