@@ -17,6 +17,7 @@ mod blockchain_keys;
 mod callbacks;
 mod chain;
 mod defaults;
+mod files;
 mod generate;
 mod history;
 mod jobs;
@@ -141,6 +142,7 @@ pub struct Config {
     pub callbacks: Callbacks,
     pub jobs: Jobs,
     pub reputation: Rules,
+    pub files: files::Files,
     pub backup: Backup,
     pub logging: Logging,
     pub metrics: Metrics,

@@ -3,7 +3,9 @@
 use super::defaults::{data_dir, log_level, network_name};
 use super::key::{Const, Default, EMPTY, Key, Kind, OFF, ON, always, flag, hidden, integer, list, word};
 use super::rule;
-use super::{Environment, access_keys, blockchain_keys, history, membership, metrics, reputation, retention, traces};
+use super::{
+    Environment, access_keys, blockchain_keys, files, history, membership, metrics, reputation, retention, traces,
+};
 
 /// Sections in the order of the generated file.
 pub(super) const SECTIONS: &[(&str, &str)] = &[
@@ -24,6 +26,10 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
         "reputation",
         "Change of a worker's reputation (0 to 1000) by event. The leader's values count: set the same on all nodes.",
     ),
+    (
+        "files",
+        "Uploads and large outputs; see docs/guides/files.md. The leader's limits count: set the same on all nodes.",
+    ),
     ("backup", "Scheduled backups; see docs/operations/backup.md."),
     ("logging", "Logs go to standard error. The variable RUST_LOG wins over logging.level."),
     ("metrics", "Metrics on /metrics; see docs/operations/monitoring.md."),
@@ -38,7 +44,7 @@ pub(super) fn find(path: &str) -> Option<&'static Key> {
 
 /// All keys, in the order of the generated file.
 pub(super) fn keys() -> impl Iterator<Item = &'static Key> + Clone {
-    KEYS.iter().chain(traces::KEYS).chain(history::KEYS)
+    KEYS.iter().chain(files::KEYS).chain(traces::KEYS).chain(history::KEYS)
 }
 
 const KEYS: &[Key] = &[

@@ -26,6 +26,7 @@ pub(super) fn problems(config: &Config, layered: &Layered) -> Vec<String> {
     kafka::problems(config, &mut refuse);
     callbacks::problems(config, &mut refuse);
     backup::problems(config, &mut refuse);
+    super::files::problems(config, &mut refuse);
     problems
 }
 

@@ -29,6 +29,7 @@ use super::state_machine::{AppliedState, Node};
 use super::trackers::clocks::WallClocks;
 use super::trackers::disconnected::Disconnected;
 use super::trackers::elections::Elections;
+use super::trackers::file_copies::FileCopies;
 use super::trackers::followers::Followers;
 use super::trackers::formation;
 use super::trackers::hand_over::HandedOver;
@@ -69,6 +70,7 @@ pub(super) struct NodeContext {
     /// Used on the leader only.
     pub followers: Followers,
     pub disconnected: Disconnected,
+    pub file_copies: FileCopies,
     /// Current addresses of members, copied from the replicated state.
     pub moved: Mutex<BTreeMap<NodeId, String>>,
     /// Other members say that this node was removed.

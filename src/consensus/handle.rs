@@ -304,6 +304,11 @@ impl Handle {
         }
     }
 
+    /// Records that `member` has the stored files of the state at log index `index`.
+    pub fn record_file_copies(&self, member: NodeId, index: u64) {
+        self.context.file_copies.record(member, index);
+    }
+
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.context.leadership.subscribe()
     }

@@ -99,6 +99,7 @@ pub(super) async fn open(
         formation: Default::default(),
         followers: Default::default(),
         disconnected: Default::default(),
+        file_copies: Default::default(),
         moved: Default::default(),
         removed: false.into(),
         states_differ: false.into(),

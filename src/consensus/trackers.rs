@@ -7,6 +7,7 @@
 pub(super) mod clocks;
 pub(super) mod disconnected;
 pub(super) mod elections;
+pub(super) mod file_copies;
 pub(super) mod followers;
 pub(super) mod formation;
 pub(super) mod hand_over;

@@ -58,6 +58,8 @@ pub enum Error {
     Identity(#[source] mesh::Error),
     #[error("open storage")]
     Storage(#[from] storage::Error),
+    #[error("open the store of files")]
+    Files(#[source] std::io::Error),
     #[error("bind API to {address}")]
     Bind {
         address: String,
@@ -128,8 +130,7 @@ async fn start(
     password: Option<String>,
     groups: &Groups,
 ) -> Result<Arc<consensus::Raft>, Error> {
-    storage::check_key(&config.node.data_dir.join("store"), &config.key_file())?;
-    let identity = mesh::Identity::load_or_create(&config.key_file()).map_err(Error::Identity)?;
+    let identity = open_identity(&config)?;
     let id = identity.id();
     info!(node = %id, version = env!("CARGO_PKG_VERSION"), environment = config.environment.as_str(), "starting");
 
@@ -139,11 +140,12 @@ async fn start(
     if new {
         warn_of_new_directory(&config);
     }
+    let files = open_files(config.file_options(), &groups.mesh).await?;
     let plan = join::plan(&config, joins, new).map_err(Error::Join)?;
     let cluster_key = peers::key(&config)?;
     let ignored_join: Vec<NodeId> =
         plan.iter().filter(|_| !new).flat_map(|plan| plan.joining.peers.clone()).filter(|peer| *peer != id).collect();
-    let (listener, api_address) = listen(config.api.bind).await?;
+    let listening = listen(config.api.bind).await?;
 
     // This node may be elected as soon as Raft runs, so everything that leader duties need is started before.
     let kafka = start_kafka(&config, id, &groups.mesh).map_err(Error::Kafka)?;
@@ -160,7 +162,10 @@ async fn start(
     let heartbeats = Heartbeats::default();
     detect_pauses(&heartbeats, &groups.mesh);
     let (bid_inbox, explain) = (leadership::BidInbox::default(), api::ExplainService::default());
-    route::start(inbox, &raft, &mesh, &heartbeats, &bid_inbox, &explain, &groups.mesh);
+    let files = files.start(raft.client(), mesh.clone(), &groups.mesh);
+    let services =
+        route::Services { raft: Arc::clone(&raft), mesh: mesh.clone(), explain: explain.clone(), files: files.clone() };
+    route::start(inbox, services, &heartbeats, &bid_inbox, &groups.mesh);
 
     let lost_bids = UnplacedRounds::default();
     let leader = leader::Context {
@@ -187,6 +192,7 @@ async fn start(
         identity,
         info: node_info(&config, ignored_join),
         limits: config.api_limits(),
+        files,
         backup: start_backups(&config, raft.client(), &groups.api),
         network: config.network.name.clone(),
         kafka,
@@ -194,14 +200,28 @@ async fn start(
         database,
         callback_tries,
     };
-    record_metrics(&config, context.clone(), &groups.api);
-    job_log::start(raft.client(), &groups.api);
     explain.open(context.clone(), groups.api.clone());
-    let file = node_file::NodeFile::new(id, api_address, mesh.addresses());
-    let announced = node_file::announce(file, config.node.data_dir.clone(), raft.client(), context.info.clone());
-    groups.api.spawn("api", api::serve(listener, admin_socket(&config), context, groups.api.clone()));
-    groups.api.spawn_until_stopped("ready", announced);
+    start_api(&config, context, listening, &groups.api);
     Ok(raft)
+}
+
+fn open_identity(config: &Config) -> Result<mesh::Identity, Error> {
+    storage::check_key(&config.node.data_dir.join("store"), &config.key_file())?;
+    mesh::Identity::load_or_create(&config.key_file()).map_err(Error::Identity)
+}
+
+async fn open_files(options: ciro_files::Options, tasks: &Tasks) -> Result<ciro_files::Opened, Error> {
+    tasks.spawn_blocking(|| ciro_files::open(options)).await?.map_err(Error::Files)
+}
+
+fn start_api(config: &Config, context: api::Context, (listener, address): (TcpListener, SocketAddr), tasks: &Tasks) {
+    record_metrics(config, context.clone(), tasks);
+    job_log::start(context.client.clone(), tasks);
+    let file = node_file::NodeFile::new(context.identity.id(), address, context.mesh.addresses());
+    let announced =
+        node_file::announce(file, config.node.data_dir.clone(), context.client.clone(), context.info.clone());
+    tasks.spawn("api", api::serve(listener, admin_socket(config), context, tasks.clone()));
+    tasks.spawn_until_stopped("ready", announced);
 }
 
 /// Opens the API's port. Returns its address too, because the configured port may be 0.

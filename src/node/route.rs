@@ -52,24 +52,25 @@ impl RequestMemory {
     }
 }
 
-pub(super) fn start(
-    inbox: Inbox,
-    raft: &Arc<Raft>,
-    mesh: &Handle,
-    heartbeats: &Heartbeats,
-    bid_inbox: &BidInbox,
-    explain: &ExplainService,
-    tasks: &Tasks,
-) {
+/// What answers requests.
+pub(super) struct Services {
+    pub raft: Arc<Raft>,
+    pub mesh: Handle,
+    pub explain: ExplainService,
+    pub files: ciro_files::Files,
+}
+
+pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, bid_inbox: &BidInbox, tasks: &Tasks) {
+    let Services { raft, mesh, .. } = &services;
     tasks.spawn_until_stopped("admission", worker_reports::follow_admission(raft.client(), mesh.clone()));
     let Inbox { mut requests, mut gossip } = inbox;
     let (client, mut reach_tracker) = (raft.client(), ReachTracker::new(mesh.clone(), tasks.clone()));
-    let (raft, mesh, group, explain) = (Arc::clone(raft), mesh.clone(), tasks.clone(), explain.clone());
+    let (services, group) = (Arc::new(services), tasks.clone());
     tasks.spawn_until_stopped("requests", async move {
         let memory = RequestMemory::new();
         while let Some(request) = requests.recv().await {
-            let (raft, mesh, explain, lane) = (Arc::clone(&raft), mesh.clone(), explain.clone(), request.lane);
-            let mut answering = Box::pin(answer(raft, mesh, explain, memory.clone(), request));
+            let lane = request.lane;
+            let mut answering = Box::pin(answer(Arc::clone(&services), memory.clone(), request));
             // The first poll hands log entries to Raft, so it gets them in order. Tasks would start in any order.
             if lane != Lane::Append || futures::poll!(&mut answering).is_pending() {
                 group.spawn_until_stopped("request", answering);
@@ -87,7 +88,8 @@ pub(super) fn start(
 
 /// Answers one request. The mesh limits concurrent requests per stream. There may be thousands of workers, so their
 /// requests also share a [`RequestMemory`].
-async fn answer(raft: Arc<Raft>, mesh: Handle, explain: ExplainService, memory: RequestMemory, request: Request) {
+async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request) {
+    let Services { raft, mesh, explain, files } = &*services;
     let Request { peer, lane, body, reply } = request;
     match lane {
         Lane::Append | Lane::Control | Lane::Snapshot | Lane::Forward | Lane::Join => {
@@ -103,13 +105,20 @@ async fn answer(raft: Arc<Raft>, mesh: Handle, explain: ExplainService, memory: 
             Ok(answer) => reply.send(answer),
             Err(error) => reply.refuse(error),
         },
-        Lane::Relay => match relay(&mesh, body).await {
+        Lane::Relay => match relay(mesh, body).await {
             Ok(answer) => reply.send(answer),
             Err(error) => reply.refuse(error),
         },
-        Lane::Fetch => match mesh::fetch::relay(&mesh, body).await {
+        Lane::Fetch => match mesh::fetch::relay(mesh, body).await {
             Ok(answer) => reply.send(answer),
             Err(error) => reply.refuse(error),
+        },
+        Lane::Files => match files.serve(peer, body).await {
+            Some(answer) => reply.send(answer),
+            None => {
+                mesh.penalise(peer, "malformed_request");
+                reply.refuse("malformed request");
+            }
         },
         Lane::Worker => {
             let Some(_held) = memory.take(body.len()) else {

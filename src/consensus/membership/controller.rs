@@ -66,7 +66,9 @@ async fn step(client: &Handle, term: u64, seen: &Metrics) {
         tracing::debug!(?act, ?written, "membership recorded");
         return;
     }
-    let Some(next) = client.read(|state| state.members().next_move(context.node, ready)) else { return };
+    let Some(next) = client.read(|state| state.members().next_move(context.node, ready)) else {
+        return context.file_copies.reset();
+    };
     let joint = seen.membership_config.membership().get_joint_config().len() > 1;
     if let Move::SetVoters(target) = &next
         && !joint
@@ -75,6 +77,14 @@ async fn step(client: &Handle, term: u64, seen: &Metrics) {
         tracing::debug!(?target, "change of voters delayed: too few of the new voters answer");
         return;
     }
+    if let Move::SetVoters(target) = &next
+        && !joint
+        && !keeps_files(context, target)
+    {
+        tracing::debug!(?target, "change of voters delayed: the new voters still copy files");
+        return;
+    }
+    context.file_copies.reset();
     tracing::info!(?next, "changing the members");
     match timeout(MOVE_LIMIT, take(context, next)).await {
         Ok(Ok(())) => {}
@@ -108,6 +118,15 @@ pub(crate) fn is_ready(context: &NodeContext, seen: &Metrics, node: NodeId) -> b
 /// Whether a majority of `voters` has answered this leader recently. Others may be dead.
 fn can_commit(context: &NodeContext, seen: &Metrics, voters: &BTreeSet<NodeId>) -> bool {
     voters.iter().filter(|voter| context.has_answered(seen, **voter, ALIVE)).count() * 2 > voters.len()
+}
+
+/// Whether stored files allow the change to `target`. One that makes up for a dead voter does not wait for copies.
+fn keeps_files(context: &NodeContext, target: &BTreeSet<NodeId>) -> bool {
+    let (has_files, voters, applied) =
+        context.applied.read(|state| (state.files().are_any_on_members(), state.members().voters(), state.applied()));
+    let is_dead = |node: &NodeId| context.followers.silence(*node).is_some_and(|time| time >= context.dead_after());
+    let is_repair = voters.iter().any(is_dead) && voters.difference(target).all(is_dead);
+    !has_files || is_repair || context.file_copies.are_on_majority(target, applied)
 }
 
 /// Records the data directory of a member, if this node knows it and the replicated state does not.

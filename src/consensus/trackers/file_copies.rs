@@ -1,0 +1,34 @@
+//! Which members have all stored files. A planned change of the voters waits for that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ciro_domain::NodeId;
+use ciro_domain::files::is_majority;
+use parking_lot::Mutex;
+
+#[derive(Default)]
+pub(crate) struct FileCopies {
+    /// For each member, the log index of the newest state whose files it is known to have.
+    complete_through: Mutex<BTreeMap<NodeId, u64>>,
+    /// The log index at which the present change began to wait.
+    waits_since: Mutex<Option<u64>>,
+}
+
+impl FileCopies {
+    pub fn record(&self, member: NodeId, index: u64) {
+        self.complete_through.lock().insert(member, index);
+    }
+
+    /// Whether a majority of `voters` has the files that existed when this was first asked, at index `applied`. Later
+    /// files are not waited for, or a stream of uploads would stop every change.
+    pub fn are_on_majority(&self, voters: &BTreeSet<NodeId>, applied: u64) -> bool {
+        let since = *self.waits_since.lock().get_or_insert(applied);
+        let known = self.complete_through.lock();
+        is_majority(&known.iter().filter(|(_, index)| **index >= since).map(|(member, _)| *member).collect(), voters)
+    }
+
+    /// No change of the voters waits.
+    pub fn reset(&self) {
+        *self.waits_since.lock() = None;
+    }
+}

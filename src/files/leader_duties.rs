@@ -1,0 +1,136 @@
+//! What only the leader does about files: quotas, expiry, the bucket's garbage, and the copies of a change of voters.
+//!
+//! Each step is idempotent and checked by the log, so one of a deposed leader does no harm.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ciro_base::clock;
+use ciro_base::wire::proto::mesh::v1::CheckCopies;
+use ciro_base::wire::proto::mesh::v1::file_request::Body;
+use ciro_consensus::Leadership;
+use ciro_domain::feature_level::EXTENSIONS;
+use ciro_domain::files::{FileCommand, Object, Place, Quotas};
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::bucket::Bucket;
+use super::{Error, Files};
+
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// Files that one command removes.
+const EXPIRED_MAX: u32 = 1_000;
+
+/// Interval of listing the bucket, and the age of an object without an entry at which it is deleted.
+const LIST_EVERY: Duration = Duration::from_secs(3_600);
+const ORPHAN_MS: u64 = 86_400_000;
+
+impl Files {
+    pub(super) async fn lead(self) {
+        let (client, mut leadership) = (&self.0.client, self.0.client.leadership());
+        loop {
+            let is_leader = *leadership.borrow_and_update() != Leadership::Following;
+            let duties = async {
+                client.wait_until(|state| state.level() >= EXTENSIONS).await;
+                tokio::join!(self.copy_outputs(), self.keep_limits(), self.collect_objects())
+            };
+            tokio::select! {
+                _ = duties, if is_leader => {}
+                changed = leadership.changed() => if changed.is_err() {
+                    return;
+                },
+            }
+            self.0.without_room.lock().clear();
+        }
+    }
+
+    async fn keep_limits(&self) {
+        loop {
+            if let Err(error) = self.step().await {
+                tracing::debug!(%error, "limits of files not applied, will be retried");
+            }
+            sleep(PERIOD).await;
+        }
+    }
+
+    async fn step(&self) -> Result<(), Error> {
+        let (client, quotas) = (&self.0.client, self.quotas());
+        if client.read(|state| state.files().quotas()) != quotas {
+            self.commit(FileCommand::SetQuotas(quotas)).await?;
+        }
+        let now = client.log_now();
+        if client.read(|state| state.expired_files(now).next().is_some()) {
+            self.commit(FileCommand::Expire { most: EXPIRED_MAX }).await?;
+        }
+        if client.read(|state| state.members().in_flight().is_some() && state.files().are_any_on_members()) {
+            self.check_copies().await;
+        }
+        Ok(())
+    }
+
+    fn quotas(&self) -> Quotas {
+        let (configured, usual) = (self.0.options.quotas, Quotas::default().total_bytes);
+        match configured.total_bytes {
+            0 if self.0.bucket.is_some() => Quotas { total_bytes: usual, ..configured },
+            0 => Quotas { total_bytes: usual.min(self.0.disk.total_bytes / 4), ..configured },
+            _ => configured,
+        }
+    }
+
+    async fn check_copies(&self) {
+        self.0.repair.wake();
+        self.0.client.record_file_copies(self.0.mesh.id(), self.0.repair.complete_through());
+        let check = async |member| {
+            if let Some(reply) = self.ask(member, Body::CheckCopies(CheckCopies {})).await {
+                self.0.client.record_file_copies(member, reply.complete_through);
+            }
+        };
+        join_all(self.other_members().into_iter().map(check)).await;
+    }
+
+    /// Deletes the objects of entries that were removed. A listing finds those that an earlier leader left.
+    async fn collect_objects(&self) {
+        let Some(bucket) = &self.0.bucket else { return };
+        let (mut known, mut listed_at) = (BTreeSet::new(), None);
+        loop {
+            if listed_at.is_none_or(|at: std::time::Instant| at.elapsed() > LIST_EVERY) || bucket.error().is_some() {
+                let cluster_id = self.0.client.read(|state| state.cluster_id());
+                if let Ok(objects) = bucket.list(cluster_id).await {
+                    let now = self.0.client.log_now();
+                    known.extend(objects.into_iter().filter(|object| written_ms(*object) + ORPHAN_MS < now.0));
+                    listed_at = Some(clock::instant());
+                }
+            }
+            known = self.delete_removed(bucket, known).await;
+            sleep(self.0.options.copy_grace / 4).await;
+        }
+    }
+
+    /// Deletes those of `known` that have no entry. Returns the objects that may need that later.
+    async fn delete_removed(&self, bucket: &Bucket, known: BTreeSet<Object>) -> BTreeSet<Object> {
+        if self.catch_up().await.is_err() {
+            return known;
+        }
+        let state = self.0.client.view();
+        let own = |place| match place {
+            Place::Bucket(object) if object.cluster_id == state.cluster_id() => Some(object),
+            _ => None,
+        };
+        let mut named: BTreeSet<Object> = state.files().after(None).filter_map(|(_, file)| own(file.place)).collect();
+        drop(state);
+        let mut removed = known.difference(&named).copied().collect::<Vec<_>>();
+        while let Some(object) = removed.last()
+            && bucket.delete(*object).await.is_ok()
+        {
+            removed.pop();
+        }
+        named.extend(removed);
+        named
+    }
+}
+
+/// The time in an object's UUID, which is of version 7.
+fn written_ms(object: Object) -> u64 {
+    u64::try_from(u128::from_be_bytes(object.uuid) >> 80).unwrap_or(u64::MAX)
+}

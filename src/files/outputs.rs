@@ -1,0 +1,203 @@
+//! The leader copies each large output from its worker, before the job completes.
+//!
+//! The size in a report is only the worker's word, so a job that is paid on chain never completes without the copy.
+//! Another job completes without it if its output is above the limit for a file, or the store has no room.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_base::clock;
+use ciro_domain::command::{Complete, Fail};
+use ciro_domain::files::{FileCommand, FileError, FileKey, FileRef, Kind};
+use ciro_domain::{Command, JobId, Rejection, State, WorkerId};
+use ciro_mesh::{fetch, transfer_time};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::sleep;
+
+use super::copies::is_final;
+use super::{Error, Files};
+
+/// Copies at once: in all, and from one worker. Each holds up to 4 MiB.
+const COPIES_MAX: usize = 32;
+const WORKER_COPIES_MAX: usize = 2;
+
+/// Shortest pause between two searches for new outputs.
+const SEARCH_PAUSE: Duration = Duration::from_millis(10);
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a worker may send nothing, and by how much it may be slower than the slowest link. The grace of its run
+/// extends both.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+const TOO_LARGE: &str = "output_too_large";
+
+type Run = (WorkerId, JobId, u32);
+
+fn run_of(result: &Complete) -> Run {
+    (result.worker, result.job, result.attempt)
+}
+
+/// How a try ended.
+enum Failure {
+    /// The attempt fails with this code and detail.
+    Attempt(&'static str, String),
+    Store(Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl Files {
+    pub(super) async fn copy_outputs(&self) {
+        let (mut applied, mut running) = (self.0.client.applied(), BTreeSet::new());
+        let mut copies = FuturesUnordered::new();
+        loop {
+            applied.borrow_and_update();
+            for result in self.0.client.read(|state| self.next_outputs(state, &mut running)) {
+                copies.push(self.copy_output(result));
+            }
+            let has_waiting = !self.0.without_room.lock().is_empty();
+            let woken = async {
+                sleep(if has_waiting { RETRY_DELAY } else { SEARCH_PAUSE }).await;
+                if !has_waiting && applied.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                Some(ended) = copies.next() => drop(running.remove(&ended)),
+                () = woken => {}
+            }
+        }
+    }
+
+    /// The outputs to copy now, which are added to `running`. One that waits for room takes no place.
+    fn next_outputs(&self, state: &State, running: &mut BTreeSet<Run>) -> Vec<Arc<Complete>> {
+        let mut without_room = self.0.without_room.lock();
+        without_room.retain(|(job, attempt)| state.files().produced_by(*job, *attempt).is_some());
+        let mut next = Vec::new();
+        for result in state.files().produced() {
+            let is_copying = |(_, job, attempt): &&Run| !without_room.contains(&(*job, *attempt));
+            let copying = || running.iter().filter(is_copying);
+            if copying().count() >= COPIES_MAX {
+                break;
+            }
+            let of_worker = copying().filter(|(worker, ..)| *worker == result.worker).count();
+            if of_worker < WORKER_COPIES_MAX && running.insert(run_of(result)) {
+                next.push(Arc::clone(result));
+            }
+        }
+        next
+    }
+
+    /// Tries until the run has ended, by this copy or otherwise.
+    async fn copy_output(&self, result: Arc<Complete>) -> Run {
+        let has_ended = |state: &State| state.files().produced_by(result.job, result.attempt).is_none();
+        let tries = async {
+            let mut is_fetched = false;
+            loop {
+                if let Err(error) = self.settle_output(&result, &mut is_fetched).await {
+                    tracing::debug!(job = %result.job, attempt = result.attempt, %error, "output not stored yet");
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            () = self.0.client.wait_until(has_ended) => {}
+            () = tries => {}
+        }
+        run_of(&result)
+    }
+
+    /// Commits what becomes of the run.
+    async fn settle_output(&self, result: &Complete, is_fetched: &mut bool) -> Result<(), Error> {
+        let Complete { job, attempt, worker, .. } = *result;
+        let Some(known) = self.0.client.read(|state| state.job(job).cloned()) else { return Ok(()) };
+        let (key, is_settled) = (FileKey::of(known.source, result.output_sha256), known.spec.settlement.is_some());
+        let (code, detail) = match self.store_output(result, key, is_fetched).await {
+            Ok(()) => return Ok(()),
+            Err(Failure::Attempt(code, detail)) => (code, detail),
+            Err(Failure::Store(error)) if !is_for_room(&error) => return Err(error),
+            Err(Failure::Store(error)) if !is_settled => {
+                tracing::warn!(%job, %worker, %error, "an output is not stored: only its worker has it");
+                return self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await;
+            }
+            Err(Failure::Store(error @ Error::Refused(Rejection::File(FileError::TooLarge { .. })))) => {
+                (TOO_LARGE, error.to_string())
+            }
+            Err(Failure::Store(error)) => {
+                self.0.without_room.lock().insert((job, attempt));
+                return Err(error);
+            }
+        };
+        tracing::info!(%job, attempt, %worker, code, detail, "an output could not be copied");
+        let fail = Fail { job, attempt, worker, code: code.to_owned(), detail, retryable: code != TOO_LARGE };
+        self.commit(Command::Fail(Box::new(fail))).await
+    }
+
+    /// The bytes are fetched also if this node has them for another owner, since a digest proves nothing.
+    async fn store_output(&self, result: &Complete, key: FileKey, is_fetched: &mut bool) -> Result<(), Failure> {
+        let (job, attempt, file) = (result.job, result.attempt, FileRef { sha256: key.sha256, size: result.kept_size });
+        if self.renew(key, file.size, Kind::Output).await? {
+            return Ok(self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await?);
+        }
+        self.0.client.read(|state| state.room_for_file(key, file.size)).map_err(Error::from)?;
+        if !(*is_fetched && self.0.disk.confirm(file)) {
+            self.fetch_output(result, file).await?;
+            *is_fetched = true;
+        }
+        Ok(self.store(file, |copies| FileCommand::AcceptOutput { job, attempt, copies: Some(copies) }).await?)
+    }
+
+    async fn fetch_output(&self, result: &Complete, file: FileRef) -> Result<(), Failure> {
+        let lost = |why: String| Failure::Attempt("output_lost", why);
+        let mut draft = self.0.disk.draft(file.size).await?;
+        self.0.without_room.lock().remove(&(result.job, result.attempt));
+        let start = |offset| fetch::output(&self.0.mesh, result.worker, file.sha256, offset..file.size);
+        let (mut parts, mut give_up) = (start(0), clock::instant() + STALL_MAX);
+        while let Some(part) = parts.next().await {
+            match part {
+                Ok(part) => {
+                    self.0.disk.write(&mut draft, &part).await?;
+                    give_up = (give_up + transfer_time(part.len())).min(clock::instant() + STALL_MAX);
+                }
+                Err(missed) if is_final(&missed) => return Err(lost(missed.to_string())),
+                Err(_) => {
+                    sleep(RETRY_DELAY).await;
+                    parts = start(draft.size());
+                }
+            }
+            if self.is_in_grace(result) {
+                give_up = clock::instant() + STALL_MAX;
+            } else if clock::instant() > give_up {
+                return Err(lost(format!("the worker sent only {} of {} bytes in time", draft.size(), file.size)));
+            }
+        }
+        match self.0.disk.keep(draft, file.sha256).await {
+            Err(error @ Error::Digest(_)) => Err(lost(error.to_string())),
+            kept => Ok(kept?),
+        }
+    }
+
+    fn is_in_grace(&self, result: &Complete) -> bool {
+        let now = self.0.client.log_now();
+        self.0.client.read(|state| {
+            state
+                .job(result.job)
+                .is_some_and(|job| job.run(result.attempt).is_some_and(|run| job.is_in_grace(run, now)))
+        })
+    }
+}
+
+fn is_for_room(error: &Error) -> bool {
+    use FileError::{Full, OwnerFull, TooLarge};
+    matches!(
+        error,
+        Error::NoRoom(_) | Error::Refused(Rejection::File(TooLarge { .. } | Full { .. } | OwnerFull { .. }))
+    )
+}

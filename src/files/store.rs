@@ -1,0 +1,77 @@
+//! From bytes on this node's disk to an entry in the log.
+
+use ciro_domain::files::{Copies, FileCommand, FileError, FileKey, FileRef, Kind, Object, Owner};
+use ciro_domain::{Digest, Rejection};
+
+use super::{Error, Files, LOG_LIMIT};
+
+/// How often the copies are confirmed again, because that took long or the voters have changed.
+const ROUNDS_MAX: usize = 5;
+
+impl Files {
+    /// Stores the values of a job's secrets. They never go into a bucket.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn put_secrets(&self, owner: Owner, bytes: &[u8]) -> Result<FileRef, Error> {
+        let file = FileRef { sha256: Digest::of(bytes), size: bytes.len() as u64 };
+        let mut draft = self.0.disk.draft(file.size).await?;
+        self.0.disk.write(&mut draft, bytes).await?;
+        self.0.disk.keep(draft, file.sha256).await?;
+        let key = FileKey { owner, sha256: file.sha256 };
+        self.store_on_members(file, |copies| FileCommand::Put { key, size: file.size, kind: Kind::Secrets, copies })
+            .await?;
+        Ok(file)
+    }
+
+    /// Starts the time of a file anew. False if it has no entry of this size, or its bytes are lost.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn renew(&self, key: FileKey, size: u64, kind: Kind) -> Result<bool, Error> {
+        let Some(file) = self.0.client.read(|state| state.files().get(&key)).filter(|file| file.size == size) else {
+            return Ok(false);
+        };
+        let renewed = async {
+            self.probe(key.sha256, file).await?;
+            self.commit(FileCommand::Renew { key, kind }).await
+        };
+        match renewed.await {
+            Err(Error::Lost(_) | Error::Refused(Rejection::File(FileError::Unknown(_)))) => Ok(false),
+            renewed => renewed.map(|()| true),
+        }
+    }
+
+    /// Makes a file of this node's disk durable, and commits the command that gives it its entry.
+    pub(super) async fn store(&self, file: FileRef, command: impl Fn(Copies) -> FileCommand) -> Result<(), Error> {
+        let Some(bucket) = &self.0.bucket else { return self.store_on_members(file, command).await };
+        let cluster_id = self.0.client.read(|state| state.cluster_id());
+        let object = Object { cluster_id, uuid: ciro_base::clock::uuid().into_bytes() };
+        bucket.put(object, &self.0.disk.blobs, file).await?;
+        self.commit(command(Copies::Bucket(object))).await
+    }
+
+    /// The entry must be made before a member may delete its copy. So the command is sent only in the first half of the
+    /// grace, and if it took longer than all of it, the copies are confirmed once more.
+    async fn store_on_members(&self, file: FileRef, command: impl Fn(Copies) -> FileCommand) -> Result<(), Error> {
+        let grace = self.0.options.copy_grace;
+        for _ in 0..ROUNDS_MAX {
+            let (holders, begun) = self.replicate(file).await?;
+            if begun.elapsed() > grace / 2 {
+                continue;
+            }
+            match self.commit(command(Copies::Members(holders))).await {
+                Ok(()) if begun.elapsed() > grace => return self.replicate(file).await.map(drop),
+                Err(Error::Refused(Rejection::File(FileError::TooFewCopies))) => {}
+                committed => return committed,
+            }
+        }
+        Err(Error::Unavailable("the voters confirm their copies too slowly".to_owned()))
+    }
+
+    pub(super) async fn catch_up(&self) -> Result<(), Error> {
+        Ok(self.0.client.wait_linearizable(LOG_LIMIT).await.map(drop)?)
+    }
+}
