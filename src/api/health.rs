@@ -56,7 +56,7 @@ struct HealthBody {
     status: Condition,
     node_id: String,
     version: String,
-    /// By name: raft, storage, mesh, workers, backup, kafka, blockchain, tls, database.
+    /// By name: raft, storage, files, mesh, workers, backup, kafka, blockchain, tls, database.
     components: BTreeMap<&'static str, Component>,
 }
 
@@ -83,6 +83,7 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let mut components = BTreeMap::from([
         ("raft", separate_cluster(&api).unwrap_or_else(|| raft(&status))),
         ("storage", storage(api.client().storage())),
+        ("files", files(&api)),
         ("mesh", mesh(&api, &status)),
         ("workers", workers(&api)),
         ("backup", backup(&api)),
@@ -189,6 +190,23 @@ fn storage(view: consensus::StorageView) -> Component {
         Condition::Healthy
     };
     Component::new(condition, detail)
+}
+
+fn files(api: &Api) -> Component {
+    let (used, quotas) = api.client().read(|state| (state.files().usage(), state.files().quotas()));
+    let problem = match api.context.files.view() {
+        ciro_files::View { bucket_error: Some(error), .. } => error,
+        ciro_files::View { outputs_without_room: outputs @ 1.., .. } => {
+            format!("{outputs} outputs of paid jobs wait for room: remove files, or raise files.store_mb")
+        }
+        ciro_files::View { lost: lost @ 1.., .. } => format!("{lost} files are lost: the log names them"),
+        ciro_files::View { missing: missing @ 1.., .. } => format!("this node has still to copy {missing} files"),
+        _ => {
+            let detail = format!("{} files, {} of {} MiB", used.files, used.bytes >> 20, quotas.total_bytes >> 20);
+            return Component::new(Condition::Healthy, detail);
+        }
+    };
+    Component::new(Condition::Degraded, problem)
 }
 
 fn mesh(api: &Api, status: &consensus::Status) -> Component {

@@ -7,6 +7,7 @@ pub(crate) mod ended;
 mod error_body;
 mod explain;
 mod filter;
+mod inputs;
 mod logs;
 mod newest;
 mod output;
@@ -14,6 +15,7 @@ pub(crate) mod progress;
 pub(crate) mod read;
 pub mod receipt;
 mod runs;
+mod secrets;
 mod submit;
 mod types;
 
@@ -54,6 +56,9 @@ fn writes(limits: &Limits) -> Vec<Route> {
         Code::ArchiveDamaged,
         Code::MayNotSpend,
         Code::NotYourAccount,
+        Code::UnknownFile,
+        Code::FilesFull,
+        Code::FilesUnavailable,
     ];
     let items = serde_json::json!({
         "type": "array",
@@ -101,6 +106,8 @@ fn writes(limits: &Limits) -> Vec<Route> {
             Code::AlreadyFinished,
             Code::DeadlinePassed,
             Code::EscrowRefunded,
+            Code::UnknownFile,
+            Code::UnavailableField,
             Code::MayNotSpend,
             Code::BacklogFull,
             Code::ClientBacklogFull,
@@ -146,17 +153,17 @@ fn lists() -> Vec<Route> {
 }
 
 /// Accepts any text, because a server must ignore a `Range` that it does not understand (RFC 9110, 14.2).
-const RANGE: Header = Header {
+pub const RANGE: Header = Header {
     name: "Range",
     pattern: "^.*$",
-    about: "A part of the output: `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Other forms are ignored.",
+    about: "A part of the bytes: `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Other forms are ignored.",
 };
-const IF_NONE_MATCH: Header = Header {
+pub const IF_NONE_MATCH: Header = Header {
     name: "If-None-Match",
     pattern: "^.*$",
     about: "ETag that the client already has. If it is current, the answer is 304. The ETag is the output's SHA-256.",
 };
-const IF_RANGE: Header = Header {
+pub const IF_RANGE: Header = Header {
     name: "If-Range",
     pattern: "^.*$",
     about: "ETag for which Range is valid. If the output has another one, the whole output is sent.",
@@ -164,38 +171,35 @@ const IF_RANGE: Header = Header {
 
 fn output() -> Route {
     let bytes = || vec![("application/octet-stream", serde_json::json!({"type": "string", "format": "binary"}))];
-    Route::get(
-        Need::SeeJobs,
-        "/jobs/{id}/output",
-        "Download the output of a completed job, from this node or from the worker that stores it",
-        output::get,
-    )
-    .header(RANGE)
-    .header(IF_NONE_MATCH)
-    .header(IF_RANGE)
-    .fresh()
-    .answers_raw(
-        200,
-        "The whole output. The connection is closed before the end if its digest is not the signed one",
-        bytes(),
-    )
-    .answers_raw(
-        206,
-        "The requested part. It is not verified, because the signed digest is that of the whole output",
-        bytes(),
-    )
-    .answers_raw(304, "The client's copy is current", vec![])
-    .problems(&[
-        Code::UnknownJob,
-        Code::NotFinished,
-        Code::NoResult,
-        Code::RangeBeyond,
-        Code::OutputGone,
-        Code::OutputDamaged,
-        Code::OutputUnreachable,
-        Code::ArchiveDamaged,
-        Code::Overloaded,
-    ])
+    Route::get(Need::SeeJobs, "/jobs/{id}/output", "Download the output of a completed job", output::get)
+        .header(RANGE)
+        .header(IF_NONE_MATCH)
+        .header(IF_RANGE)
+        .fresh()
+        .answers_raw(
+            200,
+            "The whole output. The connection is closed before the end if its digest is not the signed one",
+            bytes(),
+        )
+        .answers_raw(
+            206,
+            "The requested part. It is not verified, because the signed digest is that of the whole output",
+            bytes(),
+        )
+        .answers_raw(304, "The client's copy is current", vec![])
+        .problems(&[
+            Code::UnknownJob,
+            Code::NotFinished,
+            Code::NoResult,
+            Code::RangeBeyond,
+            Code::OutputGone,
+            Code::FileLost,
+            Code::FilesUnavailable,
+            Code::OutputDamaged,
+            Code::OutputUnreachable,
+            Code::ArchiveDamaged,
+            Code::Overloaded,
+        ])
 }
 
 fn parts() -> Vec<Route> {

@@ -24,7 +24,9 @@ mod backup;
 mod chain;
 mod cluster;
 mod consistency;
+mod download;
 mod events;
+mod files;
 mod health;
 mod history;
 mod jobs;
@@ -89,6 +91,7 @@ pub struct Context {
     pub identity: mesh::Identity,
     pub info: NodeInfo,
     pub limits: Limits,
+    pub files: ciro_files::Files,
     pub backup: ciro_backup::BackupService,
     /// Name of the network, which is also the name of the cluster.
     pub network: String,
@@ -146,7 +149,7 @@ pub struct Limits {
     pub streams: usize,
     /// Requests that wait for a job to end. Further ones get 429.
     pub waits: usize,
-    /// Outputs that are being sent from workers to clients. Each takes 1 MiB. Further ones get 429.
+    /// Large outputs and files that are being sent to clients. Each takes 4 MiB. Further ones get 429.
     pub downloads: usize,
     /// Requests that wait for a read of the chain. Further ones get 429.
     pub chain_reads: usize,
@@ -253,6 +256,7 @@ fn routes(limits: &Limits) -> Vec<route::Route> {
         status::routes(),
         metrics::routes(),
         jobs::routes(limits),
+        files::routes(),
         workers::routes(),
         network::routes(),
         chain::routes(),

@@ -55,6 +55,7 @@ pub fn routes() -> Vec<Route> {
 
 /// The node's current values, for a scrape.
 pub fn gauges(context: &Context) -> Gauges {
+    let files = files(context);
     let status = context.client.status();
     let storage = context.client.storage();
     let archive = context.client.archive();
@@ -96,6 +97,7 @@ pub fn gauges(context: &Context) -> Gauges {
         kafka,
         chain,
         history,
+        files,
         backup: context.backup.view().scheduled.then(|| backup(context)),
     })
 }
@@ -106,6 +108,14 @@ fn followers(status: &Status) -> Vec<Follower> {
         Some(Follower { id: member.id.to_string(), lag, behind: member.behind? })
     };
     status.members.iter().filter_map(one).collect()
+}
+
+fn files(context: &Context) -> telemetry::files::Gauges {
+    let (used, quotas) = context.client.read(|state| (state.files().usage(), state.files().quotas()));
+    let ciro_files::View { missing, lost, outputs_without_room, bucket_error } = context.files.view();
+    let (stored, bytes, limit_bytes) = (used.files, used.bytes, quotas.total_bytes);
+    let is_bucket_failing = bucket_error.is_some();
+    telemetry::files::Gauges { stored, bytes, limit_bytes, missing, lost, outputs_without_room, is_bucket_failing }
 }
 
 fn backup(context: &Context) -> gauges::Backup {

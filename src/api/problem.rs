@@ -62,6 +62,7 @@ codes! {
     CertificateRequired 403 "certificate_required" "The client has shown no certificate" "Use https:// with a certificate of the authority in api.tls_client_ca_file. For the command line, set CIRO_CLIENT_CERTIFICATE to a PEM file with the certificate and its key."
     UnknownRoute 404 "unknown_route" "There is no such route" "See /docs for the routes of this node."
     UnknownJob 404 "unknown_job" "There is no such job" "Finished jobs are deleted after some time. If the job is new, this node may lag: use ?consistency=linearizable."
+    UnknownFile 404 "unknown_file" "The caller has no such file" "Upload it with PUT /files/{sha256}, as the client that submits the job. Files are removed some days after their last use."
     UnknownWorker 404 "unknown_worker" "There is no such worker" "GET /workers?state=all lists the workers that are registered."
     UnknownDeadLetter 404 "unknown_dead_letter" "There is no such dead letter" "GET /kafka/dead-letter-queue lists the entries."
     UnknownMember 404 "unknown_member" "There is no such member" "GET /cluster lists the members."
@@ -76,6 +77,8 @@ codes! {
     BodyTimeout 408 "body_timeout" "The body did not arrive in time" "Send the request again over a faster connection, or in smaller batches."
     IdempotencyConflict 409 "idempotency_conflict" "The idempotency key was used with another body" "Use a new Idempotency-Key for another job."
     AlreadyFinished 409 "already_finished" "The job has ended" "A job that has ended can not be changed."
+    FileInUse 409 "file_in_use" "An unfinished job needs the file" "Wait for the job's end, or cancel it."
+    UploadOffset 409 "upload_offset" "The upload does not continue at this offset" "POST /files/{sha256}/upload tells the offset. An upload continues only on the node where it began."
     EscrowRefunded 409 "escrow_refunded" "The job's escrow was refunded on chain" "The job can not be paid any more: submit it again as a new job."
     NeedsAdminToken 409 "needs_admin_token" "An administrator's token is missing" "Create one that lasts for more than a day: ciro-coordinator --local token create --name ops --can admin"
     AccessListFull 409 "access_list_full" "The list of tokens or workers is full" "Remove entries that nobody needs any more."
@@ -90,14 +93,17 @@ codes! {
     MembersFull 409 "members_full" "The cluster has the maximum number of members" "Remove one first."
     InvitationUsed 409 "invitation_used" "The invitation was used" "An invitation admits one node. To remove that node, use DELETE /cluster/members/{node_id}."
     JobForgotten 410 "job_forgotten" "The job ended and was deleted" "A job with this Idempotency-Key ended some time ago. To run it again, use a new key."
-    OutputGone 410 "output_gone" "The output was deleted" "Workers keep large outputs for a limited time. Submit the job again, and download its output earlier."
+    FileLost 410 "file_lost" "The bytes of the file are lost" "Upload it again, or submit its job again. Backups have no files."
+    OutputGone 410 "output_gone" "The output was deleted" "Large outputs are kept for a limited time. Submit the job again, and download its output earlier."
     ForeignSession 400 "foreign_session" "The session is of another cluster" "Omit X-Ciro-Session to start a new session. Data that was read earlier may not exist in this cluster."
     LeaseReadsOff 400 "lease_reads_off" "Lease reads are disabled" "Set api.lease_reads = true (CIRO__API__LEASE_READS=true) on all nodes, if their clocks can be trusted, and restart them; or use ?consistency=linearizable."
     IndexAhead 409 "index_ahead" "The index does not exist" "Take min_index from an answer of this cluster (submitted_index or X-Ciro-Applied-Index), or omit X-Ciro-Session to start a new session."
     BodyTooLarge 413 "body_too_large" "The body is too large" "Send less data in one request, for instance in several batches."
-    PayloadTooLarge 413 "payload_too_large" "The inline input is too large" "Send a smaller input, or a reference to it: {\"input\": {\"uri\", \"sha256\", \"size\"}}, job submit --input-uri."
+    PayloadTooLarge 413 "payload_too_large" "The inline input is too large" "Upload it with PUT /files/{sha256}, and name it: {\"input\": {\"uri\": \"ciro:\", \"sha256\", \"size\"}}. The command line does that by itself."
+    FileTooLarge 413 "file_too_large" "The file is too large" "The operator can raise files.max_file_mb. Or put the file on a server, and name its URL in input."
     UnsupportedMediaType 415 "unsupported_media_type" "The media type is not supported" "Send Content-Type: application/json without a content encoding."
-    RangeBeyond 416 "range_beyond" "The range lies beyond the end" "Request a range within the output; HEAD returns its size."
+    RangeBeyond 416 "range_beyond" "The range lies beyond the end" "Request a range within the bytes; HEAD returns its size."
+    DigestMismatch 422 "digest_mismatch" "The bytes do not have the digest in the path" "Nothing was stored. Compute the digest again: the file may have changed."
     InvalidField 422 "invalid_field" "A field is not valid" "See the schema of the body in /docs."
     MissingField 422 "missing_field" "A field is missing" "See the schema of the body in /docs."
     UnknownField 422 "unknown_field" "A field is not known" "See the schema of the body in /docs. Nothing was changed."
@@ -105,6 +111,7 @@ codes! {
     InvalidCommand 422 "invalid_command" "The request was refused" "See the detail."
     BacklogFull 429 "backlog_full" "Too many unfinished jobs" "Wait until some jobs have ended, then send the request again."
     ClientBacklogFull 429 "client_backlog_full" "Too many unfinished jobs of this client" "Wait until some of them have ended, then send the request again. Jobs without a client_address count as one client's."
+    FilesFull 429 "files_full" "There is no room for the file" "Remove files that are not needed: ciro-coordinator file list. The operator can raise files.store_mb."
     WorkersFull 429 "workers_full" "Too many workers are registered" "Unregister workers that no longer exist."
     InvitationsFull 429 "invitations_full" "Too many invitations are open" "Revoke invitations that are not needed: DELETE /cluster/invitations/{id}."
     RateLimited 429 "rate_limited" "The caller sends too many requests" "Send the request again after the time in Retry-After."
@@ -114,8 +121,9 @@ codes! {
     NotAvailable 501 "operation_not_available" "The operation is not available" "See the detail."
     OutputDamaged 502 "output_damaged" "The worker's copy of the output is damaged" "The output does not have the digest that the worker signed. Submit the job again."
     OutputUnreachable 503 "output_unreachable" "The worker that stores the output is not reachable" "Send the request again when GET /workers/{id}/health shows that the worker is online."
+    FilesUnavailable 503 "files_unavailable" "Files can not be stored or read now" "Send the request again. GET /health shows the cause."
     LogUnreachable 503 "log_unreachable" "The worker that stores the log is not reachable" "Send the request again when the worker is online. GET /jobs/{id} has the end of the last error."
-    NoLeader 503 "no_leader" "No leader is reachable" "Nothing was changed. Send the request again; an election takes about a second."
+    NoLeader 503 "no_leader" "No leader is reachable" "Nothing was changed. Send the request again; an election takes a few seconds at most."
     OutcomeUnknown 503 "outcome_unknown" "The outcome is unknown" "The request may have taken effect. Send it again with the same Idempotency-Key, so that it takes effect only once."
     ChainUnreachable 503 "chain_unreachable" "The chain can not be read" "GET /blockchain/status shows the reason. Use another node, or send the request again when the endpoint answers."
     HistoryUnavailable 503 "history_unavailable" "The history of jobs can not be read" "GET /history/status shows the reason. Send the request again when the database answers, or ask for less time."
@@ -299,6 +307,7 @@ impl From<Rejection> for Problem {
             Rejection::Invalid(_) => Code::InvalidCommand,
             Rejection::Member(denied) => return denied.into(),
             Rejection::Access(denied) => return denied.into(),
+            Rejection::File(denied) => return denied.into(),
             _ => Code::Conflict,
         };
         Self::new(code, detail)

@@ -36,8 +36,14 @@ pub struct Request {
     /// Without `Authorization`.
     pub headers: Arc<HeaderMap>,
     pub body: Bytes,
+    /// In place of `body`, if the route streams it.
+    pub stream: Option<SharedBody>,
+    /// The body of the response is not sent.
+    pub is_head: bool,
     pub caller: Authorized,
 }
+
+pub type SharedBody = Arc<tokio::sync::Mutex<UnreadBody>>;
 
 impl Request {
     pub fn text(&self, name: &str) -> Option<&str> {
@@ -127,6 +133,8 @@ impl Request {
             query: query.into_iter().collect(),
             headers: Arc::default(),
             body: Bytes::new(),
+            stream: None,
+            is_head: false,
             caller: Authorized::anonymous(),
         }
     }
@@ -190,12 +198,15 @@ pub struct UnreadBody {
     ended: bool,
     room: BodyMemory,
     taken: Option<OwnedSemaphorePermit>,
+    /// The bytes that have arrived, and how long this node has waited for them.
+    arrived: usize,
+    waited: Duration,
 }
 
 impl UnreadBody {
     pub fn new(body: impl Stream<Item = Result<impl Buf, warp::Error>> + Send + 'static, room: BodyMemory) -> Self {
         let stream = body.map(|part| part.map(|mut part| part.copy_to_bytes(part.remaining())));
-        Self { stream: Box::pin(stream), ended: false, room, taken: None }
+        Self { stream: Box::pin(stream), ended: false, room, taken: None, arrived: 0, waited: Duration::ZERO }
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, warp::Error>> {
@@ -233,19 +244,25 @@ impl UnreadBody {
         if body.is_empty() { Ok(()) } else { Err(refused()) }
     }
 
-    /// Reads up to `bytes`. The body may pause for `limit`, and take that much longer than on the slowest link.
+    /// The next part. The body may pause for `limit`, and take that much longer than on the slowest link.
+    pub async fn next_within(&mut self, limit: Duration) -> Result<Option<Bytes>, Problem> {
+        let (left, begun) = ((limit + transfer_time(self.arrived)).saturating_sub(self.waited), clock::instant());
+        let part = tokio::time::timeout(left.min(limit), self.next()).await;
+        self.waited += begun.elapsed();
+        let secs = self.waited.as_secs();
+        let late = |_| Problem::new(Code::BodyTimeout, format!("the body was not complete after {secs} seconds"));
+        let part = part.map_err(late)?.transpose().map_err(|error| {
+            tracing::debug!(%error, "request body incomplete");
+            Problem::new(Code::UnreadableBody, "the body is incomplete, or its framing is wrong")
+        })?;
+        self.arrived += part.as_ref().map_or(0, Bytes::len);
+        Ok(part)
+    }
+
+    /// Reads up to `bytes`.
     async fn within(&mut self, bytes: usize, limit: Duration) -> Result<Bytes, Problem> {
-        let (mut body, begun) = (BytesMut::new(), clock::instant());
-        let late = |_| {
-            let detail = format!("the body was not complete after {} seconds", begun.elapsed().as_secs());
-            Problem::new(Code::BodyTimeout, detail)
-        };
-        let left = |arrived| (limit + transfer_time(arrived)).saturating_sub(begun.elapsed()).min(limit);
-        while let Some(part) = tokio::time::timeout(left(body.len()), self.next()).await.map_err(late)? {
-            let part = part.map_err(|error| {
-                tracing::debug!(%error, "request body incomplete");
-                Problem::new(Code::UnreadableBody, "the body is incomplete, or its framing is wrong")
-            })?;
+        let mut body = BytesMut::new();
+        while let Some(part) = self.next_within(limit).await? {
             if body.len() + part.len() > bytes {
                 return Err(too_large(bytes));
             }
@@ -287,7 +304,7 @@ impl UnreadBody {
     }
 }
 
-fn content_length(headers: &HeaderMap) -> Option<u64> {
+pub fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 

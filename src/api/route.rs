@@ -32,6 +32,8 @@ pub struct Route {
     pub params: Vec<Param>,
     pub headers: Vec<Header>,
     pub body: Option<BodySpec>,
+    /// Whether the handler reads the body itself, from [`Request::stream`].
+    pub streams_body: bool,
     /// Whether the route reads replicated state and accepts the parameters for its freshness.
     pub fresh: bool,
     /// Whether the route shows or changes replicated state, and therefore waits for the client's session.
@@ -96,6 +98,7 @@ impl Route {
             params: vec![],
             headers: vec![],
             body: None,
+            streams_body: false,
             fresh: false,
             session,
             answers: vec![],
@@ -182,6 +185,15 @@ impl Route {
     #[must_use]
     pub fn takes_raw(mut self, limit: usize, media: &'static [&'static str], schemas: Vec<serde_json::Value>) -> Self {
         self.body = Some(BodySpec { required: true, limit, media, schemas });
+        self
+    }
+
+    /// Declares that the body is bytes of any length and media type.
+    #[must_use]
+    pub fn takes_stream(mut self) -> Self {
+        let schemas = vec![serde_json::json!({"type": "string", "format": "binary"})];
+        self.body = Some(BodySpec { required: false, limit: 1 << 40, media: &["application/octet-stream"], schemas });
+        self.streams_body = true;
         self
     }
 

@@ -17,7 +17,7 @@ use warp::reply::Response;
 use super::access::{self, Connection, Need, Scope};
 use super::jobs::read::{newest_source_of, read_any_job, source_of};
 use super::problem::{Code, Problem};
-use super::request::{BodyMemory, Request, UnreadBody, request_id};
+use super::request::{BodyMemory, Request, SharedBody, UnreadBody, request_id};
 use super::route::Route;
 use super::{Api, Context, consistency, params, respond, session};
 
@@ -38,7 +38,7 @@ pub struct Inbound {
     pub path: String,
     pub query: Vec<(String, String)>,
     pub headers: Arc<HeaderMap>,
-    pub body: UnreadBody,
+    pub body: SharedBody,
     pub before: StateBefore,
     pub connection: Arc<Connection>,
 }
@@ -79,7 +79,7 @@ pub fn filter(router: Arc<Router>, connection: Arc<Connection>) -> BoxedFilter<(
         .and(warp::body::stream())
         .then(move |method, path: warp::path::FullPath, query, headers, body| {
             let router = Arc::clone(&router);
-            let body = UnreadBody::new(body, router.room.clone());
+            let body = Arc::new(UnreadBody::new(body, router.room.clone()).into());
             let (path, headers) = (path.as_str().to_owned(), Arc::new(headers));
             let (before, connection) = (StateBefore::default(), Arc::clone(&connection));
             let inbound = Inbound { method, path, query, headers, body, before, connection };
@@ -114,7 +114,7 @@ impl Router {
             if head || response.body().size_hint().exact().is_some() {
                 inbound.connection.finish();
             }
-            inbound.body.drain(&inbound.headers).await;
+            inbound.body.lock().await.drain(&inbound.headers).await;
             if let Some(consistency::ReadAt(index)) = response.extensions().get() {
                 inbound.before.applied = Some(*index);
             }
@@ -161,26 +161,14 @@ impl Router {
         }
         let seen = session::of(&inbound.headers)?;
         let query = params::check(&route.params, std::mem::take(&mut inbound.query))?;
-        let limit = self.api.limits().body_timeout;
-        let body = match &route.body {
-            Some(spec) => inbound
-                .body
-                .read(spec, &inbound.headers, limit)
-                .await
-                .map_err(|problem| self.with_payload_limit(problem, route))?,
-            None => {
-                if route.method != Method::GET {
-                    inbound.body.refuse(limit).await?;
-                }
-                bytes::Bytes::new()
-            }
-        };
-        let mut headers = Arc::clone(&inbound.headers);
-        if inbound.method == Method::HEAD && headers.contains_key(header::RANGE) {
+        let body = self.read_body(route, inbound).await?;
+        let stream = route.streams_body.then(|| Arc::clone(&inbound.body));
+        let (mut headers, is_head) = (Arc::clone(&inbound.headers), inbound.method == Method::HEAD);
+        if is_head && headers.contains_key(header::RANGE) {
             // Only GET supports `Range` (RFC 9110, 14.2).
             Arc::make_mut(&mut headers).remove(header::RANGE);
         }
-        let mut request = Request { id: id.to_owned(), path, query, headers, body, caller };
+        let mut request = Request { id: id.to_owned(), path, query, headers, body, stream, is_head, caller };
         if let Some(seen) = seen {
             session::follow(&self.api, seen, route.session).await?;
         }
@@ -193,6 +181,18 @@ impl Router {
         inbound.before.applied = (route.method == Method::GET).then(|| client.read(State::applied));
         self.check_job(route, &request).await?;
         caller::scope(request.caller.caller, (route.handler)(self.api.clone(), request)).await
+    }
+
+    async fn read_body(&self, route: &Route, inbound: &Inbound) -> Result<bytes::Bytes, Problem> {
+        let (mut body, limit) = (inbound.body.lock().await, self.api.limits().body_timeout);
+        match &route.body {
+            Some(spec) if !route.streams_body => body
+                .read(spec, &inbound.headers, limit)
+                .await
+                .map_err(|problem| self.with_payload_limit(problem, route)),
+            None if route.method != Method::GET => body.refuse(limit).await.map(|()| bytes::Bytes::new()),
+            _ => Ok(bytes::Bytes::new()),
+        }
     }
 
     /// Hides the jobs of other clients from a caller who may only see its own.

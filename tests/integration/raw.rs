@@ -71,7 +71,7 @@ async fn a_client_that_sends_far_too_much_gets_the_answer() {
     );
     let RawAnswer { text, .. } = talk(&node, &[head.as_bytes(), &body], Duration::from_secs(20)).await;
     assert!(text.starts_with("HTTP/1.1 413") && text.contains("body_too_large"), "{text}");
-    assert!(text.contains("a payload may have 262144 bytes") && text.contains("--input-uri"), "{text}");
+    assert!(text.contains("a payload may have 262144 bytes") && text.contains("PUT /files/"), "{text}");
 }
 
 #[tokio::test]

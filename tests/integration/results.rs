@@ -110,7 +110,7 @@ async fn an_input_by_reference_waits_for_a_worker_that_fetches_it() {
         let why = node.get(&format!("/jobs/{id}/explain")).await.body;
         if why["reason"] == "no_worker_fits" {
             let misfit = &why["workers"][0]["misfits"][0];
-            assert_eq!((&misfit["requirement"], &misfit["offered"]), (&json!("input"), &json!("none")), "{why}");
+            assert_eq!((&misfit["requirement"], &misfit["offered"]), (&json!("input"), &json!("ciro")), "{why}");
             break;
         }
         assert!(start.elapsed().as_secs() < 25, "{why}");

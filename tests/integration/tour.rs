@@ -30,6 +30,9 @@ const REFUSED: [(&str, &str); 16] = [
     ("POST /kafka/intake/seek", "conflict"),
 ];
 
+/// In the order of the tour: the upload comes before the reads, and deletions come last.
+const METHODS: [&str; 4] = ["put", "get", "post", "delete"];
+
 /// A stream without an end, tested in [`crate::streams`].
 const ENDLESS: &str = "GET /events";
 
@@ -68,7 +71,9 @@ impl Things {
             Some("blockchain") if pattern.starts_with("/blockchain/jobs/") => &self.ended,
             _ => "1",
         };
-        pattern.replace("{id}", id).replace("{node_id}", &self.node)
+        let empty_file = ciro_domain::Digest::of(b"").to_string();
+        let path = pattern.replace("{id}", id).replace("{node_id}", &self.node).replace("{sha256}", &empty_file);
+        path.replace("/upload", "/upload?size=0")
     }
 
     fn body(&self, pattern: &str) -> Option<Value> {
@@ -97,8 +102,7 @@ async fn every_documented_operation_works() {
     let document = node.get("/openapi.json").await.body;
     let paths = document["paths"].as_object().unwrap();
     let mut refused = BTreeMap::new();
-    // Reads come first, deletions last.
-    for method in ["get", "post", "delete"] {
+    for method in METHODS {
         for pattern in paths.iter().filter(|(_, item)| item.get(method).is_some()).map(|(pattern, _)| pattern) {
             let operation = format!("{} {pattern}", method.to_uppercase());
             if operation == ENDLESS {
@@ -115,7 +119,7 @@ async fn every_documented_operation_works() {
         }
     }
     let methods = paths.values().flat_map(|item| item.as_object().unwrap().keys());
-    assert!(methods.into_iter().all(|method| ["get", "post", "delete"].contains(&method.as_str())));
+    assert!(methods.into_iter().all(|method| METHODS.contains(&method.as_str())));
     let expected = REFUSED.map(|(operation, code)| (operation.to_owned(), code.to_owned()));
     assert_eq!(refused, BTreeMap::from(expected));
 }

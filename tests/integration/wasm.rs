@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::wire::wasm::{Call, Module};
+use ciro_blobs::blob_store::BlobStore;
 use ciro_domain::{Digest, JobId};
-use ciro_worker::blob_store::BlobStore;
 use ciro_worker::executor::{
     Action, Attempt, AttemptResult, Executor, Failure, JobTypeConfig, Program, Reference, Sandbox, Workspace,
 };
@@ -26,7 +26,12 @@ fn executor(directory: &Path, fuel: u64) -> Executor {
         fuel,
         modules: ModuleCache::new(directory.join("modules"), 1 << 20),
     };
-    let recipe = JobTypeConfig { action: Action::Wasm(sandbox), max_input_bytes: 1 << 20, max_output_bytes: 10_000 };
+    let recipe = JobTypeConfig {
+        action: Action::Wasm(sandbox),
+        max_input_bytes: 1 << 20,
+        max_output_bytes: 10_000,
+        max_stored_output_bytes: 0,
+    };
     let (workspace, _) = Workspace::open(&directory.join("work")).unwrap();
     Executor::new(BTreeMap::from([("wasm".to_owned(), recipe)]), workspace)
 }
@@ -41,6 +46,7 @@ fn work(payload: Bytes) -> Attempt {
         input_uri: None,
         timeout: Duration::from_secs(20),
         log: Default::default(),
+        extras: Default::default(),
     }
 }
 
@@ -182,8 +188,14 @@ async fn limited_by(limits: Args, shell: &str, script: &str) -> AttemptResult {
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![],
         stop_grace: Program::STOP_GRACE,
+        client: Default::default(),
     };
-    let recipe = JobTypeConfig { action: Action::Command(program), max_input_bytes: 100, max_output_bytes: 100_000 };
+    let recipe = JobTypeConfig {
+        action: Action::Command(program),
+        max_input_bytes: 100,
+        max_output_bytes: 100_000,
+        max_stored_output_bytes: 0,
+    };
     let (workspace, _) = Workspace::open(&directory.path().join("work")).unwrap();
     let executor = Executor::new(BTreeMap::from([("wasm".to_owned(), recipe)]), workspace);
     run(&executor, &work(Bytes::from_static(b"input"))).await

@@ -1,5 +1,7 @@
 //! Jobs as clients see them.
 
+use std::collections::BTreeMap;
+
 use ciro_base::soft_state::Progress;
 use ciro_domain::archive::Archived;
 use ciro_domain::job::{Cause, Job, Outcome, Requirements, Retry, Source, Transition};
@@ -10,6 +12,7 @@ use utoipa::ToSchema;
 
 use super::callback::CallbackBody;
 use super::error_body::ErrorBody;
+use super::inputs::{self, AttachmentBody};
 use super::runs::RunBody;
 use crate::access::Authorized;
 use crate::award::WeightsBody;
@@ -71,6 +74,16 @@ pub struct JobBody {
     /// Why the job or its last attempt failed.
     error: Option<ErrorBody>,
     input: InputBody,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    files: Option<Vec<AttachmentBody>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    env: Option<BTreeMap<String, String>>,
+    /// Their values are never shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    secret_names: Option<Vec<String>>,
     requirements: RequirementsBody,
     /// How bids are compared.
     #[schema(pattern = "^(balanced|best_match|lowest_cost|fastest_response|highest_reputation)$")]
@@ -213,6 +226,9 @@ impl JobBody {
                 size: job.spec.input.size,
                 uri: job.spec.input.uri.as_deref().map(without_query),
             },
+            files: inputs::attachments(&job.spec),
+            env: job.spec.env().cloned(),
+            secret_names: inputs::secret_names(&job.spec),
             requirements: RequirementsBody::of(&job.spec.requirements),
             policy: job.spec.policy.as_str(),
             weights: job.spec.weights.map(WeightsBody::of),
@@ -363,7 +379,7 @@ pub struct ResultBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, content_encoding = "base64")]
     output: Option<String>,
-    /// In place of `output` if the worker stores it. GET /jobs/{id}/output downloads it.
+    /// In place of `output` if that is large. GET /jobs/{id}/output downloads it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     output_ref: Option<OutputRef>,
@@ -383,12 +399,18 @@ struct OutputRef {
     sha256: String,
     /// In bytes.
     size: u64,
+    /// False: only the worker has it, because its time is over or the store had no room.
+    stored: bool,
 }
 
 impl ResultBody {
     pub fn of(state: &State, job: &Job, outcome: &Outcome) -> Self {
         let output = state.output(job.id).map(|output| json_format::base64(output));
-        let reference = || OutputRef { sha256: outcome.output_sha256.to_string(), size: outcome.output_size };
+        let reference = || OutputRef {
+            sha256: outcome.output_sha256.to_string(),
+            size: outcome.output_size,
+            stored: state.stored_output(job).is_some(),
+        };
         Self {
             job_id: job.id.to_string(),
             attempt: outcome.attempt,

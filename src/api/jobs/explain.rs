@@ -140,6 +140,8 @@ struct JobView {
     chain: Option<(&'static str, String)>,
     /// The module that the job names if its payload does not contain it.
     module: Option<Digest>,
+    /// The size of an output that is being copied from its worker.
+    copied: Option<u64>,
     applied: u64,
     now: Timestamp,
 }
@@ -158,6 +160,7 @@ impl JobView {
             open: state.open_count(),
             chain: (pending && job.awaits_chain).then(|| chain::why(state, chain, &job, now)),
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
+            copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
             applied: state.applied(),
             job,
             now,
@@ -195,6 +198,9 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         detail.push_str("; the job waits for bids, or for a worker with free capacity");
     }
     detail.push_str(&progress(job));
+    if let Some(size) = glance.copied {
+        let _ = write!(detail, "; a run has ended, and its output of {size} bytes is being copied: see GET /health");
+    }
     let changes = if pending && crowd.fitting == 0 { relaxations::find(&glance.workers, live, job) } else { vec![] };
     let told = if wanting { crowd.told } else { vec![] };
     Explanation {

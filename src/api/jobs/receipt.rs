@@ -7,6 +7,8 @@
 //!
 //! Deliberately absent: a proof that the log contains the job. Only a node can confirm that.
 
+use std::collections::BTreeMap;
+
 use ciro_domain::job::Outcome;
 use ciro_domain::run::Run;
 use ciro_domain::{Job, State};
@@ -17,6 +19,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::inputs::{self, AttachmentBody};
 use super::read::read_result;
 use crate::award::{AwardBody, WeightsBody};
 use crate::problem::{Code, Problem};
@@ -24,8 +27,9 @@ use crate::request::Request;
 use crate::settlement::ReceiptSettlement;
 use crate::{Api, json_format, respond};
 
-/// Incremented with every change of a receipt's contents.
-pub const FORMAT: u32 = 3;
+/// Incremented with every change of a receipt's contents. Format 4 adds `files` and `env`. A receipt without them has
+/// format 3, which older programs verify.
+pub const FORMAT: u32 = 4;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = SignedReceipt)]
@@ -55,6 +59,12 @@ struct Receipt {
     input_sha256: String,
     /// In bytes.
     input_size: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    files: Option<Vec<AttachmentBody>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    env: Option<BTreeMap<String, String>>,
     redundancy: u8,
     /// The highest accepted price of each worker's bid.
     max_price: Option<String>,
@@ -125,11 +135,13 @@ impl Receipt {
     fn of(state: &State, job: &Job) -> Option<Self> {
         let outcome = job.outcome.as_ref().filter(|_| job.state.is_final())?;
         Some(Self {
-            format: FORMAT,
+            format: if job.spec.attachments().is_empty() && job.spec.env().is_none() { FORMAT - 1 } else { FORMAT },
             job_id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
             input_sha256: job.spec.input.sha256.to_string(),
             input_size: job.spec.input.size,
+            files: inputs::attachments(&job.spec),
+            env: job.spec.env().cloned(),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),

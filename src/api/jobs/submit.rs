@@ -5,7 +5,6 @@ use ciro_base::{clock, telemetry};
 use ciro_consensus::{self as consensus, RealTime};
 use ciro_domain::access::{ClientId, Identity, Right};
 use ciro_domain::command::{Rejection, Reply, Submit};
-use ciro_domain::extension::Extension;
 use ciro_domain::job::Source;
 use ciro_domain::{Applied, Command, JobId, State, Timestamp};
 use ciro_submission::{FieldError, Submission, SubmissionLimits, ValidSubmission, check_level};
@@ -14,6 +13,7 @@ use warp::reply::Response;
 
 use super::body::{BatchBody, ItemBody, JobBody};
 use super::read::{newest_source_of, read_job, unknown};
+use super::secrets;
 use crate::access::{Authorized, Payer};
 use crate::problem::{Code, Problem};
 use crate::request::{Request, media_type};
@@ -37,7 +37,7 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     if let Err(refused) = conditions.check(&checked) {
         accept_retry_or(&api, key.is_some(), id, refused.into()).await?;
     }
-    let command = command(id, checked, source, clock_skew_ms);
+    let command = command(id, secrets::store(&api, source, checked).await?, source, clock_skew_ms);
     let (_, reply) = api.client().submit(command, api.limits().write_deadline).await?;
     let created = created(reply)?;
     log_submission(id);
@@ -52,7 +52,7 @@ fn level_for<'a, S: IntoIterator<Item = &'a ValidSubmission>>(
     api: &Api,
     submissions: S,
 ) -> impl Future<Output = Result<u32, consensus::Error>> {
-    let needed = submissions.into_iter().map(|checked| Extension::level_of(&checked.spec.extensions)).max();
+    let needed = submissions.into_iter().map(|checked| checked.spec.level()).max();
     api.client().reach_level(needed.unwrap_or_default(), api.limits().read_deadline)
 }
 
@@ -265,7 +265,7 @@ impl Bounds {
             let detail = format!("the item has {} bytes, the limit is {}", text.len(), self.item_bytes);
             return Err(Problem::new(Code::BodyTooLarge, detail));
         }
-        Ok(Submission::from_json(text)?.check(self.submission_limits)?)
+        Ok(Submission::from_json(text)?.check(self.submission_limits)?.without_secrets()?)
     }
 }
 

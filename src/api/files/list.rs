@@ -1,0 +1,108 @@
+//! `GET /files`: the stored files, and how full the store is.
+
+use std::collections::BTreeMap;
+
+use ciro_domain::access::ClientId;
+use ciro_domain::files::{File, FileKey, Kind, Owner, Place};
+use ciro_domain::job::Source;
+use ciro_domain::{Digest, State};
+use serde::Serialize;
+use utoipa::ToSchema;
+use warp::reply::Response;
+
+use crate::access::{Need, Scope};
+use crate::pagination::{self, Page};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
+
+/// Bytes of a cursor: an owner and a digest.
+const CURSOR: usize = 40;
+
+#[derive(Serialize, ToSchema)]
+struct FileList {
+    files: Vec<FileBody>,
+    next_cursor: Option<String>,
+    /// Of the files that the caller may list.
+    used_files: u64,
+    used_bytes: u64,
+    /// The limits of the store, and that for one file.
+    max_files: u64,
+    max_bytes: u64,
+    max_file_bytes: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = File)]
+struct FileBody {
+    sha256: String,
+    /// In bytes.
+    size: u64,
+    #[schema(pattern = "^(upload|output)$")]
+    kind: &'static str,
+    /// 16 hex digits. All zeros: callers without a token, and Kafka.
+    owner: String,
+    /// The owner's name, as long as it has a token.
+    client: Option<String>,
+    #[schema(pattern = "^(nodes|bucket)$")]
+    place: &'static str,
+    /// Whether an unfinished job needs it, so that it stays.
+    in_use: bool,
+    /// Whether it is removed early if the store is full.
+    spare: bool,
+    #[schema(format = DateTime)]
+    expires_at: String,
+}
+
+pub fn route() -> Route {
+    Route::get(Need::SeeJobs, "/files", "List stored files, by owner and digest", list)
+        .params(pagination::params(&[CURSOR]))
+        .fresh()
+        .answers::<FileList>(200, "A page of files")
+}
+
+async fn list(api: Api, request: Request) -> Result<Response, Problem> {
+    let state = api.client().view();
+    let only = (request.caller.scope != Scope::All).then(|| Owner::of(request.caller.source));
+    let cursor = pagination::after::<CURSOR>(&request)
+        .and_then(|bytes| Some(FileKey { owner: Owner(*bytes.first_chunk()?), sha256: Digest(*bytes.last_chunk()?) }));
+    let first = only.map(|owner| FileKey { owner, sha256: Digest::default() });
+    let entries = state.files().after(cursor.max(first)).take_while(|(key, _)| only.is_none_or(|own| key.owner == own));
+    let clients =
+        state.access().tokens().map(|token| (Owner::of(Source::Client(ClientId::of(&token.client))), &*token.client));
+    let (clients, mut page) = (clients.collect(), Page::<_, CURSOR>::of(&request));
+    for (key, file) in entries.filter(|(_, file)| file.kind != Kind::Secrets) {
+        let bytes = std::array::from_fn(|at| if at < 8 { key.owner.0[at] } else { key.sha256.0[at - 8] });
+        if !page.push(bytes, || FileBody::of(&state, &clients, key, file)) {
+            break;
+        }
+    }
+    let ((files, next_cursor), quotas) = (page.finish(), state.files().quotas());
+    let used = only.map_or(state.files().usage(), |owner| state.files().usage_of(owner));
+    respond::json(&FileList {
+        files,
+        next_cursor,
+        used_files: used.files,
+        used_bytes: used.bytes,
+        max_files: quotas.files,
+        max_bytes: quotas.total_bytes,
+        max_file_bytes: quotas.file_bytes,
+    })
+}
+
+impl FileBody {
+    fn of(state: &State, clients: &BTreeMap<Owner, &str>, key: FileKey, file: File) -> Self {
+        Self {
+            sha256: key.sha256.to_string(),
+            size: file.size,
+            kind: if file.kind == Kind::Output { "output" } else { "upload" },
+            owner: hex::encode(key.owner.0),
+            client: clients.get(&key.owner).map(|name| (*name).to_owned()),
+            place: if file.place == Place::Members { "nodes" } else { "bucket" },
+            in_use: state.holds_file(&key),
+            spare: file.is_spare,
+            expires_at: json_format::time(file.used_at.after_ms(state.files().quotas().keep_ms)),
+        }
+    }
+}
