@@ -117,8 +117,9 @@ impl Agent {
         info!(running = self.parts.running_attempts.running().len(), "stopping");
         self.parts.attempt_runner.stop.cancel();
         self.send_heartbeat();
-        let finished =
-            self.steps_until(inputs, clock::instant() + grace, |agent| agent.parts.running_attempts.is_idle()).await;
+        let grace_ends = clock::instant() + grace;
+        let finished = self.steps_until(inputs, grace_ends, |agent| agent.parts.running_attempts.is_idle()).await;
+        self.steps_until(inputs, grace_ends, |agent| !agent.parts.output_server.is_being_read()).await;
         let end = clock::instant() + self.settings.longest_stop_grace() + STOP_LIMIT;
         if !finished {
             self.parts.running_attempts.stop_all(Cause::Stopping);
@@ -227,6 +228,7 @@ impl Agent {
             terms: &terms,
             expected_ms: &self.expected_ms,
             fetched_max: self.settings.transfers.inputs.max_bytes,
+            stored_max: self.settings.transfers.stored_max_bytes,
             room: self.room(),
             load_permille: self.parts.running_attempts.load_permille(),
             turn: rand::random(),

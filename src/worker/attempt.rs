@@ -18,6 +18,7 @@ use super::inputs::{self, Inputs};
 use super::job_logs::JobLogs;
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
+use super::stored_files::StoredFiles;
 
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
 const DETAIL_MAX: usize = 3 * 1024;
@@ -32,6 +33,7 @@ const STOP_NOTICED: Duration = Duration::from_secs(1);
 pub(super) struct AttemptRunner {
     pub executor: Executor,
     pub inputs: std::sync::Arc<Inputs>,
+    pub stored_files: StoredFiles,
     pub output_policy: OutputPolicy,
     pub logs: JobLogs,
     pub outbox: Outbox,
@@ -92,10 +94,17 @@ impl AttemptRunner {
         if told { AttemptResult::stopped(Cause::Stopping) } else { ended }
     }
 
-    /// Fetches the input if it is given by reference, then runs the job.
-    async fn execute(&self, work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
+    /// Fetches the files of the job, then runs it.
+    async fn execute(&self, mut work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
         let loads = self.executor.loads_input(&work.kind);
         if let Some(Err(failure)) = work.input_uri.as_ref().filter(|_| loads).map(inputs::check_loadable) {
+            return AttemptResult::Failed(failure);
+        }
+        let brought = tokio::select! {
+            brought = self.stored_files.bring(&mut work) => brought,
+            Ok(cause) = &mut stop => return AttemptResult::stopped(cause),
+        };
+        if let Err(failure) = brought {
             return AttemptResult::Failed(failure);
         }
         let mut work = match self.inputs.bring(work, &mut stop).await {

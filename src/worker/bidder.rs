@@ -17,7 +17,7 @@ use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
 use ciro_domain::worker::Capabilities;
-use ciro_domain::{Price, WorkerId};
+use ciro_domain::{Price, WorkerId, files};
 use prost::Message;
 
 use super::inputs::LOADED_MAX;
@@ -61,6 +61,8 @@ pub struct WorkerCapacity<'a> {
     pub expected_ms: &'a BTreeMap<String, u32>,
     /// Largest input that is fetched by reference, in bytes.
     pub fetched_max: u64,
+    /// Most bytes of the stored files of one job.
+    pub stored_max: u64,
     pub room: u32,
     pub load_permille: u32,
     /// Random for each answer: selects which of the later jobs get bids.
@@ -142,10 +144,14 @@ fn bid_for(job: &OpenJob, capacity: &WorkerCapacity<'_>, expensive: bool) -> Opt
 }
 
 fn takes_input(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity<'_>) -> bool {
-    if job.input_scheme.is_empty() {
+    let is_stored = job.input_scheme == files::SCHEME;
+    if job.attachments_size.saturating_add(if is_stored { job.input_size } else { 0 }) > capacity.stored_max {
+        return false;
+    } else if job.input_scheme.is_empty() {
         return job.input_size <= terms.max_input_bytes;
     }
-    let most = if terms.loads_input { capacity.fetched_max.min(LOADED_MAX) } else { capacity.fetched_max };
+    let most = if is_stored { capacity.stored_max } else { capacity.fetched_max };
+    let most = if terms.loads_input { most.min(LOADED_MAX) } else { most };
     capacity.capabilities.input_schemes.contains(&job.input_scheme) && job.input_size <= most
 }
 
@@ -212,6 +218,7 @@ mod tests {
                 terms: &self.terms,
                 expected_ms: &self.expected_ms,
                 fetched_max: 5_000,
+                stored_max: 50_000,
                 room,
                 load_permille: 250,
                 turn: 0,

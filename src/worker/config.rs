@@ -173,14 +173,15 @@ impl Default for Bidding {
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
     pub max_input_bytes: u64,
-    pub max_output_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_output_bytes: Option<u64>,
     pub max_run_secs: u32,
     pub refused_clients: Vec<String>,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { max_input_bytes: 512 * 1024, max_output_bytes: 100 << 20, max_run_secs: 86_400, refused_clients: vec![] }
+        Self { max_input_bytes: 512 * 1024, max_output_bytes: None, max_run_secs: 86_400, refused_clients: vec![] }
     }
 }
 
@@ -191,7 +192,8 @@ pub struct Inputs {
     pub file_roots: Vec<PathBuf>,
     pub allow_private: bool,
     pub ca_file: PathBuf,
-    pub max_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
     pub cache_bytes: u64,
     pub connect_secs: u64,
     pub idle_secs: u64,
@@ -205,8 +207,8 @@ impl Default for Inputs {
             file_roots: vec![],
             allow_private: false,
             ca_file: PathBuf::new(),
-            max_bytes: 100 << 20,
-            cache_bytes: 2 << 30,
+            max_bytes: None,
+            cache_bytes: 8 << 30,
             connect_secs: 10,
             idle_secs: 30,
             total_secs: 600,
@@ -306,6 +308,11 @@ pub struct Job {
     pub env: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pass_env: Vec<String>,
+    /// Variables that a client may set, with their defaults.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub client_env: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_secrets: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permanent_exit_codes: Vec<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]

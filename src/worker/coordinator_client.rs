@@ -71,7 +71,7 @@ impl CoordinatorClient {
         }
     }
 
-    fn next(&self) -> Option<PeerId> {
+    pub fn next(&self) -> Option<PeerId> {
         self.coordinators.choose(clock::instant(), |peer| self.mesh.is_connected(peer))
     }
 

@@ -1,7 +1,7 @@
 //! Runs one attempt and returns its result.
 //!
-//! Each job type has a [`JobTypeConfig`]: a command that the operator allows, or a built-in action. There is no shell,
-//! and nothing of the job is in the command line; its input goes to standard input or into a file.
+//! Each job type has a [`JobTypeConfig`]: a command that the operator allows, or a built-in action. There is no shell.
+//! The input goes to standard input or into a file, and only variables that the operator names reach the command line.
 //!
 //! Invariants
 //!
@@ -11,6 +11,7 @@
 //! * An output is returned only if no process that may have had a part of it was ended.
 
 mod background;
+mod extras;
 mod http;
 mod job_processes;
 mod orphans;
@@ -24,6 +25,7 @@ mod tests;
 mod wasm;
 mod workspace;
 
+pub use extras::{ClientVariables, Extras};
 pub use http::Server;
 pub use output::OutputPolicy;
 pub use process::Program;
@@ -61,6 +63,7 @@ pub struct Attempt {
     /// The span of the attempt, if the job is traced.
     pub trace: Option<Parent>,
     pub log: Arc<AttemptLog>,
+    pub extras: Extras,
 }
 
 /// An input by reference. `file` is set once it was fetched.
@@ -78,6 +81,8 @@ pub struct JobTypeConfig {
     pub action: Action,
     pub max_input_bytes: u64,
     pub max_output_bytes: u64,
+    /// A larger limit for an output, which holds as far as the cluster stores it.
+    pub max_stored_output_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -212,7 +217,7 @@ impl Executor {
 
     /// Whether the type's standard output is the job's output. Otherwise it has messages.
     pub fn takes_result_from_stdout(&self, kind: &str) -> bool {
-        !matches!(self.action(kind), Some(Action::Command(program)) if program.writes_output_file())
+        !matches!(self.action(kind), Some(Action::Command(program)) if program.result_name().is_some())
     }
 
     /// Starts to probe the servers of job types.
@@ -282,7 +287,9 @@ impl Executor {
             Ok(place) => place,
             Err(error) => return AttemptResult::Failed(Failure::of_worker("workspace", error.to_string())),
         };
-        let sink = Sink { max: job_type_config.max_output_bytes, output_policy: self.output_policy.as_ref() };
+        let stored_max = job_type_config.max_stored_output_bytes.min(work.extras.file_max_bytes);
+        let sink =
+            Sink { max: job_type_config.max_output_bytes.max(stored_max), output_policy: self.output_policy.as_ref() };
         let run = async {
             match process {
                 Process::Command(program) => process::run(program, work, sink, &place, stop).await,
@@ -305,6 +312,10 @@ pub fn kill_everything(root: &Path) {
 }
 
 fn check_input(work: &Attempt, job_type_config: &JobTypeConfig) -> Result<(), Failure> {
+    match &job_type_config.action {
+        Action::Command(program) => work.extras.check(&program.client, program.takes_attachments())?,
+        _ => work.extras.check(&ClientVariables::default(), false)?,
+    }
     if let Some(Reference { file, .. }) = &work.input_uri {
         // A fetched input was already checked.
         let detail = "this worker does not download inputs";

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::egress::Authority;
 use ciro_domain::Digest;
+use ciro_domain::files::{self, FileRef};
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 use tokio::io::AsyncReadExt as _;
@@ -109,7 +110,7 @@ impl Inputs {
         mut work: Attempt,
         stop: &mut oneshot::Receiver<Cause>,
     ) -> Result<Attempt, AttemptResult> {
-        let Some(reference) = work.input_uri.clone() else { return Ok(work) };
+        let Some(reference) = work.input_uri.clone().filter(|input| input.uri != files::URI) else { return Ok(work) };
         let started = clock::instant();
         let limit = self.policy.total.min(work.timeout);
         let late = || unreachable(format!("the input was not downloaded within {} s", limit.as_secs_f32()));
@@ -150,9 +151,33 @@ impl Inputs {
             "file" => file::read(&self.policy, &url, &mut sink).await?,
             _ => http::read(&self.policy, &self.http, url, &mut sink).await?,
         }
-        let pin = sink.keep(&self.blobs, &wanted).await?;
+        let pin = self.keep(sink.whole()?, &wanted).await?;
         self.note(origin);
         Ok(pin)
+    }
+
+    pub(super) fn cache(&self) -> &BlobStore {
+        &self.blobs
+    }
+
+    /// Downloads a stored file from a URL that a coordinator gave. Only the rule about private addresses applies.
+    pub(super) async fn fetch_link(&self, url: Url, file: FileRef) -> Result<Pin, Failure> {
+        let policy = Policy { schemes: vec!["http".to_owned(), "https".to_owned()], ..self.policy.clone() };
+        let mut sink =
+            Sink { draft: self.blobs.draft().await.map_err(trouble)?, size: Some(file.size), most: file.size };
+        http::read(&policy, &self.http, url, &mut sink).await?;
+        self.keep(sink.whole()?, &file.sha256).await
+    }
+
+    /// Puts a download into the cache, if it has the wanted digest.
+    pub(super) async fn keep(&self, draft: BlobWriter, wanted: &Digest) -> Result<Pin, Failure> {
+        let digest = draft.digest();
+        if digest != *wanted {
+            return Err(mismatch(format!("the input has the digest {digest}, but the reference says {wanted}")));
+        }
+        draft.keep().await.map_err(trouble)?;
+        let removed = || Failure::retryable("input_no_room", "the input was removed from the full cache at once");
+        self.blobs.pin(wanted).ok_or_else(removed)
     }
 
     /// The cached input from this URI, if it still exists and matches size and digest.
@@ -271,23 +296,17 @@ impl Sink {
         self.draft.write(bytes).await.map_err(trouble)
     }
 
-    async fn keep(self, blobs: &BlobStore, wanted: &Digest) -> Result<Pin, Failure> {
-        let (size, digest) = (self.draft.size(), self.draft.digest());
-        if let Some(told) = self.size.filter(|told| *told != size) {
-            return Err(mismatch(format!("received {size} bytes, but the reference says {told}")));
+    fn whole(self) -> Result<BlobWriter, Failure> {
+        let size = self.draft.size();
+        match self.size.filter(|told| *told != size) {
+            Some(told) => Err(mismatch(format!("received {size} bytes, but the reference says {told}"))),
+            None => Ok(self.draft),
         }
-        if digest != *wanted {
-            return Err(mismatch(format!("the input has the digest {digest}, but the reference says {wanted}")));
-        }
-        self.draft.keep().await.map_err(trouble)?;
-        blobs
-            .pin(wanted)
-            .ok_or_else(|| Failure::retryable("input_no_room", "the input was removed from the full cache at once"))
     }
 }
 
 /// The source has no such input. Other workers would not find it either.
-fn not_found(detail: impl Into<String>) -> Failure {
+pub(super) fn not_found(detail: impl Into<String>) -> Failure {
     Failure::permanent("input_not_found", detail)
 }
 
@@ -297,12 +316,12 @@ fn refused(detail: impl Into<String>) -> Failure {
 }
 
 /// The data does not match the reference. Another worker may get the right data.
-fn mismatch(detail: impl Into<String>) -> Failure {
+pub(super) fn mismatch(detail: impl Into<String>) -> Failure {
     Failure::retryable("input_mismatch", detail)
 }
 
 /// The source cannot be reached now, or not from this worker.
-fn unreachable(detail: impl Into<String>) -> Failure {
+pub(super) fn unreachable(detail: impl Into<String>) -> Failure {
     Failure::retryable("input_unreachable", detail)
 }
 
@@ -311,7 +330,7 @@ fn forbidden(detail: impl Into<String>) -> Failure {
     Failure::retryable("input_forbidden", detail)
 }
 
-fn trouble(error: blob_store::Error) -> Failure {
+pub(super) fn trouble(error: blob_store::Error) -> Failure {
     match error {
         blob_store::Error::Full(_) => Failure::retryable("input_no_room", error.to_string()),
         blob_store::Error::File(_) => Failure::of_worker("workspace", format!("store input: {error}")),

@@ -19,7 +19,7 @@ pub mod args;
 mod attempt;
 pub mod bid_hook;
 pub mod bidder;
-pub mod cgroup;
+mod cgroup;
 pub mod config;
 mod coordinator_client;
 mod coordinators;
@@ -44,6 +44,7 @@ mod running_attempts;
 pub mod settings;
 pub mod simulate;
 mod start;
+mod stored_files;
 #[cfg(test)]
 mod tests;
 pub mod transfer_settings;

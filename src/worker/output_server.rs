@@ -4,12 +4,13 @@
 //! as busy.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use ciro_base::tasks::Tasks;
-use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, LogPart};
-use ciro_domain::Digest;
+use ciro_base::{clock, wire};
+use ciro_domain::{Digest, Timestamp};
 use ciro_mesh::{BUSY, Reply, fetch};
 use tokio::sync::Semaphore;
 use tracing::{error, warn};
@@ -21,16 +22,26 @@ use ciro_blobs::blob_store::{BlobStore, Missing};
 /// Parts read at once.
 const READS_MAX: usize = 16;
 
+/// Milliseconds without a new output or a read, after which no copy is under way. It covers a report and a first read.
+const QUIET_MS: u64 = 3_000;
+
 #[derive(Clone, Debug)]
 pub(super) struct OutputServer {
     pub blobs: BlobStore,
     logs: JobLogs,
     reads: Arc<Semaphore>,
+    read_at: Arc<AtomicU64>,
 }
 
 impl OutputServer {
     pub fn new(blobs: BlobStore, logs: JobLogs) -> Self {
-        Self { blobs, logs, reads: Arc::new(Semaphore::new(READS_MAX)) }
+        Self { blobs, logs, reads: Arc::new(Semaphore::new(READS_MAX)), read_at: Arc::default() }
+    }
+
+    /// Whether the leader is probably copying an output, or about to. If the worker ends now, its job runs again.
+    pub fn is_being_read(&self) -> bool {
+        let last = self.blobs.newest().unwrap_or_default().max(Timestamp(self.read_at.load(Ordering::Relaxed)));
+        clock::now().since(last) < QUIET_MS
     }
 
     /// Answers a coordinator in the background. False if the request is malformed.
@@ -57,6 +68,7 @@ impl OutputServer {
     }
 
     async fn read_output(&self, digest: &Digest, range: &FetchRange) -> FetchReply {
+        self.read_at.store(clock::now().0, Ordering::Relaxed);
         match self.blobs.read(digest, range.offset, range.length).await {
             Ok(data) => FetchReply { data, ..FetchReply::default() },
             Err(missing) => FetchReply { code: code(digest, &missing).to_owned(), ..FetchReply::default() },

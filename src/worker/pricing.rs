@@ -37,7 +37,7 @@ impl Rates {
         let longest_ms = u64::from(job.timeout_secs).saturating_mul(1_000);
         let took_ms = expected_ms.unwrap_or(self.assumed_ms);
         let time = share(self.per_second, u128::from(u64::from(took_ms).min(longest_ms)), 1_000);
-        let size = share(self.per_gb, u128::from(job.input_size), GB);
+        let size = share(self.per_gb, u128::from(job.input_size) + u128::from(job.attachments_size), GB);
         let idle = base.0.saturating_add(time).saturating_add(size);
         let risen = share(Price(idle), u128::from(self.busy_percent) * u128::from(load_permille.min(1_000)), 100_000);
         Some(Price(idle.saturating_add(risen)).max(self.least))

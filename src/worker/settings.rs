@@ -1,5 +1,6 @@
 //! The checked configuration of a worker.
 
+mod client_inputs;
 mod commands;
 mod limits;
 mod terms;
@@ -13,16 +14,17 @@ use ciro_base::{operator_files, wire};
 use ciro_domain::PeerId;
 use ciro_domain::access::WorkerInvitation;
 use ciro_domain::chain::Felt;
-use ciro_domain::extension::WorkerExtension;
+use ciro_domain::files;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_mesh::Host;
 
+use self::client_inputs::extensions;
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat};
 use super::executor::{Action, JobTypeConfig, Sandbox, Server};
 use super::gpu::Gpus;
-use super::transfer_settings::TransferSettings;
+use super::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::wasm::module_cache::ModuleCache;
 use super::{gpu, machine, wasm};
 
@@ -87,7 +89,8 @@ impl Settings {
             coordinators: coordinators(layered)?,
             hosts: file.network.coordinators.iter().filter_map(|address| bare(address).parse().ok()).collect(),
             capabilities: Capabilities {
-                input_schemes: transfers.inputs.schemes.clone(),
+                input_schemes: transfers.inputs.schemes.iter().cloned().chain([files::SCHEME.to_owned()]).collect(),
+                extensions: extensions(&job_type_configs),
                 ..capabilities(layered, gpu::detect)?
             },
             location: location(layered)?,
@@ -204,7 +207,7 @@ fn capabilities(layered: &Layered, detect: impl FnOnce() -> Gpus) -> Result<Capa
         tee: wanted.tee,
         input_schemes: vec![],
         payout_address: payout_address(layered)?,
-        extensions: [WorkerExtension::Features(wire::FEATURES.map(str::to_owned).into())].into(),
+        extensions: Box::default(),
     })
 }
 
@@ -306,9 +309,12 @@ fn job_type_config(
 ) -> Result<JobTypeConfig, config::Error> {
     let limits = &layered.file.limits;
     let max_input_bytes = job.max_input_bytes.unwrap_or(limits.max_input_bytes);
-    let max_output_bytes = job.max_output_bytes.unwrap_or(limits.max_output_bytes);
+    let set = job.max_output_bytes.or(limits.max_output_bytes);
+    let (max_output_bytes, max_stored_output_bytes) =
+        (set.unwrap_or(USUAL_MAX), set.unwrap_or(layered.file.outputs.store_bytes));
     range(layered, &format!("jobs.{kind}.max_input_bytes"), max_input_bytes, 0..=INPUT_MAX)?;
     range(layered, &format!("jobs.{kind}.max_output_bytes"), max_output_bytes, 0..=layered.file.outputs.store_bytes)?;
+    client_inputs::check(layered, kind, job)?;
     let action = match (job.builtin, &job.http, job.command.split_first()) {
         (Some(Builtin::Noop), None, None) => Action::Noop,
         (Some(Builtin::Digest), None, None) => Action::Digest,
@@ -322,7 +328,7 @@ fn job_type_config(
             return Err(layered.refuse(format!("jobs.{kind}"), detail));
         }
     };
-    Ok(JobTypeConfig { action, max_input_bytes, max_output_bytes })
+    Ok(JobTypeConfig { action, max_input_bytes, max_output_bytes, max_stored_output_bytes })
 }
 
 fn server(layered: &Layered, kind: &str, http: &config::Http) -> Result<Server, config::Error> {

@@ -30,6 +30,7 @@ use super::output_server::OutputServer;
 use super::registrar::{Registrar, Registration};
 use super::reporter::Reporter;
 use super::running_attempts::{Key, RunningAttempts};
+use super::stored_files::StoredFiles;
 use super::{Error, Settings, gpu};
 use ciro_blobs::blob_store::{self, BlobStore};
 
@@ -277,8 +278,18 @@ impl Resources {
             Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
         executor.watch_servers(tasks);
         let (done, stop) = (done_sender, CancellationToken::new());
-        let attempt_runner =
-            Arc::new(AttemptRunner { executor, inputs, output_policy, logs, outbox, identity, done, stop });
+        let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());
+        let attempt_runner = Arc::new(AttemptRunner {
+            executor,
+            inputs,
+            stored_files,
+            output_policy,
+            logs,
+            outbox,
+            identity,
+            done,
+            stop,
+        });
         let registered = registration.subscribe();
         let parts = Parts {
             running_attempts,
@@ -310,7 +321,8 @@ pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<Stores, 
         BlobStore::open(&path, bytes, transfers.keep).map_err(|source| Error::File { path, action: "open", source })
     };
     // The largest allowed input must fit, including its block digests.
-    let cache_bytes = transfers.cache_bytes.max(blob_store::footprint(transfers.inputs.max_bytes));
+    let cache_bytes =
+        transfers.cache_bytes.max(blob_store::footprint(transfers.inputs.max_bytes.max(transfers.stored_max_bytes)));
     let (cache, store) = (open("inputs", cache_bytes)?, open("outputs", transfers.store_bytes)?);
     let path = settings.data_dir.join("logs");
     let logs =

@@ -60,9 +60,14 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![],
         stop_grace: Program::STOP_GRACE,
+        client: Default::default(),
     };
-    let job_type_config =
-        JobTypeConfig { action: Action::Command(program), max_input_bytes: 100_000, max_output_bytes: 100_000 };
+    let job_type_config = JobTypeConfig {
+        action: Action::Command(program),
+        max_input_bytes: 100_000,
+        max_output_bytes: 100_000,
+        max_stored_output_bytes: 0,
+    };
     let terms =
         JobTypeTerms { price: Price(7), max_input_bytes: 100_000, max_run_secs: 100, ..JobTypeTerms::default() };
     Settings {
@@ -107,6 +112,7 @@ fn transfers() -> TransferSettings {
             total: long,
         },
         cache_bytes: 1 << 20,
+        stored_max_bytes: 1 << 20,
         inline_bytes: 1_000,
         store_bytes: 2 << 20,
         keep: long,
@@ -419,7 +425,8 @@ async fn the_files_of_a_worker_are_private_to_its_user() {
 
 /// Runs simulated workers against `leader`, until the token is cancelled.
 fn crowd(story: &Story, leader: &Coordinator, plan: SimulationConfig) -> Worker {
-    let job_type_config = JobTypeConfig { action: Action::Noop, max_input_bytes: 100, max_output_bytes: 100 };
+    let job_type_config =
+        JobTypeConfig { action: Action::Noop, max_input_bytes: 100, max_output_bytes: 100, max_stored_output_bytes: 0 };
     let mut settings = settings(&story.directory, &[leader]);
     settings.terms.insert("noop".to_owned(), settings.terms[SCRIPT].clone());
     settings.job_type_configs.insert("noop".to_owned(), job_type_config);

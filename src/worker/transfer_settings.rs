@@ -16,6 +16,9 @@ pub const SCHEMES: [&str; 3] = ["file", "http", "https"];
 /// A report is sent to a coordinator in one message of at most 1 MiB.
 const INLINE_MAX: u64 = 512 * 1024;
 
+/// The limit for an input or output that the cluster does not store, unless the operator has set one.
+pub(super) const USUAL_MAX: u64 = 100 << 20;
+
 /// Far above any real disk, and low enough that sums do not overflow.
 const BYTES_MAX: u64 = 1 << 40;
 
@@ -24,6 +27,8 @@ const BYTES_MAX: u64 = 1 << 40;
 pub struct TransferSettings {
     pub inputs: Policy,
     pub cache_bytes: u64,
+    /// Most bytes of the stored files of one job.
+    pub stored_max_bytes: u64,
     pub inline_bytes: u64,
     pub store_bytes: u64,
     pub keep: Duration,
@@ -36,9 +41,10 @@ impl TransferSettings {
     /// The first invalid key.
     pub(super) fn check(layered: &Layered) -> Result<Self, config::Error> {
         let config::File { inputs, outputs, job_logs, .. } = &layered.file;
+        let max_bytes = inputs.max_bytes.unwrap_or(USUAL_MAX);
         let numbers = [
-            ("inputs.max_bytes", inputs.max_bytes, 1..=BYTES_MAX),
-            ("inputs.cache_bytes", inputs.cache_bytes, inputs.max_bytes..=BYTES_MAX),
+            ("inputs.max_bytes", max_bytes, 1..=BYTES_MAX),
+            ("inputs.cache_bytes", inputs.cache_bytes, max_bytes..=BYTES_MAX),
             ("inputs.connect_secs", inputs.connect_secs, 1..=3_600),
             ("inputs.idle_secs", inputs.idle_secs, 1..=3_600),
             ("inputs.total_secs", inputs.total_secs, 1..=86_400),
@@ -54,6 +60,7 @@ impl TransferSettings {
         Ok(Self {
             inputs: policy(layered, inputs)?,
             cache_bytes: inputs.cache_bytes,
+            stored_max_bytes: inputs.max_bytes.unwrap_or(inputs.cache_bytes),
             inline_bytes: outputs.inline_bytes,
             store_bytes: outputs.store_bytes,
             keep: Duration::from_secs(outputs.keep_hours * 3_600),
@@ -102,7 +109,7 @@ fn policy(layered: &Layered, inputs: &Inputs) -> Result<Policy, config::Error> {
         roots_named: inputs.file_roots.clone(),
         allow_private: inputs.allow_private,
         authorities: authorities(layered, &inputs.ca_file)?,
-        max_bytes: inputs.max_bytes,
+        max_bytes: inputs.max_bytes.unwrap_or(USUAL_MAX),
         connect: Duration::from_secs(inputs.connect_secs),
         idle: Duration::from_secs(inputs.idle_secs),
         total: Duration::from_secs(inputs.total_secs),

@@ -11,7 +11,7 @@ use ciro_base::{clock, wire};
 use tracing::{debug, info};
 
 use super::Agent;
-use crate::executor::{Attempt, Reference};
+use crate::executor::{Attempt, Extras, Reference};
 use crate::registrar::Registration;
 use crate::running_attempts::{AssignmentAnswer, Cause, Key};
 
@@ -98,6 +98,14 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
     if input.uri.len() > URI_MAX || input.uri.contains('\0') || assignment.timeout_secs == 0 {
         return None;
     }
+    let attachments = assignment.attachments.into_iter().map(|from| Some((wire::attachment_from_proto(from)?, None)));
+    let extras = Extras {
+        attachments: attachments.collect::<Option<_>>()?,
+        env: assignment.env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
+        secrets_file: assignment.secrets.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
+        secrets: Default::default(),
+        file_max_bytes: assignment.file_max_bytes,
+    };
     let claimed = if input.sha256.is_empty() { None } else { Some(wire::digest(&input.sha256)?) };
     Some(Attempt {
         key,
@@ -108,6 +116,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         timeout: Duration::from_secs(assignment.timeout_secs.into()),
         trace: Parent::parse(assignment.traceparent.as_bytes()),
         log: Default::default(),
+        extras,
     })
 }
 

@@ -28,8 +28,10 @@ pub(super) fn model() -> Value {
             content_type: text.clone(),
             headers: texts.clone(),
         }),
-        env: texts,
-        pass_env: vec![text],
+        env: texts.clone(),
+        pass_env: vec![text.clone()],
+        client_env: texts,
+        client_secrets: vec![text],
         permanent_exit_codes: vec![0],
         max_input_bytes: number,
         max_output_bytes: number,
@@ -43,6 +45,7 @@ pub(super) fn model() -> Value {
     };
     let mut file = File { jobs: BTreeMap::from([(ANY.to_owned(), job)]), ..File::default() };
     file.location = Location { latitude: Some(0.0), longitude: Some(0.0), ..file.location };
+    (file.limits.max_output_bytes, file.inputs.max_bytes) = (number, number);
     file.price.by_type.insert(ANY.to_owned(), Amount::default());
     Value::try_from(file).unwrap_or_else(|_| Value::Table(Table::new()))
 }

@@ -35,7 +35,7 @@ const SAMPLES_TO_DRAIN: u32 = SAMPLES / 5;
 pub(super) struct Background<'a> {
     pub processes: &'a mut JobProcesses,
     pub stdout: &'a PipeState,
-    /// The file with the result. `None`: the result is standard output.
+    /// The file or directory with the result. `None`: the result is standard output.
     pub file: Option<PathBuf>,
     /// The inode of the pipe with the job's input. To have inherited it does not make a process a filter.
     pub input_pipe: Option<u64>,

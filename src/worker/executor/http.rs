@@ -219,6 +219,7 @@ mod tests {
         Attempt {
             trace: None,
             log: Default::default(),
+            extras: Default::default(),
             key: (JobId([7; 16]), 3),
             kind: "ai_inference".to_owned(),
             input_sha256: Some(Digest::of(&input)),

@@ -6,7 +6,7 @@ use super::pipes;
 use super::{AttemptResult, Failure};
 use ciro_blobs::blob_store::{self, BlobStore, BlobWriter};
 
-const CHUNK: usize = 64 * 1024;
+const CHUNK: usize = 256 * 1024;
 
 /// Where outputs are stored that are too large for the log.
 #[derive(Clone, Debug)]

@@ -12,11 +12,11 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use tokio::fs::File;
-use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::sync::oneshot;
 
 use super::background::{Background, Incomplete, QUIET};
+use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
@@ -32,6 +32,8 @@ const KILLED: i32 = 137;
 
 const INPUT: &str = "{input}";
 const OUTPUT: &str = "{output}";
+const FILES: &str = "{files}";
+const OUTPUTS: &str = "{outputs}";
 
 /// A command that the operator allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,7 @@ pub struct Program {
     pub permanent_exit_codes: Vec<i32>,
     /// Time between SIGTERM and SIGKILL.
     pub stop_grace: Duration,
+    pub client: ClientVariables,
 }
 
 impl Program {
@@ -57,9 +60,16 @@ impl Program {
         }
     }
 
-    /// Whether the result is in a file, and not on standard output.
-    pub(super) fn writes_output_file(&self) -> bool {
-        self.mentions(OUTPUT)
+    /// The name of the file or directory with the result. `None`: the result is standard output.
+    pub(super) fn result_name(&self) -> Option<&'static str> {
+        [(OUTPUTS, "outputs"), (OUTPUT, "output")]
+            .into_iter()
+            .find(|(mark, _)| self.mentions(mark))
+            .map(|(_, name)| name)
+    }
+
+    pub fn takes_attachments(&self) -> bool {
+        self.mentions(FILES)
     }
 
     fn mentions(&self, placeholder: &str) -> bool {
@@ -99,15 +109,13 @@ pub(super) async fn run(
 ) -> AttemptResult {
     let (late, stopped) = (tokio::time::sleep(work.timeout), asked_to_stop(stop));
     tokio::pin!(late, stopped);
-    if program.mentions(INPUT) {
-        let laid_out = tokio::select! {
-            laid_out = lay_out(work, place) => laid_out,
-            () = &mut late => return judge(program, work, RunEnd::TimedOut, sink, place).await,
-            cause = &mut stopped => return AttemptResult::stopped(cause),
-        };
-        if let Err(error) = laid_out {
-            return AttemptResult::Failed(Failure::of_worker("workspace", format!("write input: {error}")));
-        }
+    let laid_out = tokio::select! {
+        laid_out = lay_out(program, work, place) => laid_out,
+        () = &mut late => return judge(program, work, RunEnd::TimedOut, sink, place).await,
+        cause = &mut stopped => return AttemptResult::stopped(cause),
+    };
+    if let Err(failure) = laid_out {
+        return AttemptResult::Failed(failure);
     }
     let killed = cgroup::killed_for_memory();
     let mut running = match Running::start(program, work, place).await {
@@ -133,15 +141,23 @@ pub(super) async fn run(
     }
 }
 
+/// Creates the files and directories that the command's arguments name.
+async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<(), Failure> {
+    let of_worker = |what, error| Failure::of_worker("workspace", format!("{what}: {error}"));
+    if program.mentions(INPUT) {
+        copy_input(work, place).await.map_err(|error| of_worker("write input", error))?;
+    }
+    if program.mentions(OUTPUTS) {
+        tokio::fs::create_dir(place.scratch("outputs")).await.map_err(|error| of_worker("create outputs", error))?;
+    }
+    if program.takes_attachments() { work.extras.lay_out(&place.scratch("files")).await } else { Ok(()) }
+}
+
 /// Copies the input into the attempt's directory, because the command may write to the file.
-async fn lay_out(work: &Attempt, place: &AttemptDir) -> std::io::Result<()> {
+async fn copy_input(work: &Attempt, place: &AttemptDir) -> std::io::Result<()> {
     let path = place.scratch("input");
     match fetched(work) {
-        Some(pin) => {
-            let (mut from, mut to) = (File::open(pin.path()).await?, File::create(&path).await?);
-            tokio::io::copy(&mut from, &mut to).await?;
-            to.flush().await
-        }
+        Some(pin) => tokio::fs::copy(pin.path(), &path).await.map(drop),
         None => tokio::fs::write(&path, &work.input).await,
     }
 }
@@ -151,17 +167,22 @@ fn fetched(work: &Attempt) -> Option<&Pin> {
 }
 
 fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Result<Child> {
-    let (input, output) = (place.scratch("input"), place.scratch("output"));
-    let expand = |argument: &String| {
-        argument.replace(INPUT, &input.to_string_lossy()).replace(OUTPUT, &output.to_string_lossy())
+    let variables = || program.client.values(&work.extras);
+    let value = |name: &str| match name.strip_prefix("env.") {
+        Some(wanted) => variables().find(|(name, _)| *name == wanted).map(|(_, value)| value.clone()),
+        None => {
+            ["input", "output", "files", "outputs"].contains(&name).then(|| place.scratch(name).display().to_string())
+        }
     };
     let mut command = Command::new(&program.path);
     command
-        .args(program.arguments.iter().map(expand))
+        .args(program.arguments.iter().map(|argument| extras::expand(argument, value)))
         .env_clear()
         .env("HOME", &place.directory)
         .env("TMPDIR", &place.directory)
         .envs(&program.environment)
+        .envs(variables())
+        .envs(work.extras.secrets.iter().map(|(name, value)| (name, value.expose())))
         .env(orphans::MARK, work.key.0.to_string())
         .env("CIRO_ATTEMPT", work.key.1.to_string())
         .env("CIRO_JOB_TYPE", &work.kind)
@@ -217,11 +238,11 @@ impl Running {
         let Self { child, processes, stdout, stderr, .. } = self;
         let stdin = child.stdin.take();
         let input_pipe = stdin.as_ref().and_then(|stdin| nix::sys::stat::fstat(stdin).ok()).map(|stat| stat.st_ino);
-        let file = program.writes_output_file().then(|| place.scratch("output"));
+        let file = program.result_name().map(|name| place.scratch(name));
         let (stdout_state, stderr_state) = (PipeState::default(), PipeState::default());
         let read_stdout = async {
             let stdout = Watched { source: stdout, state: &stdout_state, log: &work.log, stream: Stream::Stdout };
-            if program.writes_output_file() {
+            if program.result_name().is_some() {
                 pipes::drain(stdout).await;
                 return Ok(None);
             }
@@ -285,8 +306,9 @@ pub(super) async fn asked_to_stop(stop: oneshot::Receiver<Cause>) -> Cause {
 async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let failure = match end {
         RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
+        RunEnd::Succeeded(None) if program.mentions(OUTPUTS) => return output_directory(sink, place).await,
         RunEnd::Succeeded(None) => return output_file(sink, place).await,
-        RunEnd::Failed(status) => bad_exit(program, status, last_words(&work.log)),
+        RunEnd::Failed(status) => bad_exit(program, status, work.extras.hide_secrets(last_words(&work.log))),
         RunEnd::Incomplete(why) => Failure::permanent(
             "output_held",
             format!(
@@ -297,7 +319,8 @@ async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, p
         RunEnd::Lost(error) => Failure::of_worker("wait", error.to_string()),
         RunEnd::TimedOut => Failure::retryable(
             "timeout",
-            format!("after {} s\n{}", work.timeout.as_secs(), last_words(&work.log)).trim_end(),
+            format!("after {} s\n{}", work.timeout.as_secs(), work.extras.hide_secrets(last_words(&work.log)))
+                .trim_end(),
         ),
         RunEnd::Stopped(cause) => return AttemptResult::stopped(cause),
     };
@@ -329,6 +352,15 @@ fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {
             let exit_code = 128 + signal.unwrap_or(0);
             Failure { exit_code, ..Failure::retryable("signal", detail) }
         }
+    }
+}
+
+async fn output_directory(sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
+    // The job can not know this name, so it has made no file with it.
+    let archive = place.scratch(&format!("{:032x}.tar", rand::random::<u128>()));
+    match extras::pack(&place.scratch("outputs"), &archive, sink.max).await {
+        Ok(file) => sink.end(sink.take(File::from_std(file)).await).await,
+        Err(failure) => AttemptResult::Failed(failure),
     }
 }
 

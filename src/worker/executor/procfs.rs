@@ -90,7 +90,7 @@ pub(super) fn input_pipe(pid: i32) -> Option<u64> {
 
 pub(super) fn has_open(pid: i32, file: &Path) -> bool {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target: PathBuf| target == file)
+    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target: PathBuf| target.starts_with(file))
 }
 
 #[cfg(test)]

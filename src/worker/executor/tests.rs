@@ -35,6 +35,7 @@ fn program(script: &str) -> Program {
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         permanent_exit_codes: vec![9],
         stop_grace: Program::STOP_GRACE,
+        client: Default::default(),
     }
 }
 
@@ -46,7 +47,8 @@ fn bench_within(action: Action, max_output_bytes: u64) -> Bench {
     let directory = tempfile::tempdir().unwrap();
     let (workspace, left) = Workspace::open(&directory.path().join("work")).unwrap();
     assert!(left.is_empty());
-    let job_type_config = JobTypeConfig { action, max_input_bytes: 1 << 20, max_output_bytes };
+    let job_type_config =
+        JobTypeConfig { action, max_input_bytes: 1 << 20, max_output_bytes, max_stored_output_bytes: 0 };
     let executor = Executor::new(BTreeMap::from([("script".to_owned(), job_type_config)]), workspace);
     Bench { executor, directory }
 }
@@ -55,6 +57,7 @@ fn work(input: &[u8]) -> Attempt {
     Attempt {
         trace: None,
         log: Default::default(),
+        extras: Default::default(),
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::copy_from_slice(input),

@@ -97,6 +97,7 @@ fn program(sandbox: &Sandbox, work: &Attempt, place: &AttemptDir) -> Program {
         environment: BTreeMap::new(),
         permanent_exit_codes: vec![],
         stop_grace: Program::STOP_GRACE,
+        client: Default::default(),
     }
 }
 

@@ -168,6 +168,7 @@ fn work(uri: &str, sha256: Digest, size: u64) -> Attempt {
     Attempt {
         trace: None,
         log: Default::default(),
+        extras: Default::default(),
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::new(),

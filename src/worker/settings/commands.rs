@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Settings, limits, range};
 use crate::config::{self, Layered};
 use crate::exec_error;
-use crate::executor::{Action, Program};
+use crate::executor::{Action, ClientVariables, Program};
 
 /// The default search path for programs, which `env` can replace.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -53,7 +53,8 @@ pub(super) fn program(
     let (path, arguments) = limits::wrapped(layered, kind, job, path, arguments)?;
     let stop_grace = job.stop_grace_secs.map_or(Program::STOP_GRACE, Duration::from_secs);
     range(layered, &format!("jobs.{kind}.stop_grace_secs"), stop_grace.as_secs(), 0..=STOP_GRACE_MAX_SECS)?;
-    Ok(Program { path, arguments, environment, permanent_exit_codes, stop_grace })
+    let client = ClientVariables { env: job.client_env.clone(), secrets: job.client_secrets.clone() };
+    Ok(Program { path, arguments, environment, permanent_exit_codes, stop_grace, client })
 }
 
 fn environment(job: &config::Job) -> BTreeMap<String, String> {

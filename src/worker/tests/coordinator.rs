@@ -213,7 +213,7 @@ impl Coordinator {
             timeout_secs: 60,
             lease_ms,
             request_id: "test".to_owned(),
-            traceparent: String::new(),
+            ..Assignment::default()
         };
         self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await
     }
@@ -228,7 +228,7 @@ impl Coordinator {
             timeout_secs: 60,
             lease_ms: 60_000,
             request_id: "test".to_owned(),
-            traceparent: String::new(),
+            ..Assignment::default()
         };
         let items = self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await;
         assert!(items[0].accepted, "{items:?}");

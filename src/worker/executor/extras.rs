@@ -1,0 +1,162 @@
+//! What a job brings besides its input: attached files, variables and secrets. And its outputs as a directory.
+//!
+//! Attachments get a directory of their own. In the working directory, which is also `HOME`, a client could place files
+//! that programs run, such as `.bashrc` or a Python module.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
+use ciro_base::secret::Secret;
+use ciro_base::tasks::Tasks;
+use ciro_blobs::archive;
+use ciro_blobs::blob_store::Pin;
+use ciro_domain::files::{Attachment, FileRef};
+
+use super::Failure;
+
+/// What stands in place of a secret in the text of an error.
+const HIDDEN: &str = "***";
+
+/// A text that was cut may begin within a secret. An end of at least this many bytes is hidden too.
+const FRAGMENT_MIN: usize = 4;
+
+#[derive(Clone, Debug, Default)]
+pub struct Extras {
+    /// Each with its bytes, once they were fetched.
+    pub attachments: Vec<(Attachment, Option<Arc<Pin>>)>,
+    pub env: BTreeMap<String, String>,
+    pub secrets_file: Option<FileRef>,
+    /// Set once they were fetched.
+    pub secrets: BTreeMap<String, Secret>,
+    /// The largest output that the cluster stores.
+    pub file_max_bytes: u64,
+}
+
+/// The variables that the operator lets clients set for a command.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientVariables {
+    /// With their defaults.
+    pub env: BTreeMap<String, String>,
+    pub secrets: Vec<String>,
+}
+
+impl ClientVariables {
+    /// The variables with the client's values, without secrets.
+    pub(super) fn values<'a>(&'a self, extras: &'a Extras) -> impl Iterator<Item = (&'a String, &'a String)> {
+        self.env.iter().map(|(name, default)| (name, extras.env.get(name).unwrap_or(default)))
+    }
+}
+
+impl Extras {
+    /// The leader sends no such job, unless the worker was started with another configuration a moment ago.
+    pub(super) fn check(&self, allowed: &ClientVariables, takes_attachments: bool) -> Result<(), Failure> {
+        let is_allowed = (takes_attachments || self.attachments.is_empty())
+            && self.env.keys().all(|name| allowed.env.contains_key(name))
+            && self.secrets.keys().all(|name| allowed.secrets.contains(name));
+        let detail = "this worker does not accept the job's files, variables or secrets for its type";
+        if is_allowed { Ok(()) } else { Err(Failure::retryable("input_forbidden", detail)) }
+    }
+
+    /// Creates `directory` with a copy of each attachment.
+    pub(super) async fn lay_out(&self, directory: &Path) -> Result<(), Failure> {
+        let (attachments, directory) = (self.attachments.clone(), directory.to_owned());
+        let lay_out = move || {
+            std::fs::create_dir(&directory).map_err(|error| of_disk(&error))?;
+            attachments.iter().try_for_each(|(attachment, pin)| {
+                let from =
+                    pin.as_ref().ok_or_else(|| Failure::retryable("input_unavailable", "not downloaded"))?.path();
+                let to = directory.join(&attachment.name);
+                if !attachment.unpack {
+                    return std::fs::copy(from, to).map(drop).map_err(|error| of_disk(&error));
+                }
+                archive::unpack(&from, &to).map_err(|error| match error.is_of_the_disk() {
+                    true => of_disk(&error),
+                    false => Failure::permanent("input_refused", format!("unpack {}: {error}", attachment.name)),
+                })
+            })
+        };
+        Tasks::new().spawn_blocking(lay_out).await.map_err(|error| of_disk(&error))?
+    }
+
+    /// The text without secrets. That of an error goes into the cluster's log.
+    pub fn hide_secrets(&self, mut text: String) -> String {
+        for secret in self.secrets.values().flat_map(|secret| secret.expose().lines()).map(str::trim) {
+            if secret.is_empty() {
+                continue;
+            }
+            text = text.replace(secret, HIDDEN);
+            let ends = secret.char_indices().filter_map(|(at, _)| secret.get(at..));
+            if let Some(end) = ends.take_while(|end| end.len() >= FRAGMENT_MIN).find(|end| text.starts_with(end)) {
+                text.replace_range(..end.len(), HIDDEN);
+            }
+        }
+        text
+    }
+}
+
+fn of_disk(error: &dyn std::fmt::Display) -> Failure {
+    Failure::retryable("input_no_room", format!("write the attached files: {error}"))
+}
+
+/// Packs `directory` into the new file `archive`, and returns that.
+pub(super) async fn pack(directory: &Path, archive: &Path, max_bytes: u64) -> Result<File, Failure> {
+    let (directory, path) = (directory.to_owned(), archive.to_owned());
+    let no_room =
+        |error: &dyn std::fmt::Display| Failure::retryable("output_no_room", format!("pack outputs: {error}"));
+    let pack = move || {
+        // Links are not followed: a job must not choose which files are read or written.
+        if !directory.symlink_metadata().is_ok_and(|about| about.is_dir()) {
+            return Err(Failure::retryable("no_output", "the command has removed the directory {outputs}"));
+        }
+        let out = File::create_new(&path).map_err(|error| no_room(&error))?;
+        archive::pack(&directory, out, max_bytes).map_err(|error| match error {
+            archive::Error::TooLarge(_) | archive::Error::TooMany => {
+                Failure::permanent("output_too_large", error.to_string())
+            }
+            _ if error.is_of_the_disk() => no_room(&error),
+            _ => Failure::permanent("no_output", error.to_string()),
+        })?;
+        File::open(&path).map_err(|error| no_room(&error))
+    };
+    Tasks::new().spawn_blocking(pack).await.map_err(|error| no_room(&error))?
+}
+
+/// Replaces each `{NAME}` that `value` knows. A value is not searched again, so a client's can name no file.
+pub(super) fn expand(argument: &str, value: impl Fn(&str) -> Option<String>) -> String {
+    let mut parts = argument.split('{');
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once('}').and_then(|(name, rest)| Some((value(name)?, rest))) {
+            Some((value, rest)) => expanded.extend([&value, rest]),
+            None => expanded.extend(["{", part]),
+        }
+    }
+    expanded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_not_expanded_again_and_other_braces_stay() {
+        let value = |name: &str| match name {
+            "env.A" => Some("{output} x".to_owned()),
+            "output" => Some("/o".to_owned()),
+            _ => None,
+        };
+        assert_eq!(expand("{env.A}:{output}", value), "{output} x:/o");
+        assert_eq!(expand("awk {print $1} {{output}} {env.B} {", value), "awk {print $1} {/o} {env.B} {");
+    }
+
+    #[test]
+    fn secrets_are_hidden_also_where_the_text_was_cut() {
+        let secrets = [("A", "hunter2-hunter3"), ("B", "first\nsecond"), ("C", "")];
+        let secrets = secrets.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
+        let hidden =
+            Extras { secrets, ..Extras::default() }.hide_secrets("nter3 and hunter2-hunter3, second".to_owned());
+        assert_eq!(hidden, "*** and ***, ***");
+    }
+}

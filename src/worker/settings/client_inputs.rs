@@ -1,0 +1,52 @@
+//! What clients may give a job type besides an input, and how the worker declares that.
+
+use std::collections::BTreeMap;
+
+use ciro_base::wire;
+use ciro_domain::extension::WorkerExtension;
+use ciro_domain::files::{AcceptedInputs, is_variable_name};
+
+use crate::config::{self, Layered};
+use crate::executor::{Action, JobTypeConfig};
+
+pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<(), config::Error> {
+    let refuse = |key: &str, detail: String| Err(layered.refuse(format!("jobs.{kind}.{key}"), detail));
+    let names = job.client_env.keys().map(|name| ("client_env", name));
+    for (key, name) in names.chain(job.client_secrets.iter().map(|name| ("client_secrets", name))) {
+        if job.command.is_empty() {
+            return refuse(key, "only a command has variables".to_owned());
+        } else if !is_variable_name(name) || name.starts_with("CIRO_") {
+            return refuse(key, format!("{name:?} is not valid: expected letters, digits and _, and not CIRO_ first"));
+        }
+    }
+    let mentions = |mark| job.command.iter().any(|argument| argument.contains(mark));
+    if mentions("{output}") && mentions("{outputs}") {
+        return refuse("command", "has {output} and {outputs}: a job has one result".to_owned());
+    }
+    // Without `client_env`, such text may be part of an older script.
+    let named = job.command.iter().flat_map(|argument| argument.split("{env.").skip(1));
+    let mut unknown =
+        named.filter_map(|rest| Some(rest.split_once('}')?.0)).filter(|name| !job.client_env.contains_key(*name));
+    match unknown.next().filter(|_| !job.client_env.is_empty() || !job.client_secrets.is_empty()) {
+        Some(name) => refuse("command", format!("{name} is not in client_env; secrets are only in the environment")),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn extensions(job_types: &BTreeMap<String, JobTypeConfig>) -> Box<[WorkerExtension]> {
+    let accepted = job_types.iter().filter_map(|(kind, job_type)| {
+        let Action::Command(program) = &job_type.action else { return None };
+        let (env, secrets): (Vec<_>, _) =
+            (program.client.env.keys().cloned().collect(), program.client.secrets.clone());
+        let attachments = program.takes_attachments();
+        (attachments || !env.is_empty() || !secrets.is_empty()).then(|| AcceptedInputs {
+            kind: kind.clone(),
+            attachments,
+            env,
+            secrets,
+        })
+    });
+    let accepted =
+        Some(accepted.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(WorkerExtension::AcceptedInputs);
+    [WorkerExtension::Features(wire::FEATURES.map(str::to_owned).into())].into_iter().chain(accepted).collect()
+}

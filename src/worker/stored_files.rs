@@ -1,0 +1,160 @@
+//! Downloads the files of a job that the coordinators store: its input, its attachments and its secrets.
+//!
+//! A job can name only files whose bytes its client has delivered. So the cache serves them by digest alone, and a file
+//! is downloaded once for any number of jobs. Secrets stay in memory.
+//!
+//! A download is limited by its progress, and does not count towards the job's timeout.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ciro_base::secret::Secret;
+use ciro_base::wire::proto::job::v1::Secrets;
+use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, file_request};
+use ciro_base::{clock, wire};
+use ciro_blobs::blob_store::{BlobWriter, Pin};
+use ciro_domain::Digest;
+use ciro_domain::files::{FileRef, URI};
+use ciro_mesh::Lane;
+use ciro_mesh::fetch::{self, Missed, PART_MAX};
+use futures::StreamExt as _;
+use parking_lot::Mutex;
+use tracing::{debug, info};
+
+use super::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
+use super::executor::{Attempt, Failure};
+use super::inputs::{Inputs, mismatch, not_found, trouble, unreachable};
+
+/// How long a download may go without progress, and its pause when no coordinator has delivered.
+const STALL_MAX: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+pub(super) struct StoredFiles {
+    inputs: Arc<Inputs>,
+    coordinators: CoordinatorClient,
+    /// Attempts that need the same file take turns.
+    turns: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+/// Where the parts of a download go.
+enum Target<'a> {
+    Disk(&'a mut BlobWriter),
+    Memory(&'a mut Vec<u8>),
+}
+
+impl StoredFiles {
+    pub fn new(inputs: Arc<Inputs>, coordinators: CoordinatorClient) -> Self {
+        Self { inputs, coordinators, turns: Mutex::default() }
+    }
+
+    /// # Errors
+    ///
+    /// Why the attempt fails.
+    pub async fn bring(&self, work: &mut Attempt) -> Result<(), Failure> {
+        if let Some((input, sha256)) = work.input_uri.as_mut().filter(|input| input.uri == URI).zip(work.input_sha256) {
+            input.file = Some(Arc::new(self.file(FileRef { sha256, size: input.size }).await?));
+        }
+        for (attachment, fetched) in &mut work.extras.attachments {
+            *fetched = Some(Arc::new(self.file(attachment.file).await?));
+        }
+        if let Some(file) = work.extras.secrets_file {
+            work.extras.secrets = self.secrets(file).await?;
+        }
+        Ok(())
+    }
+
+    async fn file(&self, file: FileRef) -> Result<Pin, Failure> {
+        let (turn, blobs) = (self.turn(file.sha256), self.inputs.cache());
+        let _turn = turn.lock().await;
+        if let Some(pin) = blobs.pin(&file.sha256)
+            && blobs.verify(&file.sha256).await.is_ok()
+        {
+            debug!(sha256 = %file.sha256, "file found in the cache");
+            return Ok(pin);
+        }
+        let started = clock::instant();
+        let (pin, from) = match self.through_link(file).await {
+            Some(pin) => (pin, "bucket"),
+            None => (self.through_coordinators(file).await?, "coordinators"),
+        };
+        info!(sha256 = %file.sha256, bytes = file.size, from, took_ms = started.elapsed().as_millis(), "file downloaded");
+        Ok(pin)
+    }
+
+    fn turn(&self, sha256: Digest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(&sha256).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(sha256, Arc::downgrade(&turn));
+        turn
+    }
+
+    /// `None` if the cluster gives no link, or the link does not work here.
+    async fn through_link(&self, file: FileRef) -> Option<Pin> {
+        let node = self.coordinators.next().filter(|_| file.size > PART_MAX.into())?;
+        let link = FileRequest { body: Some(file_request::Body::Link(Bytes::copy_from_slice(&file.sha256.0))) };
+        let answer = self.coordinators.mesh.request(node, Lane::Files, wire::encode(&link), ANSWER_LIMIT).await.ok()?;
+        let fetched = self.inputs.fetch_link(wire::decode::<FileReply>(answer)?.url.parse().ok()?, file).await;
+        fetched.inspect_err(|failure| info!(reason = failure.detail, "no download from the bucket")).ok()
+    }
+
+    async fn through_coordinators(&self, file: FileRef) -> Result<Pin, Failure> {
+        let mut draft = self.inputs.cache().draft().await.map_err(trouble)?;
+        self.download(file, Target::Disk(&mut draft)).await?;
+        self.inputs.keep(draft, &file.sha256).await
+    }
+
+    async fn secrets(&self, file: FileRef) -> Result<BTreeMap<String, Secret>, Failure> {
+        let mut bytes = Vec::new();
+        self.download(FileRef { size: file.size.min(PART_MAX.into()), ..file }, Target::Memory(&mut bytes)).await?;
+        let secrets = (Digest::of(&bytes) == file.sha256).then(|| wire::decode::<Secrets>(bytes.into())).flatten();
+        let variables = secrets.ok_or_else(|| mismatch("the secrets are damaged"))?.variables;
+        Ok(variables.into_iter().map(|variable| (variable.name, Secret::new(variable.value))).collect())
+    }
+
+    /// Each coordinator continues where the one before it stopped. Each of them asks the other members too.
+    async fn download(&self, file: FileRef, mut target: Target<'_>) -> Result<(), Failure> {
+        let CoordinatorClient { mesh, coordinators, .. } = &self.coordinators;
+        let (mut offset, mut progressed, mut lacking) = (0, clock::instant(), BTreeSet::new());
+        while offset < file.size {
+            let connected = coordinators.all(|node| mesh.is_connected(node));
+            if !connected.is_empty() && connected.is_subset(&lacking) {
+                return Err(not_found(format!("the coordinators do not have file {} for this job", file.sha256)));
+            } else if progressed.elapsed() > STALL_MAX {
+                return Err(unreachable(format!("the coordinators sent {offset} of {} bytes of a file", file.size)));
+            }
+            let now = clock::instant();
+            let nearest = connected
+                .difference(&lacking)
+                .min_by_key(|node| (!coordinators.answers(**node, now), mesh.round_trip(**node)));
+            if let Some(&node) = nearest {
+                let mut parts = fetch::file(mesh, node, file.sha256, offset..file.size);
+                let missed = loop {
+                    match parts.next().await.transpose() {
+                        Ok(Some(part)) => {
+                            (offset, progressed) = (offset + target.write(&part).await?, clock::instant())
+                        }
+                        Ok(None) => return Ok(()),
+                        Err(missed) => break missed,
+                    }
+                };
+                lacking.extend(matches!(missed, Missed::Gone(_)).then_some(node));
+                coordinators.avoid(node, clock::instant());
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+}
+
+impl Target<'_> {
+    async fn write(&mut self, part: &[u8]) -> Result<u64, Failure> {
+        match self {
+            Self::Disk(draft) => draft.write(part).await.map_err(trouble)?,
+            Self::Memory(bytes) => bytes.extend_from_slice(part),
+        }
+        Ok(part.len() as u64)
+    }
+}
