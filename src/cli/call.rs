@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -12,6 +13,8 @@ pub struct Call {
     pub(super) path: String,
     pub(super) query: Vec<(String, String)>,
     pub(super) body: Option<Value>,
+    /// In place of `body`. Its sender limits the time, because it continues after a break.
+    pub(super) bytes: Option<Bytes>,
     pub(super) key: Option<String>,
     pub(super) repeatable: bool,
     /// Time limit of one attempt.
@@ -37,6 +40,10 @@ impl Call {
         Self::new(Method::POST, path.into(), false)
     }
 
+    pub fn put(path: impl Into<String>, bytes: Bytes) -> Self {
+        Self { bytes: Some(bytes), ..Self::new(Method::PUT, path.into(), true) }
+    }
+
     /// The limit for an answer, and the time that the body takes on the slowest link.
     pub fn time_limit(&self) -> Duration {
         self.limit + ciro_mesh::transfer_time(self.body.as_ref().map_or(0, |body| body.to_string().len()))
@@ -49,6 +56,7 @@ impl Call {
             path,
             query: vec![],
             body: None,
+            bytes: None,
             key: None,
             repeatable,
             limit,

@@ -321,6 +321,9 @@ impl Client {
         if let Some(body) = &call.body {
             request = request.json(body);
         }
+        if let Some(bytes) = &call.bytes {
+            request = request.body(bytes.clone());
+        }
         if let Some(key) = &call.key {
             request = request.header("Idempotency-Key", key);
         }

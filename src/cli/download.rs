@@ -1,6 +1,6 @@
 //! `job result`: downloads an output and compares it with its digest.
 //!
-//! A large output comes from its worker, through any node. An interrupted download continues where it stopped, if
+//! A large output comes through any node. An interrupted download continues where it stopped, if
 //! necessary on another node. The file gets its name only after its contents match the digest that the worker signed.
 
 use std::path::{Path, PathBuf};
@@ -9,12 +9,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_base::clock;
+use ciro_base::files::parent;
+use ciro_blobs::archive;
+use ciro_domain::Digest;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::client::{Client, fresh, job_path};
-use super::error::{Failure, Kind};
+use super::error::{Failure, Kind, cannot};
 use super::{Remote, output};
 
 /// Time without data after which the download continues on another node.
@@ -29,14 +32,7 @@ pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, remote: &Rem
     if remote.json && to.is_none() {
         return output::json(&answer.body);
     }
-    let wanted = Wanted::of(id, &answer.body)?;
-    match &to {
-        Some(path) => wanted.save(client, path).await?,
-        None => {
-            let mut out = tokio::io::stdout();
-            wanted.copy(client, &mut out).await?;
-        }
-    }
+    Wanted::of(id, &answer.body)?.write_to(client, to.as_deref()).await?;
     if remote.json { output::json(&answer.body) } else { Ok(()) }
 }
 
@@ -61,6 +57,42 @@ impl Wanted {
         }
         let size = result["output_ref"]["size"].as_u64().ok_or_else(nonsense)?;
         Ok(Self { path, sha256, inline: None, size, shows_progress: true })
+    }
+
+    /// A stored file. Its size is that of a response, whose body is not read.
+    pub async fn of_file(client: &Client, path: String, sha256: Digest) -> Result<Self, Failure> {
+        let size = client.open(&path, &[]).await?.content_length().unwrap_or(0);
+        Ok(Self { path, sha256: sha256.to_string(), inline: None, size, shows_progress: true })
+    }
+
+    /// Writes to a file, or else to standard output.
+    pub async fn write_to(&self, client: &Client, to: Option<&Path>) -> Result<(), Failure> {
+        match to {
+            Some(path) => self.save(client, path).await,
+            None => self.copy(client, &mut tokio::io::stdout()).await,
+        }
+    }
+
+    /// As [`Self::save`], but an output that a worker has packed becomes the directory `path`. With `inside`, that
+    /// directory exists and is empty, and any other output becomes the file of that name in it.
+    pub async fn save_or_unpack(&self, client: &Client, path: &Path, inside: Option<&str>) -> Result<(), Failure> {
+        let directory = if inside.is_some() { path } else { parent(path) };
+        let staging = tempfile::Builder::new().prefix(".ciro-").tempdir_in(directory);
+        let staging = staging.map_err(|error| cannot("write in", directory, &error))?;
+        let (file, tree) = (staging.path().join("output"), staging.path().join("tree"));
+        self.save(client, &file).await?;
+        let written = match inside {
+            _ if archive::is_packed(&file) => {
+                let unpacked = archive::unpack(&file, &tree);
+                unpacked.map_err(|error| {
+                    Failure::because("unpack the output", &error).hint("--output saves the archive")
+                })?;
+                if inside.is_some() { move_entries(&tree, path) } else { std::fs::rename(tree, path) }
+            }
+            Some(name) => std::fs::rename(file, path.join(name)),
+            None => std::fs::rename(file, path),
+        };
+        written.map_err(|error| cannot("write", path, &error))
     }
 
     /// For a caller that shows the progress itself.
@@ -108,11 +140,7 @@ impl Wanted {
     }
 
     async fn fetch<W: AsyncWrite + Unpin>(&self, client: &Client, sink: &mut Sink<'_, W>) -> Result<(), Failure> {
-        let bar = if self.shows_progress {
-            output::progress(self.size, "fetching")
-        } else {
-            indicatif::ProgressBar::hidden()
-        };
+        let bar = output::byte_progress(self.size, "fetching", self.shows_progress);
         let mut fruitless = 0;
         while sink.written < self.size {
             let before = sink.written;
@@ -180,6 +208,11 @@ impl<W: AsyncWrite + Unpin> Sink<'_, W> {
         self.written += bytes.len() as u64;
         self.to.write_all(bytes).await.map_err(|error| cannot_write(&error))
     }
+}
+
+fn move_entries(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::read_dir(from)?
+        .try_for_each(|entry| entry.and_then(|entry| std::fs::rename(entry.path(), to.join(entry.file_name()))))
 }
 
 fn cannot_write(error: &std::io::Error) -> Failure {

@@ -5,29 +5,82 @@ use std::fs;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ciro_submission::JOB_NAME_MAX;
 
 use super::error::{Failure, Kind};
+use super::upload::{self, Content};
 
 /// Maximum number of files in one submission.
 const FILES_MAX: usize = 100_000;
 
-/// Maximum size of an input in bytes. A node's own limit is lower, and its answer names it.
+/// Most bytes of a file that is read into memory.
 const INPUT_MAX: u64 = 16 << 20;
 
+/// Most bytes from a pipe, so that an endless one does not fill the disk.
+const SPOOLED_MAX: u64 = 2 << 30;
+
 /// One job's input and what to call it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum Source {
     File(PathBuf),
-    Given { name: String, bytes: Vec<u8> },
+    Given {
+        name: String,
+        bytes: Vec<u8>,
+    },
+    /// What came through a pipe and is too large for memory, in a temporary file.
+    Spooled {
+        name: String,
+        file: Arc<fs::File>,
+    },
 }
 
 impl Source {
+    /// A file, or a pipe, which is read now because that works only once. `-` is standard input.
+    pub fn of(path: &Path) -> Result<Self, Failure> {
+        let unreadable = |error| cannot_read(path, &error);
+        let mut pipe: Box<dyn Read> = match path {
+            _ if path == Path::new("-") => Box::new(std::io::stdin().lock()),
+            _ if fs::metadata(path).map_err(unreadable)?.is_file() => return Ok(Self::File(path.to_owned())),
+            _ => Box::new(fs::File::open(path).map_err(unreadable)?),
+        };
+        let (name, mut bytes) = (path.display().to_string(), vec![]);
+        pipe.by_ref().take(INPUT_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        if bytes.len() as u64 <= INPUT_MAX {
+            return Ok(Self::Given { name, bytes });
+        }
+        let mut file = upload::temporary()?;
+        let size = std::io::copy(&mut bytes.as_slice().chain(pipe).take(SPOOLED_MAX + 1), &mut file);
+        if size.map_err(upload::no_temporary)? > SPOOLED_MAX {
+            return Err(Failure::usage(format!("read {name}: more than {SPOOLED_MAX} bytes")).hint("save it as a file"));
+        }
+        Ok(Self::Spooled { name, file: Arc::new(file) })
+    }
+
+    pub fn size(&self) -> Result<u64, Failure> {
+        match self {
+            Self::File(path) => fs::metadata(path).map(|about| about.len()).map_err(|error| cannot_read(path, &error)),
+            Self::Given { bytes, .. } => Ok(bytes.len() as u64),
+            Self::Spooled { file, .. } => file.metadata().map(|about| about.len()).map_err(upload::no_temporary),
+        }
+    }
+
+    /// The input for an upload.
+    pub async fn content(&self) -> Result<Content, Failure> {
+        match self {
+            Self::File(path) => Content::of_file(path).await,
+            Self::Given { bytes, .. } => Content::of_bytes(bytes).await,
+            Self::Spooled { file, .. } => {
+                Content::of(file.try_clone().map_err(upload::no_temporary)?).await.map_err(upload::no_temporary)
+            }
+        }
+    }
+
     pub fn name(&self) -> String {
         match self {
             Self::File(path) => path.display().to_string(),
-            Self::Given { name, .. } => name.clone(),
+            Self::Given { name, .. } | Self::Spooled { name, .. } => name.clone(),
         }
     }
 
@@ -49,6 +102,7 @@ impl Source {
                 limited(file).map_err(|error| cannot_read(path, &error))
             }
             Self::Given { bytes, .. } => Ok(bytes.clone()),
+            Self::Spooled { name, .. } => Err(Failure::usage(format!("read {name}: more than {INPUT_MAX} bytes"))),
         }
     }
 }
@@ -73,7 +127,7 @@ pub fn sources(named: &[PathBuf], payload: Option<&str>) -> Result<Vec<Source>, 
     let mut links = 0;
     for path in named {
         if path == standard_input {
-            sources.push(Source::Given { name: "-".to_owned(), bytes: read(path)? });
+            sources.push(Source::of(path)?);
         } else {
             links += walk(path, &mut sources)?;
         }
@@ -115,7 +169,7 @@ fn walk(path: &Path, sources: &mut Vec<Source>) -> Result<usize, Failure> {
             sources.push(Source::File(path));
         } else if named && (about.file_type().is_fifo() || about.file_type().is_char_device()) {
             // A pipe, such as the shell's <(…), can be read only once.
-            sources.push(Source::Given { name: path.display().to_string(), bytes: read(&path)? });
+            sources.push(Source::of(&path)?);
         } else if named {
             return Err(Failure::usage(format!("{} is neither a file, a pipe nor a directory", path.display())));
         } else {
@@ -138,12 +192,7 @@ fn limited(from: impl Read) -> std::io::Result<Vec<u8>> {
 }
 
 fn cannot_read(path: &Path, error: &std::io::Error) -> Failure {
-    let failure = Failure::new(Kind::Usage, format!("read {}: {error}", path.display()));
-    match error.kind() {
-        ErrorKind::FileTooLarge => failure
-            .hint("put the file on a server from which workers can download it, and use --input-uri https://… FILE"),
-        _ => failure,
-    }
+    Failure::new(Kind::Usage, format!("read {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -202,12 +251,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_above_the_limit_gets_a_hint_about_input_uri() {
+    fn an_inline_input_above_the_limit_is_not_read() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(INPUT_MAX + 1).unwrap();
         let refused = Source::File(file.path().to_owned()).read().unwrap_err();
         assert!(refused.message.ends_with("more than 16777216 bytes"), "{refused}");
-        assert!(refused.hint.unwrap().contains("--input-uri"));
     }
 
     #[test]

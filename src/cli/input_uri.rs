@@ -55,7 +55,7 @@ fn local_path(uri: &str) -> Option<PathBuf> {
 }
 
 /// Computes digest and size.
-pub(super) fn digest_and_size(path: &Path) -> Result<(String, u64), Failure> {
+fn digest_and_size(path: &Path) -> Result<(String, u64), Failure> {
     let cannot = |error: &std::io::Error| Failure::new(Kind::Usage, format!("read {}: {error}", path.display()));
     let mut file = std::fs::File::open(path).map_err(|error| cannot(&error))?;
     let mut hash = Sha256::new();

@@ -48,6 +48,7 @@ mod run;
 mod setup;
 mod start;
 mod status;
+mod stored;
 mod submission_log;
 mod submit;
 mod suggested;
@@ -56,6 +57,7 @@ mod tls;
 mod token;
 mod typed;
 mod unfinished;
+mod upload;
 mod wait;
 mod wasm;
 mod watch;
@@ -217,6 +219,9 @@ enum Command {
     /// Submit, follow and cancel jobs
     #[command(subcommand)]
     Job(job::Command),
+    /// Uploads and large outputs that the cluster stores
+    #[command(subcommand)]
+    File(stored::Command),
     /// The workers of the cluster
     #[command(subcommand)]
     Worker(worker::Command),
@@ -323,6 +328,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::GenerateConfig(args) => setup::generate(&args),
         Command::Identity(args) => setup::identity(&args, remote.json),
         Command::Job(command) => block_on(job::run(command, &remote)),
+        Command::File(command) => block_on(stored::run(command, &remote)),
         Command::Worker(command) => block_on(worker::run(command, &remote)),
         Command::Cluster(command) => block_on(cluster::run(command, &remote)),
         Command::Network(command) => block_on(cluster::network(command, &remote)),

@@ -36,12 +36,6 @@ impl Outcome {
                 );
                 Self { name, key, job: None, failure: Some(failure.hint(hint)) }
             }
-            Err(failure) if failure.is_too_large() => {
-                let hint = format!(
-                    "put the file on a server from which workers can download it, and use --input-uri https://… {name}"
-                );
-                Self { name, key, job: None, failure: Some(failure.hint(hint)) }
-            }
             Err(failure) => Self { name, key, job: None, failure: Some(failure) },
         }
     }
@@ -189,18 +183,6 @@ mod tests {
             accepted.waited(Err(Failure::new(kind, "x")));
             assert_eq!(accepted.row()["job"], json!({ "id": "j", "state": word }), "the id is still shown");
         }
-    }
-
-    #[test]
-    fn too_large_inputs_get_a_hint_about_input_uri() {
-        let refused = |code: &str| {
-            let body = json!({ "detail": "the body has 9 bytes", "code": code, "hint": "send less" });
-            outcome(Err(Failure::problem(413, &body))).failure.unwrap().hint.unwrap()
-        };
-        assert!(
-            refused("payload_too_large").contains("--input-uri") && refused("body_too_large").contains("--input-uri")
-        );
-        assert_eq!(refused("other"), "send less");
     }
 
     #[test]

@@ -193,6 +193,15 @@ pub fn progress(total: u64, what: &'static str) -> ProgressBar {
     bar
 }
 
+/// As [`progress`], for a transfer.
+pub fn byte_progress(total: u64, what: &'static str, is_shown: bool) -> ProgressBar {
+    let bar = if is_shown { progress(total, what) } else { ProgressBar::hidden() };
+    if let Ok(style) = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}") {
+        bar.set_style(style);
+    }
+    bar
+}
+
 /// Prints a message for the operator on standard error, so that standard output contains only the answer.
 pub(super) fn say(what: &str) {
     let _ = writeln!(std::io::stderr(), "{what}");

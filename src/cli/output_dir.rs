@@ -1,4 +1,5 @@
-//! `job result --output-dir`: saves the outputs of many jobs, each under the name of its job.
+//! `job result --output-dir`: saves the outputs of many jobs, each under the name of its job. An output that is a
+//! directory is unpacked there.
 //!
 //! Invariants
 //!
@@ -18,7 +19,8 @@ use super::client::{Call, Client, fresh, job_path};
 use super::download::Wanted;
 use super::error::{Failure, Kind, cannot};
 use super::groups::{self, Selection};
-use super::{Remote, input_uri, output, wait};
+use super::upload::Content;
+use super::{Remote, output, wait};
 
 /// Number of parallel downloads. A node serves 32 large ones at once, for all its clients.
 const AT_ONCE: usize = 8;
@@ -65,16 +67,20 @@ async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> R
     wait::judge(std::slice::from_ref(job))?;
     let result = client.call(&Call::get(format!("{}/result", job_path(&id)))).await?.body;
     let exists = path.symlink_metadata().is_ok();
-    let is_there = path.is_file()
-        && input_uri::digest_and_size(&path).is_ok_and(|(sha256, _)| result["output_sha256"] == format!("0x{sha256}"));
-    if exists && !is_there && !overwrite {
+    let content = match path.is_dir() {
+        true => Content::of_directory(&path).await.ok(),
+        false if path.is_file() => Content::of_file(&path).await.ok(),
+        false => None,
+    };
+    let is_there = content.is_some_and(|content| result["output_sha256"] == content.id.sha256.to_string());
+    if exists && !is_there && (!overwrite || path.is_dir()) {
         let other = Failure::new(Kind::Failed, format!("{} exists, and is not the output of job {id}", path.display()));
-        return Err(other.hint("choose another directory, or add --overwrite"));
+        return Err(other.hint("choose another directory, or add --overwrite, which replaces files but no directories"));
     }
     if !is_there {
         let parent = ciro_base::files::parent(&path);
         std::fs::create_dir_all(parent).map_err(|error| cannot("create", parent, &error))?;
-        Wanted::of(&id, &result)?.quiet().save(client, &path).await?;
+        Wanted::of(&id, &result)?.quiet().save_or_unpack(client, &path, None).await?;
     }
     Ok(json!({ "job_id": id, "path": path.to_string_lossy(), "output_sha256": result["output_sha256"] }))
 }

@@ -12,7 +12,7 @@ use ciro_base::files::parent;
 use serde_json::Value;
 
 use super::client::{Client, fresh, job_path};
-use super::error::{Failure, Kind};
+use super::error::{Failure, Kind, cannot};
 use super::logs::{Log, Style};
 use super::output::{self, say};
 use super::submission_log::interrupted;
@@ -24,6 +24,7 @@ use super::{Remote, download};
 #[derive(Debug, clap::Args)]
 #[group(id = "run")]
 #[command(after_help = "Examples:\n  ciro-coordinator job run --type sha256 README.md\n  \
+    ciro-coordinator job run --type transcode clip.mov --output clip.mp4\n  \
     sort words | ciro-coordinator job run --type wordcount - --output count.txt")]
 pub struct Args {
     #[command(flatten)]
@@ -31,6 +32,9 @@ pub struct Args {
     /// Write the output to a file, which is created only if the output is complete and correct
     #[arg(long, short, value_name = "PATH")]
     output: Option<PathBuf>,
+    /// Unpack the output of a command with {outputs} into this directory, which must be new or empty
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "output")]
+    output_dir: Option<PathBuf>,
     /// Maximum time to wait in seconds; exit code 6 after that, and the job goes on. By default no limit
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u64>,
@@ -39,6 +43,7 @@ pub struct Args {
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let to = args.output.filter(|path| path != Path::new("-"));
     to.as_deref().map_or(Ok(()), check_destination)?;
+    let directory = args.output_dir.as_deref().map(empty_directory).transpose()?;
     let job = submit::one(&args.job, client).await?;
     let id = output::cell(&job["id"]);
     say(&format!("job {id} was accepted"));
@@ -53,6 +58,11 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
         };
         wait::judge(&[ended])
             .map_err(|failure| failure.hint(format!("`ciro-coordinator job logs {id}` shows its log")))?;
+        if let Some(directory) = &directory {
+            let result = client.call(&fresh(&format!("{}/result", job_path(&id)))).await?.body;
+            download::Wanted::of(&id, &result)?.save_or_unpack(client, directory, Some("output")).await?;
+            return if remote.json { output::json(&result) } else { Ok(()) };
+        }
         if to.is_none() && !remote.json && std::io::stdout().is_terminal() {
             return show_on_terminal(client, &id).await;
         }
@@ -71,6 +81,16 @@ fn check_destination(path: &Path) -> Result<(), Failure> {
         _ if !parent(path).is_dir() => Err(Failure::usage(format!("there is no directory {}", parent(path).display()))),
         _ => Ok(()),
     }
+}
+
+/// Creates the directory for the outputs, before the job costs time and money.
+fn empty_directory(path: &Path) -> Result<&Path, Failure> {
+    let failed = |error| Failure { kind: Kind::Usage, ..cannot("create", path, &error) };
+    std::fs::create_dir_all(path).map_err(failed)?;
+    if std::fs::read_dir(path).map_err(failed)?.next().is_some() {
+        return Err(Failure::usage(format!("{} is not empty", path.display())).hint("name a new directory"));
+    }
+    Ok(path)
 }
 
 /// Shows the log, and returns the job when it has ended. A log that can not be shown does not fail the command.

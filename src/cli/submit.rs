@@ -1,20 +1,21 @@
 //! `job submit`: one job per input, each with its own idempotency key. Many are submitted in parallel, distributed over
 //! the nodes that were named.
 
+mod extras;
+mod sender;
+
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_base::clock;
-use ciro_base::wire::wasm::Module;
 use ciro_submission::spec_file;
 use futures::{StreamExt, stream};
+use indicatif::ProgressBar;
 use serde_json::{Map, Value, json};
 
-use super::client::{Call, Client};
+use self::sender::{Item, Sender};
+use super::client::Client;
 use super::error::Failure;
 use super::files::{self, Source};
 use super::outcome::{self, Outcome};
@@ -60,6 +61,8 @@ pub struct JobArgs {
     payload: Option<String>,
     #[command(flatten)]
     reference: input_uri::Reference,
+    #[command(flatten)]
+    extras: extras::Args,
     /// The job type; workers declare which types they run
     #[arg(long = "type", short = 't', value_name = "TYPE")]
     kind: Option<String>,
@@ -161,6 +164,7 @@ impl JobArgs {
         if self.reference.is_given() {
             spec.remove("payload");
         }
+        self.extras.add_variables(&mut spec)?;
         merge(&mut spec, "retry", [("max_attempts", self.max_attempts.map(Value::from))])?;
         let requirements = [
             ("min_cpu_cores", self.min_cpu_cores.map(Value::from)),
@@ -205,6 +209,7 @@ impl JobArgs {
                 // A module may run without input.
                 (true, false) => return files::sources(&[], Some("")),
                 (false, true) => return Ok(vec![]),
+                (false, false) if self.extras.has_attachments() => return files::sources(&[], Some("")),
                 (false, false) => {}
             }
         }
@@ -215,7 +220,7 @@ impl JobArgs {
     fn is_repeatable(&self, sources: &[Source]) -> bool {
         let stays = |source: &Source| matches!(source, Source::File(_)) || source.name() == "payload";
         let is_file = self.spec.as_ref().is_none_or(|path| path.is_file());
-        self.idempotency_key.is_none() && is_file && sources.iter().all(stays)
+        self.idempotency_key.is_none() && !self.extras.has_attachments() && is_file && sources.iter().all(stays)
     }
 }
 
@@ -248,15 +253,6 @@ fn read_spec(path: &Path) -> Result<Map<String, Value>, Failure> {
     spec_file::parse(&files::read(path)?).map_err(|error| Failure::usage(format!("{shown}: {error}")))
 }
 
-/// A submission that is about to be sent.
-struct Item {
-    name: String,
-    body: Result<Value, Failure>,
-    key: String,
-    /// The name for the job, if it has none from its user.
-    label: Option<String>,
-}
-
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
@@ -287,7 +283,7 @@ pub(super) async fn one(args: &JobArgs, client: &Client) -> Result<Value, Failur
 /// continues. `waits` says whether `then` takes long.
 async fn submit(
     args: &JobArgs,
-    (spec, sources): (Map<String, Value>, Vec<Source>),
+    (mut spec, sources): (Map<String, Value>, Vec<Source>),
     waits: bool,
     client: &Client,
     then: impl AsyncFnOnce(Vec<Outcome>) -> Vec<Outcome>,
@@ -299,10 +295,17 @@ async fn submit(
         say("continuing the interrupted submission: accepted jobs are not submitted again");
     }
     let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
-    let work =
-        async { then(submit_all(client, items(&spec, module.as_ref(), sources, &named, &log), &log).await).await };
+    let work = async {
+        let attachments = args.extras.attach(&mut spec).await?;
+        for attachment in &attachments {
+            attachment.upload(client, true).await?;
+        }
+        let sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
+        let label = |source: &Source| source.label(&named).filter(|_| !spec.contains_key("name"));
+        Ok::<_, Failure>(then(submit_all(&sender, sources, label, &log).await).await)
+    };
     let outcomes = tokio::select! {
-        outcomes = work => outcomes,
+        outcomes = work => outcomes?,
         () = submission_log::interrupted() => {
             if let Some(unfinished) = unfinished {
                 unfinished.keep(log.key(), clock::now());
@@ -313,53 +316,24 @@ async fn submit(
     Ok((outcomes, log))
 }
 
-/// The submissions. Each is created just before it is sent, so only the active ones are in memory.
-fn items<'a>(
-    spec: &'a Map<String, Value>,
-    module: Option<&'a Module>,
+async fn submit_all(
+    sender: &Sender<'_>,
     sources: Vec<Source>,
-    named: &'a BTreeSet<PathBuf>,
-    log: &'a SubmissionLog,
-) -> impl ExactSizeIterator<Item = Item> + 'a {
+    label: impl Fn(&Source) -> Option<String>,
+    log: &SubmissionLog,
+) -> Vec<Outcome> {
     let given = if sources.is_empty() { vec![None] } else { sources.into_iter().map(Some).collect() };
-    given.into_iter().map(move |source| {
-        let mut body = spec.clone();
-        let framed = |bytes| match module {
-            Some(module) => wasm::payload(module, bytes),
-            None => Ok(bytes),
-        };
-        let read = source.as_ref().map(|source| source.read().and_then(framed)).transpose().map(|bytes| {
-            if let Some(bytes) = bytes {
-                body.insert("payload".to_owned(), Value::String(BASE64.encode(bytes)));
-                body.remove("input");
-            }
-            Value::Object(body)
-        });
-        let label = source.as_ref().filter(|_| !spec.contains_key("name")).and_then(|source| source.label(named));
-        let name = source.map_or_else(|| "spec".to_owned(), |source| source.name());
-        let key = log.key_of(&name);
-        Item { name, body: read, key, label }
-    })
-}
-
-async fn submit_all(client: &Client, items: impl ExactSizeIterator<Item = Item>, log: &SubmissionLog) -> Vec<Outcome> {
-    let bar = output::progress(items.len() as u64, "submitting");
-    let takes_labels = &Cell::new(true);
-    let first = stream::iter(items.enumerate()).map(|(turn, item)| {
-        let bar = bar.clone();
-        async move {
-            let Item { name, body, key, label } = item;
-            let post = async |body| Ok(client.call_from(turn, &Call::post("/jobs").body(body).key(&key)).await?.body);
-            let job = match body {
-                Ok(body) => post_labelled(post, body, label, takes_labels).await,
-                Err(failure) => Err(failure),
-            };
-            bar.inc(1);
-            if let Ok(job) = &job {
-                log.accepted(&name, job);
-            }
-            Outcome::of(name, key, job)
+    // A single job shows the progress of its upload instead.
+    let bar = &if log.is_single() { ProgressBar::hidden() } else { output::progress(given.len() as u64, "submitting") };
+    let first = stream::iter(given.into_iter().enumerate()).map(async |(turn, source)| {
+        let name = source.as_ref().map_or_else(|| "spec".to_owned(), Source::name);
+        let item = Item { turn, key: log.key_of(&name), label: source.as_ref().and_then(&label), source };
+        let job = sender.send(&item).await;
+        bar.inc(1);
+        if let Ok(job) = &job {
+            log.accepted(&name, job);
         }
+        Outcome::of(name, item.key, job)
     });
     let outcomes = first.buffered(AT_ONCE).collect().await;
     bar.finish_and_clear();

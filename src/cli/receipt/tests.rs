@@ -280,6 +280,7 @@ fn every_changed_removed_or_added_field_is_detected() {
 const ISSUERS_WORD: &[&str] = &[
     "attempts",
     "finished_at",
+    "format",
     "input_sha256",
     "input_size",
     "max_price",

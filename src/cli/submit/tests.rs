@@ -36,8 +36,7 @@ fn an_input_on_the_command_line_wins_over_the_spec() {
     let args = line(&["--spec", path, "--payload", "hi"]).unwrap();
     let spec = args.spec().unwrap();
     let sources = args.sources(&spec).unwrap();
-    let log = SubmissionLog::new(None, 1, false);
-    let body = items(&spec, None, sources, &BTreeSet::new(), &log).next().unwrap().body.unwrap();
+    let body = sender::with_payload(&spec, &sources[0].read().unwrap());
     assert_eq!(body, json!({ "type": "sha256", "payload": "aGk=" }));
 }
 

@@ -1,0 +1,101 @@
+//! `file …`: the files that the cluster stores.
+
+use std::path::{Path, PathBuf};
+
+use ciro_domain::Digest;
+use serde_json::json;
+
+use super::client::{Call, Client, fresh};
+use super::download::Wanted;
+use super::error::Failure;
+use super::files::Source;
+use super::pages::pages;
+use super::upload::{self, Content};
+use super::{Remote, output};
+
+const COLUMNS: &[(&str, &str)] = &[
+    ("sha256", "sha256"),
+    ("bytes", "size"),
+    ("kind", "kind"),
+    ("owner", "owner"),
+    ("client", "client"),
+    ("in use", "in_use"),
+    ("expires", "expires_at"),
+];
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// List stored files, and how full the store is
+    List {
+        /// Maximum number of files to show
+        #[arg(long, default_value_t = 50)]
+        limit: usize,
+    },
+    /// Upload a file, or a directory as a tar archive, and print its digest. `job submit` uploads by itself
+    Put {
+        /// - is standard input
+        path: PathBuf,
+    },
+    /// Download a file, and compare it with its digest
+    Get {
+        /// The file's digest
+        #[arg(value_parser = digest)]
+        sha256: Digest,
+        /// Write to a file, which is created only if it is complete and correct. By default standard output
+        #[arg(long, short, value_name = "PATH")]
+        output: Option<PathBuf>,
+    },
+    /// Remove files that no unfinished job needs
+    Remove {
+        /// Their digests
+        #[arg(value_parser = digest, required = true)]
+        sha256: Vec<Digest>,
+        /// The owner in `file list`, for files of other clients
+        #[arg(long, value_name = "ID")]
+        owner: Option<String>,
+    },
+}
+
+fn digest(text: &str) -> Result<Digest, &'static str> {
+    format!("0x{}", text.trim().trim_start_matches("0x")).parse().map_err(|_| "expected 64 hex digits")
+}
+
+pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
+    let client = remote.client()?;
+    match command {
+        Command::List { limit } => list(&client, limit, remote).await,
+        Command::Put { path } => {
+            let content =
+                if path.is_dir() { Content::of_directory(&path).await } else { Source::of(&path)?.content().await }?;
+            content.upload(&client, true).await?;
+            let (sha256, size) = (content.id.sha256.to_string(), content.id.size);
+            if remote.json { output::json(&json!({"sha256": sha256, "size": size})) } else { output::line(&sha256) }
+        }
+        Command::Get { sha256, output } => {
+            let wanted = Wanted::of_file(&client, upload::path(sha256), sha256).await?;
+            wanted.write_to(&client, output.as_deref().filter(|path| *path != Path::new("-"))).await
+        }
+        Command::Remove { sha256, owner } => {
+            for sha256 in sha256 {
+                let call = Call::delete(upload::path(sha256));
+                client.call(&owner.iter().fold(call, |call, owner| call.query("owner", owner))).await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn list(client: &Client, limit: usize, remote: &Remote) -> Result<(), Failure> {
+    pages(client, &fresh("/files"), "files", limit).await?.show("files", COLUMNS, remote)?;
+    if !remote.json {
+        let totals = client.call(&Call::get("/files").query("limit", 1)).await?.body;
+        let mib = |field: &str| totals[field].as_u64().unwrap_or(0).div_ceil(1 << 20);
+        output::say(&format!(
+            "{} files, {} MiB; the store holds {} MiB",
+            totals["used_files"],
+            mib("used_bytes"),
+            mib("max_bytes")
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Sends one job: with its input in the submission if the cluster takes that, else after an upload.
+
+use std::cell::Cell;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_base::wire::wasm::Module;
+use serde_json::{Map, Value};
+use tokio::sync::Semaphore;
+
+use crate::client::{Call, Client};
+use crate::error::Failure;
+use crate::files::Source;
+use crate::upload::Content;
+use crate::wasm;
+
+/// No worker takes a larger payload. A node's limit is usually lower, and is learned from its refusal.
+const PAYLOAD_MAX: u64 = 1_000 * 1024;
+
+/// Uploads at once.
+const UPLOADS_MAX: usize = 4;
+
+/// What the jobs of one command share.
+pub struct Sender<'a> {
+    client: &'a Client,
+    spec: &'a Map<String, Value>,
+    module: Option<&'a Module>,
+    attachments: &'a [Content],
+    is_single: bool,
+    payload_max: Cell<u64>,
+    takes_labels: Cell<bool>,
+    uploads: Semaphore,
+}
+
+/// One job of the command.
+pub struct Item {
+    /// Selects the node that is asked first.
+    pub turn: usize,
+    pub source: Option<Source>,
+    pub key: String,
+    /// The name for the job, if it has none from its user.
+    pub label: Option<String>,
+}
+
+impl<'a> Sender<'a> {
+    pub fn new(
+        client: &'a Client,
+        spec: &'a Map<String, Value>,
+        module: Option<&'a Module>,
+        attachments: &'a [Content],
+        is_single: bool,
+    ) -> Self {
+        let (payload_max, takes_labels, uploads) =
+            (Cell::new(PAYLOAD_MAX), Cell::new(true), Semaphore::new(UPLOADS_MAX));
+        Self { client, spec, module, attachments, is_single, payload_max, takes_labels, uploads }
+    }
+
+    /// Returns the job. An input is read only now, so only those of active submissions are in memory.
+    pub async fn send(&self, item: &Item) -> Result<Value, Failure> {
+        let Some(source) = &item.source else { return self.post(item, self.spec.clone().into(), None).await };
+        let payload = match self.module {
+            Some(module) => Some(wasm::payload(module, source.read()?)?),
+            None if source.size()? <= self.payload_max.get() => Some(source.read()?),
+            None => None,
+        };
+        if let Some(bytes) = payload.as_ref().filter(|bytes| bytes.len() as u64 <= self.payload_max.get()) {
+            match self.post(item, with_payload(self.spec, bytes), None).await {
+                Err(refused) if refused.is_too_large() => {
+                    self.payload_max.set(self.payload_max.get().min((bytes.len() as u64).saturating_sub(1)));
+                }
+                posted => return posted,
+            }
+        }
+        let permit = self.uploads.acquire().await;
+        let content = match &payload {
+            Some(bytes) => Content::of_bytes(bytes).await?,
+            None => source.content().await?,
+        };
+        content.upload(self.client, self.is_single).await?;
+        drop(permit);
+        let mut body = self.spec.clone();
+        body.remove("payload");
+        body.insert("input".to_owned(), content.as_input());
+        self.post(item, body.into(), Some(&content)).await
+    }
+
+    /// A full store may have removed a file since its upload. Then it is uploaded once more.
+    async fn post(&self, item: &Item, body: Value, input: Option<&Content>) -> Result<Value, Failure> {
+        match self.post_labelled(item, body.clone()).await {
+            Err(refused) if refused.has_code("unknown_file") => {
+                for content in self.attachments.iter().chain(input) {
+                    content.upload(self.client, self.is_single).await?;
+                }
+                self.post_labelled(item, body).await
+            }
+            posted => posted,
+        }
+    }
+
+    async fn post_labelled(&self, item: &Item, body: Value) -> Result<Value, Failure> {
+        let post = async |body| {
+            Ok(self.client.call_from(item.turn, &Call::post("/jobs").body(body).key(&item.key)).await?.body)
+        };
+        super::post_labelled(post, body, item.label.clone(), &self.takes_labels).await
+    }
+}
+
+pub(super) fn with_payload(spec: &Map<String, Value>, bytes: &[u8]) -> Value {
+    let mut body = spec.clone();
+    body.remove("input");
+    body.insert("payload".to_owned(), BASE64.encode(bytes).into());
+    body.into()
+}

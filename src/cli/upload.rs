@@ -1,0 +1,156 @@
+//! Uploads files to the cluster, in parts. After a break an upload continues where its node has stopped.
+
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_blobs::archive;
+use ciro_domain::Digest;
+use ciro_domain::files::{FileRef, URI};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::client::{Call, Client};
+use super::error::{Failure, Kind, cannot};
+use super::output;
+
+/// Bounds of a part. Its size follows the link, so that it takes about [`PART_TIME`].
+const PART_MIN: u64 = 64 << 10;
+const PART_MAX: u64 = 8 << 20;
+const PART_TIME: Duration = Duration::from_secs(2);
+
+/// Time limit for a part. What has arrived by then is not sent again.
+const PART_LIMIT: Duration = Duration::from_secs(45);
+
+/// How long a node may wait for the copies before it answers.
+const WAIT_SECS: u64 = 10;
+
+/// Breaks in a row without progress after which an upload fails.
+const BREAKS_MAX: u32 = 5;
+
+/// An open file with its digest.
+#[derive(Clone, Debug)]
+pub struct Content {
+    file: Arc<File>,
+    pub id: FileRef,
+}
+
+impl Content {
+    pub async fn of_file(path: &Path) -> Result<Self, Failure> {
+        let unreadable = |error| Failure { kind: Kind::Usage, ..cannot("read", path, &error) };
+        Self::of(File::open(path).map_err(unreadable)?).await.map_err(unreadable)
+    }
+
+    pub async fn of_bytes(bytes: &[u8]) -> Result<Self, Failure> {
+        let mut file = temporary()?;
+        file.write_all(bytes).map_err(no_temporary)?;
+        Self::of(file).await.map_err(no_temporary)
+    }
+
+    /// The directory as an archive.
+    pub async fn of_directory(path: &Path) -> Result<Self, Failure> {
+        let (mut file, root, bar) = (temporary()?, path.to_owned(), output::progress(1, "packing"));
+        let packed =
+            Tasks::new().spawn_blocking(move || archive::pack(&root, &mut file, u64::MAX).map(|()| file)).await;
+        bar.finish_and_clear();
+        let file = packed.map_err(|error| Failure::because("pack a directory", &error))?;
+        let file = file.map_err(|error| Failure::usage(format!("pack {}: {error}", path.display())))?;
+        Self::of(file).await.map_err(no_temporary)
+    }
+
+    /// A file that is no pipe.
+    pub async fn of(mut file: File) -> io::Result<Self> {
+        let hashed = Tasks::new().spawn_blocking(move || {
+            let mut hash = Sha256::new();
+            file.rewind()?;
+            let size = io::copy(&mut io::BufReader::with_capacity(1 << 20, &file), &mut hash)?;
+            Ok(Self { file: Arc::new(file), id: FileRef { sha256: Digest(hash.finalize().into()), size } })
+        });
+        hashed.await?
+    }
+
+    /// The `input` of a submission.
+    pub fn as_input(&self) -> Value {
+        json!({"uri": URI, "sha256": self.id.sha256.to_string(), "size": self.id.size})
+    }
+
+    /// Makes sure that the cluster has the file. Nothing is sent if it has.
+    pub async fn upload(&self, client: &Client, shows_progress: bool) -> Result<(), Failure> {
+        let Some(offset) = self.offset(client).await? else { return Ok(()) };
+        let bar = output::byte_progress(self.id.size, "uploading", shows_progress);
+        let sent = self.send(client, offset, &bar).await;
+        bar.finish_and_clear();
+        sent
+    }
+
+    /// Where the upload continues. `None`: the file is stored.
+    async fn offset(&self, client: &Client) -> Result<Option<u64>, Failure> {
+        let call = Call::post(format!("{}/upload", path(self.id.sha256))).query("size", self.id.size);
+        let answer = client.call(&call.idempotent().final_on("files_full")).await.map_err(|failure| {
+            match failure.has_code("unknown_route") {
+                true => Failure::new(Kind::Refused, "this node is too old to store files (not_available)")
+                    .hint("put the file on a server from which workers can download it, and use --input-uri"),
+                false => failure,
+            }
+        })?;
+        Ok(offset_in(&answer.body))
+    }
+
+    async fn send(&self, client: &Client, mut offset: u64, bar: &indicatif::ProgressBar) -> Result<(), Failure> {
+        let (mut part, mut furthest, mut breaks) = (4 * PART_MIN, offset, 0);
+        loop {
+            bar.set_position(offset);
+            let begun = clock::instant();
+            let next = match client.call(&self.part(offset, part)?).await {
+                Ok(answer) => offset_in(&answer.body),
+                Err(failure) if is_break(&failure) && breaks < BREAKS_MAX => {
+                    breaks += 1;
+                    self.offset(client).await?
+                }
+                Err(failure) => return Err(failure),
+            };
+            let Some(next) = next else { return Ok(()) };
+            if next > furthest {
+                (furthest, breaks) = (next, 0);
+            }
+            let is_quick = begun.elapsed() < PART_TIME;
+            (offset, part) = (next, if is_quick { part * 2 } else { part / 2 }.clamp(PART_MIN, PART_MAX));
+        }
+    }
+
+    fn part(&self, offset: u64, most: u64) -> Result<Call, Failure> {
+        let mut bytes = vec![0; usize::try_from(self.id.size.saturating_sub(offset).min(most)).unwrap_or_default()];
+        let read = self.file.read_exact_at(&mut bytes, offset);
+        read.map_err(|error| Failure::because("read a file again for its upload", &error))?;
+        let call = Call::put(path(self.id.sha256), bytes.into()).query("size", self.id.size).query("offset", offset);
+        Ok(call.query("wait_secs", WAIT_SECS).limit(PART_LIMIT).final_on("files_full"))
+    }
+}
+
+pub fn path(sha256: Digest) -> String {
+    format!("/files/{}", hex::encode(sha256.0))
+}
+
+fn offset_in(answer: &Value) -> Option<u64> {
+    (answer["stored"] != true).then(|| answer["offset"].as_u64().unwrap_or(0))
+}
+
+/// Whether the upload may go on: at another offset, or on another node.
+fn is_break(failure: &Failure) -> bool {
+    failure.kind == Kind::Unreachable
+        || ["upload_offset", "body_timeout", "unreadable_body"].iter().any(|code| failure.has_code(code))
+}
+
+/// A file without a name, which is gone when the program ends.
+pub fn temporary() -> Result<File, Failure> {
+    tempfile::tempfile().map_err(no_temporary)
+}
+
+pub fn no_temporary(error: io::Error) -> Failure {
+    cannot("write a temporary file in", &std::env::temp_dir(), &error).hint("set TMPDIR to a directory with room")
+}
