@@ -48,6 +48,7 @@ demo() {
   demo_table || die "the demo failed: see the table above, and $WORK"
   say "all ${#FILES[@]} digests match the local sha256sum; $took ms in total"
   [ "$kill" = no ] || verdict_after_kill "$refused"
+  demo_large_files
   demo_kafka
   demo_chain
   rm -rf "$WORK"
@@ -65,6 +66,25 @@ demo_files() { # DIR: what fits inline
   [ "$large" = 0 ] || warn "skipped $large files that are larger than an inline payload ($PAYLOAD_MAX bytes)"
   [ ${#FILES[@]} -gt 0 ] || die "there is no usable file in $1"
   [ ${#FILES[@]} -le 5000 ] || die "$1 has ${#FILES[@]} files, the limit of the demo is 5000"
+}
+
+# One job on a large file and one on a directory. The cluster stores their inputs and outputs.
+demo_large_files() {
+  local -a run
+  # A network that an older version has made has no such job type.
+  grep -q '^\[jobs.compress\]' "$RUN/worker.toml" || return 0
+  demo_nodes
+  run=("$(bin ciro-coordinator)" --node "$(IFS=, && printf '%s' "${APIS[*]}")" job run --wait-timeout "$DEMO_SECS")
+  ! secured || run+=(--token-file "$RUN/admin.token")
+  step 'demo: sort a file of 7 MB, and compress a directory'
+  seq 1000000 >"$WORK/numbers"
+  if ! "${run[@]}" --type custom "$WORK/numbers" --output "$WORK/sorted" 2>"$WORK/files.log" ||
+    ! "${run[@]}" --type compress --attach "$ROOT/docs" --output-dir "$WORK/out" 2>>"$WORK/files.log"; then
+    die "a job with files failed: $(cat "$WORK/files.log")"
+  fi
+  LC_ALL=C sort "$WORK/numbers" | cmp -s - "$WORK/sorted" || die "the sorted file is wrong: see $WORK"
+  gunzip -r "$WORK/out" && diff -r "$ROOT/docs" "$WORK/out/docs" || die "the compressed directory is wrong: see $WORK"
+  say 'both outputs match what sort and gunzip give here'
 }
 
 demo_nodes() {

@@ -14,8 +14,8 @@ set -uo pipefail
 . "$(dirname "$0")/test-deploy.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts clippy tests broker chaos demo contracts chain features proto stories upgrade wan places manifests packages image docs dependencies advisories fuzz)
-LONG=' features proto stories upgrade wan places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
+STEPS=(format scripts alerts clippy tests broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz)
+LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
 TOOLS=$(cache_dir)/tools
@@ -41,9 +41,9 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries || return
-  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
-  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh examples/*/*.sh contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
 }
 
 # Nodes and workers in network namespaces, over far, slow and lossy links.
@@ -155,11 +155,24 @@ scenarios() {
 step_stories() {
   local status=0
   at_a_time 2
-  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: || status=1
+  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: --skip files_bucket:: || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib sim::tests::seeds -- --exact || status=1
+  CIRO_SIM_SEEDS=1000 some_tests --lib no_file_is_lost || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1
   return "$status"
 }
+
+step_s3() {
+  command -v micromamba >/dev/null || command -v rclone >/dev/null || skip 'an S3 server needs rclone or micromamba' || return
+  scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
+}
+
+step_examples() {
+  need_tools ffmpeg && cargo programs --locked || return
+  PATH=${CARGO_TARGET_DIR:-$ROOT/target}/debug:$PATH examples/transcode/run.sh "$ROOT/run/transcode"
+}
+
+step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuzz; }
 
 # Nodes and workers of the oldest build are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
@@ -273,7 +286,7 @@ demo_on() {
 tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' || return
-  for guide in jobs workers kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
+  for guide in jobs files workers kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
   dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }

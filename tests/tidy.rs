@@ -37,7 +37,7 @@ fn the_source_is_tidy() {
             findings.extend(check_rust(&name, &fs::read_to_string(&path).unwrap()));
         }
     }
-    for folder in ["src", "tests", "scripts", "docs", "proto", "config", "deploy", ".ci"] {
+    for folder in ["src", "tests", "scripts", "docs", "proto", "config", "deploy", "examples", ".ci"] {
         for path in files_under(&root.join(folder), "") {
             let name = path.strip_prefix(root).unwrap().to_string_lossy().into_owned();
             findings.extend(check_words(&name, &fs::read_to_string(&path).unwrap_or_default()));

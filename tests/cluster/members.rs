@@ -13,7 +13,7 @@ use crate::{ports, secs, until};
 
 impl Cluster {
     /// Creates an invitation on `node`, and returns its token.
-    fn invite(&self, node: usize, more: &[&str]) -> String {
+    pub fn invite(&self, node: usize, more: &[&str]) -> String {
         self.cli(node, &[&["cluster", "invite"], more].concat()).trim().to_owned()
     }
 

@@ -1,4 +1,4 @@
-//! Outputs too large for the log stay on their worker, and every node serves them from there.
+//! Outputs above the limit for a stored file stay on their worker, and every node serves them from there.
 
 use std::path::Path;
 
@@ -9,6 +9,8 @@ use crate::cluster::Cluster;
 use crate::{secs, until};
 
 const MIB: u64 = 1 << 20;
+
+const SMALL_FILES: (&str, &str) = ("CIRO__FILES__MAX_FILE_MB", "1");
 
 /// The file in which a worker keeps an output.
 fn kept(worker: &Path, sha256: &str) -> std::path::PathBuf {
@@ -36,7 +38,7 @@ pub async fn large_result(cluster: &Cluster, node: usize, mebibytes: u64) -> (St
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_serves_a_large_output_also_after_its_worker_restarted() {
-    let mut cluster = Cluster::start(3, 1).await;
+    let mut cluster = Cluster::start_with(3, 1, &[SMALL_FILES]).await;
     let (id, result) = large_result(&cluster, 0, 8).await;
     let sha256 = result["output_sha256"].as_str().unwrap().to_owned();
     let dir = tempfile::tempdir().unwrap();
@@ -77,7 +79,7 @@ async fn every_node_serves_a_large_output_also_after_its_worker_restarted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_output_is_never_delivered() {
-    let cluster = Cluster::start(3, 1).await;
+    let cluster = Cluster::start_with(3, 1, &[SMALL_FILES]).await;
     let (id, result) = large_result(&cluster, 1, 4).await;
     let path = kept(&cluster.workers[0].dir, result["output_sha256"].as_str().unwrap());
     let good = std::fs::read(&path).unwrap();

@@ -44,8 +44,8 @@ def start_nodes(world):
     return processes
 
 
-def start_node(world):
-    world.node(0, [0])
+def start_node(world, *settings):
+    world.node(0, [0], *settings)
     assert world.ready([0]), 'the node does not start'
 
 
@@ -167,7 +167,7 @@ def outputs():
     ]:
         with World(2) as world:
             world.ip(world.space(1), 'route change 198.18.0.0/15 dev wan congctl cubic')  # the usual default
-            start_node(world)
+            start_node(world, 'files.max_file_mb=1')  # the output stays on the worker, so downloads cross its link
             world.path(0, 1, round_trip, loss_percent=loss)
             world.table.up_kbit[1] = kbit
             start_worker(world, 1, [0])

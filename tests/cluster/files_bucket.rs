@@ -1,0 +1,76 @@
+//! Stored files in a bucket of a real S3 server, which `scripts/s3.sh` starts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::cluster::Cluster;
+use crate::files::{SHORT_GRACE, TYPES, get, name, put, random, until_health};
+use crate::process::Process;
+use crate::{ports, secs, until};
+
+async fn serve(directory: &Path, port: u16) -> Process {
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/s3.sh"));
+    let server = Process::spawn("s3", command.arg(directory).arg(port.to_string()), &directory.join("log"));
+    until(secs(300), "the S3 server listens", async || std::net::TcpStream::connect(("127.0.0.1", port)).ok()).await;
+    server
+}
+
+fn objects(directory: &Path) -> Vec<PathBuf> {
+    let clusters = fs::read_dir(directory.join("ciro/ciro")).into_iter().flatten().flatten();
+    clusters.flat_map(|cluster| fs::read_dir(cluster.path())).flatten().flatten().map(|object| object.path()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh s3"]
+async fn a_bucket_has_the_files_and_its_failures_are_named() {
+    let (root, port) = (tempfile::tempdir().unwrap(), ports::free());
+    let (server, endpoint) = (serve(root.path(), port).await, format!("http://127.0.0.1:{port}"));
+    let keys = [
+        ("ENDPOINT", &*endpoint),
+        ("BUCKET", "ciro"),
+        ("ACCESS_KEY", "ciro"),
+        ("SECRET_KEY", "only-for-tests"),
+        ("DIRECT", "true"),
+    ];
+    let settings = keys.map(|(key, value)| (format!("CIRO__FILES__S3_{key}"), value.to_owned()));
+    let grace = (SHORT_GRACE.0.to_owned(), SHORT_GRACE.1.to_owned());
+    let mut cluster = Cluster::start_as(3, 0, "ciro-test", [&settings[..], &[grace]].concat()).await;
+
+    // The first worker does not connect to private addresses, and gets the file through the nodes.
+    for (private, size, way) in [(false, 1_000_000, "coordinators"), (true, 9_000_000, "bucket")] {
+        let worker = cluster.add_worker_with(&format!("[inputs]\nallow_private = {private}\n{TYPES}"));
+        let (file, output) = (random(size), cluster.file("output", b""));
+        cluster.cli(1, &["job", "run", "--type", "twice", &cluster.file("input", &file), "--output", &output]);
+        assert!(fs::read(output).unwrap() == file.repeat(2));
+        cluster.until_worker_logged(worker, &format!("from=\"{way}\"")).await;
+        cluster.kill_worker(worker);
+    }
+    assert_eq!(objects(root.path()).len(), 4);
+    let has_copies = |node: usize| fs::read_dir(cluster.nodes[node].dir.join("data/files")).unwrap().next().is_some();
+    until(secs(30), "the nodes keep no copies", async || (!(0..3).any(has_copies)).then_some(())).await;
+
+    let file = random(777);
+    put(&cluster.client, 0, &file).await;
+    server.kill();
+    let refused = put(&cluster.client, 0, b"another").await;
+    assert!(
+        refused.code() == "files_unavailable" && refused.body["detail"].to_string().contains("bucket"),
+        "{}",
+        refused.body
+    );
+    until_health(&cluster, 0, "degraded", "the bucket can not be used").await;
+    fs::remove_file(objects(root.path()).into_iter().find(|path| path.metadata().unwrap().len() == 777).unwrap())
+        .unwrap();
+    let _server = serve(root.path(), port).await;
+    assert_eq!(get(&cluster.client, 0, &name(&file)).await.unwrap().0, 410);
+    until_health(&cluster, 0, "degraded", "1 files are lost").await;
+
+    let listed = cluster.client.get(0, "/files").await.unwrap().body["files"].take();
+    for file in listed.as_array().unwrap() {
+        cluster.cli(2, &["file", "remove", file["sha256"].as_str().unwrap()]);
+    }
+    until(secs(60), "the objects are deleted", async || objects(root.path()).is_empty().then_some(())).await;
+    until_health(&cluster, 0, "healthy", "0 files").await;
+    cluster.finish().await;
+}
