@@ -63,7 +63,11 @@ pub async fn serve(
             let register = parse_register(worker, register, client.read(State::level))?;
             match admission::refuse_not_admitted(client, worker) {
                 Some(reply) => reply,
-                None => proto::WorkerReply { coordinators: coordinators(), ..take_register(client, register).await },
+                None => {
+                    // A node that is still joining knows the members only when the registration has an answer.
+                    let reply = take_register(client, register).await;
+                    proto::WorkerReply { coordinators: coordinators(), ..reply }
+                }
             }
         }
         Body::Redeem(redeem) => {
