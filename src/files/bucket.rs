@@ -14,7 +14,7 @@ use ciro_mesh::transfer_time;
 use parking_lot::Mutex;
 use reqwest::header::{ETAG, RANGE};
 use reqwest::{RequestBuilder, StatusCode};
-use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
+use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
 use uuid::Uuid;
 
@@ -111,21 +111,20 @@ impl Bucket {
         }
         let url = self.bucket.create_multipart_upload(credentials, &name).sign(SIGNED_FOR);
         let created = self.send(self.http.post(url).body(""), 0).await?.body;
-        let created = CreateMultipartUpload::parse_response(&String::from_utf8_lossy(&created));
-        let id = created.map_err(|error| unavailable(&error))?.upload_id().to_owned();
+        let id = upload_id(&created).ok_or_else(|| unavailable(&"it begins no upload in parts"))?;
         let uploaded = async {
             let mut etags = Vec::new();
             let parts = blob_store::parts(0..file.size, PART_MIN.max(file.size.div_ceil(PARTS_MAX)));
             for (number, (offset, length)) in (1..).zip(parts) {
-                let url = self.bucket.upload_part(credentials, &name, number, &id).sign(SIGNED_FOR);
+                let url = self.bucket.upload_part(credentials, &name, number, id).sign(SIGNED_FOR);
                 etags.push(put(url, offset, length).await?);
             }
-            let (url, body) = self.completion(&name, &id, &etags);
+            let (url, body) = self.completion(&name, id, &etags);
             self.send(self.http.post(url).body(body), 0).await
         };
         let uploaded = uploaded.await;
         if uploaded.is_err() {
-            let url = self.bucket.abort_multipart_upload(credentials, &name, &id).sign(SIGNED_FOR);
+            let url = self.bucket.abort_multipart_upload(credentials, &name, id).sign(SIGNED_FOR);
             // If this fails too, the parts stay until a lifecycle rule of the bucket removes them.
             let _ = self.http.delete(url).timeout(ANSWER_LIMIT).send().await;
         }
@@ -209,6 +208,11 @@ async fn exchange(request: RequestBuilder) -> Result<Answer, String> {
         Some("NoSuchKey" | "InvalidRange") if !status.is_success() => Ok(Answer { status, etag, body }),
         code => Err(format!("it answers {status} {}", code.unwrap_or_default())),
     }
+}
+
+/// The library's parser requires the root element of AWS, which other servers name differently.
+fn upload_id(body: &[u8]) -> Option<&str> {
+    Some(std::str::from_utf8(body).ok()?.split_once("<UploadId>")?.1.split_once('<')?.0)
 }
 
 fn error_code(body: &[u8]) -> Option<String> {
