@@ -21,8 +21,8 @@ pub struct Call {
     pub(super) limit: Duration,
     /// Accept any status, even 503, from the first reachable node.
     pub(super) any_status: bool,
-    /// The code of a problem that is not worth asking another node, or asking again.
-    pub(super) final_code: Option<&'static str>,
+    /// The codes of problems that are not worth asking another node, or asking again.
+    pub(super) final_codes: Vec<&'static str>,
 }
 
 impl Call {
@@ -61,7 +61,7 @@ impl Call {
             repeatable,
             limit,
             any_status: false,
-            final_code: None,
+            final_codes: Vec::new(),
         }
     }
 
@@ -100,7 +100,7 @@ impl Call {
 
     #[must_use]
     pub fn final_on(mut self, code: &'static str) -> Self {
-        self.final_code = Some(code);
+        self.final_codes.push(code);
         self
     }
 

@@ -354,7 +354,7 @@ impl Client {
         let unknown = body["code"] == "outcome_unknown";
         let failure = Failure::problem(status, &body);
         match status {
-            _ if call.final_code.is_some_and(|code| failure.has_code(code)) => Attempt::Final(failure),
+            _ if call.final_codes.iter().any(|code| failure.has_code(code)) => Attempt::Final(failure),
             503 if unknown && !call.repeatable => Attempt::Final(failure),
             429 | 503 => Attempt::Again(failure),
             502 | 504 if call.repeatable => Attempt::Again(failure),

@@ -128,7 +128,8 @@ impl Content {
         let read = self.file.read_exact_at(&mut bytes, offset);
         read.map_err(|error| Failure::because("read a file again for its upload", &error))?;
         let call = Call::put(path(self.id.sha256), bytes.into()).query("size", self.id.size).query("offset", offset);
-        Ok(call.query("wait_secs", WAIT_SECS).limit(PART_LIMIT).final_on("files_full"))
+        // A node that could not store the file has dropped the upload, so a repeat of the part would hide the cause.
+        Ok(call.query("wait_secs", WAIT_SECS).limit(PART_LIMIT).final_on("files_full").final_on("files_unavailable"))
     }
 }
 
@@ -143,7 +144,9 @@ fn offset_in(answer: &Value) -> Option<u64> {
 /// Whether the upload may go on: at another offset, or on another node.
 fn is_break(failure: &Failure) -> bool {
     failure.kind == Kind::Unreachable
-        || ["upload_offset", "body_timeout", "unreadable_body"].iter().any(|code| failure.has_code(code))
+        || ["upload_offset", "files_unavailable", "body_timeout", "unreadable_body"]
+            .iter()
+            .any(|code| failure.has_code(code))
 }
 
 /// A file without a name, which is gone when the program ends.
