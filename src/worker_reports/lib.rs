@@ -23,6 +23,7 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
 use ciro_domain::command::{Applied, Complete, Fail, Rejection, Reply};
+use ciro_domain::feature_level::EXTENSIONS;
 use ciro_domain::worker::Liveness;
 use ciro_domain::{Command, Digest, State, WorkerId, validate};
 use ciro_mesh as mesh;
@@ -59,17 +60,17 @@ pub async fn serve(
 ) -> Result<Bytes, String> {
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
     let reply = match request.body.ok_or(MALFORMED)? {
-        Body::Register(register) => {
-            let register = parse_register(worker, register, client.read(State::level))?;
-            match admission::refuse_not_admitted(client, worker) {
-                Some(reply) => reply,
-                None => {
-                    // A node that is still joining knows the members only when the registration has an answer.
-                    let reply = take_register(client, register).await;
-                    proto::WorkerReply { coordinators: coordinators(), ..reply }
-                }
+        Body::Register(register) => match admission::refuse_not_admitted(client, worker) {
+            Some(reply) => reply,
+            None => {
+                // A node that is still starting knows the feature level and the members only after this.
+                let reply = match client.reach_level(EXTENSIONS, COMMIT_LIMIT).await {
+                    Ok(level) => take_register(client, parse_register(worker, register, level)?).await,
+                    Err(error) => undecided(&error),
+                };
+                proto::WorkerReply { coordinators: coordinators(), ..reply }
             }
-        }
+        },
         Body::Redeem(redeem) => {
             let invitation = admission::parse_invitation(&redeem.invitation).ok_or(MALFORMED)?;
             admission::redeem(client, worker, invitation, blame).await

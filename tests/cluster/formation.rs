@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::programs::{clean, coordinator};
-use crate::{secs, until};
+use crate::{files, secs, until};
 
 const SECRET: &str = "the secret of the cluster in this test";
 
@@ -70,6 +70,24 @@ async fn nodes_with_one_secret_wait_for_each_other_and_later_ones_join() {
     cluster.kill(0);
     run_job(&cluster, 3).await;
     launch(&mut cluster, 0, SECRET);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_waited_for_the_founding_is_registered_with_all_it_accepts() {
+    let mut cluster = Cluster::not_started(3).await;
+    cluster.members = format!("localhost:{}", cluster.nodes[0].p2p);
+    cluster.add_worker_with(files::TYPES);
+    (0..3).for_each(|node| launch(&mut cluster, node, SECRET));
+    until_voters(&mut cluster, 3).await;
+    cluster.workers_online(1).await;
+
+    // The job waits, so the explanation lists all that the worker lacks.
+    let job = json!({"type": "tree", "payload": "", "env": {"WHO": "me"}, "requirements": {"min_cpu_cores": 999}});
+    let id = cluster.client.accepted(0, "waiting", &job).await.body["id"].as_str().unwrap().to_owned();
+    let explained = cluster.client.get(0, &format!("/jobs/{id}/explain")).await.unwrap().body;
+    assert_eq!(explained["workers"][0]["misfits"].as_array().map(Vec::len), Some(1), "{explained}");
+    cluster.cli(0, &["job", "cancel", &id]);
     cluster.finish().await;
 }
 
