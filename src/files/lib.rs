@@ -64,7 +64,7 @@ pub enum Error {
     Busy,
     #[error("the disk of {0} has no room for the file")]
     NoRoom(&'static str),
-    /// It may work later.
+    /// A failure that may be over at a later try.
     #[error("{0}")]
     Unavailable(String),
     #[error("{0} has lost the file")]

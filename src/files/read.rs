@@ -38,7 +38,7 @@ impl Files {
     ///
     /// # Errors
     ///
-    /// They are lost, or can not be reached now.
+    /// The bytes are lost, or can not be reached now.
     pub async fn probe(&self, sha256: Digest, file: File) -> Result<(), Error> {
         if file.size == 0 { Ok(()) } else { self.read_part(sha256, file, 0, 1).await.map(drop) }
     }
