@@ -24,7 +24,7 @@ use super::request::Request;
 /// Parts that are buffered for the client.
 const WAITING: usize = 1;
 
-/// What a client requests.
+/// The bytes that a client requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Wanted {
     Whole,

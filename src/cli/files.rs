@@ -29,7 +29,7 @@ pub enum Source {
         name: String,
         bytes: Vec<u8>,
     },
-    /// What came through a pipe and is too large for memory, in a temporary file.
+    /// Input from a pipe that is too large for memory, in a temporary file.
     Spooled {
         name: String,
         file: Arc<fs::File>,

@@ -1,4 +1,4 @@
-//! What a job brings besides its input, as jobs and receipts show it.
+//! A job's attachments, as jobs and receipts show them.
 
 use ciro_domain::JobSpec;
 use serde::Serialize;

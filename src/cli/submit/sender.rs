@@ -20,7 +20,7 @@ const PAYLOAD_MAX: u64 = 1_000 * 1024;
 /// Uploads at once.
 const UPLOADS_MAX: usize = 4;
 
-/// What the jobs of one command share.
+/// The settings and uploads that the jobs of one command share.
 pub struct Sender<'a> {
     client: &'a Client,
     spec: &'a Map<String, Value>,

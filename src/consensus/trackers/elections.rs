@@ -24,7 +24,7 @@ const ROUND_TRIPS: u32 = 2;
 /// Upper bound for the wait for an election or a vote, however slow the disks are.
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What the steps of an election take.
+/// The durations of the steps of an election.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pace {
     pub sync: Duration,

@@ -1,4 +1,4 @@
-//! What a job brings besides a payload: stored files, variables and secrets. And which of them a worker accepts.
+//! A job's stored files, variables and secrets, and which of them a worker accepts.
 
 use std::collections::BTreeMap;
 
