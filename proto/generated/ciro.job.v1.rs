@@ -54,7 +54,7 @@ pub struct Capabilities {
     /// account on chain that the worker is paid to, 0x…; empty: none
     #[prost(string, tag = "15")]
     pub payout_address: ::prost::alloc::string::String,
-    /// parts of the protocol that it supports beyond the first release: logs
+    /// parts of the protocol that it supports beyond the first release: logs, resources
     #[prost(string, repeated, tag = "16")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// of the job types that take more than an input
@@ -72,6 +72,35 @@ pub struct AcceptedInputs {
     pub env: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// not empty: the type runs these images, with any files, variables and secrets
+    #[prost(string, repeated, tag = "5")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What a job reserves on its worker.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resources {
+    #[prost(uint64, tag = "1")]
+    pub millicpus: u64,
+    #[prost(uint64, tag = "2")]
+    pub ram_mb: u64,
+    #[prost(uint32, tag = "3")]
+    pub gpus: u32,
+    /// words of the cards' name; empty: any
+    #[prost(string, tag = "4")]
+    pub gpu_model: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Container {
+    /// with its registry, and a tag or digest
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub workdir: ::prost::alloc::string::String,
+    /// the result is the directory /work/outputs; else standard output
+    #[prost(bool, tag = "4")]
+    pub outputs: bool,
 }
 /// A file that the coordinators store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

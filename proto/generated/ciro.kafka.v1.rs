@@ -71,6 +71,33 @@ pub struct Job {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// needs feature level 3, as the next four do
+    #[prost(message, optional, tag = "23")]
+    pub resources: ::core::option::Option<Resources>,
+    /// of a container, such as python:3.12
+    #[prost(string, optional, tag = "24")]
+    pub image: ::core::option::Option<::prost::alloc::string::String>,
+    /// in place of the image's command
+    #[prost(string, repeated, tag = "25")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "26")]
+    pub workdir: ::core::option::Option<::prost::alloc::string::String>,
+    /// the result is the directory /work/outputs
+    #[prost(bool, optional, tag = "27")]
+    pub outputs: ::core::option::Option<bool>,
+}
+/// What a job reserves on its worker.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Resources {
+    #[prost(double, optional, tag = "1")]
+    pub cpus: ::core::option::Option<f64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub ram_mb: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "3")]
+    pub gpus: ::core::option::Option<u32>,
+    /// words of the cards' name, such as H100
+    #[prost(string, optional, tag = "4")]
+    pub gpu_model: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An uploaded file that a job gets under a name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -83,6 +83,10 @@ pub struct OpenJob {
     /// bytes of all attached files
     #[prost(uint64, tag = "14")]
     pub attachments_size: u64,
+    #[prost(message, optional, tag = "15")]
+    pub resources: ::core::option::Option<super::super::job::v1::Resources>,
+    #[prost(string, tag = "16")]
+    pub image: ::prost::alloc::string::String,
 }
 /// Worker to coordinators: the answer to one announcement, also when it is empty. A worker does not answer if it is
 /// not asked, runs none of the announced types, or has no free slot.
@@ -348,6 +352,13 @@ pub struct Assignment {
     /// the largest output that the cluster stores; 0: it stores none
     #[prost(uint64, tag = "11")]
     pub file_max_bytes: u64,
+    #[prost(message, optional, tag = "12")]
+    pub resources: ::core::option::Option<super::super::job::v1::Resources>,
+    #[prost(message, optional, tag = "13")]
+    pub container: ::core::option::Option<super::super::job::v1::Container>,
+    /// the job requires a card's memory
+    #[prost(bool, tag = "14")]
+    pub needs_gpu: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

@@ -6,6 +6,7 @@
 mod convert;
 mod files;
 mod mesh;
+mod resources;
 pub mod wasm;
 
 pub use convert::{
@@ -17,6 +18,7 @@ pub use mesh::{
     GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, reach, refused,
     signed_bids, signed_result,
 };
+pub use resources::{container_from_proto, container_to_proto, resources_from_proto, resources_to_proto};
 
 /// Generated from `proto/` by `proto/generator`, so building the programs needs no protobuf compiler.
 #[allow(clippy::all, clippy::pedantic, missing_docs)]
@@ -45,7 +47,7 @@ pub const NOT_READY: &str = "not_ready";
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 1] = ["logs"];
+pub const FEATURES: [&str; 2] = ["logs", ciro_domain::resources::FEATURE];
 
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.
 pub const ANNOUNCED_MAX: usize = 512;

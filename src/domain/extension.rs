@@ -13,8 +13,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::container::Container;
 use super::feature_level::{EXTENSIONS, FIRST};
 use super::files::{AcceptedInputs, Attachment, FileRef};
+use super::resources::Resources;
 
 pub trait Extension: Sized {
     /// The feature level that added this extension.
@@ -39,6 +41,10 @@ pub enum JobExtension {
     SecretNames(Box<[String]>),
     /// The stored file with the values of the secrets. It has random bytes too, so its digest reveals nothing.
     SecretsFile(FileRef),
+    Resources(Resources),
+    /// Words of the name of the reserved cards.
+    GpuModel(Box<str>),
+    Container(Box<Container>),
 }
 
 impl JobExtension {
@@ -50,6 +56,8 @@ impl JobExtension {
             Self::Attachments(_) => "files",
             Self::Env(_) => "env",
             Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
+            Self::Resources(_) | Self::GpuModel(_) => "resources",
+            Self::Container(_) => "image",
         }
     }
 
@@ -58,6 +66,7 @@ impl JobExtension {
         match self {
             Self::Name(_) | Self::SecretsFile(_) => false,
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
+            Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => true,
         }
     }
 
@@ -65,8 +74,9 @@ impl JobExtension {
     pub fn client_bytes(&self) -> usize {
         let text = |text: &String| text.len() + size_of::<[u64; 3]>();
         match self {
-            Self::Name(name) => name.len(),
-            Self::DisconnectGraceSecs(_) => 0,
+            Self::Name(name) | Self::GpuModel(name) => name.len(),
+            Self::DisconnectGraceSecs(_) | Self::Resources(_) => 0,
+            Self::Container(it) => it.args.iter().chain([&it.image, &it.workdir]).map(text).sum(),
             Self::Attachments(all) => all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum(),
             Self::Env(env) => env.keys().chain(env.values()).map(text).sum(),
             Self::SecretNames(names) => names.iter().map(text).sum(),
@@ -80,6 +90,7 @@ impl Extension for JobExtension {
         match self {
             Self::Name(_) | Self::DisconnectGraceSecs(_) => EXTENSIONS,
             Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
+            Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => EXTENSIONS,
         }
     }
 }

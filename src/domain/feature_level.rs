@@ -20,8 +20,8 @@ pub const FIRST: u32 = 1;
 /// adds the leader epochs of Kafka partitions, and stages that are settled again after a deep reorganization.
 pub const ACCESS: u32 = 2;
 
-/// Adds [extensions](super::extension) of jobs and workers, [stored files](super::files), and jobs that a worker
-/// returns while it is not ready.
+/// Adds [extensions](super::extension) of jobs and workers, [stored files](super::files), reserved
+/// [resources](super::resources), timeouts of more than a day, and jobs that a worker returns while it is not ready.
 pub const EXTENSIONS: u32 = 3;
 
 /// The newest level that this build knows.

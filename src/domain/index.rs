@@ -23,6 +23,7 @@ use super::ids::{JobId, WorkerId};
 use super::job::{Job, JobSpec, JobState, Outcome, Source};
 use super::matching::Class;
 use super::queue_key::{PriorityKey, QueueHead, QueueKey};
+use super::resources::Resources;
 use super::run::Run;
 use super::time::Timestamp;
 
@@ -45,6 +46,8 @@ pub(super) struct Index {
     pub(super) classes: usize,
     pub(super) waiting: Set<(Timestamp, JobId)>,
     pub(super) held: Map<WorkerId, Arc<BTreeSet<JobId>>>,
+    /// The sum of the resources of the jobs that a worker holds, unless that is nothing.
+    pub(super) reserved: Map<WorkerId, Resources>,
     /// Runs whose worker has not confirmed the assignment yet.
     pub(super) undelivered: Set<(WorkerId, JobId)>,
     /// Jobs with votes but no run in force, by the time at which their voting round ends.
@@ -83,6 +86,7 @@ pub(super) struct IndexEntries {
     held: Option<WorkerId>,
     /// Further holders, with redundancy only.
     others: Vec<WorkerId>,
+    resources: Option<Resources>,
     /// Holders that have not confirmed the assignment yet.
     undelivered: Vec<WorkerId>,
     stalled: Option<(Timestamp, JobId)>,
@@ -113,6 +117,7 @@ impl IndexEntries {
             waiting: (wanting && !due).then_some((job.next_attempt_at, job.id)),
             held: holders.next(),
             others: holders.collect(),
+            resources: job.spec.resources(),
             undelivered: undelivered.map(|run| run.award.worker).collect(),
             stalled: job.vote_stalls_at().map(|at| (at, job.id)),
             deadline: job.spec.deadline.filter(|_| !is_final).map(|deadline| (deadline, job.id)),
@@ -267,12 +272,13 @@ impl Index {
     }
 
     fn hand_over(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>) {
-        let Some(job) = was.or(is).map(|f| f.id) else { return };
+        let Some((job, resources)) = was.or(is).map(|f| (f.id, f.resources)) else { return };
         let holds = |index_entries: Option<&IndexEntries>, worker| {
             index_entries.is_some_and(|f| f.holders().any(|held| held == worker))
         };
         for worker in was.iter().flat_map(|f| f.holders()).filter(|worker| !holds(is, *worker)) {
             self.let_go(worker, job);
+            self.reserve(worker, resources, Resources::minus);
         }
         for worker in is.iter().flat_map(|f| f.holders()).filter(|worker| !holds(was, *worker)) {
             if !self.held.contains(&worker) {
@@ -281,6 +287,15 @@ impl Index {
             if let Some(held) = self.held.get_mut(&worker) {
                 Arc::make_mut(held).insert(job);
             }
+            self.reserve(worker, resources, Resources::plus);
+        }
+    }
+
+    fn reserve(&mut self, worker: WorkerId, of_job: Option<Resources>, change: fn(Resources, Resources) -> Resources) {
+        let Some(of_job) = of_job else { return };
+        let sum = change(self.reserved.remove(&worker).unwrap_or_default(), of_job);
+        if sum != Resources::default() {
+            self.reserved.insert(worker, sum);
         }
     }
 

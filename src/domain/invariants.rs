@@ -16,6 +16,7 @@ use crate::job::{Cause, HISTORY_MAX, Job, JobState};
 use crate::journal::{Event, OVERRUN};
 use crate::matching::class;
 use crate::reputation::CHANGES_MAX;
+use crate::resources::Resources;
 use crate::run::{Run, Tally};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -95,6 +96,9 @@ fn check_worker(state: &State, worker: &Worker) {
     assert!(worker.reputation <= 1_000 && worker.changes.len() <= CHANGES_MAX);
     assert!(worker.changes.is_sorted_by_key(|change| change.at));
     assert!(held as u32 <= worker.capabilities.max_parallel_jobs, "{} holds {held} jobs", worker.id);
+    let resources = state.jobs_of(worker.id).into_iter().flatten().filter_map(|id| state.job(*id)?.spec.resources());
+    let reserved = resources.fold(Resources::default(), Resources::plus);
+    assert!(worker.capabilities.resources().covers(reserved), "{} has reserved {reserved}", worker.id);
 }
 
 fn check_queues(state: &State) {

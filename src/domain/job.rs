@@ -29,6 +29,10 @@ use super::time::Timestamp;
 /// Maximum number of workers that run one job independently.
 pub const REDUNDANCY_MAX: u8 = 5;
 
+/// The longest timeout, and the longest below the feature level [`EXTENSIONS`].
+pub const TIMEOUT_MAX_SECS: u32 = 7 * DAY_SECS;
+pub const DAY_SECS: u32 = 86_400;
+
 /// The text before the exit code in the detail of an error.
 pub const EXIT_CODE_PREFIX: &str = "exit code ";
 
@@ -106,7 +110,11 @@ serde_with_extensions!(JobSpec, settlement);
 impl JobSpec {
     /// The feature level that a cluster needs for this job.
     pub fn level(&self) -> u32 {
-        if self.has_stored_input() { EXTENSIONS } else { Extension::level_of(&self.extensions) }
+        if self.has_stored_input() || self.timeout_secs > DAY_SECS {
+            EXTENSIONS
+        } else {
+            Extension::level_of(&self.extensions)
+        }
     }
 
     pub fn name(&self) -> Option<&str> {

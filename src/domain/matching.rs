@@ -13,6 +13,7 @@
 
 use super::job::JobSpec;
 use super::reputation::FLOOR;
+use super::resources::{Resources, nominal_mb};
 use super::worker::Worker;
 
 /// A requirement that a worker does not meet.
@@ -48,7 +49,8 @@ pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Ve
         let wanted = format!("fetches {scheme} references");
         lacking.push(misfit("input", wanted, has.input_schemes.join(", ")));
     }
-    lacking.extend(has.refused_inputs(spec).into_iter().map(|(field, wanted, offered)| misfit(field, wanted, offered)));
+    let refused = has.refused_inputs(spec).into_iter().chain(has.lacking_resources(spec));
+    lacking.extend(refused.map(|(field, wanted, offered)| misfit(field, wanted, offered)));
     for Shortage { requirement, wanted, offered, unit } in shortages(spec, worker) {
         lacking.push(misfit(requirement, format!("at least {wanted}{unit}"), format!("{offered}{unit}")));
     }
@@ -73,6 +75,7 @@ pub fn fits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool 
     worker.capabilities.job_types.contains(&spec.kind)
         && unfetchable(spec, worker).is_none()
         && worker.capabilities.refused_inputs(spec).is_empty()
+        && worker.capabilities.lacking_resources(spec).is_none()
         && shortages(spec, worker).next().is_none()
         && missing_frameworks(spec, worker).next().is_none()
         && live.is_none_or(|live| !overloaded(spec, &live) && !too_far(spec, &live))
@@ -93,6 +96,7 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
     let one = [
         !worker.capabilities.job_types.contains(&spec.kind),
         unfetchable(spec, worker).is_some(),
+        worker.capabilities.lacking_resources(spec).is_some(),
         missing_frameworks(spec, worker).next().is_some(),
         live.is_some_and(|live| overloaded(spec, &live)),
         live.is_some_and(|live| too_far(spec, &live)),
@@ -143,6 +147,10 @@ pub fn class(spec: &JobSpec) -> Class {
         bytes.push(mark);
         bytes.extend_from_slice(name.as_bytes());
     }
+    if let Some(Resources { millicpus, ram_mb, gpus }) = spec.resources() {
+        let image = spec.container().map_or("", |container| &container.image);
+        bytes.extend(format!("#{millicpus} {ram_mb} {gpus} {image} {}", spec.gpu_model().unwrap_or_default()).bytes());
+    }
     let digest: [u8; 32] = blake3::hash(&bytes).into();
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
@@ -161,10 +169,11 @@ struct Shortage {
 
 fn shortages(spec: &JobSpec, worker: &Worker) -> impl Iterator<Item = Shortage> {
     let (needs, has) = (&spec.requirements, &worker.capabilities);
+    let size = |mb| if mb > 0 && has.reserves() { nominal_mb(mb) } else { mb };
     let amounts = [
         ("min_cpu_cores", needs.min_cpu_cores.into(), has.cpu_cores.into(), ""),
-        ("min_ram_gb", needs.min_ram_mb, has.ram_mb, " MB"),
-        ("min_gpu_memory_gb", needs.min_gpu_memory_mb, has.gpu_memory_mb, " MB"),
+        ("min_ram_gb", size(needs.min_ram_mb), has.ram_mb, " MB"),
+        ("min_gpu_memory_gb", size(needs.min_gpu_memory_mb), has.gpu_memory_mb, " MB"),
         ("min_reputation", needs.min_reputation.max(FLOOR).into(), worker.reputation.into(), ""),
     ];
     let short = amounts.into_iter().filter(|(_, wanted, offered, _)| offered < wanted);

@@ -13,6 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::auction::PackedEvidence;
+use super::container::IMAGE_UNAVAILABLE;
 use super::ids::JobId;
 use super::job::Award;
 use super::time::Timestamp;
@@ -111,6 +112,17 @@ impl Fact {
             }
             "timeout" => Some(Self::TimedOut),
             _ => Some(Self::FailedByWorker),
+        }
+    }
+
+    /// Like [`Self::of_failure`], for a client's own code: that decides about more kinds of failure.
+    pub(super) fn of_container_failure(code: &str) -> Option<Self> {
+        match code {
+            IMAGE_UNAVAILABLE => None,
+            "out_of_memory" | "too_many_processes" | "disk_limit" | "timeout" | "container_start" | "no_output" => {
+                Some(Self::FailedByJob)
+            }
+            _ => Self::of_failure(code),
         }
     }
 }

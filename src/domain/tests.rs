@@ -18,6 +18,7 @@ mod members;
 mod money;
 mod properties;
 mod queue;
+mod resources;
 mod restore;
 mod snapshots;
 mod votes;

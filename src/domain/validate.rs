@@ -17,10 +17,11 @@ use super::disconnect_grace::GRACE_MAX_SECS;
 use super::extension::{JobExtension, WorkerExtension};
 use super::files::{ATTACHMENTS_MAX, ENV_BYTES, is_attachment_name, is_variable_name};
 use super::ids::Digest;
-use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry};
+use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry, TIMEOUT_MAX_SECS};
 use super::kafka::{DeadLetter, Ingest, IntakeItem, LETTER_BYTES, Partition};
 use super::membership;
 use super::reputation::{Fact, Rules};
+use super::resources::Resources;
 use super::score::WEIGHT_MAX;
 use super::worker::{Capabilities, Location, REPUTATION_MAX};
 
@@ -41,13 +42,13 @@ const ITEMS_MAX: usize = 10_000;
 /// Kafka's offsets are signed 64-bit numbers.
 const OFFSET_MAX: u64 = i64::MAX as u64;
 const SIGNATURE_MAX: usize = 128;
-const TIMEOUT_MAX_SECS: u32 = 86_400;
 const LEASE_MAX_MS: u64 = 7 * 86_400_000;
 const DELAY_MAX_MS: u64 = 30 * 86_400_000;
 /// A hundred years.
 const TOKEN_TTL_MAX_MS: u64 = 100 * 365 * 86_400_000;
 const ATTEMPTS_MAX: u32 = 1_000;
 const PARALLEL_MAX: u32 = 100_000;
+const RESOURCES_MAX: Resources = Resources { millicpus: 1 << 32, ram_mb: 1 << 32, gpus: 1 << 16 };
 
 type CheckResult = Result<(), String>;
 
@@ -253,6 +254,7 @@ fn spec(spec: &JobSpec) -> CheckResult {
     requirements(&spec.requirements)?;
     extensions(&spec.extensions, job_extension)?;
     ensure(spec.secret_names().is_empty() == spec.secrets_file().is_none(), || "secrets are not stored".to_owned())?;
+    ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
         format!("weights are not all from 0 to {WEIGHT_MAX}, or all 0")
@@ -273,6 +275,9 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) => true,
+        JobExtension::Resources(resources) => RESOURCES_MAX.covers(*resources),
+        JobExtension::GpuModel(model) => return name("gpu_model", model),
+        JobExtension::Container(container) => container.invalid_field().is_none(),
     };
     ensure(is_valid, || format!("{} is beyond its limits", extension.field()))
 }
@@ -311,6 +316,7 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
             all.iter().try_for_each(|accepted| {
                 name("type", &accepted.kind)?;
                 list("env", &accepted.env)?;
+                list("images", &accepted.images)?;
                 list("secrets", &accepted.secrets)
             })
         }

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ciro_domain::JobId;
 use ciro_domain::unplaced::UnplacedRound;
+use ciro_domain::{JobId, WorkerId};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Limit of stored jobs. Beyond it, the job whose entry is oldest is removed.
@@ -23,6 +23,7 @@ struct Inner {
     rounds: BTreeMap<JobId, (u64, UnplacedRound)>,
     order: BTreeMap<u64, JobId>,
     last: u64,
+    set_aside: BTreeMap<JobId, WorkerId>,
 }
 
 impl UnplacedRounds {
@@ -43,6 +44,15 @@ impl UnplacedRounds {
 
     pub fn get(&self, job: JobId) -> Option<UnplacedRound> {
         self.lock().rounds.get(&job).map(|(_, round)| round.clone())
+    }
+
+    /// Replaces the list of the jobs for which a worker keeps room free.
+    pub fn note_set_aside(&self, all: BTreeMap<JobId, WorkerId>) {
+        self.lock().set_aside = all;
+    }
+
+    pub fn set_aside_for(&self, job: JobId) -> Option<WorkerId> {
+        self.lock().set_aside.get(&job).copied()
     }
 
     /// Removes everything, at the beginning and end of a leadership.

@@ -100,7 +100,10 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
             "the capabilities have a name of more than {TEXT_MAX} bytes, or a list of more than {LIST_MAX} names"
         ));
     }
-    let accepted = from.accepted_inputs.iter().flat_map(|of| of.env.iter().chain(&of.secrets).chain([&of.r#type]));
+    let accepted = from
+        .accepted_inputs
+        .iter()
+        .flat_map(|of| of.env.iter().chain(&of.secrets).chain(&of.images).chain([&of.r#type]));
     let names: usize = lists.into_iter().flatten().chain(accepted).map(|name| name.len() + size_of::<String>()).sum();
     if names > NAMES_MAX {
         return Err(format!("the names in the capabilities have {names} bytes, the limit is {NAMES_MAX}"));

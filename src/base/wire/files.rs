@@ -29,10 +29,11 @@ pub fn variable((name, value): (&String, &String)) -> proto::Variable {
 }
 
 pub(super) fn accepted_to_proto(from: &AcceptedInputs) -> proto::AcceptedInputs {
-    let AcceptedInputs { kind, attachments, env, secrets } = from.clone();
-    proto::AcceptedInputs { r#type: kind, attachments, env, secrets }
+    let AcceptedInputs { kind, attachments, env, secrets, images } = from.clone();
+    proto::AcceptedInputs { r#type: kind, attachments, env, secrets, images }
 }
 
 pub(super) fn accepted_from_proto(from: proto::AcceptedInputs) -> AcceptedInputs {
-    AcceptedInputs { kind: from.r#type, attachments: from.attachments, env: from.env, secrets: from.secrets }
+    let proto::AcceptedInputs { r#type: kind, attachments, env, secrets, images } = from;
+    AcceptedInputs { kind, attachments, env, secrets, images }
 }

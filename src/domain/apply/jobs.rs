@@ -9,6 +9,7 @@ use super::{Applier, cut, give_up};
 use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
 use crate::command::{Applied, Complete, Fail, Rejection, Reply, Submit};
+use crate::container::IMAGE_UNAVAILABLE;
 use crate::fair_queueing::{client, share};
 use crate::feature_level::EXTENSIONS;
 use crate::files::RATE_MIN;
@@ -212,6 +213,9 @@ impl Applier<'_> {
         if self.state.free_slots(worker) == 0 {
             return Err(format!("it holds its most of {max} jobs"));
         }
+        if let Some(wanted) = job.spec.resources().filter(|wanted| !self.state.free_resources(worker).covers(*wanted)) {
+            return Err(format!("resources: wanted {wanted}, free {}", self.state.free_resources(worker)));
+        }
         match misfits(&job.spec, worker, None).into_iter().next() {
             Some(misfit) => {
                 Err(format!("{}: wanted {}, offered {}", misfit.requirement, misfit.wanted, misfit.offered))
@@ -335,9 +339,13 @@ impl Applier<'_> {
         let more = !hopeless && failures < job.failures_max();
         let cause = if more && fail.retryable { Cause::Retry } else { Cause::Failed };
         let error = JobError { code: fail.code.clone(), detail: cut(&fail.detail) };
+        let is_container = job.spec.container().is_some();
+        let fact = if is_container { Fact::of_container_failure(&fail.code) } else { Fact::of_failure(&fail.code) };
         self.reconnect_run(fail.job, fail.attempt)?;
-        self.change_worker(fail.worker, |worker| worker.failed = worker.failed.saturating_add(1));
-        if let Some(fact) = Fact::of_failure(&fail.code) {
+        if !is_container || fail.code != IMAGE_UNAVAILABLE {
+            self.change_worker(fail.worker, |worker| worker.failed = worker.failed.saturating_add(1));
+        }
+        if let Some(fact) = fact {
             self.rate(fail.worker, fail.job, fact);
         }
         // With redundancy a single worker cannot end a job.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
+use crate::container::{is_image_allowed, pull_secs};
 use crate::extension::{JobExtension, WorkerExtension};
 use crate::ids::Digest;
 use crate::job::{Job, JobSpec};
@@ -43,6 +44,8 @@ pub struct AcceptedInputs {
     /// Names of variables.
     pub env: Vec<String>,
     pub secrets: Vec<String>,
+    /// Not empty: the type runs these images, with any files, variables and secrets.
+    pub images: Vec<String>,
 }
 
 /// Whether the name is that of a file in a directory, without a path.
@@ -99,9 +102,10 @@ impl JobSpec {
         input.into_iter().chain(self.attachments().iter().map(|attachment| attachment.file)).chain(self.secrets_file())
     }
 
-    /// How long a worker on the slowest link needs to download [`Self::input_files`], in milliseconds.
+    /// The time for the job's image, and for [`Self::input_files`] on the slowest link, in milliseconds.
     pub fn download_ms(&self) -> u64 {
-        self.input_files().map(|file| file.size / RATE_MIN).fold(0, u64::saturating_add)
+        let pull_ms = self.container().map_or(0, |_| u64::from(pull_secs(self.timeout_secs)) * 1_000);
+        self.input_files().map(|file| file.size / RATE_MIN).fold(pull_ms, u64::saturating_add)
     }
 }
 
@@ -124,11 +128,16 @@ impl Capabilities {
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
     pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(&'static str, String, String)> {
-        if spec.extensions.is_empty() {
-            return Vec::new();
-        }
         let none = AcceptedInputs::default();
         let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
+        let image = spec.container().map(|container| container.image.as_str());
+        if image.is_some() || !accepted.images.is_empty() {
+            let is_allowed = image.is_some_and(|image| is_image_allowed(&accepted.images, image));
+            let refusal = || ("image", image.unwrap_or("no image").to_owned(), accepted.images.join(", "));
+            return (!is_allowed).then(refusal).into_iter().collect();
+        } else if spec.extensions.is_empty() {
+            return Vec::new();
+        }
         let files = (!accepted.attachments && !spec.attachments().is_empty())
             .then(|| ("files", "a command with {files}".to_owned(), String::new()));
         let env = refused_names("env", spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
