@@ -17,6 +17,7 @@ use warp::reply::Response;
 
 use self::registration::Registration;
 use super::decode;
+use super::jobs::inputs::ResourcesBody;
 use super::pagination::{self, Page, after};
 use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
@@ -102,6 +103,8 @@ struct WorkerBody {
     load: Option<f64>,
     jobs_running: usize,
     max_parallel_jobs: u32,
+    /// The resources that no job has reserved.
+    free: ResourcesBody,
     #[schema(format = DateTime)]
     registered_at: String,
     /// When this node heard the last heartbeat; null if never.
@@ -118,7 +121,7 @@ struct WorkerBody {
 #[schema(as = UnavailableType)]
 struct UnavailableBody {
     r#type: String,
-    /// not_ready: the type's server is not ready. paused: its jobs fail on this worker.
+    /// not_ready: the type's server or container engine is not ready. paused: its jobs fail on this worker.
     #[schema(pattern = "^(not_ready|paused)$")]
     reason: &'static str,
     detail: String,
@@ -177,6 +180,7 @@ impl WorkerBody {
             load: heard.as_ref().map(|heard| json_format::fraction(heard.load_permille)),
             jobs_running: state.jobs_of(worker.id).map_or(0, std::collections::BTreeSet::len),
             max_parallel_jobs: worker.capabilities.max_parallel_jobs,
+            free: ResourcesBody::of(state.free_resources(worker)),
             registered_at: json_format::time(worker.registered_at),
             last_heartbeat_at: heard.map(|heard| json_format::time(heard.at)),
             version: worker.version.clone(),

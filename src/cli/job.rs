@@ -32,6 +32,7 @@ const TYPE_COLUMNS: &[(&str, &str)] = &[
     ("slots", "slots"),
     ("free", "free_slots"),
     ("downloads", "input_schemes"),
+    ("images", "images"),
 ];
 
 #[derive(Debug, clap::Subcommand)]

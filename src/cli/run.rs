@@ -25,6 +25,7 @@ use super::{Remote, download};
 #[group(id = "run")]
 #[command(after_help = "Examples:\n  ciro-coordinator job run --type sha256 README.md\n  \
     ciro-coordinator job run --type transcode clip.mov --output clip.mp4\n  \
+    ciro-coordinator job run --image python:3.12 --attach train.py --output-dir results -- python train.py\n  \
     sort words | ciro-coordinator job run --type wordcount - --output count.txt")]
 pub struct Args {
     #[command(flatten)]
@@ -32,7 +33,7 @@ pub struct Args {
     /// Write the output to a file, which is created only if the output is complete and correct
     #[arg(long, short, value_name = "PATH")]
     output: Option<PathBuf>,
-    /// Unpack the output of a command with {outputs} into this directory, which must be new or empty
+    /// Unpack the output of a container, or of a command with {outputs}, into this directory, which must be new or empty
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "output")]
     output_dir: Option<PathBuf>,
     /// Maximum time to wait in seconds; exit code 6 after that, and the job goes on. By default no limit
@@ -44,7 +45,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let to = args.output.filter(|path| path != Path::new("-"));
     to.as_deref().map_or(Ok(()), check_destination)?;
     let directory = args.output_dir.as_deref().map(empty_directory).transpose()?;
-    let job = submit::one(&args.job, client).await?;
+    let job = submit::one(&args.job, directory.is_some(), client).await?;
     let id = output::cell(&job["id"]);
     say(&format!("job {id} was accepted"));
     let limit = args.wait_timeout.map(|secs| Duration::from_secs(secs.min(u32::MAX.into())));

@@ -1,6 +1,7 @@
 //! `job submit`: one job per input, each with its own idempotency key. Many are submitted in parallel, distributed over
 //! the nodes that were named.
 
+mod container;
 mod extras;
 mod sender;
 
@@ -63,6 +64,8 @@ pub struct JobArgs {
     reference: input_uri::Reference,
     #[command(flatten)]
     extras: extras::Args,
+    #[command(flatten)]
+    container: container::Args,
     /// The job type; workers declare which types they run
     #[arg(long = "type", short = 't', value_name = "TYPE")]
     kind: Option<String>,
@@ -90,13 +93,13 @@ pub struct JobArgs {
     /// Number of workers that run the job independently, 1 to 5; more than half must return the same output
     #[arg(long, value_name = "COUNT")]
     redundancy: Option<u64>,
-    /// Minimum number of CPU cores
+    /// Only workers with this many cores; reserves nothing
     #[arg(long, value_name = "COUNT")]
     min_cpu_cores: Option<u64>,
-    /// Minimum memory in GB
+    /// Only workers with this much memory; reserves nothing
     #[arg(long, value_name = "GB")]
     min_ram_gb: Option<f64>,
-    /// Minimum GPU memory in GB
+    /// Only workers whose cards have this much memory; --gpus reserves them
     #[arg(long, value_name = "GB")]
     min_gpu_memory_gb: Option<f64>,
     /// Required framework; repeat the option for several
@@ -165,6 +168,7 @@ impl JobArgs {
             spec.remove("payload");
         }
         self.extras.add_variables(&mut spec)?;
+        self.container.add_to(&mut spec)?;
         merge(&mut spec, "retry", [("max_attempts", self.max_attempts.map(Value::from))])?;
         let requirements = [
             ("min_cpu_cores", self.min_cpu_cores.map(Value::from)),
@@ -183,7 +187,7 @@ impl JobArgs {
 
     /// The paths on the command line.
     fn named(&self) -> Vec<PathBuf> {
-        self.paths.iter().chain(&self.files).cloned().collect()
+        self.paths.iter().chain(&self.files).cloned().chain(self.container.paths()).collect()
     }
 
     fn settlement_field(&self) -> Option<Value> {
@@ -209,7 +213,9 @@ impl JobArgs {
                 // A module may run without input.
                 (true, false) => return files::sources(&[], Some("")),
                 (false, true) => return Ok(vec![]),
-                (false, false) if self.extras.has_attachments() => return files::sources(&[], Some("")),
+                (false, false) if self.extras.has_attachments() || spec.contains_key("image") => {
+                    return files::sources(&[], Some(""));
+                }
                 (false, false) => {}
             }
         }
@@ -267,8 +273,11 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
 }
 
 /// Submits a single job, and returns it.
-pub(super) async fn one(args: &JobArgs, client: &Client) -> Result<Value, Failure> {
-    let spec = args.spec()?;
+pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) -> Result<Value, Failure> {
+    let mut spec = args.spec()?;
+    if wants_directory && spec.contains_key("image") {
+        spec.insert("outputs".to_owned(), true.into());
+    }
     let sources = args.sources(&spec)?;
     let several = Failure::usage(format!("there are {} inputs, and this command runs one job", sources.len()))
         .hint("use `job submit --tag TAG --wait`, then `job result --tag TAG --output-dir DIRECTORY`");

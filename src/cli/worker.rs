@@ -18,6 +18,7 @@ const COLUMNS: &[(&str, &str)] = &[
     ("reputation", "reputation"),
     ("heartbeat", "last_heartbeat_at"),
     ("version", "version"),
+    ("free", "free"),
 ];
 
 const STATES: &[&str] = &["online", "busy", "draining", "unhealthy", "offline", "banned", "all"];
@@ -75,6 +76,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             let mut workers = pages(&client, &call, "workers", limit).await?;
             if !remote.json {
                 workers.items.iter_mut().for_each(mark_unavailable);
+                workers.items.iter_mut().for_each(summarize_free);
             }
             if remote.json || !by_region {
                 return workers.show("workers", COLUMNS, remote);
@@ -104,6 +106,17 @@ fn mark_unavailable(worker: &mut Value) {
             *kind = format!("{} ({})", output::cell(kind), output::cell(&found["reason"]).replace('_', " ")).into();
         }
     }
+}
+
+/// Puts the free resources into one cell.
+fn summarize_free(worker: &mut Value) {
+    let free = &worker["free"];
+    let (Some(cpus), Some(ram_mb)) = (free["cpus"].as_f64(), free["ram_mb"].as_f64()) else { return };
+    let gpus = match worker["capabilities"]["gpu_count"].as_u64() {
+        Some(all @ 1..) => format!(", {}/{all} GPUs", free["gpus"]),
+        _ => String::new(),
+    };
+    worker["free"] = format!("{cpus} CPUs, {:.1} GiB{gpus}", ram_mb / 1_024.0).into();
 }
 
 /// Groups workers, which are sorted by region, with a heading for each region.

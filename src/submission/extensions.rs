@@ -4,7 +4,7 @@ use ciro_domain::JobSpec;
 use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
 
-use super::{FieldError, Submission, files, integer, invalid, small, unavailable};
+use super::{FieldError, Submission, files, integer, invalid, resources, small, unavailable};
 
 /// The hint for a request that needs a later feature level.
 pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
@@ -20,7 +20,8 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let attachments = submission.files.as_deref().filter(|all| !all.is_empty()).map(files::attachments);
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
-    [submission.name.as_deref().map(name), grace, attachments, env, secrets].into_iter().flatten().collect()
+    let simple = [submission.name.as_deref().map(name), grace, attachments, env, secrets].into_iter().flatten();
+    simple.chain(resources::extensions(submission)?.into_iter().map(Ok)).collect()
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {
@@ -40,7 +41,7 @@ pub fn check_level(spec: &JobSpec, level: u32) -> Result<(), FieldError> {
         return Ok(());
     }
     let later = spec.extensions.iter().find(|extension| extension.level() > level);
-    let field = later.map_or("input", JobExtension::field);
+    let field = later.map_or(if spec.has_stored_input() { "input" } else { "timeout_secs" }, JobExtension::field);
     let detail = format!("{field} needs feature level {}, and the cluster is at level {level}", spec.level());
     Err(unavailable(field, &detail, RAISE_LEVEL))
 }

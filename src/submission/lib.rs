@@ -21,6 +21,7 @@ mod protobuf;
 pub mod record;
 mod rejected;
 mod requirements;
+mod resources;
 mod serialized;
 pub mod settlement;
 pub mod spec_file;
@@ -35,7 +36,7 @@ use utoipa::ToSchema;
 pub use callback::Callbacks;
 use ciro_base::secret::Secret;
 use ciro_domain::chain::SettlementTerms;
-use ciro_domain::job::{Input, REDUNDANCY_MAX, Requirements, Retry};
+use ciro_domain::job::{Input, REDUNDANCY_MAX, TIMEOUT_MAX_SECS};
 use ciro_domain::{Digest, JobSpec, Price, Timestamp};
 use decode::Int;
 pub use extensions::{JOB_NAME_MAX, RAISE_LEVEL, check_level};
@@ -43,6 +44,8 @@ pub use files::AttachmentDto;
 pub use input::InputDto;
 pub use rejected::{Rejected, code};
 pub use requirements::{RequirementsDto, RetryDto};
+use requirements::{requirements, retry};
+pub use resources::ResourcesDto;
 pub use settlement::SettlementDto;
 pub use weights::WeightsDto;
 
@@ -88,8 +91,8 @@ pub struct Submission {
     /// Must be in the future. The job fails if it is not complete by then.
     #[schema(format = DateTime, example = "2999-01-01T00:00:00.000Z")]
     pub deadline: Option<String>,
-    /// Maximum duration of one attempt.
-    #[schema(value_type = Option<u32>, minimum = 1, maximum = 86400, default = 3600)]
+    /// Maximum duration of one attempt. More than a day needs feature level 3, and a worker that allows it.
+    #[schema(value_type = Option<u32>, minimum = 1, maximum = 604800, default = 3600)]
     pub timeout_secs: Option<Int>,
     #[serde(default, deserialize_with = "decode::object")]
     pub requirements: Option<RequirementsDto>,
@@ -134,6 +137,19 @@ pub struct Submission {
     /// As `env`, but never shown, and deleted when the job ends. Only in POST /jobs, and only in a closed cluster.
     #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub secrets: Option<BTreeMap<String, Secret>>,
+    #[serde(default, deserialize_with = "decode::object")]
+    pub resources: Option<ResourcesDto>,
+    /// A container image, for a type that runs them. Needs feature level 3, as `resources` does.
+    #[schema(min_length = 1, max_length = 256, example = "python:3.12")]
+    pub image: Option<String>,
+    /// In place of the image's command, 32 KiB in all.
+    #[schema(max_items = 256)]
+    pub args: Option<Vec<String>>,
+    /// The container's working directory. By default /work; without `args`, that of the image.
+    #[schema(max_length = 256)]
+    pub workdir: Option<String>,
+    /// The container's result is the directory /work/outputs. By default it is standard output.
+    pub outputs: Option<bool>,
 }
 
 /// An error in a field.
@@ -261,7 +277,7 @@ impl Submission {
             max_price: settlement::ceiling(max_price, settled.terms, limits.settlement.as_ref())?,
             price_escalation: escalation::check(self.price_escalation, max_price)?,
             deadline: self.deadline.as_deref().map(deadline).transpose()?,
-            timeout_secs: small(integer("timeout_secs", self.timeout_secs, 1..=86_400, 3_600)?),
+            timeout_secs: small(integer("timeout_secs", self.timeout_secs, 1..=TIMEOUT_MAX_SECS.into(), 3_600)?),
             requirements: requirements(self.requirements.unwrap_or_default())?.into(),
             policy: weights::policy(self.policy.as_deref())?,
             weights: weights::weights(self.weights)?,
@@ -355,38 +371,6 @@ pub fn address(text: &str) -> Result<String, FieldError> {
         return Err(refused());
     }
     Ok(if digits.is_empty() { "0x0".to_owned() } else { format!("0x{digits}") })
-}
-
-fn requirements(dto: RequirementsDto) -> Result<Requirements, FieldError> {
-    let gb = 0.0..=1_048_576.0;
-    let load = number("requirements.max_worker_load", dto.max_worker_load, 0.0..=1.0, 0.0)?;
-    let latency = integer("requirements.max_network_latency_ms", dto.max_network_latency_ms, 0..=3_600_000, 0)?;
-    Ok(Requirements {
-        min_cpu_cores: small(integer("requirements.min_cpu_cores", dto.min_cpu_cores, 0..=65_536, 0)?),
-        min_ram_mb: json_format::mb(number("requirements.min_ram_gb", dto.min_ram_gb, gb.clone(), 0.0)?),
-        min_gpu_memory_mb: json_format::mb(number("requirements.min_gpu_memory_gb", dto.min_gpu_memory_gb, gb, 0.0)?),
-        required_frameworks: compared("requirements.required_frameworks", dto.required_frameworks)?,
-        preferred_regions: compared("requirements.preferred_regions", dto.preferred_regions)?,
-        max_network_latency_ms: small(latency),
-        max_worker_load_permille: permille(load),
-        min_reputation: small(integer("requirements.min_reputation", dto.min_reputation, 0..=1_000, 0)?),
-    })
-}
-
-fn retry(dto: RetryDto) -> Result<Retry, FieldError> {
-    let usual = Retry::default();
-    let day = 86_400_000;
-    Ok(Retry {
-        max_attempts: small(integer("retry.max_attempts", dto.max_attempts, 1..=100, u64::from(usual.max_attempts))?),
-        initial_delay_ms: integer("retry.initial_delay_ms", dto.initial_delay_ms, 0..=day, usual.initial_delay_ms)?,
-        multiplier_permille: permille(number(
-            "retry.multiplier",
-            dto.multiplier,
-            1.0..=100.0,
-            json_format::fraction(usual.multiplier_permille),
-        )?),
-        max_delay_ms: integer("retry.max_delay_ms", dto.max_delay_ms, 0..=day, usual.max_delay_ms)?,
-    })
 }
 
 /// An integer in `range`, or the default `usual`.

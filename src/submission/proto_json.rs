@@ -9,7 +9,7 @@ use serde_json::{Map, Number, Value};
 use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
-const NUMBERS: [(&str, &[&str]); 7] = [
+const NUMBERS: [(&str, &[&str]); 8] = [
     ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs"]),
     ("input", &["size"]),
     ("files", &["size"]),
@@ -25,6 +25,7 @@ const NUMBERS: [(&str, &[&str]); 7] = [
             "min_reputation",
         ],
     ),
+    ("resources", &["cpus", "ram_mb", "gpus"]),
     ("weights", &["price", "time", "reputation", "load", "distance"]),
     ("retry", &["max_attempts", "initial_delay_ms", "multiplier", "max_delay_ms"]),
 ];

@@ -9,8 +9,8 @@ use super::decode::Int;
 use super::escalation::EscalationDto;
 use super::settlement::from_fields;
 use super::{
-    AttachmentDto, FieldError, InputDto, RequirementsDto, RetryDto, Submission, SubmissionLimits, ValidSubmission,
-    WeightsDto,
+    AttachmentDto, FieldError, InputDto, RequirementsDto, ResourcesDto, RetryDto, Submission, SubmissionLimits,
+    ValidSubmission, WeightsDto,
 };
 
 /// Validates a job by the common rules for submissions.
@@ -43,6 +43,11 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         files: Some(job.files.into_iter().map(attachment).collect()),
         env: Some(job.env.into_iter().collect()),
         secrets: None,
+        resources: job.resources.map(resources),
+        image: job.image,
+        args: Some(job.args),
+        workdir: job.workdir,
+        outputs: job.outputs,
     };
     (submission, job.payload.map(Vec::from))
 }
@@ -71,6 +76,11 @@ fn requirements(requirements: proto::Requirements) -> RequirementsDto {
         max_worker_load: requirements.max_worker_load,
         min_reputation: int(requirements.min_reputation),
     }
+}
+
+fn resources(resources: proto::Resources) -> ResourcesDto {
+    let proto::Resources { cpus, ram_mb, gpus, gpu_model } = resources;
+    ResourcesDto { cpus, ram_mb: int(ram_mb), gpus: int(gpus), gpu_model }
 }
 
 fn weights(weights: proto::Weights) -> WeightsDto {

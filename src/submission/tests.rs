@@ -4,6 +4,7 @@ use ciro_domain::chain;
 use ciro_domain::score::{Policy, Weights};
 
 use super::*;
+use ciro_domain::job::{Requirements, Retry};
 
 fn check(body: &str) -> Result<ValidSubmission, Rejected> {
     Ok(Submission::from_json(body.as_bytes())?.check(16)?)
@@ -101,7 +102,7 @@ fn every_field_is_validated_and_named_in_errors() {
     let cases = [
         (r#""priority":999"#, "priority", "priority must be from 1 to 10, not 999"),
         (r#""priority":-1"#, "priority", "priority must be from 1 to 10, not -1"),
-        (r#""timeout_secs":0"#, "timeout_secs", "timeout_secs must be from 1 to 86400, not 0"),
+        (r#""timeout_secs":0"#, "timeout_secs", "timeout_secs must be from 1 to 604800, not 0"),
         (r#""redundancy":6"#, "redundancy", "redundancy must be from 1 to 5, not 6"),
         (r#""max_price":"1e3""#, "max_price", "max_price must be a decimal string of at most 38 digits"),
         (r#""max_price":5"#, "max_price", "max_price must be a string, not integer 5"),

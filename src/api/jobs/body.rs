@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_base::soft_state::Progress;
 use ciro_domain::archive::Archived;
-use ciro_domain::job::{Cause, Job, Outcome, Requirements, Retry, Source, Transition};
+use ciro_domain::job::{Cause, Job, Outcome, Retry, Source, Transition};
 use ciro_domain::{State, WorkerId};
 use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 use super::callback::CallbackBody;
 use super::error_body::ErrorBody;
 use super::inputs::{self, AttachmentBody};
+use super::requirements::RequirementsBody;
 use super::runs::RunBody;
 use crate::access::Authorized;
 use crate::award::WeightsBody;
@@ -84,6 +85,12 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     secret_names: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    container: Option<inputs::ContainerBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    resources: Option<inputs::ResourcesBody>,
     requirements: RequirementsBody,
     /// How bids are compared.
     #[schema(pattern = "^(balanced|best_match|lowest_cost|fastest_response|highest_reputation)$")]
@@ -127,19 +134,6 @@ struct InputBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     uri: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = Requirements)]
-struct RequirementsBody {
-    min_cpu_cores: u32,
-    min_ram_gb: f64,
-    min_gpu_memory_gb: f64,
-    required_frameworks: Vec<String>,
-    preferred_regions: Vec<String>,
-    max_network_latency_ms: u32,
-    max_worker_load: f64,
-    min_reputation: u32,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -229,6 +223,8 @@ impl JobBody {
             files: inputs::attachments(&job.spec),
             env: job.spec.env().cloned(),
             secret_names: inputs::secret_names(&job.spec),
+            container: inputs::container(&job.spec),
+            resources: inputs::resources(&job.spec),
             requirements: RequirementsBody::of(&job.spec.requirements),
             policy: job.spec.policy.as_str(),
             weights: job.spec.weights.map(WeightsBody::of),
@@ -264,21 +260,6 @@ impl JobBody {
     #[must_use]
     pub fn old_if(self, is_old: bool) -> Self {
         if is_old { Self { kept_by: "history", ..self } } else { self }
-    }
-}
-
-impl RequirementsBody {
-    fn of(needs: &Requirements) -> Self {
-        Self {
-            min_cpu_cores: needs.min_cpu_cores,
-            min_ram_gb: json_format::gb(needs.min_ram_mb),
-            min_gpu_memory_gb: json_format::gb(needs.min_gpu_memory_mb),
-            required_frameworks: needs.required_frameworks.clone(),
-            preferred_regions: needs.preferred_regions.clone(),
-            max_network_latency_ms: needs.max_network_latency_ms,
-            max_worker_load: json_format::fraction(needs.max_worker_load_permille),
-            min_reputation: needs.min_reputation,
-        }
     }
 }
 

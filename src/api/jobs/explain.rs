@@ -15,6 +15,7 @@ mod bids;
 mod candidates;
 mod chain;
 mod relaxations;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -51,7 +52,7 @@ pub struct Explanation {
     state: &'static str,
     attempt: u32,
     /// A stable code: awaits_chain, worker_silent, no_workers, waiting_for_retry, no_worker_fits, no_worker_available,
-    /// price_too_low, in_auction, assigned, running, completed, failed, cancelled.
+    /// waiting_for_resources, price_too_low, in_auction, assigned, running, completed, failed, cancelled.
     reason: &'static str,
     /// The reason as text.
     detail: String,
@@ -142,6 +143,8 @@ struct JobView {
     module: Option<Digest>,
     /// The size of an output that is being copied from its worker.
     copied: Option<u64>,
+    /// See [`room::shortage`].
+    shortage: Option<String>,
     applied: u64,
     now: Timestamp,
 }
@@ -161,6 +164,7 @@ impl JobView {
             chain: (pending && job.awaits_chain).then(|| chain::why(state, chain, &job, now)),
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
+            shortage: on_market.then(|| room::shortage(state, &job)).flatten(),
             applied: state.applied(),
             job,
             now,
@@ -177,25 +181,24 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let unjudged = if wanting && !leads { candidates::unjudged(job) } else { vec![] };
     let waits = pending && job.next_attempt_at > *now;
     let heard = bids::heard(context, job).filter(|_| pending && leads);
+    let otherwise = || match (why_pending(job, &crowd, waits, *now), &glance.shortage) {
+        (("in_auction", _), Some(shortage)) => ("waiting_for_resources", shortage.clone()),
+        (why, _) => why,
+    };
     let (reason, mut detail) = match (&heard, &glance.chain) {
         _ if !pending => why(job),
         (_, Some(chain)) => chain.clone(),
-        (Some(round), None) if !waits => {
-            bids::too_low(job, round, *now).unwrap_or_else(|| why_pending(job, &crowd, waits, *now))
-        }
-        _ => why_pending(job, &crowd, waits, *now),
+        (Some(round), None) if !waits => bids::too_low(job, round, *now).unwrap_or_else(otherwise),
+        _ => otherwise(),
     };
-    if let Some(module) = &glance.module {
-        let _ = write!(
-            detail,
-            "; the job refers to WebAssembly module {module} without including it, so only workers that have stored \
-             the module bid"
-        );
-    }
+    detail.extend(glance.module.map(named_module_note));
     if !unjudged.is_empty() && place.is_some() {
         let _ = write!(detail, "; more is known only to the leader ({}), which does not answer", unjudged.join(", "));
     } else if reason == "in_auction" {
         detail.push_str("; the job waits for bids, or for a worker with free capacity");
+    }
+    if pending {
+        detail.push_str(&room::notes(job, context.lost_bids.set_aside_for(job.id).filter(|_| leads)));
     }
     detail.push_str(&progress(job));
     if let Some(size) = glance.copied {
@@ -228,6 +231,13 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         history: job.history.iter().map(TransitionBody::of).collect(),
         applied_index: glance.applied,
     }
+}
+
+fn named_module_note(module: Digest) -> String {
+    format!(
+        "; the job refers to WebAssembly module {module} without including it, so only workers that have stored the \
+         module bid"
+    )
 }
 
 /// Names the offline worker that the job waits for, if there is one.

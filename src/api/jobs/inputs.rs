@@ -1,6 +1,8 @@
-//! A job's attachments, as jobs and receipts show them.
+//! A job's attachments, container and resources, as jobs and receipts show them.
 
 use ciro_domain::JobSpec;
+use ciro_domain::container::Container;
+use ciro_domain::resources::Resources;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -26,4 +28,45 @@ pub fn attachments(spec: &JobSpec) -> Option<Vec<AttachmentBody>> {
 
 pub fn secret_names(spec: &JobSpec) -> Option<Vec<String>> {
     Some(spec.secret_names().to_vec()).filter(|names| !names.is_empty())
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Container)]
+pub struct ContainerBody {
+    /// With its registry, and a tag or digest.
+    image: String,
+    args: Vec<String>,
+    /// Null: the default.
+    workdir: Option<String>,
+    /// Whether the result is a directory.
+    outputs: bool,
+}
+
+pub fn container(spec: &JobSpec) -> Option<ContainerBody> {
+    let Container { image, args, workdir, outputs } = spec.container()?.clone();
+    Some(ContainerBody { image, args, workdir: Some(workdir).filter(|path| !path.is_empty()), outputs })
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Resources)]
+pub struct ResourcesBody {
+    cpus: f64,
+    /// MiB.
+    ram_mb: u64,
+    gpus: u32,
+    /// Only if a job names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    gpu_model: Option<String>,
+}
+
+impl ResourcesBody {
+    pub fn of(Resources { millicpus, ram_mb, gpus }: Resources) -> Self {
+        let cpus = crate::json_format::fraction(u32::try_from(millicpus).unwrap_or(u32::MAX));
+        Self { cpus, ram_mb, gpus, gpu_model: None }
+    }
+}
+
+pub fn resources(spec: &JobSpec) -> Option<ResourcesBody> {
+    Some(ResourcesBody { gpu_model: spec.gpu_model().map(str::to_owned), ..ResourcesBody::of(spec.resources()?) })
 }

@@ -27,8 +27,8 @@ use crate::request::Request;
 use crate::settlement::ReceiptSettlement;
 use crate::{Api, json_format, respond};
 
-/// Incremented with every change of a receipt's contents. Format 4 adds `files` and `env`. A receipt without them has
-/// format 3, which older programs verify.
+/// Incremented with every change of a receipt's contents. Format 4 adds `files`, `env` and `container`. A receipt
+/// without them has format 3, which older programs verify.
 pub const FORMAT: u32 = 4;
 
 #[derive(Serialize, ToSchema)]
@@ -65,6 +65,9 @@ struct Receipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     env: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    container: Option<inputs::ContainerBody>,
     redundancy: u8,
     /// The highest accepted price of each worker's bid.
     max_price: Option<String>,
@@ -134,14 +137,16 @@ pub fn issue(state: &State, job: &Job, issuer: &Identity) -> Option<SignedReceip
 impl Receipt {
     fn of(state: &State, job: &Job) -> Option<Self> {
         let outcome = job.outcome.as_ref().filter(|_| job.state.is_final())?;
+        let is_plain = job.spec.attachments().is_empty() && job.spec.env().is_none() && job.spec.container().is_none();
         Some(Self {
-            format: if job.spec.attachments().is_empty() && job.spec.env().is_none() { FORMAT - 1 } else { FORMAT },
+            format: if is_plain { FORMAT - 1 } else { FORMAT },
             job_id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
             input_sha256: job.spec.input.sha256.to_string(),
             input_size: job.spec.input.size,
             files: inputs::attachments(&job.spec),
             env: job.spec.env().cloned(),
+            container: inputs::container(&job.spec),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),

@@ -16,9 +16,9 @@ use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
 
-/// Most types in an answer, and most schemes of a type. Anybody may register a worker with names of its own.
+/// Most types in an answer, and most schemes or images of a type. Anybody may register a worker with names of its own.
 const TYPES_MAX: usize = 1_000;
-const SCHEMES_MAX: usize = 16;
+const NAMES_MAX: usize = 16;
 
 pub(super) fn route() -> Route {
     Route::get(Need::Token, "/job-types", "List the job types that workers run", list)
@@ -46,6 +46,8 @@ struct JobType {
     free_slots: u64,
     /// URI schemes from which at least one of the workers downloads inputs.
     input_schemes: BTreeSet<String>,
+    /// Images that at least one of the workers allows, at most 16. An entry that ends in / allows all below it.
+    images: BTreeSet<String>,
 }
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {
@@ -64,8 +66,11 @@ fn job_types(state: &State, heartbeats: &Heartbeats) -> JobTypes {
         for kind in has.job_types.iter().collect::<BTreeSet<_>>() {
             let job_type = types.entry(kind).or_insert_with(|| JobType { r#type: kind.clone(), ..JobType::default() });
             job_type.workers += 1;
-            let room = SCHEMES_MAX.saturating_sub(job_type.input_schemes.len());
+            let room = NAMES_MAX.saturating_sub(job_type.input_schemes.len());
             job_type.input_schemes.extend(has.input_schemes.iter().take(room).cloned());
+            let images = has.accepted_inputs().iter().filter(|of| of.kind == *kind).flat_map(|of| &of.images);
+            let room = NAMES_MAX.saturating_sub(job_type.images.len());
+            job_type.images.extend(images.take(room).cloned());
             if takes_jobs && heartbeats.unavailable(worker.id, kind).is_none() {
                 job_type.ready_workers += 1;
                 job_type.slots += u64::from(has.max_parallel_jobs);

@@ -1,0 +1,130 @@
+//! Validation of the resources that a job reserves, and of its container.
+
+use ciro_domain::container::{ARGS_BYTES, ARGS_MAX, Container, NAME_MAX, full_image_name};
+use ciro_domain::extension::JobExtension;
+use ciro_domain::resources::Resources;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::decode::Int;
+use super::{FieldError, Submission, integer, invalid, number, permille, small};
+
+/// The resources of a container whose job names none, and the least with which an engine starts one.
+const CONTAINER_CPUS: f64 = 1.0;
+const CONTAINER_RAM_MB: u64 = 1_024;
+const CONTAINER_CPUS_MIN: f64 = 0.01;
+const CONTAINER_RAM_MB_MIN: u64 = 16;
+
+const MODEL_MAX: usize = 64;
+
+/// Resources that are the job's alone while it runs. They are also the limits of a container.
+#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = ResourcesIn)]
+pub struct ResourcesDto {
+    /// Cores, such as 0.5. For an image 1 by default.
+    #[schema(minimum = 0, maximum = 65536)]
+    pub(super) cpus: Option<f64>,
+    /// MiB. For an image 1024 by default.
+    #[schema(value_type = Option<u64>, minimum = 0, maximum = 1073741824)]
+    pub(super) ram_mb: Option<Int>,
+    /// Whole cards. By default 1 if the job names a card's model or memory, else 0.
+    #[schema(value_type = Option<u32>, minimum = 0, maximum = 1024)]
+    pub(super) gpus: Option<Int>,
+    /// Words of the cards' name, such as H100.
+    #[schema(min_length = 1, max_length = 64)]
+    pub(super) gpu_model: Option<String>,
+}
+
+pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, FieldError> {
+    let container = container(submission)?;
+    if submission.resources.is_none() && container.is_none() {
+        return Ok(Vec::new());
+    }
+    let dto = submission.resources.clone().unwrap_or_default();
+    let ((cpus_min, cpus), (ram_min, ram_mb)) = match container {
+        Some(_) => ((CONTAINER_CPUS_MIN, CONTAINER_CPUS), (CONTAINER_RAM_MB_MIN, CONTAINER_RAM_MB)),
+        None => ((0.0, 0.0), (0, 0)),
+    };
+    let needs_memory = submission.requirements.as_ref().is_some_and(|needs| needs.min_gpu_memory_gb > Some(0.0));
+    let gpus_min = u64::from(dto.gpu_model.is_some());
+    let resources = Resources {
+        millicpus: permille(number("resources.cpus", dto.cpus, cpus_min..=65_536.0, cpus)?).into(),
+        ram_mb: integer("resources.ram_mb", dto.ram_mb, ram_min..=1 << 30, ram_mb)?,
+        gpus: small(integer("resources.gpus", dto.gpus, gpus_min..=1_024, gpus_min.max(needs_memory.into()))?),
+    };
+    let model = dto.gpu_model.as_deref().map(gpu_model).transpose()?;
+    let container = container.map(|container| JobExtension::Container(container.into()));
+    Ok([JobExtension::Resources(resources)].into_iter().chain(model).chain(container).collect())
+}
+
+fn gpu_model(model: &str) -> Result<JobExtension, FieldError> {
+    if model.chars().count() > MODEL_MAX || !model.contains(char::is_alphanumeric) {
+        let detail = format!("resources.gpu_model must be words of at most {MODEL_MAX} characters, such as H100");
+        return Err(invalid("resources.gpu_model", detail));
+    }
+    Ok(JobExtension::GpuModel(model.trim().into()))
+}
+
+fn container(submission: &Submission) -> Result<Option<Container>, FieldError> {
+    let (args, workdir) = (submission.args.clone().unwrap_or_default(), submission.workdir.clone().unwrap_or_default());
+    let outputs = submission.outputs.unwrap_or_default();
+    let Some(name) = &submission.image else {
+        let given = [("args", !args.is_empty()), ("workdir", !workdir.is_empty()), ("outputs", outputs)];
+        let stray = given.into_iter().find(|(_, is_given)| *is_given);
+        return stray.map_or(Ok(None), |(field, _)| Err(invalid(field, format!("{field} needs an image"))));
+    };
+    let container = Container { image: full_image_name(name.trim()).unwrap_or_default(), args, workdir, outputs };
+    let (field, rule) = match container.invalid_field() {
+        Some("image") => ("image", "a name in lower case, such as python:3.12 or ghcr.io/acme/train:v1".to_owned()),
+        Some("args") => {
+            ("args", format!("at most {ARGS_MAX} texts with {ARGS_BYTES} bytes in all, without a zero byte"))
+        }
+        Some(field) => (field, format!("an absolute path of at most {NAME_MAX} bytes")),
+        None if submission.redundancy.is_some_and(|Int(runs)| runs > 1) && !container.has_digest() => {
+            ("image", "given as NAME@sha256:DIGEST with redundancy: a tag may differ between workers".to_owned())
+        }
+        None => return Ok(Some(container)),
+    };
+    Err(invalid(field, format!("{field} must be {rule}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use ciro_domain::JobSpec;
+
+    use super::*;
+
+    fn check(fields: &str) -> Result<JobSpec, &'static str> {
+        let body = format!(r#"{{"type": "a", "payload": "", {fields}}}"#);
+        let checked = Submission::from_json(body.as_bytes()).unwrap().check(100);
+        checked.map(|valid| valid.spec).map_err(|error| error.field)
+    }
+
+    #[test]
+    fn an_image_always_reserves_and_a_named_card_is_reserved() {
+        let reserved = |fields| check(fields).unwrap().resources().unwrap().to_string();
+        assert_eq!(reserved(r#""image": "python""#), "cpus 1, ram 1024 MiB, gpus 0");
+        assert_eq!(reserved(r#""resources": {"cpus": 0.25, "ramMb": "64"}"#), "cpus 0.25, ram 64 MiB, gpus 0");
+        assert_eq!(reserved(r#""resources": {"gpu_model": "H100"}"#), "cpus 0, ram 0 MiB, gpus 1");
+        assert!(reserved(r#""image": "a", "requirements": {"min_gpu_memory_gb": 24}"#).ends_with("gpus 1"));
+        assert_eq!(check(r#""requirements": {"min_gpu_memory_gb": 24}"#).unwrap().resources(), None);
+    }
+
+    #[test]
+    fn errors_name_their_field() {
+        for (fields, field) in [
+            (r#""image": "--privileged""#, "image"),
+            (r#""image": "python", "redundancy": 2"#, "image"),
+            (r#""image": "python", "args": ["\u0000"]"#, "args"),
+            (r#""image": "python", "workdir": "app""#, "workdir"),
+            (r#""image": "python", "resources": {"ram_mb": 0}"#, "resources.ram_mb"),
+            (r#""image": "python", "resources": {"cpus": 0}"#, "resources.cpus"),
+            (r#""args": ["ls"]"#, "args"),
+            (r#""resources": {"gpus": 0, "gpu_model": "L4"}"#, "resources.gpus"),
+            (r#""resources": {"gpu_model": " "}"#, "resources.gpu_model"),
+        ] {
+            assert_eq!(check(fields).err(), Some(field), "{fields}");
+        }
+    }
+}
