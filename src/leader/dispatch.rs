@@ -200,6 +200,9 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         env: job.spec.env().into_iter().flatten().map(wire::variable).collect(),
         secrets: job.spec.secrets_file().map(wire::file_to_proto),
         file_max_bytes: *file_max_bytes,
+        resources: wire::resources_to_proto(&job.spec),
+        container: job.spec.container().map(wire::container_to_proto),
+        needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
     }
 }
 

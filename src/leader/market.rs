@@ -15,6 +15,7 @@
 //! round and the commits under way are dropped, and the log alone decides which awards are valid.
 
 pub(super) mod auctioneer;
+pub(super) mod backfill;
 pub(super) mod bid_signatures;
 pub(super) mod fanout;
 pub(super) mod far_bids;
@@ -24,6 +25,7 @@ pub(super) mod pending_awards;
 pub(super) mod planner;
 pub(super) mod redundancy;
 pub(super) mod responders;
+pub(super) mod room;
 pub(super) mod round;
 pub(super) mod untried;
 
@@ -191,7 +193,9 @@ impl Market {
             } else {
                 context.client.read(|state| planner.plan(state, &input))
             }
-        })?;
+        });
+        context.lost_bids.note_set_aside(self.auctioneer.planner.backfill.workers());
+        let round = round?;
         if round.scarce_slots().is_some_and(|free| linger.continues(free, self.auctioneer.planner.slots(), now)) {
             self.linger = linger;
             return Err(Idle::Linger);

@@ -20,7 +20,7 @@ use tracing::{debug, info};
 use super::fanout::{BIDDERS_MIN, Recipients, ResponseRate};
 use super::far_bids::{FarWorkers, Reservations, WAIT_MAX, is_far};
 use super::pauses::Idle;
-use super::pending_awards::PendingAwards;
+use super::pending_awards::{PendingAwards, add_taken};
 use super::planner::{RoundPlanner, RoundResult};
 use super::responders::{PendingResponses, UnresponsiveWorkers};
 use super::round::{INVENTED, LATE, Round, check_round, parse};
@@ -276,7 +276,7 @@ impl Auctioneer {
                 }
                 open.round.update(state, &taken);
                 let decision = self.decide(&mut open, now, blame);
-                decision.wins.iter().for_each(|win| *taken.entry(win.worker).or_default() += 1);
+                decision.wins.iter().for_each(|win| add_taken(&mut taken, state, win.job, win.worker));
                 decisions.push(decision);
             }
             self.keep(seq, open);
@@ -313,8 +313,9 @@ impl Auctioneer {
         late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
         let overpriced = overpriced.iter().filter(|bid| !late.contains(&bid.job));
         let unplaced = round.unplaced(&wins, bids.iter().chain(overpriced), answers.len());
-        for win in &wins {
-            round.free_workers.entry(win.worker).and_modify(|free| free.room = free.room.saturating_sub(1));
+        let mut jobs = round.jobs.iter();
+        for (job, worker) in wins.iter().filter_map(|win| Some((jobs.find(|job| job.id == win.job)?, win.worker))) {
+            round.free_workers.entry(worker).and_modify(|free| free.take(job, round.at));
         }
         self.pending_awards.reserved.extend(reserved);
         let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));

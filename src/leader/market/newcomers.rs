@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use ciro_domain::auction::Bid;
 use ciro_domain::{Job, JobId, WorkerId};
 
-use super::round::{FreeWorker, Round};
+use super::room::FreeWorker;
+use super::round::Round;
 
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Awards that the replicated state does not show yet.
 //!
 //! The next round opens while the awards of the previous one are committed. Until the state shows
-//! an award, its job must not be announced again, and its slot on the worker is taken.
+//! an award, its job must not be announced again, and its room on the worker is taken.
 //!
 //! Invariants:
 //!
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 
 use ciro_domain::auction::Win;
+use ciro_domain::resources::Room;
 use ciro_domain::{JobId, State, WorkerId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -99,21 +100,23 @@ impl PendingAwards {
         self.awards.is_empty()
     }
 
-    /// Slots of each worker that are taken by awards which `state` does not show yet.
-    pub(crate) fn taken(&self, state: &State) -> BTreeMap<WorkerId, u32> {
+    /// The room of each worker that is taken by awards which `state` does not show yet.
+    pub(crate) fn taken(&self, state: &State) -> BTreeMap<WorkerId, Room> {
         let mut taken = BTreeMap::new();
         for (job, award) in &self.awards {
             if award.is_unseen(state, *job) {
-                *taken.entry(award.worker).or_default() += 1;
+                add_taken(&mut taken, state, *job, award.worker);
             }
         }
         taken
     }
 
-    /// The same, and the slots that are reserved for jobs which wait for their worker's bid.
-    pub(crate) fn taken_or_reserved(&self, state: &State) -> BTreeMap<WorkerId, u32> {
+    /// The same, and the room that is reserved for jobs which wait for their worker's bid.
+    pub(crate) fn taken_or_reserved(&self, state: &State) -> BTreeMap<WorkerId, Room> {
         let mut taken = self.taken(state);
-        self.reserved.values().flatten().for_each(|worker| *taken.entry(*worker).or_default() += 1);
+        for (job, worker) in self.reserved.iter().filter_map(|(job, worker)| Some((*job, (*worker)?))) {
+            add_taken(&mut taken, state, job, worker);
+        }
         taken
     }
 
@@ -121,6 +124,11 @@ impl PendingAwards {
     pub(crate) fn holds(&self, state: &State, job: JobId) -> bool {
         self.reserved.contains_key(&job) || self.awards.get(&job).is_some_and(|award| award.is_unseen(state, job))
     }
+}
+
+pub(super) fn add_taken(taken: &mut BTreeMap<WorkerId, Room>, state: &State, job: JobId, worker: WorkerId) {
+    let room = taken.entry(worker).or_default();
+    *room = room.plus(state.job(job).map(|job| job.spec.room_taken()).unwrap_or_default());
 }
 
 impl Award {
@@ -175,7 +183,7 @@ mod tests {
     }
 
     fn seen(pending_awards: &PendingAwards, state: &State) -> (bool, u32) {
-        (pending_awards.holds(state, JOB), pending_awards.taken(state).get(&WORKER).copied().unwrap_or(0))
+        (pending_awards.holds(state, JOB), pending_awards.taken(state).get(&WORKER).map_or(0, |room| room.slots))
     }
 
     #[test]

@@ -13,18 +13,21 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
-use ciro_domain::matching::{Class, may_win};
+use ciro_domain::matching::Class;
 use ciro_domain::queue::ScanCursor;
+use ciro_domain::resources::Room;
 use ciro_domain::worker::Worker;
 use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 
+use super::backfill::Backfill;
 use super::bid_signatures::VerifiedBids;
 use super::fanout::{CongestionWindow, Recipients, ResponseRate};
 use super::far_bids::{self, Reservations};
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
-use super::round::{FreeWorker, Round, able, free_worker, kinds, runs_any};
+use super::room::{FreeWorker, free_worker};
+use super::round::{Round, able, kinds, runs_any};
 use super::untried::{UntriedWorkers, drop_bids_of_failed};
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
@@ -65,6 +68,13 @@ pub(crate) struct PlannerInput<'a> {
     pub has_ended: &'a dyn Fn(WorkerId) -> bool,
 }
 
+impl PlannerInput<'_> {
+    /// Whether an award of the job is under way, or the job waits for a bid or for its offline worker.
+    fn is_taken(&self, state: &State, job: &Job) -> bool {
+        self.pending_awards.holds(state, job.id) || job.waits_for_worker(self.at, self.has_ended)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct RoundPlanner {
     /// Unwanted jobs.
@@ -84,8 +94,11 @@ pub(crate) struct RoundPlanner {
     continued: bool,
     /// Workers that accepted jobs recently, with or without room, and when they last did.
     seen: BTreeMap<WorkerId, Instant>,
-    /// Workers that had room in the last scan.
-    with_room: BTreeSet<WorkerId>,
+    /// The room of the workers that had any in the last scan, and whether they were set aside.
+    with_room: BTreeMap<WorkerId, (Room, bool)>,
+    /// Whether the last scan saw a job that needs more than a slot.
+    has_large: bool,
+    pub backfill: Backfill,
     slots: u32,
     trials: NewcomerTrials,
     untried: UntriedWorkers,
@@ -130,10 +143,16 @@ impl RoundPlanner {
         self.notice_joined(able.iter().map(|worker| worker.id), now, input.offline_after);
         self.forget(state, now);
         let taken = input.pending_awards.taken_or_reserved(state);
-        let free = |worker: &Arc<Worker>| free_worker(state, worker, taken.get(&worker.id).copied().unwrap_or(0));
-        let free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
-        self.notice_new_room(free_workers.keys().copied().collect());
+        let free = |it: &Arc<Worker>| free_worker(state, it, taken.get(&it.id).copied().unwrap_or_default());
+        let mut free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
+        self.backfill.review(state, &able, &mut free_workers, (now, at));
+        self.notice_new_room(&free_workers);
         let jobs = self.pick(state, &able, &free_workers, input);
+        if std::mem::take(&mut self.has_large) && !jobs.is_empty() {
+            let mut gate = RedundancyGate::among(&able);
+            let is_open = |job: &Job| !input.is_taken(state, job) && gate.may_go_on(job);
+            self.backfill.protect(state, &jobs, &mut free_workers, (now, at), is_open);
+        }
         let times = |job: &Arc<Job>| self.backoffs.get(&job.id).map_or(0, |backoff| backoff.rounds_without_bids);
         let rounds_without_bids = jobs.iter().map(times).max().unwrap_or(0);
         let kinds = kinds(&jobs);
@@ -161,10 +180,14 @@ impl RoundPlanner {
         }
     }
 
-    /// Notes workers that had no room before: they may fit classes that the others do not.
-    fn notice_new_room(&mut self, with_room: BTreeSet<WorkerId>) {
-        self.with_new_room.extend(with_room.difference(&self.with_room));
-        self.with_room = with_room;
+    /// Notes workers that have more room than before: they may fit classes that the others do not.
+    fn notice_new_room(&mut self, free_workers: &BTreeMap<WorkerId, FreeWorker>) {
+        let has_grown = |free: &&FreeWorker| {
+            let before = self.with_room.get(&free.worker.id);
+            before.is_none_or(|(room, aside)| !room.covers(free.free()) || *aside != free.set_aside.is_some())
+        };
+        self.with_new_room.extend(free_workers.values().filter(has_grown).map(|free| free.worker.id));
+        self.with_room = free_workers.iter().map(|(id, free)| (*id, (free.free(), free.set_aside.is_some()))).collect();
     }
 
     /// Forgets back-offs that ended long ago. While there are few, those of waiting jobs are kept: in a long queue of
@@ -184,7 +207,7 @@ impl RoundPlanner {
         free_workers: &BTreeMap<WorkerId, FreeWorker>,
         input: &PlannerInput<'_>,
     ) -> Vec<Arc<Job>> {
-        let (now, at, pending_awards) = (input.now, input.at, input.pending_awards);
+        let (now, at, has_large) = (input.now, input.at, &mut self.has_large);
         let room: usize = free_workers.values().map(|free| free.room as usize).sum();
         let limit = (room * JOBS_PER_SLOT).min(input.announced_max).min(self.congestion_window.jobs());
         if limit == 0 {
@@ -194,7 +217,8 @@ impl RoundPlanner {
         let (unfit, fitted, with_new_room) = (&mut self.unfit, &mut self.fitted, &self.with_new_room);
         let (mut checks_left, first_class, mut first_unchecked) = (CHECKS_MAX, self.first_class, None);
         let class_fits = |class, example: &Job| {
-            let suits = |free: &FreeWorker| may_win(&example.spec, &free.worker, None);
+            *has_large |= example.spec.needs_more_than_a_slot();
+            let suits = |free: &FreeWorker| free.suits(example, at);
             if fitted.get(&class).and_then(|worker| free_workers.get(worker)).is_some_and(suits) {
                 checks_left = checks_left.saturating_sub(1);
                 return true;
@@ -223,8 +247,7 @@ impl RoundPlanner {
         };
         let is_due = |job: &Job| backoffs.get(&job.id).is_none_or(|backoff| backoff.is_over(job, now, at));
         let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && untried.have_room(job, able, free_workers);
-        let is_taken = |job: &Job| pending_awards.holds(state, job.id) || job.waits_for_worker(at, input.has_ended);
-        let wanted = |job: &Job| is_due(job) && has_bidder(job) && !is_taken(job) && gate.may_go_on(job);
+        let wanted = |job: &Job| is_due(job) && has_bidder(job) && !input.is_taken(state, job) && gate.may_go_on(job);
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
         let mut serving = state.serving(at, class_fits, wanted).within(CHECKS_MAX).since(cut_at);
@@ -267,6 +290,7 @@ impl RoundPlanner {
         now: Instant,
     ) -> Reservations {
         round.split_overpriced(&mut bids);
+        round.drop_bids_without_room(&mut bids);
         self.trials.clone().hold_trial(round, &mut bids, now);
         drop_bids_of_failed(round, &mut bids);
         far_bids::reserve(round, &bids, awaited)
@@ -289,6 +313,7 @@ impl RoundPlanner {
         blame: &mut dyn FnMut(WorkerId),
     ) -> RoundResult {
         let overpriced = round.split_overpriced(&mut bids);
+        round.drop_bids_without_room(&mut bids);
         self.trials.hold_trial(round, &mut bids, now);
         drop_bids_of_failed(round, &mut bids);
         let wins = award(round, &mut bids, answers, blame);
@@ -306,7 +331,8 @@ impl RoundPlanner {
         response_rate: ResponseRate,
         now: Instant,
     ) {
-        let wanted = wanted(round, bids, wins);
+        // A job with a valid bid has won, or the room went to other jobs.
+        let wanted = round.with_valid_bids(bids.iter());
         let room_left = round.free_workers.values().map(|free| free.room as usize).sum::<usize>() > wins.len();
         for job in &round.jobs {
             if wanted.contains(&job.id) || !room_left {
@@ -344,17 +370,6 @@ impl RoundPlanner {
 /// Whether one of the workers has no run of the job.
 fn has_uninvolved(job: &Job, free_workers: &BTreeMap<WorkerId, FreeWorker>) -> bool {
     job.spec.redundancy <= 1 || free_workers.keys().any(|worker| !job.has_worker(*worker))
-}
-
-/// Jobs that were won, or that got a valid bid from a worker without room for more.
-fn wanted(round: &Round, bids: &[Bid], wins: &[Win]) -> BTreeSet<JobId> {
-    let mut room: BTreeMap<WorkerId, u32> =
-        round.free_workers.iter().map(|(worker, free)| (*worker, free.room)).collect();
-    for win in wins {
-        room.entry(win.worker).and_modify(|room| *room = room.saturating_sub(1));
-    }
-    let outdone = round.with_valid_bids(bids.iter().filter(|bid| room.get(&bid.worker) == Some(&0)));
-    wins.iter().map(|win| win.job).chain(outdone).collect()
 }
 
 /// Awards the jobs, and attaches to each award the winner's signature of its bid. Only winners' signatures are checked;

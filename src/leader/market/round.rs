@@ -11,12 +11,14 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{self, Bid, Bidder, Win};
 use ciro_domain::matching::may_win;
 use ciro_domain::reputation::is_banned;
+use ciro_domain::resources::Room;
 use ciro_domain::unplaced::{UnplacedRound, lost};
 use ciro_domain::worker::{Liveness, Worker};
 use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::fanout::Recipients;
 use super::pauses::Idle;
+use super::room::{FreeWorker, free_worker};
 use crate::BidMessage;
 
 /// While awards are being committed, a round is opened only if one in `ROOM_MIN_SHARE` slots of the workers with room
@@ -40,12 +42,6 @@ pub(crate) struct Round {
     pub awaiting_untried: BTreeSet<JobId>,
 }
 
-/// A worker that can win jobs now, and how many.
-pub(crate) struct FreeWorker {
-    pub worker: Arc<Worker>,
-    pub room: u32,
-}
-
 /// The types of these jobs.
 pub(super) fn kinds(jobs: &[Arc<Job>]) -> BTreeSet<&str> {
     jobs.iter().map(|job| job.spec.kind.as_str()).collect()
@@ -56,9 +52,28 @@ pub(super) fn runs_any(worker: &Worker, kinds: &BTreeSet<&str>) -> bool {
 }
 
 impl Round {
+    /// The auction counts only slots. A job whose resources went to an earlier one of the round waits for the next.
     pub(crate) fn award(&self, bids: &[Bid]) -> Vec<Win> {
         let jobs: Vec<&Job> = self.jobs.iter().map(AsRef::as_ref).collect();
-        auction::award(&jobs, bids, &self.bidders())
+        let mut wins = auction::award(&jobs, bids, &self.bidders());
+        let (mut jobs, mut winners) = (jobs.into_iter(), BTreeMap::new());
+        wins.retain(|win| {
+            let Some((job, free)) = jobs.find(|job| job.id == win.job).zip(self.free_workers.get(&win.worker)) else {
+                return false;
+            };
+            let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
+            free.has_room_for(job, self.at).then(|| free.take(job, self.at)).is_some()
+        });
+        wins
+    }
+
+    /// Removes the bids of workers that have a free slot, but not the rest of the room that the job needs.
+    pub(super) fn drop_bids_without_room(&self, bids: &mut Vec<Bid>) {
+        let jobs: BTreeMap<JobId, &Arc<Job>> = self.jobs.iter().map(|job| (job.id, job)).collect();
+        bids.retain(|bid| {
+            let both = jobs.get(&bid.job).zip(self.free_workers.get(&bid.worker));
+            both.is_none_or(|(job, free)| free.room == 0 || free.has_room_for(job, self.at))
+        });
     }
 
     /// Why the round need not be announced, if so. `awarding`: awards of earlier rounds are being committed.
@@ -94,14 +109,15 @@ impl Round {
         involved.chain(free).collect()
     }
 
-    /// Removes the jobs that have changed since the announcement, and the slots that were taken since. `taken`: slots
+    /// Removes the jobs that have changed since the announcement, and the room that was taken since. `taken`: the room
     /// of uncommitted awards.
-    pub(super) fn update(&mut self, state: &State, taken: &BTreeMap<WorkerId, u32>) {
+    pub(super) fn update(&mut self, state: &State, taken: &BTreeMap<WorkerId, Room>) {
         self.jobs.retain(|job| state.job(job.id).is_some_and(|now| now.attempt == job.attempt && now.needs_run()));
         for (id, free) in &mut self.free_workers {
-            let now =
-                state.worker(*id).and_then(|worker| free_worker(state, worker, taken.get(id).copied().unwrap_or(0)));
-            free.room = now.map_or(0, |(_, now)| now.room.min(free.room));
+            let taken = taken.get(id).copied().unwrap_or_default();
+            let now = state.worker(*id).and_then(|worker| free_worker(state, worker, taken));
+            let now = now.map(|(_, now)| now.free()).unwrap_or_default();
+            (free.room, free.resources) = (now.slots.min(free.room), now.resources);
         }
     }
 
@@ -205,12 +221,6 @@ pub(super) fn able<'a>(state: &'a State, fresh: &BTreeSet<WorkerId>) -> impl Ite
     present.filter(|worker| state.access().admits(worker.id))
 }
 
-/// `taken`: slots of the worker that uncommitted awards take.
-pub(crate) fn free_worker(state: &State, worker: &Arc<Worker>, taken: u32) -> Option<(WorkerId, FreeWorker)> {
-    let room = state.free_slots(worker).saturating_sub(taken);
-    (room > 0).then(|| (worker.id, FreeWorker { worker: Arc::clone(worker), room }))
-}
-
 /// A job as announced at `now`: the price that it offers may rise while it waits.
 pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
     proto::OpenJob {
@@ -227,6 +237,8 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         input_scheme: job.spec.input.scheme().unwrap_or_default().to_owned(),
         module: bytes::Bytes::new(),
         attachments_size: job.spec.attachments().iter().map(|attachment| attachment.file.size).sum(),
+        resources: wire::resources_to_proto(&job.spec),
+        image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
     }
 }
 
@@ -314,7 +326,8 @@ mod tests {
     fn a_round_that_is_not_announced_says_what_it_lacks() {
         let state = fixtures::state(WorkerId::default(), 16, [OPEN], vec![]);
         let open = vec![Arc::clone(state.job(OPEN).expect("the sample's job"))];
-        let obstacle = |jobs: &[Arc<Job>], taken, awarding| {
+        let obstacle = |jobs: &[Arc<Job>], slots, awarding| {
+            let taken = Room { slots, ..Room::default() };
             let free_workers = state.workers().filter_map(|worker| free_worker(&state, worker, taken)).collect();
             let round = Round {
                 at: state.now(),

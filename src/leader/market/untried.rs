@@ -16,7 +16,8 @@ use ciro_domain::matching::may_win;
 use ciro_domain::worker::Worker;
 use ciro_domain::{Job, JobId, State, WorkerId};
 
-use super::round::{FreeWorker, Round};
+use super::room::FreeWorker;
+use super::round::Round;
 
 /// More than one, because a worker bids for only some of many jobs, and may be ending a cancelled one.
 const PASSES_MAX: u8 = 4;
@@ -36,7 +37,8 @@ impl UntriedWorkers {
 
     /// Whether a round could place the job. Otherwise it stays in the queue, without a back-off.
     pub fn have_room(&self, job: &Job, able: &[&Arc<Worker>], free: &BTreeMap<WorkerId, FreeWorker>) -> bool {
-        !self.are_awaited(job, able) || free.values().any(|free| self.is_untried(job, &free.worker))
+        !self.are_awaited(job, able)
+            || free.values().any(|free| free.fits_now(job) && self.is_untried(job, &free.worker))
     }
 
     fn is_untried(&self, job: &Job, worker: &Worker) -> bool {
@@ -62,7 +64,7 @@ impl UntriedWorkers {
             } else if round.awaiting_untried.contains(&job.id) {
                 for free in answers.keys().filter_map(|worker| round.free_workers.get(worker)) {
                     let is_filled = won_before.get(&free.worker.id).is_some_and(|won| *won >= free.room);
-                    if !is_filled && self.is_untried(job, &free.worker) {
+                    if !is_filled && free.has_room_for(job, round.at) && self.is_untried(job, &free.worker) {
                         *self.0.entry((job.id, job.attempt)).or_default().entry(free.worker.id).or_default() += 1;
                     }
                 }

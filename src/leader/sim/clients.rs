@@ -7,6 +7,7 @@ use ciro_domain::{Command, Digest, JobId, Price, Timestamp};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
+use super::cards::draw_reservation;
 use super::log::Outcome;
 use super::world::{NODES, START, World, note};
 
@@ -25,9 +26,9 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub fn draw(rng: &mut StdRng) -> Self {
+    pub fn draw(rng: &mut StdRng, has_cards: bool) -> Self {
         let (wishes, fed) = (rng.random_range(6..=14_u32), rng.random_range(0..=4_u32));
-        let mut wish = |n: u32, source| (rng.random_range(500..20_000), draw_submit(rng, n, source));
+        let mut wish = |n: u32, source| (rng.random_range(500..20_000), draw_submit(rng, n, source, has_cards));
         let wishes: Vec<SimJob> = (0..wishes)
             .map(|n| wish(n, Source::Api))
             .map(|(at, submit)| SimJob { submit, at, acknowledged: false })
@@ -52,7 +53,7 @@ impl Clients {
     }
 }
 
-fn draw_submit(rng: &mut StdRng, n: u32, source: Source) -> Submit {
+fn draw_submit(rng: &mut StdRng, n: u32, source: Source, has_cards: bool) -> Submit {
     let id = JobId::from_key("sim", &n.to_string());
     let payload = vec![n as u8; rng.random_range(0..40)];
     let settled = rng.random_range(0..100) < 45;
@@ -76,7 +77,7 @@ fn draw_submit(rng: &mut StdRng, n: u32, source: Source) -> Submit {
         client_address: [None, Some("0x1"), Some("0x2")][rng.random_range(0..3)].map(Into::into),
         callback_url: None,
         settlement: settled.then_some(SettlementTerms { policy, confirmation }),
-        extensions: Box::default(),
+        extensions: if has_cards && source == Source::Api { draw_reservation(rng) } else { Box::default() },
     };
     let fingerprint = Digest::of(&id.0);
     Submit { id, spec, payload: Some(payload), fingerprint, source }
@@ -102,6 +103,9 @@ impl World {
         let node = self.rng.random_range(0..NODES);
         let submit = self.clients.wishes[wish].submit.clone();
         let job = submit.id;
+        if submit.spec.level() > self.nodes[node].state.level() {
+            return self.after(300, "wish", move |world| world.ask(wish));
+        }
         self.submit(node, None, vec![Command::Submit(Box::new(submit))], move |world, outcome| {
             let again = match outcome {
                 Outcome::Done(replies) => match &replies[0] {

@@ -21,6 +21,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::Receiver;
 
+use super::cards::{self, SimCards};
 use super::faults::Defect;
 use super::log::Outcome;
 use super::world::{NODES, START, World, note};
@@ -41,6 +42,7 @@ pub(super) struct SimWorker {
     seq: u64,
     registered: bool,
     running_attempts: RunningAttempts,
+    cards: SimCards,
     /// Running attempts with the receivers of their stop orders.
     stops: BTreeMap<Key, Receiver<ciro_worker::Cause>>,
     outbox: BTreeMap<Key, Command>,
@@ -52,17 +54,17 @@ pub(super) struct SimWorker {
 }
 
 impl SimWorker {
-    pub fn draw(rng: &mut StdRng) -> Vec<Self> {
+    pub fn draw(rng: &mut StdRng, has_cards: bool) -> Vec<Self> {
         let count = rng.random_range(3..=5_u8);
-        (1..=count).map(|n| Self::new(n, rng)).collect()
+        (1..=count).map(|n| Self::new(n, rng, has_cards)).collect()
     }
 
-    fn new(n: u8, rng: &mut StdRng) -> Self {
+    fn new(n: u8, rng: &mut StdRng, has_cards: bool) -> Self {
         let identity = Identity::from_secret([n; 32]);
         let max_parallel_jobs = rng.random_range(1..=3);
         let both = n <= 3 || rng.random_range(0..2) == 0;
         let kinds = if both { vec!["sha256", "wordcount"] } else { vec!["sha256"] };
-        let capabilities = Capabilities {
+        let mut capabilities = Capabilities {
             cpu_cores: 4,
             ram_mb: 8_192,
             job_types: kinds.iter().map(|kind| (*kind).to_owned()).collect(),
@@ -70,6 +72,9 @@ impl SimWorker {
             payout_address: Some(Felt::from(0xadd_0000 + u64::from(n))),
             ..Capabilities::default()
         };
+        if has_cards {
+            cards::declare(&mut capabilities);
+        }
         let price = Price(rng.random_range(10..=60));
         let terms = JobTypeTerms { price, max_input_bytes: 10_000, max_run_secs: 3_600, ..JobTypeTerms::default() };
         Self {
@@ -83,6 +88,7 @@ impl SimWorker {
             seq: 0,
             registered: false,
             running_attempts: RunningAttempts::new(max_parallel_jobs),
+            cards: SimCards::new(&capabilities),
             stops: BTreeMap::new(),
             outbox: BTreeMap::new(),
             sending: BTreeSet::new(),
@@ -136,8 +142,9 @@ impl World {
                 location,
                 version: "1.0.0".to_owned(),
             };
-            self.submit(node, None, vec![command], move |world, outcome| {
-                let done = matches!(outcome, Outcome::Done(ref replies) if replies[0].is_ok());
+            let commands = (2..=command.level()).map(|to| Command::RaiseLevel { to }).chain([command]).collect();
+            self.submit(node, None, commands, move |world, outcome| {
+                let done = matches!(outcome, Outcome::Done(ref replies) if replies.last().is_some_and(Result::is_ok));
                 let hand = &mut world.crew[worker];
                 hand.registered |= done && hand.life == life;
             });
@@ -217,6 +224,7 @@ impl World {
             expected_ms: &BTreeMap::new(),
             fetched_max: 0,
             stored_max: 0,
+            pool: &hand.cards.pool,
             room: hand.running_attempts.room(),
             load_permille: hand.running_attempts.load_permille(),
             turn,
@@ -286,9 +294,13 @@ impl World {
         let key = wire::parse_attempt(assignment.attempt.as_ref()).unwrap();
         let (lease, now) = (Duration::from_millis(assignment.lease_ms.into()), self.instant());
         let hand = &mut self.crew[worker];
+        if hand.running_attempts.renew(key, lease, now).is_err() && !hand.cards.begin(key, assignment) {
+            return false;
+        }
         match hand.running_attempts.take(key, lease, now) {
             AssignmentAnswer::Known => true,
             AssignmentAnswer::Refused(code) => {
+                hand.cards.end(key);
                 note!(self, "worker {worker} refuses {} attempt {}: {code}", key.0, key.1);
                 false
             }
@@ -318,6 +330,7 @@ impl World {
         for key in stopped {
             hand.stops.remove(&key);
             hand.running_attempts.finish(key);
+            hand.cards.end(key);
         }
         if self.reaches(worker) {
             self.hand_in(worker);
@@ -368,6 +381,7 @@ impl World {
         let Some(mut stop) = hand.stops.remove(&key) else { return };
         let stopped = stop.try_recv().is_ok();
         hand.running_attempts.finish(key);
+        hand.cards.end(key);
         if stopped {
             return;
         }
@@ -411,6 +425,7 @@ impl World {
         hand.up = false;
         hand.life += 1;
         hand.stops.clear();
+        hand.cards = SimCards::new(&hand.capabilities);
         let back = self.between(300, 7_000);
         self.after(back, "worker is back", move |world| {
             let now = world.now;

@@ -108,8 +108,9 @@ impl Market {
     /// Like [`Self::close`], for the jobs that wait for far workers.
     pub fn decide_waiting(&mut self, input: &DutyInput<'_>) -> Option<(u64, Vec<Command>)> {
         let taken = self.auctioneer.pending_awards.taken(input.state);
-        let room =
-            |worker: &Arc<Worker>| input.state.free_slots(worker).saturating_sub(*taken.get(&worker.id).unwrap_or(&0));
+        let room = |worker: &Arc<Worker>| {
+            input.state.free_slots(worker).saturating_sub(taken.get(&worker.id).map_or(0, |it| it.slots))
+        };
         self.rooms = input.state.workers().map(|worker| (worker.id, room(worker))).collect();
         let decisions = self.auctioneer.decide_waiting(input.state, input.now, &mut |_| {});
         self.award(decisions)

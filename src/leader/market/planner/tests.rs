@@ -8,6 +8,8 @@ use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, fixtures};
 
 use super::*;
 
+mod backfill;
+
 const WORKER: WorkerId = PeerId([1; 32]);
 
 /// The jobs of a round that ends without a bid.
@@ -62,26 +64,17 @@ fn more_jobs_than_one_round_checks_that_lack_workers_do_not_hide_others_behind_t
     assert_eq!([named(), named()], [vec![], vec![last]]);
 }
 
+fn bid(job: JobId) -> Bid {
+    Bid { job, attempt: 1, worker: WORKER, price: Price(0), expected_ms: 0, load_permille: 0, rtt_us: None }
+}
+
 #[test]
 fn a_job_that_a_worker_without_more_room_bid_for_is_wanted() {
-    let jobs = [1, 2, 3, 4].map(|n| JobId([n; 16]));
-    let state = fixtures::state(WORKER, 2, jobs, vec![]);
-    let worker = state.worker(WORKER).cloned().expect("the sample's worker");
-    let round = Round {
-        at: state.now(),
-        jobs: jobs.map(|id| state.job(id).cloned().expect("the sample's job")).to_vec(),
-        free_workers: BTreeMap::from([(WORKER, FreeWorker { worker, room: 2 })]),
-        involved: vec![],
-        asked: Recipients::default(),
-        awaiting_untried: BTreeSet::new(),
-    };
-    let bid =
-        |job| Bid { job, attempt: 1, worker: WORKER, price: Price(0), expected_ms: 0, load_permille: 0, rtt_us: None };
+    let (jobs, now, mut planner) = ([1, 2, 3, 4].map(|n| JobId([n; 16])), clock::instant(), RoundPlanner::default());
+    let round = plan(&mut planner, &fixtures::state(WORKER, 2, jobs, vec![]), now);
     let bids = [jobs[0], jobs[1], jobs[2]].map(bid);
-    let wins = round.award(&bids);
-    assert_eq!(wins.len(), 2);
-    assert_eq!(wanted(&round, &bids, &wins), BTreeSet::from([jobs[0], jobs[1], jobs[2]]), "nobody wants the last");
-    assert_eq!(wanted(&round, &bids, &wins[..1]).len(), 1, "there was room, and nobody took the others");
+    planner.update_backoffs(&round, &bids, &round.award(&bids)[..1], ResponseRate::InTime, now);
+    assert_eq!(jobs.map(|job| planner.was_unwanted(job)), [false, false, false, true]);
 }
 
 #[test]
@@ -138,15 +131,7 @@ fn a_job_that_has_failed_waits_for_a_busy_worker_that_has_not_failed_it() {
 #[test]
 fn a_job_goes_back_to_the_worker_that_failed_it_if_the_others_do_not_take_it() {
     let (state, start, mut planner) = (after_a_failure(false), clock::instant(), RoundPlanner::default());
-    let bid = Bid {
-        job: RETRIED,
-        attempt: 2,
-        worker: WORKER,
-        price: Price(0),
-        expected_ms: 0,
-        load_permille: 0,
-        rtt_us: None,
-    };
+    let bid = Bid { attempt: 2, ..bid(RETRIED) };
     let answers = [WORKER, GOOD].map(|worker| (worker, proto::Bids::default())).into();
     let is_bid_counted = |turn| {
         // Longer than the longest back-off.
