@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::tasks::Tasks;
-use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, CoordinatorReply, SharedKey};
+use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, CoordinatorReply, Register, SharedKey};
 use ciro_base::{clock, wire};
 use ciro_domain::PeerId;
 use ciro_mesh::{Audience, Gossip, Handle, Inbox, Lane, Request, Topic};
@@ -27,11 +27,13 @@ use super::bid_hook::BidHook;
 use super::bidder::{self, WorkerCapacity};
 use super::coordinators::Coordinators;
 use super::failure_pause::FailurePauses;
+use super::gpu::Gpus;
 use super::heartbeat::{HeartbeatTimer, Status};
 use super::machine::Gauge;
 use super::output_server::OutputServer;
 use super::own_faults::OwnFaults;
-use super::registrar::Registration;
+use super::registrar::{Registration, register};
+use super::resource_pool::ResourcePool;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 
 /// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
@@ -52,12 +54,16 @@ pub(super) struct Parts {
     pub registration: watch::Sender<Registration>,
     pub mesh: Handle,
     pub gauge: Gauge,
+    /// Changes when a failed detection has worked.
+    pub gpus: watch::Receiver<Gpus>,
+    pub register: watch::Sender<Register>,
     pub tasks: Tasks,
 }
 
 pub(super) struct Agent {
     pub(super) parts: Parts,
     settings: Settings,
+    pool: ResourcePool,
     heartbeat_timer: HeartbeatTimer,
     bid_hook: Option<BidHook>,
     failure_pauses: FailurePauses,
@@ -90,6 +96,7 @@ impl Agent {
         let bid_hook = settings.bid_rule.clone().map(BidHook::new);
         Self {
             parts,
+            pool: ResourcePool::new(&settings.capabilities, &settings.gpus),
             settings,
             heartbeat_timer,
             bid_hook,
@@ -229,6 +236,7 @@ impl Agent {
             expected_ms: &self.expected_ms,
             fetched_max: self.settings.transfers.inputs.max_bytes,
             stored_max: self.settings.transfers.stored_max_bytes,
+            pool: &self.pool,
             room: self.room(),
             load_permille: self.parts.running_attempts.load_permille(),
             turn: rand::random(),
@@ -258,11 +266,16 @@ impl Agent {
 
     fn finish(&mut self, done: Done) {
         self.parts.running_attempts.finish(done.key);
+        self.pool.release(done.key);
         self.heartbeat_timer.changed(clock::instant());
         if let Some(failure) = &done.failure {
             self.on_failure(done.key, done.kind, failure);
         } else if let Some(took) = done.took {
             self.own_faults.completed(&done.kind);
+            // The run times of other clients' images say nothing about the next one.
+            if self.settings.terms.get(&done.kind).is_some_and(|terms| !terms.images.is_empty()) {
+                return;
+            }
             let took = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
             let average = self.expected_ms.entry(done.kind).or_insert(took);
             *average = (u64::from(*average) * 7 / 8 + u64::from(took) / 8).try_into().unwrap_or(u32::MAX);
@@ -279,12 +292,23 @@ impl Agent {
             }
         }
         self.redial(now);
+        self.offer_new_cards();
         if self.heartbeat_timer.is_due(now) {
             let status = self.status();
             if self.heartbeat_timer.is_worth_it(now, &status) {
                 self.publish_status(status);
             }
         }
+    }
+
+    fn offer_new_cards(&mut self) {
+        if !self.parts.gpus.has_changed().unwrap_or_default() {
+            return;
+        }
+        let gpus = self.parts.gpus.borrow_and_update().clone();
+        gpus.declare(&mut self.settings.capabilities);
+        self.pool.set_cards(&gpus);
+        self.parts.register.send_replace(register(&self.settings));
     }
 
     /// While no coordinator is connected, running jobs lose their grace. So the back-off of dials stays short.

@@ -56,7 +56,7 @@ impl AttemptRunner {
     pub async fn run(&self, work: Attempt, stop: oneshot::Receiver<Cause>) {
         let started = clock::instant();
         let (key, kind, log) = (work.key, work.kind.clone(), work.log.clone());
-        let is_result = self.executor.takes_result_from_stdout(&kind);
+        let is_result = self.executor.takes_result_from_stdout(&work);
         let ended = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
         let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;

@@ -5,8 +5,8 @@
 //!
 //! Invariants
 //!
-//! * A bid is made only for a job that this worker can run: job type, input, hardware, frameworks, and the module if
-//!   the job names one by digest.
+//! * A bid is made only for a job that this worker can run: job type, input, hardware, frameworks, free resources,
+//!   and the image or module if the job names one.
 //! * No bid is below the operator's price. Bids above a job's maximum price cannot win; a few of them follow the
 //!   others, so that a client can learn at what price a waiting job would run.
 //! * There may be more bids than free slots: the leader awards at most `room` jobs.
@@ -16,12 +16,15 @@ use std::collections::BTreeMap;
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
+use ciro_domain::container::is_image_allowed;
+use ciro_domain::resources::nominal_mb;
 use ciro_domain::worker::Capabilities;
 use ciro_domain::{Price, WorkerId, files};
 use prost::Message;
 
 use super::inputs::LOADED_MAX;
 use super::pricing::Rates;
+use super::resource_pool::{ResourcePool, Wanted};
 use super::wasm::module_cache::ModuleCache;
 
 /// Largest encoded answer; gossip allows 64 KiB including its envelope.
@@ -50,6 +53,8 @@ pub struct JobTypeTerms {
     pub max_run_secs: u32,
     /// For types that run clients' modules: the cache of known modules.
     pub modules: Option<ModuleCache>,
+    /// For types that run clients' images: the allowed ones.
+    pub images: Vec<String>,
 }
 
 /// What this worker can offer now.
@@ -63,6 +68,7 @@ pub struct WorkerCapacity<'a> {
     pub fetched_max: u64,
     /// Most bytes of the stored files of one job.
     pub stored_max: u64,
+    pub pool: &'a ResourcePool,
     pub room: u32,
     pub load_permille: u32,
     /// Random for each answer: selects which of the later jobs get bids.
@@ -125,8 +131,12 @@ fn most_bids(room: u32) -> usize {
 fn bid_for(job: &OpenJob, capacity: &WorkerCapacity<'_>, expensive: bool) -> Option<Bid> {
     wire::job_id(&job.id)?;
     let terms = capacity.terms.get(&job.r#type)?;
-    let runnable =
-        takes_input(job, terms, capacity) && has_module(job, terms) && job.timeout_secs <= terms.max_run_secs;
+    let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
+    let runnable = takes_input(job, terms, capacity)
+        && has_module(job, terms)
+        && (job.image.is_empty() && terms.images.is_empty() || is_image_allowed(&terms.images, &job.image))
+        && job.timeout_secs <= terms.max_run_secs
+        && capacity.pool.has_room(Wanted { resources: job.resources.as_ref(), needs_gpu });
     let expected_ms = capacity.expected_ms.get(&job.r#type).copied();
     let price = terms.rates.price(terms.price, job, expected_ms, capacity.load_permille)?;
     if !runnable || affordable(job, price)? == expensive {
@@ -174,8 +184,8 @@ fn meets(wanted: &Requirements, capacity: &WorkerCapacity<'_>) -> bool {
     let have = capacity.capabilities;
     let load_max = wanted.max_worker_load_permille;
     wanted.min_cpu_cores <= have.cpu_cores
-        && wanted.min_ram_mb <= have.ram_mb
-        && wanted.min_gpu_memory_mb <= have.gpu_memory_mb
+        && nominal_mb(wanted.min_ram_mb) <= have.ram_mb
+        && nominal_mb(wanted.min_gpu_memory_mb) <= have.gpu_memory_mb
         && (load_max == 0 || capacity.load_permille <= load_max)
         && wanted.required_frameworks.iter().all(|framework| have.frameworks.contains(framework))
 }
@@ -191,6 +201,7 @@ mod tests {
         capabilities: Capabilities,
         terms: BTreeMap<String, JobTypeTerms>,
         expected_ms: BTreeMap<String, u32>,
+        pool: ResourcePool,
     }
 
     fn shop() -> Shop {
@@ -205,6 +216,7 @@ mod tests {
         let terms =
             JobTypeTerms { price: Price(10), max_input_bytes: 1_000, max_run_secs: 3_600, ..JobTypeTerms::default() };
         Shop {
+            pool: ResourcePool::new(&capabilities, &Default::default()),
             capabilities,
             terms: BTreeMap::from([("sha256".to_owned(), terms)]),
             expected_ms: BTreeMap::from([("sha256".to_owned(), 7)]),
@@ -219,6 +231,7 @@ mod tests {
                 expected_ms: &self.expected_ms,
                 fetched_max: 5_000,
                 stored_max: 50_000,
+                pool: &self.pool,
                 room,
                 load_permille: 250,
                 turn: 0,
@@ -371,10 +384,24 @@ mod tests {
             w.required_frameworks = vec!["torch".to_owned()];
         })));
         assert!(!shop.bids_on(wanting(|w| w.min_cpu_cores = 5)));
-        assert!(!shop.bids_on(wanting(|w| w.min_ram_mb = 8_193)));
-        assert!(!shop.bids_on(wanting(|w| w.min_gpu_memory_mb = 16_385)));
+        assert!(!shop.bids_on(wanting(|w| w.min_ram_mb = 9 << 10)));
+        assert!(!shop.bids_on(wanting(|w| w.min_gpu_memory_mb = 18 << 10)));
         assert!(!shop.bids_on(wanting(|w| w.max_worker_load_permille = 249)));
         assert!(!shop.bids_on(wanting(|w| w.required_frameworks = vec!["jax".to_owned()])));
+    }
+
+    #[test]
+    fn a_worker_bids_only_for_allowed_images_and_for_resources_that_are_free() {
+        let (mut shop, image) = (shop(), |name: &str| OpenJob { image: name.to_owned(), ..job(1) });
+        let resources = |ram_mb| Some(wire::proto::job::v1::Resources { ram_mb, ..Default::default() });
+        let reserving = |ram_mb| OpenJob { resources: resources(ram_mb), ..job(1) };
+        shop.pool.reserve(
+            (ciro_domain::JobId([9; 16]), 1),
+            Wanted { resources: resources(8_000).as_ref(), needs_gpu: false },
+        );
+        assert!(shop.bids_on(reserving(192)) && !shop.bids_on(reserving(193)) && !shop.bids_on(image("a.io/b:1")));
+        shop.terms.values_mut().for_each(|terms| terms.images = vec!["a.io/".to_owned()]);
+        assert!(shop.bids_on(image("a.io/b:1")) && !shop.bids_on(image("b.io/b:1")) && !shop.bids_on(job(1)));
     }
 
     proptest! {

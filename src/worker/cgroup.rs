@@ -1,4 +1,4 @@
-//! Limits that a container or service sets for this process through its control group (cgroup v1 and v2).
+//! Control groups (v1 and v2): the limits that a container or service sets for this process, and those of jobs.
 //!
 //! In a container, the path that the kernel reports may be one of the host; then only the mounted root is visible.
 //! Limits of parent groups apply as well, so the lowest one counts. Missing files mean no limit.
@@ -48,25 +48,64 @@ pub(super) fn killed_for_memory() -> u64 {
     groups.iter().find_map(|group| field(&group.join(names.events), "oom_kill")).unwrap_or(0)
 }
 
+/// Whether the kernel kills all processes of this control group when one of them exceeds the memory limit.
+pub(super) fn is_killed_as_a_group() -> bool {
+    groups(Path::new(MOUNTED), &own()).is_some_and(|(_, groups)| has_oom_group(&groups))
+}
+
+fn has_oom_group(groups: &[PathBuf]) -> bool {
+    groups.iter().any(|group| number(&group.join("memory.oom.group")) == Some(1))
+}
+
+/// Number of processes on this machine that the kernel has killed for lack of memory.
+pub(super) fn killed_on_machine() -> u64 {
+    field(Path::new("/proc/vmstat"), "oom_kill").unwrap_or(0)
+}
+
+/// The control group that counts the processes of `pid`, if its path has `name` in it.
+pub(super) fn of_process(pid: i32, name: &str) -> Option<PathBuf> {
+    let listed = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let (_, group) = group_of(Path::new(MOUNTED), &listed, "pids")?;
+    // The monitor of podman has the container's name too.
+    group.to_str().is_some_and(|path| path.contains(name) && !path.contains("conmon")).then_some(group)
+}
+
+pub(super) fn processes(group: &Path) -> Vec<i32> {
+    let listed = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+    listed.lines().filter_map(|pid| pid.parse().ok()).collect()
+}
+
+/// Whether the group has `most` processes, or the kernel has refused it one.
+pub(super) fn is_out_of_processes(group: &Path, most: u64) -> bool {
+    number(&group.join("pids.current")) >= Some(most) || field(&group.join("pids.events"), "max") > Some(0)
+}
+
 fn own() -> String {
     fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
 }
 
 /// The control group of this process and its visible parents.
 fn groups(mounted: &Path, own: &str) -> Option<(Names, Vec<PathBuf>)> {
-    let path_of = |line: &str, controller: &str| {
-        let mut parts = line.splitn(3, ':').skip(1);
-        let listed = parts.next()?.split(',').any(|name| name == controller);
-        parts.next().filter(|_| listed).map(str::to_owned)
+    let (root, group) = group_of(mounted, own, "memory")?;
+    let above = group.ancestors().take_while(|above| above.starts_with(&root));
+    Some((if root == mounted { V2 } else { V1 }, above.filter(|above| above.is_dir()).map(Path::to_owned).collect()))
+}
+
+/// The root of a controller, and the group in it that a `/proc/<pid>/cgroup` names.
+fn group_of(mounted: &Path, listed: &str, controller: &str) -> Option<(PathBuf, PathBuf)> {
+    let path_of = |controller: &str| {
+        listed.lines().find_map(|line| {
+            let mut parts = line.splitn(3, ':').skip(1);
+            let is_listed = parts.next()?.split(',').any(|name| name == controller);
+            parts.next().filter(|_| is_listed)
+        })
     };
-    let first = own.lines().find_map(|line| path_of(line, "memory"));
-    let (names, root, path) = match first {
-        Some(path) => (V1, mounted.join("memory"), path),
-        None => (V2, mounted.to_owned(), own.lines().find_map(|line| path_of(line, ""))?),
+    let (root, path) = match path_of(controller) {
+        Some(path) => (mounted.join(controller), path),
+        None => (mounted.to_owned(), path_of("")?),
     };
     let group = root.join(path.trim_start_matches('/'));
-    let above = group.ancestors().take_while(|above| above.starts_with(&root));
-    Some((names, above.filter(|above| above.is_dir()).map(Path::to_owned).collect()))
+    Some((root, group))
 }
 
 fn least(names: &Names, groups: &[PathBuf]) -> Option<Memory> {
@@ -129,6 +168,14 @@ mod tests {
         let first = Memory { limit: 512 << 10, used: 1 << 10 };
         assert_eq!(read(dir.path(), "4:cpu:/x\n3:memory:/c\n0::/\n"), (Some(first), Some(1)));
         assert_eq!(read(dir.path(), "3:memory:/\n").0, None, "no limit");
+    }
+
+    #[test]
+    fn a_group_that_is_killed_as_a_whole_is_recognised() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), &[("pod/memory.oom.group", "1\n"), ("unit/memory.oom.group", "0\n")]);
+        let found = |own| has_oom_group(&groups(dir.path(), own).unwrap().1);
+        assert_eq!((found("0::/pod\n"), found("0::/unit\n")), (true, false));
     }
 
     #[test]

@@ -13,8 +13,10 @@ use toml::{Table, Value};
 use ciro_base::{operator_files, text_input};
 use ciro_domain::Price;
 use ciro_domain::worker::Tee;
+pub use containers::Containers;
 use values::{from_variable, in_words, model, optional_word, typed, word};
 
+mod containers;
 mod values;
 
 /// The commented example. Also used if there is no configuration file.
@@ -44,6 +46,7 @@ pub struct File {
     pub bidding: Bidding,
     pub limits: Limits,
     pub wasm: Wasm,
+    pub containers: Containers,
     pub inputs: Inputs,
     pub outputs: Outputs,
     pub job_logs: JobLogs,
@@ -294,7 +297,7 @@ fn any_content() -> String {
     "application/octet-stream".to_owned()
 }
 
-/// How jobs of one type are run: with `command`, `http` or `builtin`.
+/// How jobs of one type are run: with `command`, `http`, `images` or `builtin`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Job {
@@ -304,6 +307,11 @@ pub struct Job {
     pub builtin: Option<Builtin>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
+    /// The images that clients may run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub network: bool,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

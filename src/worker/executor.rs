@@ -1,16 +1,18 @@
 //! Runs one attempt and returns its result.
 //!
-//! Each job type has a [`JobTypeConfig`]: a command that the operator allows, or a built-in action. There is no shell.
+//! Each job type has a [`JobTypeConfig`]: a command that the operator allows, a client's image, or a built-in action.
+//! There is no shell.
 //! The input goes to standard input or into a file, and only variables that the operator names reach the command line.
 //!
 //! Invariants
 //!
 //! * Input and output are bounded before they are held in memory.
 //! * Every attempt has its own directory, which is removed with it.
-//! * When [`Executor::run`] returns, no process of the attempt is left.
+//! * When [`Executor::run`] returns, no process and no container of the attempt is left.
 //! * An output is returned only if no process that may have had a part of it was ended.
 
 mod background;
+mod container;
 mod extras;
 mod http;
 mod job_processes;
@@ -25,6 +27,7 @@ mod tests;
 mod wasm;
 mod workspace;
 
+pub use container::{ContainerType, Engine, EngineSettings};
 pub use extras::{ClientVariables, Extras};
 pub use http::Server;
 pub use output::OutputPolicy;
@@ -96,6 +99,8 @@ pub enum Action {
     Wasm(Sandbox),
     /// Posts the payload to an HTTP server of the operator.
     Http(Server),
+    /// Runs the image that the job names.
+    Container(ContainerType),
 }
 
 impl Action {
@@ -103,12 +108,18 @@ impl Action {
     pub fn loads_input(&self) -> bool {
         matches!(self, Self::Wasm(_) | Self::Http(_))
     }
+
+    /// The images that clients may name.
+    pub fn images(&self) -> &[String] {
+        if let Self::Container(container) = self { &container.images } else { &[] }
+    }
 }
 
 /// Actions that run in a process and a directory of their own.
 enum Process<'a> {
     Command(&'a Program),
     Module(&'a Sandbox),
+    Container(&'a ContainerType),
 }
 
 /// The result of an attempt.
@@ -215,13 +226,21 @@ impl Executor {
         self.action(kind).is_some_and(Action::loads_input)
     }
 
-    /// Whether the type's standard output is the job's output. Otherwise it has messages.
-    pub fn takes_result_from_stdout(&self, kind: &str) -> bool {
-        !matches!(self.action(kind), Some(Action::Command(program)) if program.result_name().is_some())
+    /// Whether the attempt's standard output is the job's output. Otherwise it has messages.
+    pub fn takes_result_from_stdout(&self, work: &Attempt) -> bool {
+        !matches!(self.action(&work.kind), Some(Action::Command(program)) if program.result_name().is_some())
+            && !work.extras.container.as_ref().is_some_and(|container| container.outputs)
     }
 
-    /// Starts to probe the servers of job types.
-    pub fn watch_servers(&self, tasks: &Tasks) {
+    /// Starts to probe the container engine and the servers of job types.
+    pub fn watch_readiness(&self, tasks: &Tasks) {
+        let engine = self.job_type_configs.values().find_map(|job_type_config| match &job_type_config.action {
+            Action::Container(container) => Some(Arc::clone(&container.engine)),
+            _ => None,
+        });
+        if let Some(engine) = engine {
+            tasks.spawn_until_stopped("container engine", engine.watch());
+        }
         for (kind, job_type_config) in &self.job_type_configs {
             if let Action::Http(server) = &job_type_config.action {
                 tasks.spawn_until_stopped("readiness", server.clone().watch(kind.clone()));
@@ -229,10 +248,13 @@ impl Executor {
         }
     }
 
-    /// Why the type's server is not ready. `None` if it is, or the type has no server.
+    /// Why the type's server or engine is not ready. `None` if it is, or the type has neither.
     pub fn why_not_ready(&self, kind: &str) -> Option<String> {
-        let Action::Http(server) = self.action(kind)? else { return None };
-        server.why_not_ready()
+        match self.action(kind)? {
+            Action::Http(server) => server.why_not_ready(),
+            Action::Container(container) => container.engine.info().err(),
+            _ => None,
+        }
     }
 
     fn action(&self, kind: &str) -> Option<&Action> {
@@ -273,6 +295,7 @@ impl Executor {
             Action::Http(server) => http::run(server, work, job_type_config.max_output_bytes, stop).await,
             Action::Command(program) => self.run_process(work, job_type_config, &Process::Command(program), stop).await,
             Action::Wasm(sandbox) => self.run_process(work, job_type_config, &Process::Module(sandbox), stop).await,
+            Action::Container(it) => self.run_process(work, job_type_config, &Process::Container(it), stop).await,
         }
     }
 
@@ -294,11 +317,16 @@ impl Executor {
             match process {
                 Process::Command(program) => process::run(program, work, sink, &place, stop).await,
                 Process::Module(sandbox) => wasm::run(sandbox, work, sink, &place, stop).await,
+                Process::Container(it) => container::run(it, work, sink, &place, &self.progress, stop).await,
             }
+        };
+        let progress_file = match process {
+            Process::Container(_) => container::progress_file(&place),
+            _ => place.scratch(progress::FILE),
         };
         let ended = tokio::select! {
             ended = run => ended,
-            never = self.progress.follow(work.key, place.scratch(progress::FILE)) => never,
+            never = self.progress.follow(work.key, progress_file) => never,
         };
         self.progress.forget(work.key);
         place.leave().await;
@@ -314,6 +342,7 @@ pub fn kill_everything(root: &Path) {
 fn check_input(work: &Attempt, job_type_config: &JobTypeConfig) -> Result<(), Failure> {
     match &job_type_config.action {
         Action::Command(program) => work.extras.check(&program.client, program.takes_attachments())?,
+        Action::Container(_) => {}
         _ => work.extras.check(&ClientVariables::default(), false)?,
     }
     if let Some(Reference { file, .. }) = &work.input_uri {

@@ -12,7 +12,7 @@
 //!   verified announcement named.
 //!
 //! Deliberately absent: isolation of commands beyond a process group, a clean environment, a directory and resource
-//! limits. Untrusted code belongs in [`wasm`], or in a container that the command starts.
+//! limits. Untrusted code belongs in [`wasm`], or in a container.
 
 mod agent;
 pub mod args;
@@ -26,7 +26,7 @@ mod coordinators;
 mod exec_error;
 pub mod executor;
 mod failure_pause;
-mod gpu;
+pub mod gpu;
 mod heartbeat;
 pub mod init;
 pub mod inputs;
@@ -39,6 +39,7 @@ mod own_faults;
 pub mod pricing;
 mod registrar;
 mod reporter;
+pub mod resource_pool;
 pub mod rlimits;
 mod running_attempts;
 pub mod settings;

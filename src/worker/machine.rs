@@ -23,7 +23,11 @@ pub(super) fn memory_mb() -> u64 {
 /// Free disk space at `path`, which need not exist yet, in GB.
 pub(super) fn free_gb(path: &Path) -> u64 {
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-    statvfs(existing).map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / 1_000_000_000)
+    free_bytes(existing).unwrap_or(0) / 1_000_000_000
+}
+
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    statvfs(path).ok().map(|disk| disk.blocks_available() * disk.fragment_size())
 }
 
 /// Usage of the machine, in permille.

@@ -1,7 +1,7 @@
 //! Registers this worker with the coordinators.
 //!
-//! A registration is a log entry, so it is repeated only if necessary: at the start, when a coordinator does not know
-//! the worker, and after a time without any coordinator, because the cluster may be a different one.
+//! A registration is a log entry, so it is repeated only if necessary: at the start, when the capabilities change,
+//! when a coordinator does not know the worker, and after a time without any, because the cluster may be another one.
 //!
 //! A closed cluster refuses workers that it has not admitted. Then the worker shows its invitation, if it has one, and
 //! otherwise asks again until an operator admits it.
@@ -13,13 +13,14 @@ use bytes::Bytes;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::worker_request::Body;
 use ciro_base::wire::proto::mesh::v1::{Redeem, Register};
-use ciro_base::{clock, files};
+use ciro_base::{clock, files, wire};
 use ciro_domain::WorkerId;
 use ciro_domain::access::WorkerInvitation;
 use serde::Serialize;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use super::Settings;
 use super::coordinator_client::{CoordinatorClient, backoff};
 
 /// Time without a coordinator after which the worker registers again.
@@ -52,7 +53,7 @@ pub(super) enum Registration {
 
 pub(super) struct Registrar {
     pub coordinator_client: CoordinatorClient,
-    pub register: Register,
+    pub register: watch::Receiver<Register>,
     /// Shown once.
     pub invitation: Option<WorkerInvitation>,
     pub worker: WorkerId,
@@ -69,9 +70,17 @@ struct WorkerFile {
     pid: u32,
 }
 
+pub(super) fn register(settings: &Settings) -> Register {
+    Register {
+        capabilities: Some(wire::capabilities_to_proto(&settings.capabilities)),
+        location: Some(wire::location_to_proto(&settings.location)),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
 impl Registrar {
     pub async fn run(mut self) {
-        let mut registration = self.registration.subscribe();
+        let (mut registration, mut changes) = (self.registration.subscribe(), self.register.clone());
         loop {
             self.register().await;
             let registered = |current: &Registration| *current == Registration::Registered;
@@ -79,8 +88,13 @@ impl Registrar {
                 result = registration.wait_for(|current| !registered(current)) => if result.is_err() { return },
                 () = self.alone_too_long() => {}
                 () = self.refresh() => {}
+                Ok(()) = changes.changed() => {}
             }
         }
+    }
+
+    fn request(&self) -> Body {
+        Body::Register(self.register.borrow().clone())
     }
 
     /// Repeats the registration, so that a cluster whose feature level was raised stores what it left out before. An
@@ -88,7 +102,7 @@ impl Registrar {
     async fn refresh(&self) {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            match self.coordinator_client.ask(Body::Register(self.register.clone()), 1).await {
+            match self.coordinator_client.ask(self.request(), 1).await {
                 Ok(items) if items.iter().all(|item| item.accepted) => {}
                 Ok(_) => return,
                 Err(error) => debug!(%error, "registration not repeated"),
@@ -101,7 +115,7 @@ impl Registrar {
         let mut backoff = backoff();
         let (mut warned, mut times_refused) = (false, 0);
         loop {
-            match self.coordinator_client.ask(Body::Register(self.register.clone()), 1).await {
+            match self.coordinator_client.ask(self.request(), 1).await {
                 Ok(items) => match items.into_iter().next() {
                     Some(item) if item.code == NOT_ADMITTED => {
                         self.registration.send_replace(Registration::Refused);

@@ -35,6 +35,14 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
+    pub fn new(
+        coordinator_client: CoordinatorClient,
+        outbox: Outbox,
+        registration: watch::Sender<Registration>,
+    ) -> Self {
+        Self { coordinator_client, outbox, registration }
+    }
+
     /// Delivers reports until the task is cancelled.
     pub async fn run(self) {
         let mut backoff = backoff();

@@ -2,11 +2,14 @@
 
 mod client_inputs;
 mod commands;
+mod containers;
+mod gpus;
 mod limits;
 mod terms;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::text_input::{bare, spellings};
@@ -15,6 +18,7 @@ use ciro_domain::PeerId;
 use ciro_domain::access::WorkerInvitation;
 use ciro_domain::chain::Felt;
 use ciro_domain::files;
+use ciro_domain::job::TIMEOUT_MAX_SECS;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_mesh::Host;
 
@@ -22,7 +26,7 @@ use self::client_inputs::extensions;
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat};
-use super::executor::{Action, JobTypeConfig, Sandbox, Server};
+use super::executor::{Action, Engine, JobTypeConfig, Sandbox, Server};
 use super::gpu::Gpus;
 use super::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::wasm::module_cache::ModuleCache;
@@ -48,6 +52,7 @@ pub struct Settings {
     /// Coordinators that are given by host name.
     pub hosts: Vec<Host>,
     pub capabilities: Capabilities,
+    pub gpus: Gpus,
     pub location: Location,
     pub terms: BTreeMap<String, JobTypeTerms>,
     pub job_type_configs: BTreeMap<String, JobTypeConfig>,
@@ -83,6 +88,10 @@ impl Settings {
             .map_err(|problem| layered.refuse("worker.data_dir", format!("{:?} {problem}", file.worker.data_dir)))?;
         let (terms, job_type_configs) = jobs(layered)?;
         let transfers = TransferSettings::check(layered)?;
+        let mut capabilities = capabilities(layered)?;
+        let gpus = gpus::check(layered, std::env::var(gpu::VISIBLE_DEVICES).ok(), gpu::detect)?;
+        gpus.declare(&mut capabilities);
+        let warnings = commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).collect();
         Ok(Self {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,
@@ -91,8 +100,9 @@ impl Settings {
             capabilities: Capabilities {
                 input_schemes: transfers.inputs.schemes.iter().cloned().chain([files::SCHEME.to_owned()]).collect(),
                 extensions: extensions(&job_type_configs),
-                ..capabilities(layered, gpu::detect)?
+                ..capabilities
             },
+            gpus,
             location: location(layered)?,
             terms,
             job_type_configs,
@@ -104,7 +114,7 @@ impl Settings {
             leave: false,
             invitation: None,
             log_format: file.log.format,
-            warnings: commands::warnings(file),
+            warnings,
         })
     }
 }
@@ -173,7 +183,8 @@ pub(super) fn parse_peer(address: &str) -> Option<PeerId> {
     if !transport.starts_with('/') { None } else { peer.parse().ok() }
 }
 
-fn capabilities(layered: &Layered, detect: impl FnOnce() -> Gpus) -> Result<Capabilities, config::Error> {
+/// All but the graphics cards.
+fn capabilities(layered: &Layered) -> Result<Capabilities, config::Error> {
     let wanted = &layered.file.capabilities;
     let (cores, ram_mb) = (machine::cores(), machine::memory_mb());
     range(layered, "capabilities.cpu_cores", wanted.cpu_cores.into(), 0..=cores.into())?;
@@ -187,27 +198,21 @@ fn capabilities(layered: &Layered, detect: impl FnOnce() -> Gpus) -> Result<Capa
     check_text(layered, "capabilities.cuda_compute_capability", &wanted.cuda_compute_capability)?;
     let storage_gb = machine::free_gb(&layered.file.worker.data_dir);
     range(layered, "capabilities.storage_gb", wanted.storage_gb, 0..=storage_gb)?;
-    let gpus = gpus(layered, detect)?;
     let or = |given: u64, found: u64| if given == 0 { found } else { given };
     let cpu_cores = if wanted.cpu_cores == 0 { cores } else { wanted.cpu_cores };
     let slots = layered.file.worker.max_parallel_jobs;
     Ok(Capabilities {
         cpu_cores,
         ram_mb: or(wanted.ram_mb, ram_mb),
-        gpu_count: gpus.count,
-        gpu_model: gpus.model,
-        gpu_memory_mb: gpus.memory_mb,
         storage_gb: or(wanted.storage_gb, storage_gb),
         network_bandwidth_mbps: wanted.network_bandwidth_mbps,
         job_types: layered.file.jobs.keys().cloned().collect(),
         frameworks: names(&wanted.frameworks),
         accelerators: names(&wanted.accelerators),
         max_parallel_jobs: if slots == 0 { cpu_cores } else { slots },
-        cuda_compute_capability: gpus.compute_capability,
         tee: wanted.tee,
-        input_schemes: vec![],
         payout_address: payout_address(layered)?,
-        extensions: Box::default(),
+        ..Capabilities::default()
     })
 }
 
@@ -226,31 +231,6 @@ fn payout_address(layered: &Layered) -> Result<Option<Felt>, config::Error> {
             _ => Err(refuse("expected an account on Starknet: 0x and 1 to 64 hex digits")),
         },
     }
-}
-
-/// The GPUs that the worker offers: those that were detected, or fewer if configured.
-fn gpus(layered: &Layered, detect: impl FnOnce() -> Gpus) -> Result<Gpus, config::Error> {
-    let wanted = &layered.file.capabilities;
-    let found = if wanted.use_gpus { detect() } else { Gpus::default() };
-    range(layered, "capabilities.gpu_count", wanted.gpu_count.into(), 0..=found.count.into())?;
-    range(layered, "capabilities.gpu_memory_mb", wanted.gpu_memory_mb, 0..=found.memory_mb)?;
-    let name = |key: &str, wanted: &String, found: String| match wanted.is_empty() {
-        false if found.is_empty() => {
-            Err(layered.refuse(key, "no NVIDIA card was found, or its driver does not report this value"))
-        }
-        false => Ok(wanted.clone()),
-        true => Ok(found),
-    };
-    Ok(Gpus {
-        count: if wanted.gpu_count == 0 { found.count } else { wanted.gpu_count },
-        model: name("capabilities.gpu_model", &wanted.gpu_model, found.model)?,
-        memory_mb: if wanted.gpu_memory_mb == 0 { found.memory_mb } else { wanted.gpu_memory_mb },
-        compute_capability: name(
-            "capabilities.cuda_compute_capability",
-            &wanted.cuda_compute_capability,
-            found.compute_capability,
-        )?,
-    })
 }
 
 fn location(layered: &Layered) -> Result<Location, config::Error> {
@@ -283,19 +263,22 @@ fn jobs(layered: &Layered) -> Result<Jobs, config::Error> {
     }
     // Checked even if no type runs modules, so that errors show at the start. All types share it.
     let sandbox = sandbox(layered)?;
+    let engine = containers::engine(layered)?;
     let refused_clients = terms::refused_clients(layered)?;
     let mut terms = BTreeMap::new();
     let mut job_type_configs = BTreeMap::new();
     for (kind, job) in &file.jobs {
         check_type(layered, kind)?;
-        let job_type_config = job_type_config(layered, kind, job, &sandbox)?;
+        let job_type_config = job_type_config(layered, kind, job, &sandbox, engine.as_ref())?;
         let price = file.price.by_type.get(kind).unwrap_or(&file.price.default).0;
         let max_run_secs = job.max_run_secs.unwrap_or(file.limits.max_run_secs);
-        range(layered, &format!("jobs.{kind}.max_run_secs"), max_run_secs.into(), 1..=86_400)?;
+        range(layered, &format!("jobs.{kind}.max_run_secs"), max_run_secs.into(), 1..=TIMEOUT_MAX_SECS.into())?;
         let rates = terms::rates(layered, job, &refused_clients)?;
         let (max_input_bytes, loads_input) = (job_type_config.max_input_bytes, job_type_config.action.loads_input());
         let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| sandbox.modules.clone());
-        terms.insert(kind.clone(), JobTypeTerms { price, rates, max_input_bytes, loads_input, max_run_secs, modules });
+        let images = job_type_config.action.images().to_vec();
+        let of_type = JobTypeTerms { price, rates, max_input_bytes, loads_input, max_run_secs, modules, images };
+        terms.insert(kind.clone(), of_type);
         job_type_configs.insert(kind.clone(), job_type_config);
     }
     Ok((terms, job_type_configs))
@@ -306,6 +289,7 @@ fn job_type_config(
     kind: &str,
     job: &config::Job,
     sandbox: &Sandbox,
+    engine: Option<&Arc<Engine>>,
 ) -> Result<JobTypeConfig, config::Error> {
     let limits = &layered.file.limits;
     let max_input_bytes = job.max_input_bytes.unwrap_or(limits.max_input_bytes);
@@ -315,16 +299,17 @@ fn job_type_config(
     range(layered, &format!("jobs.{kind}.max_input_bytes"), max_input_bytes, 0..=INPUT_MAX)?;
     range(layered, &format!("jobs.{kind}.max_output_bytes"), max_output_bytes, 0..=layered.file.outputs.store_bytes)?;
     client_inputs::check(layered, kind, job)?;
-    let action = match (job.builtin, &job.http, job.command.split_first()) {
-        (Some(Builtin::Noop), None, None) => Action::Noop,
-        (Some(Builtin::Digest), None, None) => Action::Digest,
-        (Some(Builtin::Wasm), None, None) => Action::Wasm(sandbox.clone()),
-        (None, Some(http), None) => Action::Http(server(layered, kind, http)?),
-        (None, None, Some((name, arguments))) => {
+    let action = match (job.builtin, &job.http, job.command.split_first(), engine.filter(|_| !job.images.is_empty())) {
+        (Some(Builtin::Noop), None, None, None) => Action::Noop,
+        (Some(Builtin::Digest), None, None, None) => Action::Digest,
+        (Some(Builtin::Wasm), None, None, None) => Action::Wasm(sandbox.clone()),
+        (None, Some(http), None, None) => Action::Http(server(layered, kind, http)?),
+        (None, None, Some((name, arguments)), None) => {
             Action::Command(commands::program(layered, kind, job, name, arguments)?)
         }
+        (None, None, None, Some(engine)) => Action::Container(containers::job_type(layered, kind, job, engine)?),
         _ => {
-            let detail = "expected either command = [\"program\", …], http = { url = \"…\" } or builtin";
+            let detail = "expected either command = [\"program\", …], http = { url = \"…\" }, images = […] or builtin";
             return Err(layered.refuse(format!("jobs.{kind}"), detail));
         }
     };
@@ -405,35 +390,6 @@ mod tests {
     }
 
     #[test]
-    fn gpus_are_detected_and_may_be_offered_in_part() {
-        let found = || Gpus {
-            count: 2,
-            model: "NVIDIA A10".to_owned(),
-            memory_mb: 23_028,
-            compute_capability: "8.6".to_owned(),
-        };
-        let offered = |text: &str, found: Gpus| {
-            let directory = tempfile::tempdir().unwrap();
-            let path = directory.path().join("worker.toml");
-            std::fs::write(&path, format!("[capabilities]\n{text}")).unwrap();
-            let layered = Layered::read(Some(&path), [], vec![]).unwrap();
-            capabilities(&layered, || found).map_err(|error| error.to_string())
-        };
-        let all = offered("", found()).unwrap();
-        assert_eq!((all.gpu_count, all.gpu_model.as_str(), all.gpu_memory_mb), (2, "NVIDIA A10", 23_028));
-        let less = offered("gpu_count = 1\ngpu_memory_mb = 8000", found()).unwrap();
-        assert_eq!((less.gpu_count, less.gpu_memory_mb, less.cuda_compute_capability.as_str()), (1, 8_000, "8.6"));
-        let none = offered("use_gpus = false", found()).unwrap();
-        assert_eq!((none.gpu_count, none.gpu_model.as_str(), none.gpu_memory_mb), (0, "", 0));
-        for more in ["gpu_count = 3", "gpu_memory_mb = 24000"] {
-            let error = offered(more, found()).unwrap_err();
-            assert!(error.contains(": capabilities.gpu_") && error.contains("is not between 0 and"), "{error}");
-        }
-        let error = offered("gpu_model = \"H100\"", Gpus::default()).unwrap_err();
-        assert!(error.contains("no NVIDIA card was found"), "{error}");
-    }
-
-    #[test]
     fn invalid_values_are_refused_with_their_key() {
         let jobs = |job: &str| ("jobs.mine", Value::Table(job.parse().unwrap()));
         let cases = [
@@ -466,6 +422,8 @@ mod tests {
             (("bidding.timeout_ms", Value::Integer(0)), "not between 10 and 10000"),
             (jobs("http = { url = \"file:///etc/passwd\" }"), "not an http:// or https:// URL"),
             (jobs("builtin = \"noop\"\ncommand = [\"true\"]"), "expected either"),
+            (jobs("command = [\"true\"]\nnetwork = true"), "only a type with images"),
+            (("containers.max_processes", Value::Integer(1)), "not between 8 and"),
             (jobs(""), "expected either"),
             (jobs("builtin = \"noop\"\nmax_output_bytes = 99999999999"), "not between"),
             (("inputs.schemes", Value::Array(vec![text("ftp")])), "is not supported"),

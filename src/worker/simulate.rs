@@ -173,6 +173,7 @@ impl Crowd {
             stores: self.stores.clone(),
             worker_file: None,
             gauge: self.gauge.clone(),
+            gpus: tokio::sync::watch::channel(settings.gpus.clone()).1,
         };
         let worker = resources.start(settings, mesh, &own);
         let registered = worker.registered().boxed();

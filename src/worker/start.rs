@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::worker_request::Body;
-use ciro_base::wire::proto::mesh::v1::{Leave, Register, Report, report};
+use ciro_base::wire::proto::mesh::v1::{Leave, Report, report};
 use ciro_base::{clock, files, telemetry, wire};
 use ciro_domain::{Digest, WorkerId};
 use ciro_mesh::{self as mesh, Handle, Identity, Inbox, Role};
@@ -27,11 +27,11 @@ use super::job_logs::JobLogs;
 use super::machine::Gauge;
 use super::outbox::Outbox;
 use super::output_server::OutputServer;
-use super::registrar::{Registrar, Registration};
+use super::registrar::{Registrar, Registration, register};
 use super::reporter::Reporter;
 use super::running_attempts::{Key, RunningAttempts};
 use super::stored_files::StoredFiles;
-use super::{Error, Settings, gpu};
+use super::{Error, Settings, cgroup, gpu};
 use ciro_blobs::blob_store::{self, BlobStore};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
@@ -72,6 +72,12 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
         warn!(
             socket = ADMIN_SOCKET,
             "this worker's user, and so every job, can administer the cluster: start this worker as a separate user"
+        );
+    }
+    if runs_commands(&settings) && cgroup::is_killed_as_a_group() {
+        warn!(
+            "memory.oom.group is set, as in Kubernetes: a command that uses too much memory kills this worker and all \
+             its jobs. Set max_memory_mb for each job type"
         );
     }
     for warning in &settings.warnings {
@@ -210,9 +216,8 @@ async fn open(settings: Settings, tasks: &Tasks) -> Result<RunningWorker, Error>
     tasks.spawn_until_stopped("coordinators", coordinators.clone().keep(tasks.clone()));
     tasks.spawn_until_stopped("hosts", coordinators.clone().follow_hosts(settings.hosts.clone(), mesh.0.clone()));
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
-    if settings.capabilities.gpu_count > 0 {
-        tasks.spawn_until_stopped("graphics cards", gpu::watch(gauge.clone(), tasks.clone()));
-    }
+    let (detected, gpus) = watch::channel(settings.gpus.clone());
+    tasks.spawn_until_stopped("graphics cards", gpu::watch(detected, gauge.clone(), tasks.clone()));
     let resources = Resources {
         identity,
         outbox,
@@ -222,6 +227,7 @@ async fn open(settings: Settings, tasks: &Tasks) -> Result<RunningWorker, Error>
         stores,
         worker_file: Some(worker_file),
         gauge,
+        gpus,
     };
     Ok(resources.start(settings, mesh, tasks))
 }
@@ -237,6 +243,7 @@ pub(super) struct Resources {
     /// Path of `worker.json`, which is written after registration.
     pub worker_file: Option<PathBuf>,
     pub gauge: Gauge,
+    pub gpus: watch::Receiver<gpu::Gpus>,
 }
 
 /// The cache of fetched inputs, the store of large outputs, and the logs of jobs.
@@ -249,14 +256,17 @@ pub(super) struct Stores {
 
 impl Resources {
     pub fn start(self, settings: Settings, (mesh, inbox): (Handle, Inbox), tasks: &Tasks) -> RunningWorker {
-        let Self { identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge } = self;
-        info!(worker = %identity.id(), types = ?settings.capabilities.job_types, slots = settings.capabilities.max_parallel_jobs, "started");
+        let Self { identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, gpus } =
+            self;
+        let has = &settings.capabilities;
+        info!(worker = %identity.id(), types = ?has.job_types, slots = has.max_parallel_jobs, gpus = has.gpu_count, "started");
+        let register = watch::Sender::new(register(&settings));
         let coordinator_client =
             CoordinatorClient { mesh: mesh.clone(), coordinators: coordinators.clone(), tasks: tasks.clone() };
         let registration = watch::Sender::new(Registration::Unregistered);
         let registrar = Registrar {
             coordinator_client: coordinator_client.clone(),
-            register: register(&settings),
+            register: register.subscribe(),
             invitation: settings.invitation,
             worker: identity.id(),
             worker_file,
@@ -264,20 +274,16 @@ impl Resources {
             tasks: tasks.clone(),
         };
         tasks.spawn_until_stopped("registrar", registrar.run());
-        let reporter = Reporter {
-            coordinator_client: coordinator_client.clone(),
-            outbox: outbox.clone(),
-            registration: registration.clone(),
-        };
+        let reporter = Reporter::new(coordinator_client.clone(), outbox.clone(), registration.clone());
         tasks.spawn_until_stopped("reporter", reporter.run());
 
-        let (done_sender, ended) = mpsc::channel(DONE_MAX);
+        let (done, ended) = mpsc::channel(DONE_MAX);
         let Stores { inputs, output_policy, logs } = stores;
         let output_server = OutputServer::new(output_policy.blobs.clone(), logs.clone());
         let executor =
             Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
-        executor.watch_servers(tasks);
-        let (done, stop) = (done_sender, CancellationToken::new());
+        executor.watch_readiness(tasks);
+        let stop = CancellationToken::new();
         let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());
         let attempt_runner = Arc::new(AttemptRunner {
             executor,
@@ -299,18 +305,13 @@ impl Resources {
             registration,
             mesh,
             gauge,
+            gpus,
+            register,
             tasks: tasks.clone(),
         };
         let (leave, grace) = (settings.leave, settings.shutdown_grace);
-        let agent_inputs = AgentInputs::new(inbox, ended, settings.tick);
-        RunningWorker {
-            agent: Agent::new(settings, parts),
-            agent_inputs,
-            coordinator_client,
-            registration: registered,
-            leave,
-            grace,
-        }
+        let (agent_inputs, agent) = (AgentInputs::new(inbox, ended, settings.tick), Agent::new(settings, parts));
+        RunningWorker { agent, agent_inputs, coordinator_client, registration: registered, leave, grace }
     }
 }
 
@@ -395,13 +396,5 @@ pub(super) fn mesh_options(settings: &Settings, coordinators: &Coordinators) -> 
         mdns: false,
         max_connections: CONNECTIONS_MAX,
         max_frame: FRAME_MAX,
-    }
-}
-
-pub(super) fn register(settings: &Settings) -> Register {
-    Register {
-        capabilities: Some(wire::capabilities_to_proto(&settings.capabilities)),
-        location: Some(wire::location_to_proto(&settings.location)),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
     }
 }

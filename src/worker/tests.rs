@@ -82,6 +82,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
             max_parallel_jobs: 2,
             ..Capabilities::default()
         },
+        gpus: Default::default(),
         location: Location::default(),
         terms: BTreeMap::from([(SCRIPT.to_owned(), terms)]),
         job_type_configs: BTreeMap::from([(SCRIPT.to_owned(), job_type_config)]),

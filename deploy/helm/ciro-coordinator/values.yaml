@@ -43,12 +43,15 @@ worker:
   replicas: 2
   # An image with the programs that your jobs run, built FROM the one above. Empty: that one.
   image: ""
+  # Give each type a max_memory_mb: Kubernetes kills the worker and all its jobs if together they exceed the limit below.
   config: |
     [jobs.sha256]
     command = ["sha256sum"]
+    max_memory_mb = 512
 
     [jobs.wordcount]
     command = ["wc", "-w"]
+    max_memory_mb = 512
   env: []
   # The worker offers what its limits allow.
   resources:

@@ -13,6 +13,7 @@ use tracing::{debug, info};
 use super::Agent;
 use crate::executor::{Attempt, Extras, Reference};
 use crate::registrar::Registration;
+use crate::resource_pool::Wanted;
 use crate::running_attempts::{AssignmentAnswer, Cause, Key};
 
 /// The reason in a [`Stop`] that tells the worker to register again.
@@ -55,7 +56,8 @@ fn item(result: Result<(), &'static str>) -> ItemReply {
 /// Checks an assignment and starts the attempt, unless it is already known.
 fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let lease = Duration::from_millis(assignment.lease_ms.into());
-    let work = parse(assignment).ok_or("malformed")?;
+    let (resources, needs_gpu) = (assignment.resources.clone(), assignment.needs_gpu);
+    let mut work = parse(assignment).ok_or("malformed")?;
     let key @ (job, attempt) = work.key;
     let now = clock::instant();
     if agent.parts.running_attempts.renew(key, lease, now).is_ok() {
@@ -77,10 +79,13 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if agent.takes_none() || agent.is_type_paused(&work.kind) {
         return Err("no_room");
     }
+    work.extras.grant =
+        agent.pool.reserve(key, Wanted { resources: resources.as_ref(), needs_gpu }).ok_or("no_room")?;
     match agent.parts.running_attempts.take(key, lease, now) {
         AssignmentAnswer::Known => {}
         AssignmentAnswer::Refused(code) => {
             info!(%job, attempt, code, "assignment refused");
+            agent.pool.release(key);
             return Err(code);
         }
         AssignmentAnswer::New(stop) => {
@@ -105,6 +110,8 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         secrets_file: assignment.secrets.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         secrets: Default::default(),
         file_max_bytes: assignment.file_max_bytes,
+        container: assignment.container.map_or(Some(None), |from| wire::container_from_proto(from).map(Some))?,
+        grant: Default::default(),
     };
     let claimed = if input.sha256.is_empty() { None } else { Some(wire::digest(&input.sha256)?) };
     Some(Attempt {

@@ -28,6 +28,8 @@ pub(super) fn model() -> Value {
             content_type: text.clone(),
             headers: texts.clone(),
         }),
+        images: vec![text.clone()],
+        network: true,
         env: texts.clone(),
         pass_env: vec![text.clone()],
         client_env: texts,

@@ -12,9 +12,11 @@ use ciro_base::secret::Secret;
 use ciro_base::tasks::Tasks;
 use ciro_blobs::archive;
 use ciro_blobs::blob_store::Pin;
+use ciro_domain::container::Container;
 use ciro_domain::files::{Attachment, FileRef};
 
 use super::Failure;
+use crate::resource_pool::Grant;
 
 /// What stands in place of a secret in the text of an error.
 const HIDDEN: &str = "***";
@@ -32,6 +34,8 @@ pub struct Extras {
     pub secrets: BTreeMap<String, Secret>,
     /// The largest output that the cluster stores.
     pub file_max_bytes: u64,
+    pub container: Option<Container>,
+    pub grant: Grant,
 }
 
 /// The variables that the operator lets clients set for a command.
@@ -52,10 +56,11 @@ impl ClientVariables {
 impl Extras {
     /// The leader sends no such job, unless the worker was started with another configuration a moment ago.
     pub(super) fn check(&self, allowed: &ClientVariables, takes_attachments: bool) -> Result<(), Failure> {
-        let is_allowed = (takes_attachments || self.attachments.is_empty())
+        let is_allowed = self.container.is_none()
+            && (takes_attachments || self.attachments.is_empty())
             && self.env.keys().all(|name| allowed.env.contains_key(name))
             && self.secrets.keys().all(|name| allowed.secrets.contains(name));
-        let detail = "this worker does not accept the job's files, variables or secrets for its type";
+        let detail = "this worker does not accept the job's image, files, variables or secrets for its type";
         if is_allowed { Ok(()) } else { Err(Failure::retryable("input_forbidden", detail)) }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -24,11 +24,11 @@ use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure, FailureScope, orphans, progress};
 use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
-use crate::{cgroup, exec_error, rlimits, wasm};
+use crate::{cgroup, exec_error, gpu, rlimits, wasm};
 use ciro_blobs::blob_store::Pin;
 
 /// Exit code of a process that SIGKILL ended.
-const KILLED: i32 = 137;
+pub(super) const KILLED: i32 = 137;
 
 const INPUT: &str = "{input}";
 const OUTPUT: &str = "{output}";
@@ -162,7 +162,7 @@ async fn copy_input(work: &Attempt, place: &AttemptDir) -> std::io::Result<()> {
     }
 }
 
-fn fetched(work: &Attempt) -> Option<&Pin> {
+pub(super) fn fetched(work: &Attempt) -> Option<&Pin> {
     work.input_uri.as_ref()?.file.as_deref()
 }
 
@@ -174,15 +174,20 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
             ["input", "output", "files", "outputs"].contains(&name).then(|| place.scratch(name).display().to_string())
         }
     };
+    let grant = &work.extras.grant;
+    let cards = grant.cards.as_ref().map(|cards| (gpu::VISIBLE_DEVICES, cards.join(",")));
     let mut command = Command::new(&program.path);
     command
         .args(program.arguments.iter().map(|argument| extras::expand(argument, value)))
         .env_clear()
         .env("HOME", &place.directory)
         .env("TMPDIR", &place.directory)
+        .envs(cards.clone())
         .envs(&program.environment)
         .envs(variables())
         .envs(work.extras.secrets.iter().map(|(name, value)| (name, value.expose())))
+        // Reserved cards win over every other choice.
+        .envs(cards.filter(|_| grant.resources.is_some()))
         .env(orphans::MARK, work.key.0.to_string())
         .env("CIRO_ATTEMPT", work.key.1.to_string())
         .env("CIRO_JOB_TYPE", &work.kind)
@@ -306,9 +311,11 @@ pub(super) async fn asked_to_stop(stop: oneshot::Receiver<Cause>) -> Cause {
 async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let failure = match end {
         RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
-        RunEnd::Succeeded(None) if program.mentions(OUTPUTS) => return output_directory(sink, place).await,
+        RunEnd::Succeeded(None) if program.mentions(OUTPUTS) => {
+            return output_directory(sink, place, &place.scratch("outputs")).await;
+        }
         RunEnd::Succeeded(None) => return output_file(sink, place).await,
-        RunEnd::Failed(status) => bad_exit(program, status, work.extras.hide_secrets(last_words(&work.log))),
+        RunEnd::Failed(status) => bad_exit(program, status, last_words(work)),
         RunEnd::Incomplete(why) => Failure::permanent(
             "output_held",
             format!(
@@ -317,18 +324,23 @@ async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, p
             ),
         ),
         RunEnd::Lost(error) => Failure::of_worker("wait", error.to_string()),
-        RunEnd::TimedOut => Failure::retryable(
-            "timeout",
-            format!("after {} s\n{}", work.timeout.as_secs(), work.extras.hide_secrets(last_words(&work.log)))
-                .trim_end(),
-        ),
+        RunEnd::TimedOut => timed_out(work),
         RunEnd::Stopped(cause) => return AttemptResult::stopped(cause),
     };
     AttemptResult::Failed(failure)
 }
 
-/// The text that explains a failure: the end of standard error, or else that of standard output unless it is binary.
-fn last_words(log: &AttemptLog) -> String {
+pub(super) fn timed_out(work: &Attempt) -> Failure {
+    Failure::retryable("timeout", format!("after {} s\n{}", work.timeout.as_secs(), last_words(work)).trim_end())
+}
+
+/// The text that explains a failure, without secrets.
+pub(super) fn last_words(work: &Attempt) -> String {
+    work.extras.hide_secrets(end_of_log(&work.log))
+}
+
+/// The end of standard error, or else that of standard output unless it is binary.
+fn end_of_log(log: &AttemptLog) -> String {
     let stderr = log.last_text(Stream::Stderr);
     if !stderr.is_empty() {
         return stderr;
@@ -355,10 +367,10 @@ fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {
     }
 }
 
-async fn output_directory(sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
+pub(super) async fn output_directory(sink: Sink<'_>, place: &AttemptDir, outputs: &Path) -> AttemptResult {
     // The job can not know this name, so it has made no file with it.
     let archive = place.scratch(&format!("{:032x}.tar", rand::random::<u128>()));
-    match extras::pack(&place.scratch("outputs"), &archive, sink.max).await {
+    match extras::pack(outputs, &archive, sink.max).await {
         Ok(file) => sink.end(sink.take(File::from_std(file)).await).await,
         Err(failure) => AttemptResult::Failed(failure),
     }

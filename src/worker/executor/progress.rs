@@ -48,9 +48,13 @@ impl ProgressBoard {
             let path = file.clone();
             let line = Tasks::new().spawn_blocking(move || last_line(&path)).await;
             if let Some(progress) = line.ok().flatten().as_deref().and_then(parse) {
-                self.lock().insert(key, progress);
+                self.report(key, progress);
             }
         }
+    }
+
+    pub(super) fn report(&self, key: Key, progress: Progress) {
+        self.lock().insert(key, progress);
     }
 
     pub(super) fn forget(&self, key: Key) {

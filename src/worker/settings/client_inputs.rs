@@ -11,10 +11,13 @@ use crate::executor::{Action, JobTypeConfig};
 
 pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<(), config::Error> {
     let refuse = |key: &str, detail: String| Err(layered.refuse(format!("jobs.{kind}.{key}"), detail));
+    if job.network && job.images.is_empty() {
+        return refuse("network", "only a type with images has this key: commands always have the network".to_owned());
+    }
     let names = job.client_env.keys().map(|name| ("client_env", name));
     for (key, name) in names.chain(job.client_secrets.iter().map(|name| ("client_secrets", name))) {
         if job.command.is_empty() {
-            return refuse(key, "only a command has variables".to_owned());
+            return refuse(key, "only a command has such a list".to_owned());
         } else if !is_variable_name(name) || name.starts_with("CIRO_") {
             return refuse(key, format!("{name:?} is not valid: expected letters, digits and _, and not CIRO_ first"));
         }
@@ -35,7 +38,10 @@ pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<
 
 pub(super) fn extensions(job_types: &BTreeMap<String, JobTypeConfig>) -> Box<[WorkerExtension]> {
     let accepted = job_types.iter().filter_map(|(kind, job_type)| {
-        let Action::Command(program) = &job_type.action else { return None };
+        let Action::Command(program) = &job_type.action else {
+            let images = Some(job_type.action.images().to_vec()).filter(|images| !images.is_empty())?;
+            return Some(AcceptedInputs { kind: kind.clone(), images, ..AcceptedInputs::default() });
+        };
         let (env, secrets): (Vec<_>, _) =
             (program.client.env.keys().cloned().collect(), program.client.secrets.clone());
         let attachments = program.takes_attachments();
@@ -44,6 +50,7 @@ pub(super) fn extensions(job_types: &BTreeMap<String, JobTypeConfig>) -> Box<[Wo
             attachments,
             env,
             secrets,
+            images: vec![],
         })
     });
     let accepted =

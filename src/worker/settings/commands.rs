@@ -33,6 +33,7 @@ impl Settings {
     pub(crate) fn longest_stop_grace(&self) -> Duration {
         let graces = self.job_type_configs.values().filter_map(|job_type| match &job_type.action {
             Action::Command(program) => Some(program.stop_grace),
+            Action::Container(container) => Some(container.stop_grace),
             _ => None,
         });
         graces.fold(Program::STOP_GRACE, Duration::max)
@@ -51,10 +52,14 @@ pub(super) fn program(
         .map_err(|problem| layered.refuse(format!("jobs.{kind}.command"), problem))?;
     let permanent_exit_codes = job.permanent_exit_codes.clone();
     let (path, arguments) = limits::wrapped(layered, kind, job, path, arguments)?;
-    let stop_grace = job.stop_grace_secs.map_or(Program::STOP_GRACE, Duration::from_secs);
-    range(layered, &format!("jobs.{kind}.stop_grace_secs"), stop_grace.as_secs(), 0..=STOP_GRACE_MAX_SECS)?;
+    let stop_grace = stop_grace(layered, kind, job)?;
     let client = ClientVariables { env: job.client_env.clone(), secrets: job.client_secrets.clone() };
     Ok(Program { path, arguments, environment, permanent_exit_codes, stop_grace, client })
+}
+
+pub(super) fn stop_grace(layered: &Layered, kind: &str, job: &config::Job) -> Result<Duration, config::Error> {
+    let grace = job.stop_grace_secs.map_or(Program::STOP_GRACE, Duration::from_secs);
+    range(layered, &format!("jobs.{kind}.stop_grace_secs"), grace.as_secs(), 0..=STOP_GRACE_MAX_SECS).map(|()| grace)
 }
 
 fn environment(job: &config::Job) -> BTreeMap<String, String> {

@@ -1,0 +1,319 @@
+//! Runs a client's image with podman or docker.
+//!
+//! The steps are `pull` if necessary, `create`, `start --attach`, and always `rm --force`. Separate steps tell an error
+//! of the engine from an exit code of the job. The container gets one directory of the host, `/work`.
+//!
+//! Invariants
+//!
+//! * Nothing of a job reaches the engine as an option or in its environment: see [`options`].
+//! * `create` is never interrupted, so the removal finds its container.
+//! * Files of the container are read only after it was removed, so it can not change them meanwhile.
+
+mod engine;
+mod guard;
+mod images;
+mod info;
+mod options;
+mod usage;
+
+use std::future::pending;
+use std::io;
+use std::os::unix::fs::lchown;
+use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_domain::container::{Container, is_image_allowed};
+use tokio::process::{Child, ChildStderr, ChildStdout};
+use tokio::sync::oneshot;
+
+use self::options::Creation;
+use self::usage::Usage;
+use super::output::{Sink, Taken};
+use super::pipes::{self, PipeState, Watched};
+use super::process::{self, KILLED, asked_to_stop};
+use super::progress::ProgressBoard;
+use super::workspace::AttemptDir;
+use super::{Attempt, AttemptResult, Failure};
+use crate::cgroup;
+use crate::job_logs::Stream;
+use crate::running_attempts::Cause;
+pub use engine::{Engine, EngineSettings};
+
+/// Texts by which programs report that they could not fork, and that they found no network.
+const NO_PROCESS: [&str; 3] = ["can't fork", "cannot fork", "fork: "];
+const NO_NETWORK: [&str; 5] = ["unreachable", "bad address", "name resolution", "resolve", "service not known"];
+
+/// A job type that runs images.
+#[derive(Clone, Debug)]
+pub struct ContainerType {
+    pub engine: Arc<Engine>,
+    /// The allowed images, in their full form.
+    pub images: Vec<String>,
+    pub has_network: bool,
+    pub permanent_exit_codes: Vec<i32>,
+    pub stop_grace: Duration,
+}
+
+/// How a started container ended.
+enum RunEnd {
+    /// With the result, if that is standard output.
+    Exited(ExitStatus, Option<Taken>),
+    /// Over its limit, or it could not be stored.
+    OutputRefused(Taken),
+    Failed(Failure),
+    TimedOut,
+    Stopped(Cause),
+}
+
+/// The engine's client, attached to a container.
+struct Attached {
+    child: Child,
+    stdout: ChildStdout,
+    stderr: ChildStderr,
+}
+
+/// One attempt and its container.
+struct Run<'a> {
+    job_type: &'a ContainerType,
+    container: &'a Container,
+    work: &'a Attempt,
+    sink: Sink<'a>,
+    place: &'a AttemptDir,
+    name: String,
+}
+
+/// The directory that is `/work` in the container.
+fn mounted(place: &AttemptDir) -> PathBuf {
+    place.scratch("work")
+}
+
+pub(super) fn progress_file(place: &AttemptDir) -> PathBuf {
+    mounted(place).join(options::PROGRESS_FILE)
+}
+
+pub(super) async fn run(
+    job_type: &ContainerType,
+    work: &Attempt,
+    sink: Sink<'_>,
+    place: &AttemptDir,
+    progress: &ProgressBoard,
+    stop: oneshot::Receiver<Cause>,
+) -> AttemptResult {
+    let allowed =
+        |it: &&Container| is_image_allowed(&job_type.images, &it.image) && work.extras.grant.resources.is_some();
+    let Some(container) = work.extras.container.as_ref().filter(allowed) else {
+        return AttemptResult::Failed(Failure::retryable(
+            "input_forbidden",
+            "this worker does not run the job's image",
+        ));
+    };
+    let engine = &job_type.engine;
+    let run = Run { job_type, container, work, sink, place, name: engine.container_name(work.key) };
+    let mut stopped = pin!(asked_to_stop(stop));
+    let prepared = tokio::select! {
+        prepared = async { tokio::try_join!(engine.images.get(engine, work, &container.image, progress), run.lay_out()) } => prepared,
+        cause = &mut stopped => return AttemptResult::stopped(cause),
+    };
+    let ended = match prepared {
+        Ok((image, ())) => run.create_and_run(&image, stopped).await,
+        Err(failure) => RunEnd::Failed(failure),
+    };
+    match ended {
+        RunEnd::Exited(_, Some(taken)) | RunEnd::OutputRefused(taken) => sink.end(taken).await,
+        RunEnd::Exited(_, None) => process::output_directory(sink, place, &mounted(place).join(options::OUTPUTS)).await,
+        RunEnd::Failed(failure) => AttemptResult::Failed(run.unless_engine_is_down(failure).await),
+        RunEnd::TimedOut => AttemptResult::Failed(process::timed_out(work)),
+        RunEnd::Stopped(cause) => AttemptResult::stopped(cause),
+    }
+}
+
+impl Run<'_> {
+    /// Fills the mounted directory, and gives it to the container's user.
+    async fn lay_out(&self) -> Result<(), Failure> {
+        let (directory, has_outputs) = (mounted(self.place), self.container.outputs);
+        self.work.extras.lay_out(&directory).await?;
+        if has_outputs && directory.join(options::OUTPUTS).is_file() {
+            return Err(Failure::permanent("input_refused", "an attached file has the name of the directory outputs"));
+        }
+        let finish = move || {
+            if has_outputs {
+                std::fs::create_dir_all(directory.join(options::OUTPUTS))?;
+            }
+            if nix::unistd::geteuid().is_root() { give_away(&directory) } else { Ok(()) }
+        };
+        let finished = Tasks::new().spawn_blocking(finish).await.unwrap_or_else(|error| Err(error.into()));
+        finished.map_err(|error| Failure::of_worker("workspace", format!("prepare the container's directory: {error}")))
+    }
+
+    /// Returns [`RunEnd::Exited`] only for a success.
+    async fn create_and_run(&self, image: &images::Image, stopped: Pin<&mut impl Future<Output = Cause>>) -> RunEnd {
+        let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
+        let mut attached = None;
+        let run = async {
+            let mut usage = Usage::before_start(&engine.settings, mounted(self.place)).await;
+            usage.container_id = self.create(image, usage.max_disk_bytes).await?;
+            let attached = attached.insert(self.start().map_err(|error| start_failure(error.to_string()))?);
+            let end = tokio::select! {
+                end = attached.until_exit(self) => end,
+                failure = usage.until_exceeded() => RunEnd::Failed(failure),
+                () = tokio::time::sleep(self.work.timeout) => RunEnd::TimedOut,
+                cause = stopped => RunEnd::Stopped(cause),
+            };
+            match end {
+                RunEnd::Exited(status, _) if !status.success() => {
+                    return Err(self.why(status, usage, killed_before).await);
+                }
+                RunEnd::TimedOut | RunEnd::Stopped(_) => {
+                    attached.draining(self.work, engine.stop(&self.name, self.job_type.stop_grace)).await;
+                }
+                _ => {}
+            }
+            Ok(end)
+        };
+        let end = run.await.unwrap_or_else(RunEnd::Failed);
+        match &mut attached {
+            Some(attached) => attached.draining(self.work, engine.remove(&self.name)).await,
+            None => engine.remove(&self.name).await,
+        }
+        end
+    }
+
+    /// Returns the container's id.
+    async fn create(&self, image: &images::Image, max_disk_bytes: u64) -> Result<String, Failure> {
+        let Self { job_type, container, work, name, place, .. } = self;
+        let secrets_file = place.scratch("secrets");
+        if !work.extras.secrets.is_empty() {
+            let written = tokio::fs::write(&secrets_file, options::secrets(work)?).await;
+            written.map_err(|error| Failure::of_worker("workspace", format!("write secrets: {error}")))?;
+        }
+        let creation = Creation {
+            settings: &job_type.engine.settings,
+            info: &job_type.engine.info().map_err(start_failure)?,
+            has_network: job_type.has_network,
+            container,
+            work,
+            image,
+            mounted: &mounted(place),
+            secrets_file: &secrets_file,
+            max_disk_bytes,
+        };
+        let created = job_type.engine.create(name, creation.arguments()?).await;
+        // Otherwise it goes with the attempt's directory.
+        let _ = tokio::fs::remove_file(&secrets_file).await;
+        created.map_err(|message| start_failure(work.extras.hide_secrets(message)))
+    }
+
+    fn start(&self) -> io::Result<Attached> {
+        let mut command = self.job_type.engine.command(["start", "--attach", "--interactive", &self.name]);
+        command.stdin(match process::fetched(self.work) {
+            Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
+            None => Stdio::piped(),
+        });
+        let mut child = command.spawn()?;
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        Ok(Attached { child, stdout, stderr })
+    }
+
+    /// The cause of an exit without success.
+    async fn why(&self, status: ExitStatus, mut usage: Usage, killed_before: u64) -> Failure {
+        let words = process::last_words(self.work);
+        let (state, exit_code) = (self.job_type.engine.state(&self.name).await, status.code().unwrap_or(KILLED));
+        let has = |texts: &[&str]| texts.iter().any(|text| words.to_lowercase().contains(text));
+        let failure = match state {
+            Some(state) if state.oom_killed || (exit_code == KILLED && cgroup::killed_on_machine() > killed_before) => {
+                let limit = self.work.extras.grant.resources.unwrap_or_default().ram_mb;
+                Failure::permanent(
+                    "out_of_memory",
+                    format!("the container needs more than its {limit} MiB: see --memory"),
+                )
+            }
+            Some(state) if state.has_exited() => match usage.exceeded().await {
+                Some(failure) => failure,
+                None if has(&NO_PROCESS) => usage.too_many_processes(),
+                None => {
+                    let is_offline = !self.job_type.has_network && has(&NO_NETWORK);
+                    let detail = if is_offline { "this job type gives containers no network" } else { "" };
+                    let retryable = !self.job_type.permanent_exit_codes.contains(&exit_code);
+                    Failure { retryable, ..Failure::permanent("exit_code", detail) }
+                }
+            },
+            _ => return start_failure(words),
+        };
+        Failure { exit_code, detail: format!("{words}\n{}", failure.detail).trim().to_owned(), ..failure }
+    }
+
+    /// If the engine does not work, the job is returned, and uses no attempt.
+    async fn unless_engine_is_down(&self, failure: Failure) -> Failure {
+        if !matches!(failure.code, START_FAILED | ciro_domain::container::IMAGE_UNAVAILABLE) {
+            return failure;
+        }
+        self.job_type.engine.probe().await.map_or_else(|why| Failure::retryable(wire::NOT_READY, why), |()| failure)
+    }
+}
+
+const START_FAILED: &str = "container_start";
+
+fn start_failure(message: String) -> Failure {
+    Failure::retryable(START_FAILED, message)
+}
+
+/// Gives a tree to [`options::NOBODY`]. Blocks.
+fn give_away(directory: &Path) -> io::Result<()> {
+    let mut left = vec![directory.to_owned()];
+    while let Some(path) = left.pop() {
+        lchown(&path, Some(options::NOBODY), Some(options::NOBODY))?;
+        if path.symlink_metadata()?.is_dir() {
+            for entry in path.read_dir()? {
+                left.push(entry?.path());
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Attached {
+    /// Writes the input and reads the outputs, until the container has exited.
+    async fn until_exit(&mut self, run: &Run<'_>) -> RunEnd {
+        let (log, state) = (&run.work.log, &PipeState::default());
+        let stdout = Watched { source: &mut self.stdout, state, log, stream: Stream::Stdout };
+        let stderr = Watched { source: &mut self.stderr, state, log, stream: Stream::Stderr };
+        let stdin = self.child.stdin.take();
+        let result = async {
+            if run.container.outputs {
+                pipes::drain(stdout).await;
+                return Ok(None);
+            }
+            match run.sink.take(stdout).await {
+                taken @ (Taken::Small(_) | Taken::Large(_)) => Ok(Some(taken)),
+                refused => Err(RunEnd::OutputRefused(refused)),
+            }
+        };
+        let exit = async {
+            let (status, (), ()) =
+                tokio::join!(self.child.wait(), pipes::drain(stderr), pipes::feed(stdin, &run.work.input));
+            status.map_err(|error| RunEnd::Failed(Failure::of_worker("wait", error.to_string())))
+        };
+        tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| RunEnd::Exited(status, taken))
+    }
+
+    /// Reads the outputs into the log during `step`, so that a container that prints while it ends is not blocked.
+    async fn draining(&mut self, work: &Attempt, step: impl Future<Output = ()>) {
+        let (log, state) = (&work.log, &PipeState::default());
+        let read = async {
+            tokio::join!(
+                pipes::drain(Watched { source: &mut self.stdout, state, log, stream: Stream::Stdout }),
+                pipes::drain(Watched { source: &mut self.stderr, state, log, stream: Stream::Stderr })
+            );
+            pending().await
+        };
+        tokio::select! {
+            () = read => {}
+            () = step => {}
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The command line of podman or docker, and whether that engine is ready.
+//!
+//! The engine is ready when it answers, enforces the limits, and has no container left that this worker should have
+//! removed. Until then the worker does not bid for images.
+//!
+//! A container has two labels: one of the data directory, by which the next start finds it, and one of this process,
+//! by which its [`Guard`] does.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use ciro_domain::Digest;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::process::Command;
+use tokio::sync::Notify;
+use tracing::{info, warn};
+
+use super::guard::Guard;
+use super::images::Images;
+use super::info::Info;
+use crate::running_attempts::Key;
+
+/// Time for one command, which shows no progress. Some storage drivers copy the whole image for each container.
+const COMMAND_LIMIT: Duration = Duration::from_secs(900);
+
+/// Pause between probes while the engine is not ready.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub struct EngineSettings {
+    pub program: PathBuf,
+    /// Before the subcommand.
+    pub global_options: Vec<String>,
+    /// After the worker's own options of `create`.
+    pub create_options: Vec<String>,
+    pub data_dir: PathBuf,
+    pub image_cache_bytes: u64,
+    pub max_disk_bytes: u64,
+    pub max_processes: u64,
+    pub accept_missing_limits: bool,
+}
+
+#[derive(Debug)]
+pub struct Engine {
+    pub(super) settings: EngineSettings,
+    pub(super) images: Images,
+    /// Random for this process.
+    instance: String,
+    /// Started when the containers of earlier processes were listed.
+    guard: OnceLock<Guard>,
+    /// Containers that are still to be removed.
+    leftovers: Mutex<BTreeSet<String>>,
+    probed: Mutex<Result<Info, String>>,
+    failed: Notify,
+}
+
+/// The state of a container, from `inspect`.
+#[derive(Deserialize)]
+pub(super) struct State {
+    #[serde(rename = "Status")]
+    status: String,
+    #[serde(rename = "OOMKilled")]
+    pub oom_killed: bool,
+}
+
+impl State {
+    /// False if its program never ran, or still runs.
+    pub fn has_exited(&self) -> bool {
+        matches!(self.status.as_str(), "exited" | "stopped")
+    }
+}
+
+impl Engine {
+    pub fn new(settings: EngineSettings) -> Self {
+        Self {
+            images: Images::new(settings.data_dir.join("images.json"), settings.image_cache_bytes),
+            settings,
+            instance: format!("{:016x}", rand::random::<u64>()),
+            guard: OnceLock::new(),
+            leftovers: Mutex::default(),
+            probed: Mutex::new(Err("the first probe is under way".to_owned())),
+            failed: Notify::new(),
+        }
+    }
+
+    /// # Errors
+    ///
+    /// Why the engine is not ready.
+    pub fn info(&self) -> Result<Info, String> {
+        self.probed.lock().clone()
+    }
+
+    /// Probes the engine whenever it is not ready, until the task is cancelled.
+    pub async fn watch(self: Arc<Self>) {
+        let mut logged = None;
+        loop {
+            match self.probe().await.and_then(|()| self.info()) {
+                Ok(Info { missing_limits, .. }) => {
+                    info!("the container engine is ready");
+                    if !missing_limits.is_empty() {
+                        warn!(limits = missing_limits.join(", "), "containers run without these limits, as configured");
+                    }
+                    logged = None;
+                    self.failed.notified().await;
+                }
+                Err(reason) => {
+                    if logged.replace(reason.clone()).as_ref() != Some(&reason) {
+                        warn!(reason, "the container engine is not ready: no bids for images until it is");
+                    }
+                    tokio::time::sleep(PROBE_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    pub(super) async fn probe(&self) -> Result<(), String> {
+        let probed = self.check().await;
+        self.note(probed.clone());
+        probed.map(drop)
+    }
+
+    fn note(&self, probed: Result<Info, String>) {
+        if std::mem::replace(&mut *self.probed.lock(), probed).is_ok() && self.info().is_err() {
+            self.failed.notify_one();
+        }
+    }
+
+    async fn check(&self) -> Result<Info, String> {
+        let info = Info::parse(&self.ask(["info", "--format", "{{json .}}"]).await?)?;
+        if self.guard.get().is_none() {
+            let listed =
+                self.ask(["ps", "--all", "--quiet", "--filter", &format!("label={}", self.worker_label())]).await?;
+            self.leftovers.lock().extend(listed.split_whitespace().map(str::to_owned));
+            let guard = Guard::start(&self.command([""; 0]), &self.process_label());
+            let guard = guard.map_err(|error| format!("start /bin/sh: {error}"))?;
+            self.guard.get_or_init(|| guard);
+        }
+        let leftovers = self.leftovers.lock().clone();
+        for name in leftovers {
+            self.try_to_remove(&name).await?;
+            info!(container = name, "removed a container that was left over");
+            self.leftovers.lock().remove(&name);
+        }
+        if !info.missing_limits.is_empty() && !self.settings.accept_missing_limits {
+            let limits = info.missing_limits.join(", ");
+            return Err(format!("the engine can not limit {limits}: see containers.accept_missing_limits"));
+        }
+        Ok(info)
+    }
+
+    /// A copy of the data directory has another label, so it leaves the containers of the original alone.
+    fn worker_label(&self) -> String {
+        let path = self.settings.data_dir.canonicalize().unwrap_or_default();
+        let identity = format!("{} {}", path.display(), path.metadata().map_or(0, |about| about.ino()));
+        format!("ciro.worker={}", hex::encode(&Digest::of(identity.as_bytes()).0[..8]))
+    }
+
+    fn process_label(&self) -> String {
+        format!("ciro.process={}", self.instance)
+    }
+
+    pub(super) fn container_name(&self, (job, attempt): Key) -> String {
+        format!("ciro-{job}-{attempt}-{}", self.instance)
+    }
+
+    /// A command with piped outputs, in a process group of its own: a terminal's signals are for the worker.
+    pub(super) fn command(&self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
+        let mut command = Command::new(&self.settings.program);
+        command.args(&self.settings.global_options).args(arguments).process_group(0).kill_on_drop(true);
+        // podman would hand the service manager's socket to the container.
+        command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    /// Returns standard output, or the engine's message.
+    pub(super) async fn ask<const N: usize>(&self, arguments: [&str; N]) -> Result<String, String> {
+        answer(self.command(arguments)).await
+    }
+
+    /// Returns the id of the new container.
+    pub(super) async fn create(&self, name: &str, arguments: Vec<String>) -> Result<String, String> {
+        let mut command = self.command(["create", "--name", name]);
+        command.args(["--label", &self.worker_label(), "--label", &self.process_label()]).args(arguments);
+        command.stdin(self.guard.get().map_or_else(Stdio::null, Guard::hold));
+        answer(command).await
+    }
+
+    pub(super) async fn state(&self, name: &str) -> Option<State> {
+        serde_json::from_str(&self.ask(["container", "inspect", "--format", "{{json .State}}", name]).await.ok()?).ok()
+    }
+
+    /// Sends SIGTERM, and SIGKILL after `grace`.
+    pub(super) async fn stop(&self, name: &str, grace: Duration) {
+        // The removal follows in any case.
+        let _ = self.ask(["stop", "-t", &grace.as_secs().to_string(), name]).await;
+    }
+
+    /// If the removal fails, the engine is not ready until a later one works.
+    pub(super) async fn remove(&self, name: &str) {
+        if let Err(reason) = self.try_to_remove(name).await {
+            self.leftovers.lock().insert(name.to_owned());
+            self.note(Err(reason));
+        }
+    }
+
+    async fn try_to_remove(&self, name: &str) -> Result<(), String> {
+        match self.ask(["rm", "--force", "--volumes", name]).await {
+            Err(message) if !message.to_lowercase().contains("no such container") => {
+                Err(format!("remove container {name}: {message}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn answer(mut command: Command) -> Result<String, String> {
+    let late = |_| format!("the engine has not answered within {} s", COMMAND_LIMIT.as_secs());
+    let output = tokio::time::timeout(COMMAND_LIMIT, command.output()).await.map_err(late)?;
+    let output = output.map_err(|error| format!("run the engine: {error}"))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+    Err(message_in(&String::from_utf8_lossy(&output.stderr)).unwrap_or_else(|| output.status.to_string()))
+}
+
+/// An engine's error begins with "Error", after any warnings, and may go on for some lines.
+pub(super) fn message_in(stderr: &str) -> Option<String> {
+    let from_error: Vec<&str> = stderr.lines().skip_while(|line| !line.starts_with("Error")).collect();
+    let message =
+        if from_error.is_empty() { stderr.trim().lines().next_back()?.to_owned() } else { from_error.join(" ") };
+    Some(message.trim().to_owned())
+}

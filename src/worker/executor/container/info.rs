@@ -1,0 +1,67 @@
+//! The kind of an engine, and the limits that it can enforce, from the JSON of `info`.
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Info {
+    /// The command is podman's. Docker's client with podman's socket counts as docker.
+    pub is_podman: bool,
+    pub is_rootless: bool,
+    /// The directory of its images.
+    pub store: PathBuf,
+    /// The limits that it would ignore.
+    pub missing_limits: Vec<&'static str>,
+}
+
+/// Each limit, with its controller in podman's answer and its field in docker's.
+const LIMITS: [(&str, &str, &str); 3] =
+    [("memory", "memory", "MemoryLimit"), ("processors", "cpu", "CpuCfsQuota"), ("processes", "pids", "PidsLimit")];
+
+impl Info {
+    /// # Errors
+    ///
+    /// Why this engine can not be used.
+    pub fn parse(json: &str) -> Result<Self, String> {
+        let all: Value = serde_json::from_str(json).map_err(|_| "`info` does not answer as podman or docker do")?;
+        if let Some(error) = all["ServerErrors"][0].as_str() {
+            return Err(error.to_owned());
+        }
+        let (host, is_podman) = (&all["host"], all["host"].is_object());
+        let lists = |list: &Value, item: &str| list.as_array().is_some_and(|list| list.contains(&item.into()));
+        if lists(&all["SecurityOptions"], "name=rootless") {
+            return Err("a rootless daemon can not share files with an ordinary user of a container: use podman".into());
+        }
+        let is_rootless = host["security"]["rootless"] == true;
+        let holds = |controller, field: &str| match is_podman {
+            true => lists(&host["cgroupControllers"], controller) && !(is_rootless && host["cgroupVersion"] == "v1"),
+            false => all[field] == true,
+        };
+        let missing = LIMITS.into_iter().filter(|(_, controller, field)| !holds(controller, field));
+        let store = all["store"]["graphRoot"].as_str().or(all["DockerRootDir"].as_str()).unwrap_or_default().into();
+        Ok(Self { is_podman, is_rootless, store, missing_limits: missing.map(|(limit, ..)| limit).collect() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn missing(answer: &Value) -> Result<String, String> {
+        Info::parse(&answer.to_string()).map(|info| info.missing_limits.join(" "))
+    }
+
+    #[test]
+    fn limits_that_an_engine_would_ignore_are_found() {
+        let podman = |version, controllers| json!({"host": {"cgroupVersion": version, "cgroupControllers": controllers, "security": {"rootless": true}}});
+        assert_eq!(missing(&podman("v2", json!(["cpu", "memory", "pids"]))).unwrap(), "");
+        assert_eq!(missing(&podman("v2", json!(["memory", "pids"]))).unwrap(), "processors");
+        assert_eq!(missing(&podman("v1", json!(["cpu", "memory", "pids"]))).unwrap(), "memory processors processes");
+        assert_eq!(missing(&json!({"MemoryLimit": false, "CpuCfsQuota": true, "PidsLimit": true})).unwrap(), "memory");
+        assert_eq!(missing(&json!({"ServerErrors": ["Cannot connect"]})).unwrap_err(), "Cannot connect");
+        assert!(missing(&json!({"SecurityOptions": ["name=rootless"]})).unwrap_err().contains("use podman"));
+    }
+}
