@@ -25,6 +25,7 @@ mod load;
 mod machine;
 mod observer;
 mod parallelism;
+mod podman;
 mod ports;
 mod postgres;
 mod process;
@@ -60,6 +61,8 @@ mod chain_misconfigured;
 #[cfg(feature = "chain")]
 mod chain_outage;
 #[cfg(feature = "chain")]
+mod chain_outputs;
+#[cfg(feature = "chain")]
 mod chain_proxy;
 #[cfg(feature = "chain")]
 mod chain_registration;
@@ -84,8 +87,10 @@ mod files_bucket;
 mod files_faults;
 mod formation;
 mod full_disk;
+mod gpus;
 mod handover;
 mod hostile;
+mod images;
 mod job_history;
 mod job_history_faults;
 #[cfg(feature = "kafka")]
