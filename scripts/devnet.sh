@@ -23,6 +23,7 @@ scripts/devnet.sh — a ciro network on this machine
 
   scripts/devnet.sh                       build, start 3 nodes, 3 workers and a broker, run the demo, keep it running
   scripts/devnet.sh up [N] [--workers M] [--kafka embedded|apache|none] [--chain] [--secure] [--postgres] [--observe]
+                           [--containers]
                                           build and start a new network of N nodes (3) and M workers (N), with
                                           a Kafka broker without storage (embedded), Apache Kafka, or none;
                                           --chain: jobs are settled on a local Starknet node, which is
@@ -31,7 +32,8 @@ scripts/devnet.sh — a ciro network on this machine
                                           production. The file admin.token has one for everything;
                                           --postgres: the end of every job is written to a PostgreSQL;
                                           --observe: Prometheus with the alerts, and Grafana with the dashboards
-                                          if it is installed
+                                          if it is installed;
+                                          --containers: the workers run images, with podman or docker
   scripts/devnet.sh demo [--kill-leader] [--all] [DIR]
                                           one job per file of DIR (default: this repository's src), digests
                                           compared with the local ones; some also through Kafka, and
@@ -217,6 +219,23 @@ write_configuration() {
   cp "$ROOT/config/worker.toml" "$RUN/worker.toml" || die "config/worker.toml is missing"
 }
 
+container_engine() {
+  local engine
+  for engine in podman docker; do
+    "$engine" info >/dev/null 2>&1 && { printf '%s' "$engine"; return 0; }
+  done
+  return 1
+}
+
+# allow_images ENGINE. The images are the developer's own, so an engine without limits will do.
+allow_images() {
+  sed -i "s/^engine = .*/engine = [\"$1\"]/; s/^accept_missing_limits = .*/accept_missing_limits = true/" "$RUN/worker.toml"
+  printf '\n[jobs.container]\nimages = ["localhost/", "docker.io/", "ghcr.io/", "quay.io/"]\n' >>"$RUN/worker.toml"
+  say "the workers run images with $1: ciro-coordinator job run --image busybox -- echo hello"
+}
+
+runs_images() { grep -q '^images = ' "$RUN/worker.toml"; }
+
 prepare() { # NODES WORKERS: directories, keys, ports
   local i dir id port list=''
   stop_observers
@@ -256,7 +275,7 @@ check_run_dir() {
 }
 
 up() {
-  local nodes=3 workers='' kafka=embedded chain=no secure=no postgres=no observe=no dir
+  local nodes=3 workers='' kafka=embedded chain=no secure=no postgres=no observe=no containers=no engine dir
   while [ $# -gt 0 ]; do
     case "$1" in
       --workers) workers=${2:-}; shift 2 || die "--workers needs a number" ;;
@@ -267,6 +286,7 @@ up() {
       --secure) secure=yes; shift ;;
       --postgres) postgres=yes; shift ;;
       --observe) observe=yes; shift ;;
+      --containers) containers=yes; shift ;;
       *) nodes=$1; shift ;;
     esac
   done
@@ -281,13 +301,16 @@ up() {
     [ "$secure" = no ] || secured || die "the running network in $RUN requires no tokens. Stop it first: scripts/devnet.sh down"
     [ "$postgres" = no ] || has_postgres || die "the running network in $RUN has no database. Stop it first: scripts/devnet.sh down"
     [ "$observe" = no ] || is_observed || die "the running network in $RUN has no Prometheus. Stop it first: scripts/devnet.sh down"
+    [ "$containers" = no ] || runs_images || die "the running network in $RUN runs no images. Stop it first: scripts/devnet.sh down"
     say "a network is already running in $RUN (to stop it: scripts/devnet.sh down)"
     wait_until "$READY_SECS" -- all_ready
     return 0
   fi
+  [ "$containers" = no ] || engine=$(container_engine) || die 'neither `podman info` nor `docker info` works: install one of them'
   build_programs
   step "starting $nodes nodes and $workers workers in $RUN"
   prepare "$nodes" "$workers"
+  [ "$containers" = no ] || allow_images "$engine"
   [ "$secure" = no ] || (umask 077 && touch "$RUN/admin.token" "$RUN/admin.header") || die "cannot write to $RUN"
   local -a dirs=()
   trap 'down >/dev/null' EXIT # half a network helps nobody

@@ -12,9 +12,10 @@ set -uo pipefail
 . "$(dirname "$0")/lib.sh"
 . "$(dirname "$0")/test-places.sh"
 . "$(dirname "$0")/test-deploy.sh"
+. "$(dirname "$0")/test-examples.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts clippy tests broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz)
+STEPS=(format scripts alerts clippy tests containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz)
 LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
@@ -22,6 +23,7 @@ TOOLS=$(cache_dir)/tools
 DENY_VERSION=0.20.2
 SCHEMATHESIS_VERSION=4.32.5
 RUFF_VERSION=0.14.0
+MYPY_VERSION=1.18.2
 FUZZ_SECS=100
 OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the first commit whose programs can be replaced by today's
 WANTED_THREADS=${RUST_TEST_THREADS:-}
@@ -41,9 +43,11 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries || return
-  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench examples || return
+  tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
+    "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
-  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh examples/*/*.sh contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
 }
 
 # Nodes and workers in network namespaces, over far, slow and lossy links.
@@ -155,7 +159,7 @@ scenarios() {
 step_stories() {
   local status=0
   at_a_time 2
-  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: --skip files_bucket:: || status=1
+  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: --skip files_bucket:: --skip images:: || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib sim::tests::seeds -- --exact || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib no_file_is_lost || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1
@@ -165,11 +169,6 @@ step_stories() {
 step_s3() {
   command -v micromamba >/dev/null || command -v rclone >/dev/null || skip 'an S3 server needs rclone or micromamba' || return
   scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
-}
-
-step_examples() {
-  need_tools ffmpeg && cargo programs --locked || return
-  PATH=${CARGO_TARGET_DIR:-$ROOT/target}/debug:$PATH examples/transcode/run.sh "$ROOT/run/transcode"
 }
 
 step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuzz; }
