@@ -8,15 +8,15 @@ need_podman() {
   need_tools podman docker-registry setpriv:util-linux
   { /bin/busybox true && ! ldd /bin/busybox; } >/dev/null 2>&1 || apt_install busybox-static || return
   STORE=$(mktemp -d) IMAGE=localhost/busybox:1 root=$STORE/root
-  trap 'podman rm --all --force >/dev/null; umount "$STORE/images/overlay" 2>/dev/null; rm -rf "$STORE"' EXIT
+  trap 'command podman rm --all --force >/dev/null; umount "$STORE/images/overlay" 2>/dev/null; rm -rf "$STORE"' EXIT
   export CONTAINERS_STORAGE_CONF=$STORE/storage.conf
   printf '[storage]\ndriver = "overlay"\ngraphroot = "%s/images"\nrunroot = "%s/run"\n' "$STORE" "$STORE" >"$CONTAINERS_STORAGE_CONF"
   # Version 1 allows it to keep the containers below this process's control group.
   [ ! -d /sys/fs/cgroup/memory ] || export CIRO_WORKER__CONTAINERS__OPTIONS=--cgroup-parent=ciro-test
   mkdir -p "$root/bin" && cp /bin/busybox "$root/bin" && chroot "$root" /bin/busybox --install -s /bin || return
   # shellcheck disable=SC2086 # no word or one
-  tar -C "$root" -c . | podman import --quiet - "$IMAGE" >/dev/null &&
-    podman run --rm --network none --ulimit nofile=1024 --ulimit nproc=1024 ${CIRO_WORKER__CONTAINERS__OPTIONS:-} "$IMAGE" true ||
+  tar -C "$root" -c . | command podman import --quiet - "$IMAGE" >/dev/null &&
+    command podman run --rm --network none --ulimit nofile=1024 --ulimit nproc=1024 ${CIRO_WORKER__CONTAINERS__OPTIONS:-} "$IMAGE" true ||
     skip 'podman can not run a container here: CONTAINERS WERE NOT CHECKED'
 }
 
