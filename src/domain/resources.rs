@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extension::JobExtension;
 use super::job::JobSpec;
-use super::state::State;
-use super::worker::{Capabilities, Worker};
+use super::worker::Capabilities;
 
 /// The feature of workers that reserve resources, and that compare sizes by [`nominal_mb`].
 pub const FEATURE: &str = "resources";
@@ -152,11 +151,5 @@ impl Capabilities {
         }
         let model = spec.gpu_model().filter(|model| !is_gpu_model(&self.gpu_model, model))?;
         Some(("gpu_model", model.to_owned(), self.gpu_model.clone()))
-    }
-}
-
-impl State {
-    pub fn free_resources(&self, worker: &Worker) -> Resources {
-        worker.capabilities.resources().minus(self.index.reserved.get(&worker.id).copied().unwrap_or_default())
     }
 }

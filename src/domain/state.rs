@@ -32,6 +32,7 @@ use super::journal::{JOURNAL_MAX, Journal, KEEP};
 use super::kafka::Kafka;
 use super::membership::Members;
 use super::reputation::{self, Rules, is_banned};
+use super::resources::Resources;
 use super::run::Run;
 use super::time::Timestamp;
 use super::worker::{Liveness, REPUTATION_START, Worker, WorkerState};
@@ -355,6 +356,10 @@ impl State {
     pub fn free_slots(&self, worker: &Worker) -> u32 {
         let held = self.jobs_of(worker.id).map_or(0, BTreeSet::len);
         worker.capabilities.max_parallel_jobs.saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
+    }
+
+    pub fn free_resources(&self, worker: &Worker) -> Resources {
+        worker.capabilities.resources().minus(self.index.reserved.get(&worker.id).copied().unwrap_or_default())
     }
 
     /// Whether applying an empty record at `now` would change a reputation, or end a ban, a token or
