@@ -64,7 +64,7 @@ impl State {
     pub fn apply(&mut self, position: Position, record: &LogEntry) -> Vec<Reply> {
         self.now = self.now.max(record.at);
         let jobs = &self.jobs;
-        self.index.promote(self.now, &mut self.shares, |id| jobs.get(&id));
+        self.index.promote(self.now, self.level, &mut self.shares, |id| jobs.get(&id));
         let mut applier = Applier { state: self, position, touched: Touched::default() };
         applier.decay_reputations();
         let replies: Vec<Reply> = record.commands.iter().map(|command| applier.command(command)).collect();
@@ -274,12 +274,12 @@ impl Applier<'_> {
     fn change(&mut self, id: JobId, change: impl FnOnce(&mut Job)) -> Reply {
         let now = self.state.now;
         let job = self.state.jobs.get_mut(&id).ok_or(Rejection::UnknownJob(id))?;
-        let was = IndexEntries::of(job, now);
+        let was = IndexEntries::of(job, now, self.state.level);
         let job = Arc::make_mut(job);
         change(job);
         self.state.fence.lift(job);
         let state = job.state;
-        self.state.index.change(Some(&was), Some(&IndexEntries::of(job, now)), &mut self.state.shares);
+        self.state.index.change(Some(&was), Some(&IndexEntries::of(job, now, self.state.level)), &mut self.state.shares);
         self.touched.jobs.insert(id);
         self.drop_produced(id);
         Ok(Applied::Job { job: id, state })

@@ -1,90 +1,131 @@
 //! Each client's share of the awards and of the backlog.
 //!
-//! *Awards* are shared by start-time fair queueing. Virtual time counts awards. A client's `pass` is the virtual time
-//! at which its next job is due. An award advances the client's `pass` by one, and virtual time to where the `pass`
-//! was. New clients start at the present, so that being idle saves up no turns. A client that was skipped because no
-//! worker fitted its jobs catches up by at most one slice.
+//! A *client* is the one that a job's token names. Its jobs with the same `client_address` form a *flow*. Without a
+//! token, and below the feature level [`EXTENSIONS`], every address is a client with one flow, and all jobs with
+//! neither token nor address belong to one client. Flows and clients are known as long as they have an unfinished job.
+//!
+//! *Awards* are shared by start-time fair queueing. Virtual time counts awards. A flow's `pass` is the virtual time at
+//! which its next job is due. An award advances virtual time to the `pass`, and the `pass` by the number of the
+//! client's flows with open jobs. A new flow starts behind these. So a client gains nothing from more addresses, and
+//! being idle saves up no turns. A flow that was skipped because no worker fitted its jobs catches up by at most one
+//! slice.
 //!
 //! *The backlog* is shared by what is free of it: a client that has more than [`GREED`] times the free space gets no
 //! more. So a single client can use nearly all of it without locking out the next one, and when space is short,
-//! clients with few jobs take precedence.
-//!
-//! A client is identified by the `client_address` of its jobs, or else by the client that their token names. All jobs
-//! with neither belong to one client. A client is known as long as it has an unfinished job, so there are never more
-//! clients than jobs in the backlog.
+//! clients with few jobs take precedence. The flows of a client share its part by the same rule.
 //!
 //! Only `pass` is stored. The other counts are computed from the jobs by [`super::index`].
 
 use super::access::ClientId;
 use super::cow_map::Map;
+use super::feature_level::EXTENSIONS;
 use super::job::{JobSpec, Source};
+use super::matching::Class;
 
-/// Awards in a slice. Within a slice clients count as equal, and priority decides.
+/// Awards in a slice. Within a slice flows count as equal, and priority decides.
 pub(super) const EVEN_AWARDS: u64 = 16;
 
 /// A client may use this many times the free space: 90 % of the backlog if it is alone.
 const GREED: usize = 9;
 
-/// Digest of a client's address; 0 for jobs without one.
 pub(super) type Client = u64;
+pub(super) type Flow = u64;
+
+/// The client and the flow of a job, as digests. They are equal if the flow has no address of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Owner {
+    pub(super) client: Client,
+    pub(super) flow: Flow,
+}
+
+impl Owner {
+    pub(super) fn of(source: Source, spec: &JobSpec, level: u32) -> Self {
+        let digest = |token: &[u8], address: &str| {
+            let digest: [u8; 32] = blake3::Hasher::new().update(token).update(address.as_bytes()).finalize().into();
+            digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+        };
+        let client = match (spec.client_address.as_deref(), source) {
+            (Some(address), Source::Client(ClientId(id))) if level >= EXTENSIONS => {
+                return Self { client: u64::from_be_bytes(id), flow: digest(&id, address) };
+            }
+            (Some(address), _) => digest(&[], address),
+            (None, Source::Client(ClientId(id))) => u64::from_be_bytes(id),
+            (None, _) => 0,
+        };
+        Self { client, flow: client }
+    }
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClientShares {
-    clients: Map<Client, Share>,
+    flows: Map<Flow, FlowShare>,
+    clients: Map<Client, ClientShare>,
+    /// The number of a client's flows with open jobs of a class.
+    classes: Map<(Client, Class), usize>,
     /// Virtual time.
     now: u64,
     /// Awards ever made.
     awards: u64,
 }
 
+/// Unfinished jobs, and their bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Share {
+pub(super) struct Backlog {
+    pub(super) jobs: usize,
+    pub(super) bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct FlowShare {
     pass: u64,
-    /// Bytes of the client's unfinished jobs.
-    bytes: usize,
-    /// Unfinished jobs.
-    jobs: u32,
-    /// Classes among the client's open jobs.
-    classes: u32,
+    client: Client,
+    backlog: Backlog,
+    /// Classes among the open jobs.
+    classes: usize,
 }
 
-pub(super) fn client(source: Source, spec: &JobSpec) -> Client {
-    match (spec.client_address.as_deref(), source) {
-        (Some(address), _) => {
-            let digest: [u8; 32] = blake3::hash(address.as_bytes()).into();
-            digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
-        }
-        (None, Source::Client(ClientId(id))) => u64::from_be_bytes(id),
-        (None, _) => 0,
-    }
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ClientShare {
+    backlog: Backlog,
+    /// Classes among the open jobs.
+    classes: usize,
+    /// Flows with open jobs.
+    open_flows: usize,
 }
 
-/// Virtual start time of a client's next award. A skipped client catches up only within the present slice.
+/// Virtual start time of a flow's next award. A skipped flow catches up only within the present slice.
 pub(super) fn start(pass: u64, now: u64) -> u64 {
     pass.max(now / EVEN_AWARDS * EVEN_AWARDS)
 }
 
 /// The most that a client may have to get more, if `taken` of `all` is in use.
-pub(super) fn share(taken: usize, all: usize) -> usize {
+pub fn share(taken: usize, all: usize) -> usize {
     all.saturating_sub(taken).saturating_mul(GREED)
+}
+
+/// Adds or subtracts one. Returns whether the number was or has become 0.
+fn count(number: &mut usize, more: bool) -> bool {
+    let was = *number;
+    *number = if more { was.saturating_add(1) } else { was.saturating_sub(1) };
+    was == 0 || *number == 0
 }
 
 impl ClientShares {
     /// Restores stored data; the counts are 0 until the jobs are indexed.
-    pub(super) fn from_parts(now: u64, awards: u64, passes: Map<Client, u64>) -> Self {
-        let mut clients = Map::default();
-        for (client, pass) in passes.iter() {
-            clients.insert(*client, Share { pass: *pass, ..Share::default() });
+    pub(super) fn from_parts(now: u64, awards: u64, passes: Map<Flow, u64>) -> Self {
+        let mut flows = Map::default();
+        for (flow, pass) in passes.iter() {
+            flows.insert(*flow, FlowShare { pass: *pass, ..FlowShare::default() });
         }
-        Self { clients, now, awards }
+        Self { flows, now, awards, ..Self::default() }
     }
 
-    pub(super) fn passes(&self) -> impl Iterator<Item = (Client, u64)> {
-        self.clients.iter().map(|(client, share)| (*client, share.pass))
+    pub(super) fn passes(&self) -> impl Iterator<Item = (Flow, u64)> {
+        self.flows.iter().map(|(flow, share)| (*flow, share.pass))
     }
 
     pub(super) fn len(&self) -> usize {
-        self.clients.len()
+        self.flows.len()
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -95,65 +136,107 @@ impl ClientShares {
         self.awards
     }
 
-    /// Whether every client has an unfinished job.
+    /// Whether every flow has an unfinished job.
     pub(super) fn are_used(&self) -> bool {
-        self.clients.iter().all(|(_, share)| share.jobs > 0)
+        self.flows.iter().all(|(_, share)| share.backlog.jobs > 0)
     }
 
-    /// Virtual time at which the client's next job is due.
-    pub(super) fn pass(&self, client: Client) -> u64 {
-        self.clients.get(&client).map_or(self.now, |share| share.pass)
+    /// Virtual time at which the flow's next job is due.
+    pub(super) fn pass(&self, flow: Flow) -> u64 {
+        self.flows.get(&flow).map_or(self.now, |share| share.pass)
     }
 
-    /// Number of classes among the client's open jobs.
-    pub(super) fn classes(&self, client: Client) -> usize {
-        self.clients.get(&client).map_or(0, |share| share.classes as usize)
+    /// The virtual time that an award costs the flow: one, and one for each other open flow of its client.
+    pub(super) fn stride(&self, flow: Flow) -> u64 {
+        let open = |share: &FlowShare| self.client(share.client).open_flows + usize::from(share.classes == 0);
+        self.flows.get(&flow).map_or(1, open) as u64
     }
 
-    /// Unfinished jobs of the client, and their bytes.
-    pub(super) fn backlog(&self, client: Client) -> (usize, usize) {
-        self.clients.get(&client).map_or((0, 0), |share| (share.jobs as usize, share.bytes))
+    fn client(&self, client: Client) -> ClientShare {
+        self.clients.get(&client).copied().unwrap_or_default()
     }
 
-    /// The client has one more unfinished job.
-    pub(super) fn join(&mut self, client: Client) {
-        match self.clients.get_mut(&client) {
-            Some(share) => share.jobs = share.jobs.saturating_add(1),
-            None => drop(self.clients.insert(client, Share { pass: self.now, jobs: 1, ..Share::default() })),
+    /// Number of classes among the client's open jobs, `class` included.
+    pub(super) fn classes_with(&self, client: Client, class: Class) -> usize {
+        self.client(client).classes + usize::from(!self.classes.contains(&(client, class)))
+    }
+
+    /// The backlog of the client, and that of the flow.
+    pub(super) fn backlogs(&self, owner: Owner) -> (Backlog, Backlog) {
+        (self.client(owner.client).backlog, self.flows.get(&owner.flow).map(|share| share.backlog).unwrap_or_default())
+    }
+
+    /// Bytes of the unfinished jobs of the client that a token names.
+    pub(super) fn bytes_of(&self, ClientId(id): ClientId) -> usize {
+        self.client(u64::from_be_bytes(id)).backlog.bytes
+    }
+
+    fn shares_of(&mut self, flow: Flow) -> Option<(&mut FlowShare, &mut ClientShare)> {
+        let flow = self.flows.get_mut(&flow)?;
+        let client = self.clients.get_mut(&flow.client)?;
+        Some((flow, client))
+    }
+
+    /// The flow has one more unfinished job.
+    pub(super) fn join(&mut self, Owner { client, flow }: Owner) {
+        let mut of_client = self.client(client);
+        let pass = self.now.saturating_add(of_client.open_flows as u64);
+        let mut of_flow = self.flows.get(&flow).copied().unwrap_or(FlowShare { pass, ..FlowShare::default() });
+        of_flow.client = client;
+        of_flow.backlog.jobs += 1;
+        of_client.backlog.jobs += 1;
+        self.flows.insert(flow, of_flow);
+        self.clients.insert(client, of_client);
+    }
+
+    /// One job of the flow has ended.
+    pub(super) fn leave(&mut self, flow: Flow) {
+        let Some((of_flow, of_client)) = self.shares_of(flow) else { return };
+        let (client, was_last_of_client) = (of_flow.client, count(&mut of_client.backlog.jobs, false));
+        if count(&mut of_flow.backlog.jobs, false) {
+            self.flows.remove(&flow);
         }
-    }
-
-    /// One job of the client has ended.
-    pub(super) fn leave(&mut self, client: Client) {
-        let Some(share) = self.clients.get_mut(&client) else { return };
-        share.jobs = share.jobs.saturating_sub(1);
-        if share.jobs == 0 {
+        if was_last_of_client {
             self.clients.remove(&client);
         }
     }
 
-    /// The size of one of the client's jobs changed from `was` to `is` bytes.
-    pub(super) fn weigh(&mut self, client: Client, was: usize, is: usize) {
+    /// The size of one of the flow's jobs changed from `was` to `is` bytes.
+    pub(super) fn weigh(&mut self, flow: Flow, was: usize, is: usize) {
         if was != is
-            && let Some(share) = self.clients.get_mut(&client)
+            && let Some((flow, client)) = self.shares_of(flow)
         {
-            share.bytes = share.bytes.saturating_add(is).saturating_sub(was);
+            for backlog in [&mut flow.backlog, &mut client.backlog] {
+                backlog.bytes = backlog.bytes.saturating_add(is).saturating_sub(was);
+            }
         }
     }
 
-    pub(super) fn count_class(&mut self, client: Client, more: bool) {
-        let Some(share) = self.clients.get_mut(&client) else { return };
-        share.classes = if more { share.classes.saturating_add(1) } else { share.classes.saturating_sub(1) };
+    /// The flow has got its first open job of the class, or lost its last one.
+    pub(super) fn count_class(&mut self, flow: Flow, class: Class, more: bool) {
+        let Some(key) = self.flows.get(&flow).map(|share| (share.client, class)) else { return };
+        let mut flows = self.classes.remove(&key).unwrap_or(0);
+        let changes_classes = count(&mut flows, more);
+        if flows > 0 {
+            self.classes.insert(key, flows);
+        }
+        let Some((flow, client)) = self.shares_of(flow) else { return };
+        if changes_classes {
+            count(&mut client.classes, more);
+        }
+        if count(&mut flow.classes, more) {
+            count(&mut client.open_flows, more);
+        }
     }
 
-    /// Charges the client for an award. Returns its slices before and after.
-    pub(super) fn charge(&mut self, client: Client) -> (u64, u64) {
+    /// Charges the flow for an award. Returns its slices before and after.
+    pub(super) fn charge(&mut self, flow: Flow) -> (u64, u64) {
         self.awards = self.awards.saturating_add(1);
-        let now = self.now;
-        let Some(share) = self.clients.get_mut(&client) else { return (0, 0) };
+        let (now, stride) = (self.now, self.stride(flow));
+        let Some(share) = self.flows.get_mut(&flow) else { return (0, 0) };
         let was = share.pass;
         let start = start(was, now);
-        share.pass = start.saturating_add(1);
+        share.pass = start.saturating_add(stride);
         self.now = now.max(start);
         (was / EVEN_AWARDS, share.pass / EVEN_AWARDS)
     }

@@ -21,7 +21,8 @@ pub const FIRST: u32 = 1;
 pub const ACCESS: u32 = 2;
 
 /// Adds [extensions](super::extension) of jobs and workers, [stored files](super::files), reserved
-/// [resources](super::resources), timeouts of more than a day, and jobs that a worker returns while it is not ready.
+/// [resources](super::resources), timeouts of more than a day, jobs that a worker returns while it is not ready, and
+/// [shares](super::fair_queueing) by the token's client.
 pub const EXTENSIONS: u32 = 3;
 
 /// The newest level that this build knows.

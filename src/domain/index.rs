@@ -7,7 +7,7 @@
 //!
 //! * A job that wants a run is in `lines` if its next attempt is due by the log's clock, else in `waiting`; never
 //!   in both. [`Index::promote`] moves it when the clock advances.
-//! * `heads` has the first job of each client in each class, under the client's current slice.
+//! * `heads` has the first job of each flow in each class, under the flow's current slice.
 //! * A job is held by exactly the workers of its runs in force and of its disconnected runs.
 
 mod queues;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::auction::PackedEvidence;
 use super::cow_map::{Map, Set};
-use super::fair_queueing::{Client, ClientShares, client};
+use super::fair_queueing::{ClientShares, Flow, Owner};
 use super::files::FileKey;
 use super::ids::{JobId, WorkerId};
 use super::job::{Job, JobSpec, JobState, Outcome, Source};
@@ -35,8 +35,8 @@ const TRANSITION_BYTES: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
-    /// Open jobs by client and class; see [`super::queue`].
-    pub(super) lines: Set<(Client, Class, PriorityKey)>,
+    /// Open jobs by flow and class; see [`super::queue`].
+    pub(super) lines: Set<(Flow, Class, PriorityKey)>,
     pub(super) heads: Set<QueueHead>,
     /// Open jobs with a deadline, nearest first.
     pub(super) urgent: Set<(Class, Timestamp, JobId)>,
@@ -77,7 +77,7 @@ pub(super) struct Index {
 pub(super) struct IndexEntries {
     id: JobId,
     state: JobState,
-    client: Client,
+    owner: Owner,
     /// Submitted through Kafka, and not finished.
     taken_in: bool,
     anonymous: bool,
@@ -100,7 +100,7 @@ pub(super) struct IndexEntries {
 }
 
 impl IndexEntries {
-    pub(super) fn of(job: &Job, now: Timestamp) -> Self {
+    pub(super) fn of(job: &Job, now: Timestamp, level: u32) -> Self {
         let wanting = job.needs_run();
         let due = job.next_attempt_at <= now;
         let mut holders = job.runs_held().map(|run| run.award.worker);
@@ -110,10 +110,10 @@ impl IndexEntries {
         Self {
             id: job.id,
             state: job.state,
-            client: if is_final { 0 } else { client(job.source, &job.spec) },
+            owner: if is_final { Owner::default() } else { Owner::of(job.source, &job.spec, level) },
             taken_in: job.source == Source::Kafka && !is_final,
             anonymous: job.source == Source::Api,
-            open: (wanting && due).then(|| QueueKey::of(job)),
+            open: (wanting && due).then(|| QueueKey::of(job, level)),
             waiting: (wanting && !due).then_some((job.next_attempt_at, job.id)),
             held: holders.next(),
             others: holders.collect(),
@@ -178,28 +178,29 @@ impl Index {
     pub(super) fn build<'a>(
         jobs: impl Iterator<Item = &'a Arc<Job>>,
         now: Timestamp,
+        level: u32,
         shares: &mut ClientShares,
     ) -> Self {
         let mut index = Self::default();
         for job in jobs {
-            index.change(None, Some(&IndexEntries::of(job, now)), shares);
+            index.change(None, Some(&IndexEntries::of(job, now, level)), shares);
         }
         index
     }
 
-    /// Replaces the entries of one job; `None` means absent. An award is charged to the job's client.
+    /// Replaces the entries of one job; `None` means absent. An award is charged to the job's flow.
     pub(super) fn change(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut ClientShares) {
         if was == is {
             return;
         }
         if let Some(job) = is.filter(|_| active(was).is_none() && active(is).is_some()) {
-            shares.join(job.client);
+            shares.join(job.owner);
         }
         self.queue(was.and_then(|f| f.open.as_ref()), is.and_then(|f| f.open.as_ref()), shares);
         self.charge(was, is, shares);
         weigh(was, is, shares);
         if let Some(job) = was.filter(|_| active(was).is_some() && active(is).is_none()) {
-            shares.leave(job.client);
+            shares.leave(job.owner.flow);
         }
         swap(&mut self.waiting, was.and_then(|f| f.waiting), is.and_then(|f| f.waiting));
         swap(&mut self.deadlines, was.and_then(|f| f.deadline), is.and_then(|f| f.deadline));
@@ -232,6 +233,7 @@ impl Index {
     pub(super) fn promote<'a>(
         &mut self,
         now: Timestamp,
+        level: u32,
         shares: &mut ClientShares,
         job_of: impl Fn(JobId) -> Option<&'a Arc<Job>>,
     ) {
@@ -241,7 +243,7 @@ impl Index {
             }
             self.waiting.remove(&(due, id));
             if let Some(job) = job_of(id) {
-                self.queue(None, Some(&QueueKey::of(job)), shares);
+                self.queue(None, Some(&QueueKey::of(job, level)), shares);
             }
         }
     }
@@ -251,23 +253,23 @@ impl Index {
             return;
         }
         if let Some(line) = was
-            && let (true, false) = self.dequeue(line, shares.pass(line.client))
+            && let (true, false) = self.dequeue(line, shares.pass(line.flow))
         {
-            shares.count_class(line.client, false);
+            shares.count_class(line.flow, line.class, false);
         }
         if let Some(line) = is
-            && let (false, true) = self.enqueue(line, shares.pass(line.client))
+            && let (false, true) = self.enqueue(line, shares.pass(line.flow))
         {
-            shares.count_class(line.client, true);
+            shares.count_class(line.flow, line.class, true);
         }
     }
 
     fn charge(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut ClientShares) {
         let held = was.map(|f| f.holders().count());
         let Some(job) = is.filter(|f| held.is_some_and(|held| f.holders().count() > held)) else { return };
-        let (before, after) = shares.charge(job.client);
+        let (before, after) = shares.charge(job.owner.flow);
         if before != after {
-            self.reslice(job.client, before, after);
+            self.reslice(job.owner.flow, before, after);
         }
     }
 
@@ -362,11 +364,11 @@ fn active(index_entries: Option<&IndexEntries>) -> Option<JobId> {
 /// Counts the bytes of an unfinished job for its client.
 fn weigh(was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut ClientShares) {
     let waiting = |index_entries: Option<&IndexEntries>| {
-        index_entries.filter(|f| !f.state.is_final()).map(|f| (f.client, f.bytes))
+        index_entries.filter(|f| !f.state.is_final()).map(|f| (f.owner.flow, f.bytes))
     };
     let (was, is) = (waiting(was), waiting(is));
-    if let Some((client, _)) = was.or(is) {
-        shares.weigh(client, was.map_or(0, |(_, bytes)| bytes), is.map_or(0, |(_, bytes)| bytes));
+    if let Some((flow, _)) = was.or(is) {
+        shares.weigh(flow, was.map_or(0, |(_, bytes)| bytes), is.map_or(0, |(_, bytes)| bytes));
     }
 }
 

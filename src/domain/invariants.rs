@@ -24,15 +24,15 @@ use crate::worker::{Liveness, Worker};
 
 /// Checks the invariants that hold after every record.
 pub fn check(state: &State) {
-    let passes = state.shares.passes().fold(Map::default(), |mut passes, (client, pass)| {
-        passes.insert(client, pass);
+    let passes = state.shares.passes().fold(Map::default(), |mut passes, (flow, pass)| {
+        passes.insert(flow, pass);
         passes
     });
     let mut shares = ClientShares::from_parts(state.shares.now(), state.shares.awards(), passes);
-    let index = Index::build(state.jobs.iter().map(|(_, job)| job), state.now, &mut shares);
+    let index = Index::build(state.jobs.iter().map(|(_, job)| job), state.now, state.level, &mut shares);
     assert_eq!(state.index, index, "indexes differ");
     assert_eq!(state.shares, shares, "shares differ");
-    assert!(state.shares.are_used(), "a client without jobs has a share");
+    assert!(state.shares.are_used(), "a flow without jobs has a share");
     state.jobs.iter().for_each(|(id, job)| check_job(state, *id, job));
     state.workers().for_each(|worker| check_worker(state, worker));
     check_queues(state);

@@ -22,7 +22,7 @@ pub mod declaration;
 pub mod disconnect_grace;
 pub mod ends;
 pub mod extension;
-mod fair_queueing;
+pub mod fair_queueing;
 pub mod feature_level;
 pub mod files;
 #[cfg(any(test, feature = "testing"))]

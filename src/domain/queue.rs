@@ -1,28 +1,28 @@
 //! The order in which open jobs are offered to workers.
 //!
-//! *Between clients*, awards are shared by fair queueing ([`super::fair_queueing`]): the client with the
-//! fewest recent awards is next. Clients within one slice of [`EVEN_AWARDS`] awards count as equal, and
-//! among them the job with the lower [`PriorityKey`] goes first. So priority also counts between clients,
+//! *Between flows*, awards are shared by fair queueing ([`super::fair_queueing`]): the flow with the
+//! fewest recent awards is next. Flows within one slice of [`EVEN_AWARDS`] awards count as equal, and
+//! among them the job with the lower [`PriorityKey`] goes first. So priority also counts between flows,
 //! but only within a slice.
 //!
-//! *Within a client*, the lower [`PriorityKey`] goes first: level, then deadline, then arrival. The level is
+//! *Within a flow*, the lower [`PriorityKey`] goes first: level, then deadline, then arrival. The level is
 //! the minute in which the job was queued, plus one for each priority below 10. So a minute of waiting is
 //! worth one priority, and no job starves. The key never changes while a job waits, so no queue is re-sorted.
 //!
-//! *Every fourth award* goes to the job with the nearest deadline, whoever its client is, if that deadline is
+//! *Every fourth award* goes to the job with the nearest deadline, whoever its flow is, if that deadline is
 //! less than a minute away. So fairness does not make urgent jobs late, and deadlines do not starve others.
 //!
 //! Jobs with the same requirements form a class ([`super::matching::class`]). A class that no worker fits
 //! costs one check, however many jobs it has.
 //!
-//! Bounds: with `n` waiting clients, a client's first job is served after at most `EVEN_AWARDS * n` others,
+//! Bounds: with `n` waiting clients, a client's first job is served after about `EVEN_AWARDS * n` others at most,
 //! plus a third for deadlines, once a worker fits it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use super::fair_queueing::{Client, EVEN_AWARDS, client, start};
+use super::fair_queueing::{EVEN_AWARDS, Flow, Owner, start};
 use super::ids::JobId;
 use super::job::{Job, JobSpec, Source};
 use super::matching::{Class, class};
@@ -52,7 +52,7 @@ enum Origin {
     Late,
 }
 
-type HeapEntry = (u64, PriorityKey, Class, Client, Origin);
+type HeapEntry = (u64, PriorityKey, Class, Flow, Origin);
 
 /// The position at which a scan reached its limit, for the next scan to continue from.
 #[derive(Default)]
@@ -72,8 +72,8 @@ pub struct ServiceOrder<'a, W> {
     wanted: W,
     places: BinaryHeap<Reverse<HeapEntry>>,
     urgent: BinaryHeap<Reverse<(Timestamp, JobId, Class)>>,
-    /// Virtual time of each client if all jobs returned so far are awarded.
-    passes: BTreeMap<Client, u64>,
+    /// Virtual time of each flow if all jobs returned so far are awarded.
+    passes: BTreeMap<Flow, u64>,
     virtual_now: u64,
     awards: u64,
     served: BTreeSet<JobId>,
@@ -126,10 +126,10 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         }
         let open: BTreeSet<Class> = self.places.iter().map(|Reverse((_, _, class, _, _))| *class).collect();
         self.places.retain(|Reverse((_, _, _, _, origin))| *origin == Origin::Late);
-        for (slice, turn, class, client, origin) in ended {
-            let slice = if origin == Origin::Head { slice } else { self.pass(client) / EVEN_AWARDS };
+        for (slice, turn, class, flow, origin) in ended {
+            let slice = if origin == Origin::Head { slice } else { self.pass(flow) / EVEN_AWARDS };
             if open.contains(&class) {
-                self.places.push(Reverse((slice, turn, class, client, origin)));
+                self.places.push(Reverse((slice, turn, class, flow, origin)));
             }
         }
         self
@@ -148,7 +148,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         let due = state.index.waiting.keys().take_while(|(due, _)| *due <= now).filter_map(|(_, id)| state.job(*id));
         let mut found = Vec::new();
         for job in due {
-            let line = QueueKey::of(job);
+            let line = QueueKey::of(job, state.level);
             if *known.entry(line.class).or_insert_with(|| classes(line.class, job)) && (self.wanted)(job) {
                 found.push(line);
             }
@@ -157,14 +157,14 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
             }
         }
         for line in found {
-            let slice = self.pass(line.client) / EVEN_AWARDS;
-            self.places.push(Reverse((slice, line.priority_key, line.class, line.client, Origin::Late)));
+            let slice = self.pass(line.flow) / EVEN_AWARDS;
+            self.places.push(Reverse((slice, line.priority_key, line.class, line.flow, Origin::Late)));
         }
     }
 
     fn open_head(&mut self, after: QueueHead) {
-        if let Some((class, slice, turn, client)) = self.state.index.next_head(after) {
-            self.places.push(Reverse((slice, turn, class, client, Origin::Head)));
+        if let Some((class, slice, turn, flow)) = self.state.index.next_head(after) {
+            self.places.push(Reverse((slice, turn, class, flow, Origin::Head)));
         }
     }
 
@@ -175,13 +175,13 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         }
     }
 
-    fn pass(&self, client: Client) -> u64 {
-        self.passes.get(&client).copied().unwrap_or_else(|| self.state.shares.pass(client))
+    fn pass(&self, flow: Flow) -> u64 {
+        self.passes.get(&flow).copied().unwrap_or_else(|| self.state.shares.pass(flow))
     }
 
-    /// Returns the job if it can be awarded now. Its client is charged even if the job is filtered out: otherwise a
-    /// client with unwanted jobs would hold up all others.
-    fn serve(&mut self, id: JobId, client: Client) -> Option<&'a Arc<Job>> {
+    /// Returns the job if it can be awarded now. Its flow is charged even if the job is filtered out: otherwise a
+    /// flow with unwanted jobs would hold up all others.
+    fn serve(&mut self, id: JobId, flow: Flow) -> Option<&'a Arc<Job>> {
         self.looks = self.looks.checked_sub(1)?;
         let job = self.state.jobs.get(&id)?;
         let late = job.spec.deadline.is_some_and(|deadline| deadline <= self.now);
@@ -190,9 +190,9 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         if late || !is_open || !self.served.insert(id) {
             return None;
         }
-        let start = start(self.pass(client), self.virtual_now);
+        let start = start(self.pass(flow), self.virtual_now);
         self.virtual_now = self.virtual_now.max(start);
-        self.passes.insert(client, start.saturating_add(1));
+        self.passes.insert(flow, start.saturating_add(self.state.shares.stride(flow)));
         if !self.state.has_vote_capacity(job) || !(self.wanted)(job) {
             return None;
         }
@@ -207,7 +207,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         {
             self.urgent_looks -= 1;
             self.open_urgent((class, deadline, id));
-            let owner = self.state.jobs.get(&id).map(|job| client(job.source, &job.spec));
+            let owner = self.state.jobs.get(&id).map(|job| Owner::of(job.source, &job.spec, self.state.level).flow);
             if let Some(job) = owner.and_then(|owner| self.serve(id, owner)) {
                 return Some(job);
             }
@@ -217,23 +217,23 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
 
     fn next_in_turn(&mut self) -> Option<&'a Arc<Job>> {
         while self.looks > 0
-            && let Some(Reverse((slice, turn, class, client, origin))) = self.places.pop()
+            && let Some(Reverse((slice, turn, class, flow, origin))) = self.places.pop()
         {
             if origin == Origin::Head {
-                self.open_head((class, slice, turn, client));
+                self.open_head((class, slice, turn, flow));
             }
-            let present = self.pass(client) / EVEN_AWARDS;
+            let present = self.pass(flow) / EVEN_AWARDS;
             if present > slice {
                 let origin = if origin == Origin::Head { Origin::Line } else { origin };
-                self.places.push(Reverse((present, turn, class, client, origin)));
+                self.places.push(Reverse((present, turn, class, flow, origin)));
                 continue;
             }
-            let job = self.serve(turn.3, client);
+            let job = self.serve(turn.3, flow);
             if origin != Origin::Late
-                && let Some(next) = self.state.index.next_turn(client, class, turn)
+                && let Some(next) = self.state.index.next_turn(flow, class, turn)
             {
-                let slice = self.pass(client) / EVEN_AWARDS;
-                self.places.push(Reverse((slice, next, class, client, Origin::Line)));
+                let slice = self.pass(flow) / EVEN_AWARDS;
+                self.places.push(Reverse((slice, next, class, flow, Origin::Line)));
             }
             if job.is_some() {
                 return job;
@@ -277,9 +277,7 @@ impl State {
 
     /// Number of classes among the open jobs of a client, `spec` included.
     pub(super) fn classes_with(&self, source: Source, spec: &JobSpec) -> usize {
-        let client = client(source, spec);
-        let known = self.index.head(client, class(spec)).is_some();
-        self.shares.classes(client) + usize::from(!known)
+        self.shares.classes_with(Owner::of(source, spec, self.level).client, class(spec))
     }
 
     /// Number of classes among the open jobs of all clients, `spec` included.

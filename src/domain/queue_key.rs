@@ -1,6 +1,6 @@
 //! The keys by which open jobs are sorted. [`super::queue`] explains the order.
 
-use super::fair_queueing::{Client, client};
+use super::fair_queueing::{Flow, Owner};
 use super::ids::JobId;
 use super::job::Job;
 use super::matching::{Class, class};
@@ -9,7 +9,7 @@ use super::time::Timestamp;
 /// Waiting time, in milliseconds, that is worth one priority.
 pub const AGE_MS: u64 = 60_000;
 
-/// Order among the jobs of a client: level, deadline, arrival.
+/// Order among the jobs of a flow: level, deadline, arrival.
 pub(super) type PriorityKey = (u64, Timestamp, u64, JobId);
 
 pub(super) const FIRST: PriorityKey = (0, Timestamp(0), 0, JobId([0; 16]));
@@ -24,14 +24,15 @@ pub(super) fn priority_key(job: &Job) -> PriorityKey {
 /// The position of an open job in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct QueueKey {
-    pub(super) client: Client,
+    pub(super) flow: Flow,
     pub(super) class: Class,
     pub(super) priority_key: PriorityKey,
 }
 
 impl QueueKey {
-    pub(super) fn of(job: &Job) -> Self {
-        Self { client: client(job.source, &job.spec), class: class(&job.spec), priority_key: priority_key(job) }
+    pub(super) fn of(job: &Job, level: u32) -> Self {
+        let flow = Owner::of(job.source, &job.spec, level).flow;
+        Self { flow, class: class(&job.spec), priority_key: priority_key(job) }
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
@@ -39,5 +40,5 @@ impl QueueKey {
     }
 }
 
-/// The first job of a client in a class. The number is the client's slice.
-pub(super) type QueueHead = (Class, u64, PriorityKey, Client);
+/// The first job of a flow in a class. The number is the flow's slice.
+pub(super) type QueueHead = (Class, u64, PriorityKey, Flow);

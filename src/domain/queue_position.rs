@@ -1,11 +1,11 @@
 //! The number of jobs that are served before a given one.
 //!
-//! The order between clients can only be found by simulating awards ([`super::queue`]), so the position is exact
-//! only among the first [`EXACT`] jobs. Beyond that, the earlier jobs of the same client are counted, which is
-//! exact if no other client waits. Nothing here is stored or affects decisions.
+//! The order between flows can only be found by simulating awards ([`super::queue`]), so the position is exact
+//! only among the first [`EXACT`] jobs. Beyond that, the earlier jobs of the same flow are counted, which is
+//! exact if no other flow waits. Nothing here is stored or affects decisions.
 
 use super::cow_map::Set;
-use super::fair_queueing::Client;
+use super::fair_queueing::Flow;
 use super::job::Job;
 use super::matching::Class;
 use super::queue_key::{FIRST, LAST, PriorityKey, QueueKey};
@@ -27,9 +27,9 @@ pub struct QueuePosition {
 impl State {
     /// The position of a job that is open at `now`, which may be ahead of the log's clock.
     pub fn queue_position(&self, job: &Job, now: Timestamp) -> QueuePosition {
-        let line = QueueKey::of(job);
+        let line = QueueKey::of(job, self.level);
         let own = self.own_ahead(&line);
-        if self.is_in_turn_only(line.client, now) {
+        if self.is_in_turn_only(line.flow, now) {
             return QueuePosition { ahead: own, exact: true };
         }
         match self.open_jobs(now).take(EXACT).position(|open| open.id == job.id) {
@@ -38,32 +38,32 @@ impl State {
         }
     }
 
-    /// Whether the order is simply that of the priority keys: only one client waits, no job has a deadline or has
+    /// Whether the order is simply that of the priority keys: only one flow waits, no job has a deadline or has
     /// just become due, and none waits for votes.
-    fn is_in_turn_only(&self, client: Client, now: Timestamp) -> bool {
+    fn is_in_turn_only(&self, flow: Flow, now: Timestamp) -> bool {
         let index = &self.index;
-        let is_alone = index.lines.keys().next().is_none_or(|first| first.0 == client)
-            && index.lines.keys_after(Some((client, Class::MAX, LAST))).next().is_none();
+        let is_alone = index.lines.keys().next().is_none_or(|first| first.0 == flow)
+            && index.lines.keys_after(Some((flow, Class::MAX, LAST))).next().is_none();
         is_alone
             && index.urgent.len() == 0
             && index.waiting.first().is_none_or(|((due, _), ())| *due > now)
             && index.ballot_bytes < self.limits.ballot_bytes
     }
 
-    /// Number of open jobs of the same client that are served earlier, of any class.
+    /// Number of open jobs of the same flow that are served earlier, of any class.
     fn own_ahead(&self, line: &QueueKey) -> usize {
-        let classes = classes_of(&self.index.lines, line.client);
+        let classes = classes_of(&self.index.lines, line.flow);
         let before =
-            |class| self.index.lines.count(&(line.client, class, FIRST), &(line.client, class, line.priority_key));
+            |class| self.index.lines.count(&(line.flow, class, FIRST), &(line.flow, class, line.priority_key));
         classes.map(before).sum()
     }
 }
 
-fn classes_of(lines: &Set<(Client, Class, PriorityKey)>, client: Client) -> impl Iterator<Item = Class> {
-    let mut after = (client, 0, FIRST);
+fn classes_of(lines: &Set<(Flow, Class, PriorityKey)>, flow: Flow) -> impl Iterator<Item = Class> {
+    let mut after = (flow, 0, FIRST);
     std::iter::from_fn(move || {
         let (owner, class, _) = *lines.keys_after(Some(after)).next()?;
-        after = (client, class, LAST);
-        (owner == client).then_some(class)
+        after = (flow, class, LAST);
+        (owner == flow).then_some(class)
     })
 }

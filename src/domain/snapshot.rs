@@ -36,7 +36,7 @@ use super::chain::{
     TRACKED_MAX, TRIES_MAX, TrackedNonce,
 };
 use super::cow_map::Map;
-use super::fair_queueing::{Client, ClientShares};
+use super::fair_queueing::{ClientShares, Flow};
 use super::feature_level::{ACCESS, EXTENSIONS};
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
@@ -216,7 +216,7 @@ impl State {
         let outputs = reader.map(Section::Outputs, head.outputs, bytes_of)?;
         let entries = reader.map(Section::Journal, head.entries, |entry: Entry| (entry.seq, entry))?;
         let idempotency_keys = reader.map(Section::Retired, head.idempotency_keys, |entry: (u64, Key)| entry)?;
-        let passes = reader.map(Section::Shares, head.shares, |share: (Client, u64)| share)?;
+        let passes = reader.map(Section::Shares, head.shares, |share: (Flow, u64)| share)?;
         let ballots = reader.map(Section::Ballots, head.ballots, ballot_of)?;
         let letters = reader.map(Section::Letters, head.letters, |dead: QueuedDeadLetter| (dead.id, dead))?;
         let chain = read_chain(&mut reader, head.chain, head.chain_items, &jobs)?;
@@ -238,7 +238,7 @@ impl State {
         check_jobs(&jobs, &workers, head.now)?;
         check_bytes(&jobs, &payloads, &outputs)?;
         let mut shares = ClientShares::from_parts(head.virtual_now, head.awards, passes);
-        let index = Index::build(jobs.iter().map(|(_, job)| job), head.now, &mut shares);
+        let index = Index::build(jobs.iter().map(|(_, job)| job), head.now, head.level, &mut shares);
         check_shares(&shares, head.shares)?;
         check_ballots(&jobs, &ballots)?;
         check_chain(&chain, &jobs, journal.last_seq())?;

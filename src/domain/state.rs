@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::access::{Access, Token};
+use super::access::{Access, ClientId, Token};
 use super::archive::Archive;
 use super::attempt_fence::AttemptFence;
 use super::callback::Callbacks;
@@ -356,6 +356,11 @@ impl State {
     pub fn free_slots(&self, worker: &Worker) -> u32 {
         let held = self.jobs_of(worker.id).map_or(0, BTreeSet::len);
         worker.capabilities.max_parallel_jobs.saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
+    }
+
+    /// Bytes of a client's unfinished jobs.
+    pub fn backlog_bytes_of(&self, client: ClientId) -> usize {
+        self.shares.bytes_of(client)
     }
 
     pub fn free_resources(&self, worker: &Worker) -> Resources {

@@ -19,6 +19,7 @@ mod money;
 mod properties;
 mod queue;
 mod resources;
+mod shares;
 mod restore;
 mod snapshots;
 mod votes;

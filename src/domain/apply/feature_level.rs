@@ -2,6 +2,10 @@
 
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
+use crate::cow_map::Map;
+use crate::fair_queueing::ClientShares;
+use crate::feature_level::EXTENSIONS;
+use crate::index::Index;
 
 impl Applier<'_> {
     /// The proposer must have checked that every member knows the level.
@@ -16,6 +20,16 @@ impl Applier<'_> {
             )));
         }
         self.state.level = to;
+        if to == EXTENSIONS {
+            self.regroup_jobs();
+        }
         Ok(Applied::Level(to))
+    }
+
+    /// Indexes all jobs again, because the level decides to which client and flow a job belongs.
+    fn regroup_jobs(&mut self) {
+        let state = &mut *self.state;
+        state.shares = ClientShares::from_parts(state.shares.now(), state.shares.awards(), Map::default());
+        state.index = Index::build(state.jobs.iter().map(|(_, job)| job), state.now, state.level, &mut state.shares);
     }
 }

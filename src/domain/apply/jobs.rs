@@ -10,7 +10,7 @@ use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
 use crate::command::{Applied, Complete, Fail, Rejection, Reply, Submit};
 use crate::container::IMAGE_UNAVAILABLE;
-use crate::fair_queueing::{client, share};
+use crate::fair_queueing::{Owner, share};
 use crate::feature_level::EXTENSIONS;
 use crate::files::RATE_MIN;
 use crate::ids::{Digest, JobId, Price, WorkerId};
@@ -55,7 +55,8 @@ impl Applier<'_> {
             self.room_for_client(submit.source, &submit.spec)?;
         }
         let job = self.new_job(submit);
-        self.state.index.change(None, Some(&IndexEntries::of(&job, self.state.now)), &mut self.state.shares);
+        let entries = IndexEntries::of(&job, self.state.now, self.state.level);
+        self.state.index.change(None, Some(&entries), &mut self.state.shares);
         self.state.jobs.insert(id, Arc::new(job));
         if let Some(payload) = &submit.payload {
             self.state.payloads.insert(id, Arc::from(payload.as_slice()));
@@ -87,9 +88,14 @@ impl Applier<'_> {
     /// Fails unless the client may have more jobs: see [`crate::fair_queueing`].
     pub(super) fn room_for_client(&self, source: Source, spec: &JobSpec) -> Result<(), Rejection> {
         let (limits, index) = (&self.state.limits, &self.state.index);
-        let (jobs, bytes) = self.state.shares.backlog(client(source, spec));
-        let fair = jobs <= share(index.active.len(), limits.backlog)
-            && bytes <= share(index.backlog_bytes, limits.backlog_bytes);
+        let owner = Owner::of(source, spec, self.state.level);
+        let (client, flow) = self.state.shares.backlogs(owner);
+        let fits = |of_client, of_flow, taken, all| {
+            let most = share(taken, all);
+            of_client <= most && (owner.flow == owner.client || of_flow <= share(of_client, most))
+        };
+        let fair = fits(client.jobs, flow.jobs, index.active.len(), limits.backlog)
+            && fits(client.bytes, flow.bytes, index.backlog_bytes, limits.backlog_bytes);
         if fair { Ok(()) } else { Err(Rejection::ClientFull { client: spec.client_address.clone() }) }
     }
 

@@ -28,10 +28,10 @@ impl Applier<'_> {
 
     /// Removes a finished job from memory, but keeps its idempotency key. `segment` is the job's segment; 0: none.
     fn take(&mut self, id: JobId, segment: u64) -> Option<Archived> {
-        let State { limits, jobs, payloads, outputs, idempotency_keys, index, shares, now, chain, .. } =
+        let State { limits, jobs, payloads, outputs, idempotency_keys, index, shares, now, level, chain, .. } =
             &mut *self.state;
         let job = jobs.remove(&id)?;
-        index.change(Some(&IndexEntries::of(&job, *now)), None, shares);
+        index.change(Some(&IndexEntries::of(&job, *now, *level)), None, shares);
         idempotency_keys.add(id, job.fingerprint, segment, limits.idempotency_keys);
         let settlement = chain.settlement(id).cloned();
         chain.forget(id);

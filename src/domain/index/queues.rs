@@ -1,35 +1,35 @@
-//! The queues of open jobs, one for each client and class, and their first jobs.
+//! The queues of open jobs, one for each flow and class, and their first jobs.
 
 use super::Index;
-use crate::fair_queueing::{Client, EVEN_AWARDS};
+use crate::fair_queueing::{Flow, EVEN_AWARDS};
 use crate::ids::JobId;
 use crate::matching::Class;
 use crate::queue_key::{FIRST, LAST, PriorityKey, QueueHead, QueueKey};
 use crate::time::Timestamp;
 
 impl Index {
-    /// The first job of a client in a class.
-    pub(crate) fn head(&self, client: Client, class: Class) -> Option<PriorityKey> {
-        self.next_turn(client, class, FIRST)
+    /// The first job of a flow in a class.
+    pub(crate) fn head(&self, flow: Flow, class: Class) -> Option<PriorityKey> {
+        self.next_turn(flow, class, FIRST)
     }
 
-    pub(crate) fn next_turn(&self, client: Client, class: Class, after: PriorityKey) -> Option<PriorityKey> {
-        let next = self.lines.keys_after(Some((client, class, after))).next()?;
-        ((next.0, next.1) == (client, class)).then_some(next.2)
+    pub(crate) fn next_turn(&self, flow: Flow, class: Class, after: PriorityKey) -> Option<PriorityKey> {
+        let next = self.lines.keys_after(Some((flow, class, after))).next()?;
+        ((next.0, next.1) == (flow, class)).then_some(next.2)
     }
 
-    /// Changes the queue of one client and class, and updates its head. Returns whether it had jobs before and has now.
+    /// Changes the queue of one flow and class, and updates its head. Returns whether it had jobs before and has now.
     fn change_line(&mut self, line: &QueueKey, slice: u64, change: impl FnOnce(&mut Self)) -> (bool, bool) {
-        let was = self.head(line.client, line.class);
+        let was = self.head(line.flow, line.class);
         let known = self.knows(line.class);
         change(self);
-        let is = self.head(line.client, line.class);
+        let is = self.head(line.flow, line.class);
         if was != is {
             if let Some(turn) = was {
-                self.heads.remove(&(line.class, slice, turn, line.client));
+                self.heads.remove(&(line.class, slice, turn, line.flow));
             }
             if let Some(turn) = is {
-                self.heads.add((line.class, slice, turn, line.client));
+                self.heads.add((line.class, slice, turn, line.flow));
             }
         }
         match (known, self.knows(line.class)) {
@@ -51,7 +51,7 @@ impl Index {
         }
         self.open += 1;
         self.change_line(line, pass / EVEN_AWARDS, |index| {
-            index.lines.add((line.client, line.class, line.priority_key))
+            index.lines.add((line.flow, line.class, line.priority_key))
         })
     }
 
@@ -60,20 +60,20 @@ impl Index {
             self.urgent.remove(&(line.class, deadline, line.priority_key.3));
         }
         self.open -= 1;
-        let key = (line.client, line.class, line.priority_key);
+        let key = (line.flow, line.class, line.priority_key);
         self.change_line(line, pass / EVEN_AWARDS, |index| _ = index.lines.remove(&key))
     }
 
-    /// Moves the heads of a client's queues to another slice.
-    pub(super) fn reslice(&mut self, client: Client, was: u64, is: u64) {
-        let mut after = (client, 0, FIRST);
+    /// Moves the heads of a flow's queues to another slice.
+    pub(super) fn reslice(&mut self, flow: Flow, was: u64, is: u64) {
+        let mut after = (flow, 0, FIRST);
         while let Some(&(owner, class, turn)) = self.lines.keys_after(Some(after)).next() {
-            if owner != client {
+            if owner != flow {
                 return;
             }
-            self.heads.remove(&(class, was, turn, client));
-            self.heads.add((class, is, turn, client));
-            after = (client, class, LAST);
+            self.heads.remove(&(class, was, turn, flow));
+            self.heads.add((class, is, turn, flow));
+            after = (flow, class, LAST);
         }
     }
 
@@ -90,7 +90,7 @@ impl Index {
         let mut after: Option<QueueHead> = None;
         std::iter::from_fn(move || {
             let head = self.heads.keys_after(after).next().copied()?;
-            after = Some((head.0, u64::MAX, LAST, Client::MAX));
+            after = Some((head.0, u64::MAX, LAST, Flow::MAX));
             Some((head.0, head.2.3))
         })
     }

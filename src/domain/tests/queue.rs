@@ -16,13 +16,13 @@ use crate::queue_position::{EXACT, QueuePosition};
 use crate::state::{LIMITS, Limits, State};
 use crate::time::Timestamp;
 
-fn id(n: u64) -> JobId {
+pub(super) fn id(n: u64) -> JobId {
     let mut id = [7; 16];
     id[..8].copy_from_slice(&n.to_be_bytes());
     JobId(id)
 }
 
-fn apply(state: &mut State, at: u64, commands: Vec<Command>) {
+pub(super) fn apply(state: &mut State, at: u64, commands: Vec<Command>) {
     let position = Position { index: state.applied() + 1, term: 1 };
     let replies = state.apply(position, &LogEntry { at: Timestamp(at), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
@@ -37,7 +37,7 @@ fn some(jobs: std::ops::Range<u64>, spec: &JobSpec) -> Vec<Command> {
 }
 
 /// Awards and completes the first `count` jobs in the order of service.
-fn serve(state: &mut State, at: u64, count: usize) -> Vec<JobId> {
+pub(super) fn serve(state: &mut State, at: u64, count: usize) -> Vec<JobId> {
     let served: Vec<(JobId, u32)> =
         state.open_jobs(Timestamp(at)).take(count).map(|job| (job.id, job.attempt + 1)).collect();
     let commands = served.iter().flat_map(|(job, attempt)| {
