@@ -1,6 +1,6 @@
-//! `job wait`, `job cancel` and `job retry`, for jobs that are named by their ids or by a tag.
+//! `job wait`, `job cancel` and `job retry`, for jobs that are named by their ids, by a tag or by their client.
 //!
-//! A tag stands for the jobs that have it when the command begins, however many they are.
+//! A tag or a client stands for the jobs that have it when the command begins, however many they are.
 
 use std::time::Duration;
 
@@ -45,29 +45,40 @@ pub struct Selection {
     pub ids: Vec<String>,
     /// All jobs with this tag, in place of ids
     #[arg(long, allow_negative_numbers = true)]
-    pub tag: Option<String>,
+    tag: Option<String>,
+    /// All jobs of this client, in place of ids: the client that their token names, or their address on chain
+    #[arg(long)]
+    client: Option<String>,
 }
 
+/// The name and the value of the filter that selects a group of jobs.
+type Group<'a> = (&'static str, &'a str);
+
 impl Selection {
+    pub fn group(&self) -> Option<Group<'_>> {
+        self.tag.as_deref().map(|tag| ("tag", tag)).or(self.client.as_deref().map(|client| ("client", client)))
+    }
+
     /// The id, if exactly one job is named.
     pub fn single(&self) -> Option<&str> {
         self.ids.first().filter(|_| self.ids.len() == 1).map(String::as_str)
     }
 }
 
-/// All jobs with a tag, in the order of their submission.
+/// All jobs of a group, in the order of their submission.
 ///
 /// # Errors
 ///
-/// Also if there is none, since the tag is then probably misspelt.
-pub(super) async fn all_tagged(client: &Client, tag: &str, remote: &Remote) -> Result<Vec<Value>, Failure> {
-    let jobs = tagged(client, tag, ("state", "all"), remote).await?;
-    if jobs.is_empty() { Err(Failure::new(Kind::Refused, format!("no job has the tag {tag:?}"))) } else { Ok(jobs) }
+/// Also if there is none, since its name is then probably misspelt.
+pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Value>, Failure> {
+    let jobs = filtered(client, group, ("state", "all"), remote).await?;
+    let none = || Failure::new(Kind::Refused, format!("no job has the {} {:?}", group.0, group.1));
+    if jobs.is_empty() { Err(none()) } else { Ok(jobs) }
 }
 
-/// The jobs with a tag that pass one more filter, in the order of their submission.
-async fn tagged(client: &Client, tag: &str, filter: (&str, &str), remote: &Remote) -> Result<Vec<Value>, Failure> {
-    let (call, bar) = (fresh("/jobs").query("tag", tag).query(filter.0, filter.1), output::progress(0, "listing"));
+/// The jobs of a group that pass one more filter, in the order of their submission.
+async fn filtered(client: &Client, group: Group<'_>, filter: (&str, &str), remote: &Remote) -> Result<Vec<Value>, Failure> {
+    let (call, bar) = (fresh("/jobs").query(group.0, group.1).query(filter.0, filter.1), output::progress(0, "listing"));
     let (mut jobs, mut cursor) = (Vec::new(), None);
     loop {
         let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
@@ -100,12 +111,12 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
         Change::Cancel => (("state", "active"), "cancelling", "cancelled", "unfinished job"),
         Change::Retry => (("dead", "true"), "retrying", "retried", "job that can be retried"),
     };
-    let ids = match &jobs.tag {
-        Some(tag) => tagged(client, tag, filter, remote).await?.iter().map(|job| output::cell(&job["id"])).collect(),
+    let ids = match jobs.group() {
+        Some(group) => filtered(client, group, filter, remote).await?.iter().map(|job| output::cell(&job["id"])).collect(),
         None => jobs.ids.clone(),
     };
-    if let Some(tag) = jobs.tag.as_ref().filter(|_| ids.is_empty()) {
-        say(&format!("no {which} has the tag {tag:?}"));
+    if let Some((name, value)) = jobs.group().filter(|_| ids.is_empty()) {
+        say(&format!("no {which} has the {name} {value:?}"));
     }
     let bar = output::progress(ids.len() as u64, doing);
     let one = async |id: &String| {
@@ -116,7 +127,7 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     let answers: Vec<_> = stream::iter(&ids).map(one).buffered(AT_ONCE).collect().await;
     bar.finish_and_clear();
     let (changed, mut failures) = split(answers);
-    if change == Change::Cancel && jobs.tag.is_some() {
+    if change == Change::Cancel && jobs.group().is_some() {
         // Some jobs may have ended since they were listed.
         failures.retain(|failure| !failure.has_code("already_finished"));
     }
@@ -166,9 +177,9 @@ async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
 }
 
 pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
-    let (mut ended, waiting): (Vec<Value>, Vec<_>) = match &jobs.tag {
-        Some(tag) => {
-            let (ended, waiting): (_, Vec<_>) = all_tagged(client, tag, remote).await?.into_iter().partition(is_final);
+    let (mut ended, waiting): (Vec<Value>, Vec<_>) = match jobs.group() {
+        Some(group) => {
+            let (ended, waiting): (_, Vec<_>) = all_of(client, group, remote).await?.into_iter().partition(is_final);
             (ended, waiting.iter().map(|job| (output::cell(&job["id"]), job["submitted_index"].as_u64())).collect())
         }
         None => (vec![], jobs.ids.iter().map(|id| (id.clone(), None)).collect()),
@@ -184,7 +195,7 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
     };
     let (waited_for, failures) = split(answers);
     ended.extend(waited_for);
-    let name = jobs.tag.as_ref().map(|_| ("name", "name"));
+    let name = jobs.group().map(|_| ("name", "name"));
     // The jobs that have ended are shown even if others failed.
     match ended.as_slice() {
         [] => {}

@@ -35,8 +35,8 @@ pub async fn save_all(
     overwrite: bool,
     remote: &Remote,
 ) -> Result<(), Failure> {
-    let jobs: Vec<Value> = match &jobs.tag {
-        Some(tag) => groups::all_tagged(client, tag, remote).await?,
+    let jobs: Vec<Value> = match jobs.group() {
+        Some(group) => groups::all_of(client, group, remote).await?,
         None => {
             let get = async |id: &String| client.call(&fresh(&job_path(id))).await.map(|answer| answer.body);
             stream::iter(&jobs.ids).map(get).buffered(AT_ONCE).try_collect().await?

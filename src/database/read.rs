@@ -52,11 +52,12 @@ impl Connection {
         let sql = format!(
             "{JOB} where ended_at between $1 and $2 and (ended_at, job_id) < ($2, $3) and replaced_at is null
                 and ($4 is null or state = $4) and ($5 is null or type = $5) and ($6 is null or worker_id = $6)
-                and ($7 is null or client = $7) and ($8 is null or owner = $8) and ($9 is null or $9 = any (tags))
+                and ($7 is null or client = $7 or owner = $11) and ($8 is null or owner = $8)
+                and ($9 is null or $9 = any (tags))
             order by ended_at desc, job_id desc limit $10"
         );
         let text = |text: Option<&str>| text.map(|text| row::text(text, usize::MAX));
-        let parameters: [Parameter; 10] = [
+        let parameters: [Parameter; 11] = [
             (&time(query.range.start.at), Type::TIMESTAMPTZ),
             (&time(query.range.end.at), Type::TIMESTAMPTZ),
             (&Uuid::from_bytes(query.range.end.id.0), Type::UUID),
@@ -67,6 +68,7 @@ impl Connection {
             (&query.owner.and_then(|client| row::owner(Source::Client(client))), Type::TEXT),
             (&text(query.tag), Type::TEXT),
             (&bigint(query.most as u64), Type::INT8),
+            (&query.client.and_then(|name| row::owner(Source::Client(ClientId::of(name)))), Type::TEXT),
         ];
         self.query(&sql, &parameters).await?.iter().map(job).collect()
     }

@@ -199,6 +199,8 @@ pub struct Policy {
 pub struct Access {
     pub(super) policy: Policy,
     pub(super) tokens: Map<TokenId, Arc<Token>>,
+    /// The names of the tokens' clients. Not stored.
+    pub(super) clients: Map<ClientId, Box<str>>,
     pub(super) admitted: Set<WorkerId>,
     pub(super) audit: Map<u64, Arc<AuditEntry>>,
 }
@@ -225,6 +227,18 @@ impl Access {
     /// All tokens in the order of their ids, ended ones included.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.iter().map(|(_, token)| token)
+    }
+
+    /// The name of a client, as long as one of its tokens is remembered.
+    pub fn client_name(&self, client: ClientId) -> Option<&str> {
+        self.clients.get(&client).map(|name| &**name)
+    }
+
+    pub(super) fn index_clients(&mut self) {
+        self.clients = Map::default();
+        for (_, token) in self.tokens.iter() {
+            self.clients.insert(ClientId::of(&token.client), token.client.clone());
+        }
     }
 
     /// The token, if it is valid now.

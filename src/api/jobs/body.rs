@@ -100,6 +100,8 @@ pub struct JobBody {
     retry: RetryBody,
     redundancy: u8,
     tags: Vec<String>,
+    /// The client whose token submitted the job. Null without a token, and when all its tokens are forgotten.
+    client: Option<String>,
     client_address: Option<String>,
     /// With redundancy: the runs of the current voting round.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -231,6 +233,7 @@ impl JobBody {
             retry: RetryBody::of(&job.spec.retry),
             redundancy: job.spec.redundancy,
             tags: job.spec.tags.clone(),
+            client: client_name(state, job.source).map(str::to_owned),
             client_address: job.spec.client_address.as_deref().map(str::to_owned),
             submitted_index: job.submitted_index,
             source: source(job.source),
@@ -277,6 +280,10 @@ impl RetryBody {
 /// A URL without its query and fragment, which are often a credential.
 fn without_query(uri: &str) -> String {
     uri.split_once(['?', '#']).map_or_else(|| uri.to_owned(), |(before, _)| format!("{before}?hidden"))
+}
+
+fn client_name(state: &State, source: Source) -> Option<&str> {
+    if let Source::Client(client) = source { state.access().client_name(client) } else { None }
 }
 
 fn source(source: Source) -> &'static str {

@@ -97,10 +97,10 @@ impl Filter {
     }
 }
 
-/// Whether the job has this client address, or has none and was submitted with a token of the client with this name.
+/// Whether the job has this client address, or was submitted with a token of the client with this name.
 fn is_of_client(job: &Job, client: &str) -> bool {
-    let has_token = || matches!(job.source, Source::Client(id) if id == ClientId::of(client));
-    job.spec.client_address.as_deref().map_or_else(has_token, |address| address == client)
+    job.spec.client_address.as_deref() == Some(client)
+        || matches!(job.source, Source::Client(id) if id == ClientId::of(client))
 }
 
 /// Whether a worker runs the job, or ran it last.

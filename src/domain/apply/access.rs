@@ -136,6 +136,9 @@ impl Applier<'_> {
         let long_ended = |token: &Token| token.ended_at(now).is_some_and(|end| end.after_ms(REMEMBERED_MS) <= now);
         let forgotten: Vec<TokenId> = access.tokens().filter(|token| long_ended(token)).map(|token| token.id).collect();
         forgotten.iter().for_each(|id| drop(access.tokens.remove(id)));
+        if !forgotten.is_empty() {
+            access.index_clients();
+        }
         if access.tokens.len() >= TOKENS_MAX {
             return Err(AccessError::TokensFull { limit: TOKENS_MAX as u64 });
         }
@@ -152,6 +155,7 @@ impl Applier<'_> {
             expires_at: new.ttl_ms.map(|ttl| now.after_ms(ttl)),
             revoked_at: None,
         };
+        access.clients.insert(crate::access::ClientId::of(&new.client), new.client.clone());
         access.tokens.insert(new.id, Arc::new(token));
         self.touched.tokens.insert(new.id);
         Ok(true)

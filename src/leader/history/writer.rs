@@ -8,7 +8,6 @@ use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::metrics;
 use ciro_consensus::{self as consensus, Ends};
 use ciro_database::{Batch, Cluster, Columns, Connection, Day, Error, ErrorKind, Handle, Include, Row, Source};
-use ciro_domain::access::ClientId;
 use ciro_domain::archive::Archived;
 use ciro_domain::ends::{EndKey, Order};
 use ciro_domain::job::Source as Submitted;
@@ -215,11 +214,9 @@ fn prepare(
 
 /// The rows of the first jobs, as many as fit into a batch.
 fn rows_of(view: &State, jobs: Vec<Archived>, include: Include) -> Vec<Row> {
-    let clients: BTreeMap<ClientId, &str> =
-        view.access().tokens().map(|token| (ClientId::of(&token.client), &*token.client)).collect();
     let row = |archived: Archived| {
         let Submitted::Client(client) = archived.job.source else { return Row::of(archived, None, include) };
-        Row::of(archived, clients.get(&client).copied(), include)
+        Row::of(archived, view.access().client_name(client), include)
     };
     let mut bytes = 0;
     let fits = |row: &Row| {
