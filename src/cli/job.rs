@@ -1,13 +1,14 @@
 //! `job …`: submit, show, wait for and cancel jobs.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::client::{Call, Client, fresh, job_path};
 use super::error::Failure;
 use super::groups::{self, COLUMNS, Change, Selection};
-use super::pages::pages;
+use super::pages::{Listed, pages};
 use super::suggested::Suggested;
 use super::wait::{Limit, STATES};
 use super::{Remote, award, download, explain, history, idle, logs, output, output_dir, receipt, submit, watch};
@@ -133,7 +134,7 @@ pub struct ListArgs {
     /// Maximum number of jobs to show
     #[arg(long, default_value_t = 50)]
     limit: usize,
-    /// All jobs, including archived ones
+    /// All jobs, without a limit
     #[arg(long, conflicts_with = "limit")]
     all: bool,
 }
@@ -206,6 +207,7 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
         let limit = if args.all { usize::MAX } else { args.limit };
         return pages(client, &call.query("order", "ended"), "jobs", limit).await?.show("jobs", ENDED_COLUMNS, remote);
     }
+    let may_be_archived = matches!(args.state.as_deref(), Some("all" | "completed" | "failed" | "cancelled"));
     let jobs = if args.all {
         let mut jobs = pages(client, &call, "jobs", usize::MAX).await?;
         jobs.items.sort_by_cached_key(|job| Reverse(job["submitted_index"].as_u64()));
@@ -214,8 +216,22 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
         match pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await {
             // A node of an earlier version supports only one order.
             Err(failure) if failure.has_code("unknown_parameter") => pages(client, &call, "jobs", args.limit).await?,
+            Ok(jobs) if jobs.next_cursor.is_none() && may_be_archived => with_archived(client, &call, jobs, args.limit).await?,
             jobs => jobs?,
         }
     };
     jobs.show("jobs", COLUMNS, remote)
+}
+
+/// Fills a list of the jobs in memory with archived ones, which only the list by id has.
+async fn with_archived(client: &Client, call: &Call, mut jobs: Listed, limit: usize) -> Result<Listed, Failure> {
+    let by_id = pages(client, call, "jobs", limit.saturating_add(1)).await?;
+    let known: HashSet<String> = jobs.items.iter().map(|job| output::cell(&job["id"])).collect();
+    jobs.items.extend(by_id.items.into_iter().filter(|job| !known.contains(&output::cell(&job["id"]))));
+    if jobs.items.len() > limit {
+        jobs.items.truncate(limit);
+        jobs.next_cursor = Some(by_id.next_cursor.unwrap_or_default());
+    }
+    jobs.items.sort_by_cached_key(|job| Reverse(job["submitted_index"].as_u64()));
+    Ok(jobs)
 }
