@@ -43,6 +43,7 @@ use self::need::decide;
 use self::rates::{Key, Rates};
 use super::Api;
 use super::problem::{Code, Problem};
+use super::shares::Holder;
 
 /// Reads of the newest state for tokens that this node does not know, per second.
 const UNKNOWN_TOKEN_READS: u32 = 10;
@@ -50,8 +51,9 @@ const UNKNOWN_TOKEN_READS: u32 = 10;
 /// Wrong tokens per second and address. Further ones get 429.
 const WRONG_TOKENS: u32 = 2;
 
-/// Lines per second and address about refused calls, so that strangers can not fill the log.
+/// Lines per second about refused calls, for each address and in all, so that strangers can not fill the log.
 const REFUSALS_LOGGED: u32 = 1;
+const ALL_REFUSALS_LOGGED: u32 = 10;
 
 /// Longest part of a `User-Agent` in the log, in characters.
 const PROGRAM_MAX: usize = 100;
@@ -68,7 +70,7 @@ pub struct Options {
     /// Whether clients need a certificate.
     pub client_certificates: bool,
     /// Proxies whose connections count as TLS, and whose `X-Forwarded-For` is believed.
-    pub trusted_proxies: Vec<IpAddr>,
+    pub trusted_proxies: Vec<ipnet::IpNet>,
 }
 
 impl Default for Options {
@@ -128,6 +130,16 @@ impl Authorized {
         Ok(())
     }
 
+    /// The holder of what the caller takes of the node's limits.
+    pub fn holder(&self) -> Holder {
+        let is_admin = self.token.as_ref().is_some_and(|token| token.rights.has(Right::Admin));
+        match self.source {
+            _ if is_admin || matches!(self.caller.identity, Identity::Local { .. }) => Holder::Administrator,
+            Source::Client(client) => Holder::Client(client),
+            _ => Holder::Anonymous,
+        }
+    }
+
     /// Whether the caller may see the credentials in a job that was submitted so: its client and administrators may.
     pub fn sees_credentials(&self, source: Source) -> bool {
         let may = |token: &Arc<Token>| token.rights.has(Right::Admin) || source == self.source;
@@ -166,12 +178,13 @@ pub async fn authorize(
 fn log_refusal(api: &Api, connection: &Connection, headers: &HeaderMap, problem: &Problem) {
     let Some(address) = transport::client_address(&api.limits().access, connection, headers) else { return };
     let is_refusal = matches!(problem.code.status(), 401 | 403);
-    if !is_refusal || api.access.refused.count(Key::of_address(address), REFUSALS_LOGGED, clock::instant()).is_err() {
+    let is_due = |key, rate| api.access.refused.count(key, rate, clock::instant()).is_ok();
+    if !(is_refusal && is_due(Key::of_address(address), REFUSALS_LOGGED) && is_due(Key::All, ALL_REFUSALS_LOGGED)) {
         return;
     }
     let program = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let program: String = program.chars().take(PROGRAM_MAX).collect();
-    tracing::info!(%address, ?program, code = problem.code.as_str(), "refused a call");
+    tracing::warn!(%address, ?program, code = problem.code.as_str(), "refused a call");
 }
 
 async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need: Need) -> Result<Authorized, Problem> {

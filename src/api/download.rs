@@ -4,14 +4,13 @@
 //! the digest. If that fails, the connection is closed before the announced length is reached.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
 use futures::{Stream, StreamExt as _};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warp::Reply as _;
 use warp::http::{HeaderValue, StatusCode, header};
@@ -20,6 +19,7 @@ use warp::reply::Response;
 use super::Api;
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::shares::Permit;
 
 /// Parts that are buffered for the client.
 const WAITING: usize = 1;
@@ -54,19 +54,12 @@ pub async fn answer(
     Ok(response)
 }
 
-/// A place among the downloads of this node.
-pub fn permit(api: &Api) -> Result<OwnedSemaphorePermit, Problem> {
-    let crowded =
-        |_| Problem::new(Code::Overloaded, "too many outputs and files are being downloaded through this node");
-    Arc::clone(&api.downloads).try_acquire_owned().map_err(crowded)
-}
-
 /// Sends `parts`, and compares them with `check`. When the node stops, the download is aborted.
 pub fn stream<E: ToString>(
     api: &Api,
     parts: impl Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
     check: Option<FileRef>,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
 ) -> Response {
     let (out, bytes) = mpsc::channel(WAITING);
     let mut parts = parts.map(|part| part.map_err(|error| error.to_string()));

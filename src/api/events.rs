@@ -25,7 +25,7 @@ use ciro_domain::JobId;
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::worker::WorkerState;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -141,9 +141,8 @@ fn job_of(entry: &Entry) -> Option<JobId> {
 }
 
 async fn stream(api: Api, request: Request) -> Result<Response, Problem> {
-    let crowded = || Problem::new(Code::Overloaded, "too many event streams are open on this node");
     let (start, told) = start(&api, &request)?;
-    let permit = Arc::clone(&api.streams).try_acquire_owned().map_err(|_| crowded())?;
+    let permit = api.streams.take(request.caller.holder())?;
     let job = request.text("job").and_then(|text| text.parse().ok());
     let selection = Selection { job, scope: request.caller.scope };
     let (out, events) = mpsc::channel(AHEAD);
@@ -178,7 +177,7 @@ fn start(api: &Api, request: &Request) -> Result<(u64, bool), Problem> {
 }
 
 /// Sends events until the client disconnects. When the node stops, this future is dropped, which ends the stream.
-async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent>, permit: OwnedSemaphorePermit) {
+async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent>, permit: crate::shares::Permit) {
     let mut applied = api.client().applied();
     let mut cursor = begin(&api, start, &out).await;
     // The last number that the client knows.

@@ -81,7 +81,7 @@ pub async fn body(
         api.context.files.probe(key.sha256, file).await?;
         return Ok(warp::reply::Reply::into_response(warp::reply::stream(stream::empty::<std::io::Result<Vec<u8>>>())));
     }
-    let permit = download::permit(api)?;
+    let permit = api.downloads.take(request.caller.holder())?;
     let is_checked = file.place == Place::Members || range != (0..file.size);
     let is_taken = range.end == file.size && key.owner == Owner::of(request.caller.source) && !file.is_spare;
     let mut parts = api.context.files.read(key.sha256, file, range);

@@ -1,5 +1,6 @@
 //! Jobs: submission, reads, cancellation, and explanations of their state.
 
+mod admission;
 mod archived;
 mod body;
 mod callback;

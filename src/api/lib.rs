@@ -34,6 +34,7 @@ mod kafka;
 mod members;
 mod metrics;
 mod network;
+mod newcomers;
 mod openapi;
 mod pagination;
 mod params;
@@ -46,6 +47,7 @@ mod separate_cluster;
 mod server;
 mod session;
 mod settlement;
+mod shares;
 mod status;
 mod tls;
 mod workers;
@@ -55,7 +57,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
-pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket};
+pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket, transport::parse_network};
 pub use jobs::{ExplainService, receipt};
 pub use problem::{Code, Problem};
 pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
@@ -72,6 +74,8 @@ use ciro_domain::feature_level::ACCESS;
 use ciro_domain::{Applied, Command, NodeId, State, Timestamp};
 use ciro_mesh as mesh;
 use ciro_submission::{Callbacks, SubmissionLimits, decode, json_format};
+
+use self::shares::Pool;
 
 /// Finds the tries of a waiting callback by the number of its event. `None` unless this node leads.
 pub type CallbackTriesLookup = Arc<dyn Fn(u64) -> Option<CallbackTries> + Send + Sync>;
@@ -122,10 +126,10 @@ pub struct NodeInfo {
     pub expected_nodes: u32,
 }
 
-/// The limits of the API, and what happens when they are exceeded.
+/// The limits of the API, and what happens when they are exceeded. Clients share them, see [`shares`].
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Connections served at once. Further ones wait in the kernel's accept queue.
+    /// Connections of clients. Requests on further ones get 429.
     pub connections: usize,
     /// Time for a request's head. Also the time after which an idle connection is closed.
     pub header_timeout: Duration,
@@ -145,6 +149,8 @@ pub struct Limits {
     pub write_deadline: Duration,
     /// Time for a read to become as fresh as requested. Then the answer is 503.
     pub read_deadline: Duration,
+    /// Jobs that are being submitted with tokens. Further ones get 429.
+    pub submissions: usize,
     /// Open event streams. Further ones get 429.
     pub streams: usize,
     /// Requests that wait for a job to end. Further ones get 429.
@@ -176,6 +182,7 @@ impl Default for Limits {
             },
             write_deadline: Duration::from_secs(10),
             read_deadline: Duration::from_secs(5),
+            submissions: 5_000,
             streams: 256,
             waits: 4_096,
             downloads: 32,
@@ -191,11 +198,12 @@ impl Default for Limits {
 struct Api {
     context: Arc<Context>,
     tasks: Tasks,
-    streams: Arc<Semaphore>,
-    waits: Arc<Semaphore>,
-    downloads: Arc<Semaphore>,
-    #[cfg_attr(not(feature = "chain"), expect(dead_code, reason = "without a client nothing is read"))]
-    chain_reads: Arc<Semaphore>,
+    connections: Pool,
+    submissions: Pool,
+    streams: Pool,
+    waits: Pool,
+    downloads: Pool,
+    chain_reads: Pool,
     /// Questions to the leader about callbacks.
     callback_questions: Arc<Semaphore>,
     contract: Arc<openapi::Contract>,
@@ -206,10 +214,12 @@ struct Api {
 impl Api {
     fn new(context: Context, tasks: Tasks, routes: &[route::Route]) -> Self {
         Self {
-            streams: Arc::new(Semaphore::new(context.limits.streams)),
-            waits: Arc::new(Semaphore::new(context.limits.waits)),
-            downloads: Arc::new(Semaphore::new(context.limits.downloads)),
-            chain_reads: Arc::new(Semaphore::new(context.limits.chain_reads)),
+            connections: Pool::new("connections", context.limits.connections),
+            submissions: Pool::new("submissions in progress", context.limits.submissions),
+            streams: Pool::new("event streams and logs", context.limits.streams),
+            waits: Pool::new("waiting requests", context.limits.waits),
+            downloads: Pool::new("downloads", context.limits.downloads),
+            chain_reads: Pool::new("reads of the chain", context.limits.chain_reads),
             callback_questions: Arc::new(Semaphore::new(jobs::CALLBACK_QUESTIONS_MAX)),
             contract: Arc::new(openapi::Contract::of(routes, &context.info.version, &context.limits)),
             cluster_warning: Arc::default(),

@@ -10,13 +10,13 @@ use ciro_base::clock;
 use ciro_domain::{JobId, NodeId, WorkerId};
 use ciro_mesh::transfer_time;
 use futures::{Stream, StreamExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warp::http::{HeaderMap, header};
 
 use super::Limits;
 use super::access::Authorized;
 use super::params::looks_like_peer_id;
 use super::problem::{Code, Problem};
+use super::shares::{Permit, Pool};
 
 /// Maximum length of request ids and idempotency keys, in bytes.
 const REQUEST_ID_MAX: usize = 128;
@@ -168,45 +168,26 @@ pub struct BodySpec {
     pub schemas: Vec<serde_json::Value>,
 }
 
-/// The node's memory for request bodies, in bytes. When it is exhausted, requests get 429.
-#[derive(Clone)]
-pub struct BodyMemory(Arc<Semaphore>);
-
-impl BodyMemory {
-    /// At least as large as the largest permitted body, so that an idle node always accepts it.
-    pub fn of(limits: &Limits) -> Self {
-        Self::bytes(ROOM_BYTES.max(limits.batch_bytes).max(limits.body_bytes))
-    }
-
-    fn bytes(bytes: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes)))
-    }
-
-    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        let permits = u32::try_from(bytes).ok();
-        let taken = permits.and_then(|permits| Arc::clone(&self.0).try_acquire_many_owned(permits).ok());
-        taken.ok_or_else(|| {
-            Problem::new(Code::Overloaded, "the bodies of current requests take too much memory on this node")
-        })
-    }
+/// The node's memory for request bodies. A client's share of it holds the largest permitted body.
+pub fn body_memory(limits: &Limits) -> Pool {
+    Pool::new("bytes of request bodies", ROOM_BYTES.max(limits.batch_bytes.max(limits.body_bytes) / 8 * 9))
 }
 
-/// A body that was not read yet. The bytes read are counted in [`BodyMemory`] until this is dropped, after the answer
+/// A body that was not read yet. The bytes read are counted in [`body_memory`] until this is dropped, after the answer
 /// was made.
 pub struct UnreadBody {
     stream: Pin<Box<dyn Stream<Item = Result<Bytes, warp::Error>> + Send>>,
     ended: bool,
-    room: BodyMemory,
-    taken: Option<OwnedSemaphorePermit>,
+    pub memory: Permit,
     /// The bytes that have arrived, and how long this node has waited for them.
     arrived: usize,
     waited: Duration,
 }
 
 impl UnreadBody {
-    pub fn new(body: impl Stream<Item = Result<impl Buf, warp::Error>> + Send + 'static, room: BodyMemory) -> Self {
+    pub fn new(body: impl Stream<Item = Result<impl Buf, warp::Error>> + Send + 'static, memory: Permit) -> Self {
         let stream = body.map(|part| part.map(|mut part| part.copy_to_bytes(part.remaining())));
-        Self { stream: Box::pin(stream), ended: false, room, taken: None, arrived: 0, waited: Duration::ZERO }
+        Self { stream: Box::pin(stream), ended: false, memory, arrived: 0, waited: Duration::ZERO }
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, warp::Error>> {
@@ -266,19 +247,10 @@ impl UnreadBody {
             if body.len() + part.len() > bytes {
                 return Err(too_large(bytes));
             }
-            self.take_room(part.len())?;
+            self.memory.grow(part.len())?;
             body.extend_from_slice(&part);
         }
         Ok(body.freeze())
-    }
-
-    fn take_room(&mut self, bytes: usize) -> Result<(), Problem> {
-        let more = self.room.take(bytes)?;
-        match &mut self.taken {
-            Some(taken) => taken.merge(more),
-            none => *none = Some(more),
-        }
-        Ok(())
     }
 
     /// Reads and discards the rest of the body for a while, because a client that still sends would not read the
@@ -336,13 +308,14 @@ pub fn media_type(headers: &HeaderMap) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shares::Holder;
     use futures::stream;
 
     const SPEC: BodySpec = BodySpec { required: true, limit: 4, media: &["application/json"], schemas: vec![] };
 
     fn chunks(parts: &[&'static str]) -> UnreadBody {
         let parts: Vec<_> = parts.iter().map(|part| Ok(Bytes::from_static(part.as_bytes()))).collect();
-        UnreadBody::new(stream::iter(parts), BodyMemory::bytes(8))
+        UnreadBody::new(stream::iter(parts), Pool::new("bytes", 8).empty(Holder::Anonymous))
     }
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
@@ -362,17 +335,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_incomplete_body_times_out() {
-        let mut body = UnreadBody::new(stream::pending::<Result<Bytes, warp::Error>>(), BodyMemory::bytes(8));
+        let mut body = UnreadBody::new(stream::pending::<Result<Bytes, warp::Error>>(), Pool::new("bytes", 8).empty(Holder::Anonymous));
         let problem = body.read(&SPEC, &HeaderMap::new(), Duration::from_millis(10)).await.unwrap_err();
         assert_eq!(problem.code, Code::BodyTimeout);
     }
 
     #[tokio::test]
     async fn all_bodies_share_one_memory_limit() {
-        let room = BodyMemory::bytes(6);
+        let room = Pool::new("bytes", 6);
         let body = |parts: &[&'static str]| {
             let parts: Vec<_> = parts.iter().map(|part| Ok(Bytes::from_static(part.as_bytes()))).collect();
-            UnreadBody::new(stream::iter(parts), room.clone())
+            UnreadBody::new(stream::iter(parts), room.empty(Holder::Anonymous))
         };
         let (json, second) = (headers(&[("content-type", "application/json")]), Duration::from_secs(1));
         let mut first = body(&["ab", "cd"]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ciro_base::tasks::Tasks;
 use ciro_base::{caller, clock, telemetry};
 use ciro_consensus::NodeSummary;
+use ciro_domain::access::Right;
 use ciro_domain::{NodeId, State};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
@@ -17,15 +18,16 @@ use warp::reply::Response;
 use super::access::{self, Connection, Need, Scope};
 use super::jobs::read::{newest_source_of, read_any_job, source_of};
 use super::problem::{Code, Problem};
-use super::request::{BodyMemory, Request, SharedBody, UnreadBody, request_id};
+use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::Route;
+use super::shares::{Holder, Pool};
 use super::{Api, Context, consistency, params, respond, session};
 
 /// The routes and what their handlers need.
 pub struct Router {
     api: Api,
     routes: Vec<Route>,
-    room: BodyMemory,
+    room: Pool,
     /// This node's id, as text.
     node: HeaderValue,
     /// The last known leader and its id as text, which every response contains.
@@ -41,6 +43,8 @@ pub struct Inbound {
     pub body: SharedBody,
     pub before: StateBefore,
     pub connection: Arc<Connection>,
+    /// Whether the connection is closed after the answer.
+    pub is_last: bool,
 }
 
 /// The staleness of a node that has not heard a leader yet. Higher than any other value.
@@ -79,10 +83,10 @@ pub fn filter(router: Arc<Router>, connection: Arc<Connection>) -> BoxedFilter<(
         .and(warp::body::stream())
         .then(move |method, path: warp::path::FullPath, query, headers, body| {
             let router = Arc::clone(&router);
-            let body = Arc::new(UnreadBody::new(body, router.room.clone()).into());
+            let body = Arc::new(UnreadBody::new(body, router.room.empty(Holder::Anonymous)).into());
             let (path, headers) = (path.as_str().to_owned(), Arc::new(headers));
             let (before, connection) = (StateBefore::default(), Arc::clone(&connection));
-            let inbound = Inbound { method, path, query, headers, body, before, connection };
+            let inbound = Inbound { method, path, query, headers, body, before, connection, is_last: false };
             async move { router.answer(inbound).await }
         })
         .boxed()
@@ -91,7 +95,7 @@ pub fn filter(router: Arc<Router>, connection: Arc<Connection>) -> BoxedFilter<(
 impl Router {
     pub fn new(context: Context, tasks: Tasks) -> Self {
         let routes = super::routes(&context.limits);
-        let room = BodyMemory::of(&context.limits);
+        let room = body_memory(&context.limits);
         let node = as_value(context.client.summary().node);
         Self { api: Api::new(context, tasks, &routes), routes, room, node, leader: Mutex::default() }
     }
@@ -113,6 +117,9 @@ impl Router {
             // Streams go on after this, and end with the access of their caller.
             if head || response.body().size_hint().exact().is_some() {
                 inbound.connection.finish();
+            }
+            if inbound.is_last {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             inbound.body.lock().await.drain(&inbound.headers).await;
             if let Some(consistency::ReadAt(index)) = response.extensions().get() {
@@ -152,6 +159,12 @@ impl Router {
         id: &str,
     ) -> Result<Response, Problem> {
         let caller = access::authorize(&self.api, &inbound.connection, &inbound.headers, route.need).await?;
+        if !matches!(route.need, Need::Open | Need::Right(Right::Metrics)) {
+            let counted = inbound.connection.count_for(caller.holder(), &self.api.connections);
+            inbound.is_last = counted.is_err();
+            counted?;
+        }
+        inbound.body.lock().await.memory = self.room.empty(caller.holder());
         if inbound.headers.contains_key(header::AUTHORIZATION) {
             Arc::make_mut(&mut inbound.headers).remove(header::AUTHORIZATION);
         }

@@ -1,9 +1,9 @@
 //! An accept loop around warp with four features that warp 0.4 lacks: a limit of connections, time limits, a bounded
 //! shutdown, and both TLS and plain HTTP on one port.
 //!
-//! A connection is accepted only after a permit is available, so at the limit new connections wait in the kernel's
-//! queue. When the tasks are asked to stop, the listener closes, connections finish their current request, and those
-//! that are still open after the drain time are closed.
+//! More connections are accepted than clients may keep, so that probes and administrators get one. At that bound the
+//! oldest of the [newcomers](super::newcomers) is closed for the next. When the tasks are asked to stop, the listener
+//! closes, connections finish their current request, and those that are still open after the drain time are closed.
 //!
 //! The first byte of a connection tells whether the client speaks TLS.
 //!
@@ -21,16 +21,20 @@ use hyper_util::service::TowerToHyperService;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use warp::filters::BoxedFilter;
 use warp::reply::Response;
 
 use super::access::Connection;
+use super::newcomers::Newcomers;
 use super::router::{self, Router};
 use super::{Certificates, Context, Limits};
 
 /// Pause after a failed accept, for example because of too many open files, which does not pass at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Connections beyond the limit, for probes, administrators and refusals: this many, and an eighth of the limit.
+const SPARE_CONNECTIONS: usize = 32;
 
 /// Connections of the node's socket. They are apart from the others, so that an administrator always gets one.
 const SOCKET_CONNECTIONS: usize = 16;
@@ -65,7 +69,8 @@ pub async fn serve(listener: TcpListener, socket: Option<UnixListener>, context:
             server.accept(socket, SOCKET_CONNECTIONS).await;
         }
     };
-    tokio::join!(server.accept(&listener, server.limits.connections), local);
+    let connections = server.limits.connections;
+    tokio::join!(server.accept(&listener, connections + connections / 8 + SPARE_CONNECTIONS), local);
 }
 
 /// Everything that connections share. `ended` completes when a connection's caller may not have its answer any more.
@@ -117,23 +122,27 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     async fn accept(self: &Arc<Self>, listener: &impl Accept, connections: usize) {
-        let permits = Arc::new(Semaphore::new(connections));
+        let (permits, newcomers) = (Arc::new(Semaphore::new(connections)), Arc::<Newcomers>::default());
         let stopped = self.tasks.token().cancelled();
         let mut stopped = pin!(stopped);
-        loop {
+        for number in 0.. {
             let next = async {
-                let permit = Arc::clone(&permits).acquire_owned().await.ok();
-                (permit, listener.next(&self.limits).await)
+                let (accepted, connection) = listener.next(&self.limits).await?;
+                io::Result::Ok((accepted, connection, make_room(&permits, &newcomers).await))
             };
-            let (permit, accepted) = tokio::select! {
+            let accepted = tokio::select! {
                 () = &mut stopped => return,
                 next = next => next,
             };
             match accepted {
-                Ok((accepted, connection)) => {
-                    let server = Arc::clone(self);
+                Ok((accepted, connection, permit)) => {
+                    let (server, close) = (Arc::clone(self), Arc::<Notify>::default());
+                    *connection.newcomer.lock() = Some(newcomers.add(number, Arc::clone(&close)));
                     self.tasks.spawn("api connection", async move {
-                        server.serve(accepted, connection).await;
+                        tokio::select! {
+                            () = server.serve(accepted, connection) => {}
+                            () = close.notified() => {}
+                        }
                         drop(permit);
                     });
                 }
@@ -187,6 +196,16 @@ where
         };
         Ok((stream, Arc::new(connection)))
     }
+}
+
+/// Waits until another connection may be served.
+async fn make_room(permits: &Arc<Semaphore>, newcomers: &Newcomers) -> Option<OwnedSemaphorePermit> {
+    while permits.available_permits() == 0
+        && let Some(wait) = newcomers.close_oldest()
+    {
+        let _ = tokio::time::timeout(wait, permits.acquire()).await;
+    }
+    Arc::clone(permits).acquire_owned().await.ok()
 }
 
 async fn serve_requests(
@@ -369,21 +388,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_above_the_limit_wait_for_another_to_end() {
+    async fn silent_connections_make_room_for_the_next_one() {
         // No connection ends by itself during the test.
         let limits = Limits { connections: 2, header_timeout: Duration::from_secs(600), ..Limits::default() };
         let directory = tempfile::tempdir().unwrap();
         let address = start(certificates(directory.path(), 1, None), limits).await;
-        let mut served = [ask(address).await, ask(address).await];
-        for stream in &mut served {
-            assert_eq!(stream.read_u8().await.unwrap(), b'H');
-        }
-        let mut third = ask(address).await;
-        let early = tokio::time::timeout(Duration::from_millis(200), third.read_u8()).await;
-        assert!(early.is_err(), "a third connection is served");
-        drop(served);
-        let late = tokio::time::timeout(Duration::from_secs(60), third.read_u8()).await;
-        assert_eq!(late.expect("the third connection is served after another one ended").unwrap(), b'H');
+        let mut oldest = TcpStream::connect(address).await.unwrap();
+        let _second = TcpStream::connect(address).await.unwrap();
+        let answer = tokio::time::timeout(Duration::from_secs(60), async { ask(address).await.read_u8().await }).await;
+        assert_eq!(answer.expect("the third connection is served").unwrap(), b'H');
+        assert!(oldest.read_u8().await.is_err(), "the oldest connection is closed");
     }
 
     #[tokio::test]

@@ -66,9 +66,10 @@ pub(super) const PLAIN_HTTP: Key = word(
 
 pub(super) const TRUSTED_PROXIES: Key = list(
     "api.trusted_proxies",
-    rule::ip_address,
+    rule::ip_network,
     &[],
-    "IP addresses of proxies. Their connections count as https://, and their X-Forwarded-For tells the client's address.",
+    "IP addresses of proxies, or ranges such as 10.42.0.0/16. Their connections count as https://, and their \
+     X-Forwarded-For tells the client's address.",
 );
 
 /// Combinations that can not work.

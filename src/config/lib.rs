@@ -183,7 +183,7 @@ pub struct Api {
     /// Empty: clients need no certificate.
     pub tls_client_ca_file: PathBuf,
     pub plain_http: PlainHttp,
-    pub trusted_proxies: Vec<IpAddr>,
+    pub trusted_proxies: Vec<String>,
 }
 
 /// Whether calls to a new cluster need a token.

@@ -1,7 +1,6 @@
 //! Conversion of the configuration to the options of each module.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -352,6 +351,8 @@ impl Config {
     pub fn api_limits(&self) -> api::Limits {
         api::Limits {
             connections: self.api.max_connections,
+            // The leader takes the submissions of all nodes, and writes of its own.
+            submissions: self.cluster.max_inflight / 4,
             body_bytes: self.api.max_body_bytes,
             batch_bytes: self.api.max_batch_body_bytes,
             batch_items: self.api.max_batch_items,
@@ -361,7 +362,7 @@ impl Config {
                 cut_off: (self.api.cut_off_secs > 0).then(|| Duration::from_secs(self.api.cut_off_secs)),
                 plain_http: self.api.plain_http,
                 client_certificates: !self.api.tls_client_ca_file.as_os_str().is_empty(),
-                trusted_proxies: self.api.trusted_proxies.iter().map(IpAddr::to_canonical).collect(),
+                trusted_proxies: self.api.trusted_proxies.iter().filter_map(|text| api::parse_network(text)).collect(),
             },
             ..api::Limits::default()
         }

@@ -48,6 +48,11 @@ pub(super) fn ip_address(text: &str) -> Checked {
     ensure(text.parse::<IpAddr>().is_ok(), "expected an IP address without a port, e.g. \"0.0.0.0\"")
 }
 
+pub(super) fn ip_network(text: &str) -> Checked {
+    let expected = "expected an IP address without a port, or a range such as \"10.42.0.0/16\"";
+    ensure(ciro_api::parse_network(text).is_some(), expected)
+}
+
 pub(super) fn network_name(text: &str) -> Checked {
     let fits = (1..=32).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');

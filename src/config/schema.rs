@@ -79,7 +79,7 @@ const KEYS: &[Key] = &[
         "Address and port. As long as the cluster requires no tokens, everybody who can connect may use the API: keep \
          it on loopback. Port 0 (development and test only): any free port.",
     ),
-    integer("api.max_connections", 1, 100_000, 2_048, "Maximum of open connections. Others wait in a queue."),
+    integer("api.max_connections", 1, 100_000, 2_048, "Maximum of clients' connections. Others get status 429."),
     integer(
         "api.max_payload_bytes",
         1,

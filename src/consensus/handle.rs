@@ -145,6 +145,15 @@ impl Handle {
         Ok(())
     }
 
+    /// Free bytes of the disk above the limit at which new jobs are refused.
+    ///
+    /// # Errors
+    ///
+    /// The disk can not be read.
+    pub fn disk_room(&self) -> Result<u64, Error> {
+        self.context.room()
+    }
+
     /// Whether this is a new cluster whose first log entry is still missing, and must require tokens.
     pub fn needs_first_entry(&self) -> bool {
         first_entry::is_due(&self.context)

@@ -132,6 +132,7 @@ mod runs;
 mod script_ports;
 #[cfg(all(feature = "kafka", feature = "chain"))]
 mod secrets;
+mod shares;
 mod slow_disks;
 mod traces;
 mod upgrade;

@@ -4,13 +4,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::Digest;
 use ciro_domain::access::{Caller, ClientId, Identity, Token, TokenId};
+use ciro_domain::{Digest, State};
 use parking_lot::Mutex;
 use warp::http::HeaderValue;
 
 use super::need::{Need, Scope, decide};
 use super::{Options, parse_token};
+use crate::newcomers::Newcomer;
+use crate::problem::Problem;
+use crate::shares::{Holder, Permit, Pool};
 
 /// How often open connections are compared with the state.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -33,6 +36,10 @@ pub struct Connection {
     shown: Mutex<Option<(blake3::Hash, (TokenId, Digest))>>,
     /// The client of the last valid token.
     client: Mutex<Option<(Box<str>, ClientId)>>,
+    /// Present until the connection has a permit.
+    pub newcomer: Mutex<Option<Newcomer>>,
+    /// The connection's unit of the pool of connections, held by its last caller.
+    permit: Mutex<Option<Permit>>,
 }
 
 impl Connection {
@@ -63,6 +70,24 @@ impl Connection {
         }
     }
 
+    /// Counts the connection for `holder`. If that is refused, the connection must be closed after the answer.
+    pub fn count_for(&self, holder: Holder, connections: &Pool) -> Result<(), Problem> {
+        let mut permit = self.permit.lock();
+        if permit.as_ref().is_none_or(|permit| permit.holder() != holder) {
+            *permit = None;
+            *permit = Some(connections.take(holder)?);
+            *self.newcomer.lock() = None;
+        }
+        Ok(())
+    }
+
+    /// The caller's identity, unless its token has got another secret since.
+    fn proved(&self, identity: Identity, state: &State) -> Identity {
+        let (Identity::Token(id), Some((_, (_, secret)))) = (identity, *self.shown.lock()) else { return identity };
+        let is_proved = state.access().token(id).is_some_and(|token| token.is_proved_by(secret, state.now()));
+        if is_proved { identity } else { Identity::Anonymous }
+    }
+
     pub fn begin(&self, caller: Caller, need: Need, scope: Scope) {
         *self.current.lock() = Some((caller, need, scope));
     }
@@ -74,7 +99,7 @@ impl Connection {
     }
 
     /// Completes when the caller of the current request may not have the answer any more. So waits, event streams and
-    /// downloads end with the token that they were opened with, and streams of all jobs end when the caller may see
+    /// downloads end with the token and the secret that they were opened with, and streams of all jobs end when the caller may see
     /// only its own.
     pub async fn access_ended(&self, client: &consensus::Handle, options: &Options) {
         loop {
@@ -84,7 +109,7 @@ impl Connection {
             if matches!(caller.identity, Identity::Local { .. }) {
                 continue;
             }
-            let allowed = client.read(|state| decide(state.access(), state.now(), need, caller.identity));
+            let allowed = client.read(|state| decide(state.access(), state.now(), need, self.proved(caller.identity, state)));
             if options.is_cut_off(client, need, caller.identity)
                 || !allowed.is_ok_and(|now| now == scope || now == Scope::All)
             {

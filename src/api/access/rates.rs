@@ -20,6 +20,7 @@ const BURST: Duration = Duration::from_secs(1);
 pub enum Key {
     Token(TokenId),
     Address(IpAddr),
+    All,
 }
 
 impl Key {

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use serde::Deserialize;
 use warp::http::HeaderMap;
 use warp::http::header::AUTHORIZATION;
@@ -22,6 +23,17 @@ pub enum PlainHttp {
     Local,
 }
 
+/// Reads a range of addresses, or a single one.
+pub fn parse_network(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(|address| address.to_canonical().into()))
+}
+
+impl Options {
+    fn is_proxy(&self, address: IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|proxies| proxies.contains(&address))
+    }
+}
+
 /// Refuses a request that may not come over plain HTTP, or lacks a certificate. Returns the address of the client.
 pub fn check(
     options: &Options,
@@ -30,7 +42,7 @@ pub fn check(
     need: Need,
 ) -> Result<Option<IpAddr>, Problem> {
     let client = client_address(options, connection, headers);
-    if connection.address.is_none_or(|address| options.trusted_proxies.contains(&address)) {
+    if connection.address.is_none_or(|address| options.is_proxy(address)) {
         return Ok(client);
     }
     let is_safe = connection.is_tls || connection.is_local || need == Need::Open;
@@ -53,7 +65,7 @@ pub fn check(
 /// The address of the client, also behind a trusted proxy. `None` for the node's socket.
 pub fn client_address(options: &Options, connection: &Connection, headers: &HeaderMap) -> Option<IpAddr> {
     let address = connection.address?;
-    let is_proxy = options.trusted_proxies.contains(&address);
+    let is_proxy = options.is_proxy(address);
     let client = if is_proxy { forwarded_for(options, headers) } else { None };
     Some(client.unwrap_or(address))
 }
@@ -68,7 +80,7 @@ fn is_certified(connection: &Connection, need: Need) -> bool {
 fn forwarded_for(options: &Options, headers: &HeaderMap) -> Option<IpAddr> {
     let lines = headers.get_all("x-forwarded-for").iter().rev().filter_map(|line| line.to_str().ok());
     let mut addresses = lines.flat_map(|line| line.rsplit(',')).map_while(|text| parse(text.trim()));
-    addresses.find(|address| !options.trusted_proxies.contains(address))
+    addresses.find(|address| !options.is_proxy(*address))
 }
 
 /// Reads an address. Some proxies add the port.
@@ -90,7 +102,7 @@ mod tests {
     }
 
     fn options(plain_http: PlainHttp) -> Options {
-        let trusted_proxies = vec![address("10.0.0.1"), address("10.0.0.2")];
+        let trusted_proxies = ["10.0.0.1", "10.0.0.2/31"].map(|text| parse_network(text).unwrap()).to_vec();
         Options { plain_http, trusted_proxies, ..Options::default() }
     }
 

@@ -150,6 +150,7 @@ async fn events(api: Api, request: Request) -> Result<Response, Problem> {
     let head = chain.view().block.map(|block| block.number);
     let (from, to) =
         range(&request, head.ok_or_else(|| unreachable("this node has not connected to the chain yet".to_owned()))?)?;
+    let _permit = api.chain_reads.take(request.caller.holder())?;
     read(&api, &chain, from, to, head).await
 }
 
@@ -170,8 +171,6 @@ async fn read(
     to: u64,
     block_number: Option<u64>,
 ) -> Result<Response, Problem> {
-    let crowded = || Problem::new(Code::Overloaded, "too many requests are reading from the chain");
-    let _permit = std::sync::Arc::clone(&api.chain_reads).try_acquire_owned().map_err(|_| crowded())?;
     let read = chain.events(from, to).await.map_err(problem)?;
     let view = api.client().view();
     let names = Names::of(&view);

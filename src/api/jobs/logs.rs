@@ -6,7 +6,6 @@
 mod reader;
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use crate::access::Need;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::shares::Holder;
 use crate::route::Route;
 use crate::{Api, json_format, respond};
 
@@ -110,12 +110,12 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
         follow: request.text("follow") == Some("true"),
         api,
     };
-    if is_json { json(reader).await } else { text(reader, &stdout).await }
+    let holder = request.caller.holder();
+    if is_json { json(reader, holder).await } else { text(reader, holder, &stdout).await }
 }
 
-async fn json(mut reader: LogReader) -> Result<Response, Problem> {
-    let crowded = || Problem::new(Code::Overloaded, "too many requests wait on this node");
-    let _permit = Arc::clone(&reader.api.waits).try_acquire_owned().map_err(|_| crowded())?;
+async fn json(mut reader: LogReader, holder: Holder) -> Result<Response, Problem> {
+    let _permit = reader.api.waits.take(holder)?;
     let Part { offset, data, size, ended, is_result, .. } = reader.next(FOLLOW_WAIT).await?;
     respond::json(&PartBody {
         attempt: reader.attempt,
@@ -130,9 +130,8 @@ async fn json(mut reader: LogReader) -> Result<Response, Problem> {
 }
 
 /// `stdout` says of each stream to send whether it is standard output.
-async fn text(mut reader: LogReader, stdout: &[bool]) -> Result<Response, Problem> {
-    let crowded = || Problem::new(Code::Overloaded, "too many streams are open on this node");
-    let permit = Arc::clone(&reader.api.streams).try_acquire_owned().map_err(|_| crowded())?;
+async fn text(mut reader: LogReader, holder: Holder, stdout: &[bool]) -> Result<Response, Problem> {
+    let permit = reader.api.streams.take(holder)?;
     // The first parts are read before the response begins, while an error can still be returned.
     let (offset, mut streams) = (reader.offset, vec![]);
     for &stdout in stdout {

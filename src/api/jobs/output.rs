@@ -58,17 +58,17 @@ async fn body(api: &Api, request: &Request, output: &Output, range: Range<u64>) 
         let bytes = bytes.get(start..end).unwrap_or_default();
         return Ok(Response::new(Bytes::copy_from_slice(bytes).into()));
     }
-    let Some((key, file)) = output.stored else { return from_workers(api, output, range).await };
+    let Some((key, file)) = output.stored else { return from_workers(api, request, output, range).await };
     match files::body(api, request, key, file, range.clone()).await {
-        Err(problem) => from_workers(api, output, range).await.map_err(|_| problem),
+        Err(problem) => from_workers(api, request, output, range).await.map_err(|_| problem),
         sent => sent,
     }
 }
 
 /// The first part is fetched before the response begins, while an error can still be returned. If no worker delivers
 /// one, the error is one of theirs, see [`prefer_temporary`].
-async fn from_workers(api: &Api, output: &Output, range: Range<u64>) -> Result<Response, Problem> {
-    let (permit, mut failed) = (download::permit(api)?, None);
+async fn from_workers(api: &Api, request: &Request, output: &Output, range: Range<u64>) -> Result<Response, Problem> {
+    let (permit, mut failed) = (api.downloads.take(request.caller.holder())?, None);
     let check = (range == (0..output.content.size)).then_some(output.content);
     for &worker in &output.workers {
         let mut parts = fetch::output(&api.context.mesh, worker, output.content.sha256, range.clone());

@@ -70,6 +70,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
         return respond::json(&job);
     }
     let secs = request.integer("timeout_secs").unwrap_or(WAIT_DEFAULT);
+    let _permit = api.waits.take(request.caller.holder())?;
     wait_terminal(&api, id, Duration::from_secs(secs)).await?;
     // This node may not have heard a leader since the wait began.
     consistency::check_staleness(&api, &request)?;
@@ -85,8 +86,6 @@ async fn job_body(api: &Api, id: JobId) -> Result<JobBody, Problem> {
 
 /// Returns when the job has ended, when the time is up, or if the job is unknown. Fails when the node stops.
 async fn wait_terminal(api: &Api, id: JobId, limit: Duration) -> Result<(), Problem> {
-    let crowded = || Problem::new(Code::Overloaded, "too many requests wait for jobs to end");
-    let _permit = Arc::clone(&api.waits).try_acquire_owned().map_err(|_| crowded())?;
     let ended = api.client().wait_until(|state| state.job(id).is_none_or(|job| job.state.is_final()));
     tokio::select! {
         _ = tokio::time::timeout(limit, ended) => Ok(()),

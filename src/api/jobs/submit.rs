@@ -11,6 +11,7 @@ use ciro_submission::{FieldError, Submission, SubmissionLimits, ValidSubmission,
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
+use super::admission::admit;
 use super::body::{BatchBody, ItemBody, JobBody};
 use super::read::{newest_source_of, read_job, unknown};
 use super::secrets;
@@ -37,6 +38,7 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     if let Err(refused) = conditions.check(&checked) {
         accept_retry_or(&api, key.is_some(), id, refused.into()).await?;
     }
+    let _permit = admit(&api, &request.caller, 1)?;
     let command = command(id, secrets::store(&api, source, checked).await?, source, clock_skew_ms);
     let (_, reply) = api.client().submit(command, api.limits().write_deadline).await?;
     let created = created(reply)?;
@@ -146,6 +148,7 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
         decide(remembers, key.is_some(), id, items, source, &conditions)
     };
     let Decided { ids, commands, refused } = api.run_blocking(decided).await?;
+    let _permit = admit(&api, &request.caller, commands.len())?;
     let replies = commit(&api, commands).await?;
     let sent = ids.iter().zip(&refused).filter(|(_, refused)| refused.is_none());
     let accepted = sent.zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|((id, _), _)| *id);

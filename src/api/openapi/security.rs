@@ -32,9 +32,9 @@ pub fn codes(need: Need) -> Vec<Code> {
     if need != Need::Token {
         codes.push(Code::NotAllowed);
     }
-    // Metrics are served by a node that is cut off, too.
+    // Metrics are served by a node that is cut off or full, too.
     if need != Need::Right(Right::Metrics) {
-        codes.push(Code::CutOff);
+        codes.extend([Code::CutOff, Code::Overloaded]);
     }
     codes
 }
