@@ -20,7 +20,7 @@ async fn invalid_submissions_name_the_field() {
         (with("priority", json!(0)), 422, "invalid_field", "priority"),
         (with("priority", json!(5.5)), 422, "invalid_field", "priority"),
         (with("priority", json!(1e300)), 422, "invalid_field", "priority"),
-        (with("timeout_secs", json!(86_401)), 422, "invalid_field", "timeout_secs"),
+        (with("timeout_secs", json!(604_801)), 422, "invalid_field", "timeout_secs"),
         (with("max_price", json!("-1")), 422, "invalid_field", "max_price"),
         (with("max_price", json!(1)), 422, "invalid_field", "max_price"),
         (with("deadline", json!("2001-01-01T00:00:00Z")), 422, "invalid_field", "deadline"),
