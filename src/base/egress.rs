@@ -5,7 +5,7 @@
 //! module's resolver, which returns only allowed addresses, so the checked address is the one that is connected to. An
 //! IP address in the URL bypasses the resolver, and must be checked with [`refuses`] before.
 //!
-//! Servers are trusted by their certificate: [`ca_certificates`] for those of others, [`node_certificate`] for nodes.
+//! Servers are trusted by their certificate: [`trust`] for those of others, [`node_certificate`] for nodes.
 //!
 //! The system resolves names, on blocking threads that storage needs too. So the number of concurrent lookups is
 //! bounded, and an abandoned lookup counts until it ends.
@@ -15,6 +15,7 @@ mod ca_certificates;
 mod node_certificate;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_server;
+mod trust;
 
 use std::error::Error as StdError;
 use std::ffi::OsString;
@@ -23,15 +24,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Client, ClientBuilder, Url};
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Url};
 use tokio::sync::Semaphore;
 
 pub use address::is_public;
 pub use ca_certificates::{
-    Authority, Error as AuthorityError, files_of_system as system_authority_files, of_system as system_authorities,
+    Authority, Error as AuthorityError, of_system as system_authorities,
     read as read_authorities,
 };
 pub use node_certificate::{node_extension, node_of, trusting_nodes};
+pub use trust::{Check, Trust, advice, client_config, trusting};
 
 use crate::tasks::Tasks;
 
@@ -82,11 +84,6 @@ impl Resolve for Resolver {
     }
 }
 
-/// Makes an HTTP client trust these certificate authorities too.
-pub fn trusting(builder: ClientBuilder, authorities: &[Authority]) -> ClientBuilder {
-    authorities.iter().cloned().fold(builder, ClientBuilder::add_root_certificate)
-}
-
 /// The authorities that clients' servers may have besides the well-known ones: those in `file`, unless its name is
 /// empty, and those that this machine trusts. See [`system_authorities`].
 ///
@@ -98,26 +95,23 @@ pub fn further_authorities(
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Vec<Authority>, AuthorityError> {
     let mut found = if file.as_os_str().is_empty() { vec![] } else { read_authorities(file)? };
-    let system = system_authorities(variable);
-    // If the library rejects one of these authorities, clients work without them.
-    if trusting(Client::builder(), &system).build().is_ok() {
-        found.extend(system);
-    }
+    found.extend(system_authorities(variable));
     Ok(found)
 }
 
-/// Makes an HTTP client for servers that the operator names. Like other programs, it also trusts the authorities of
-/// this machine: see [`system_authorities`].
+/// Makes an HTTP client for outside services that the operator names. Like other programs, it trusts the authorities of
+/// this machine and uses the proxies of the environment. Servers on this machine are always reached directly.
 ///
 /// # Errors
 ///
 /// The library can not make a client from `builder`.
-pub fn operators_client(
-    builder: impl Fn() -> ClientBuilder,
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> reqwest::Result<Client> {
-    // If the library rejects one of these authorities, the client works without them.
-    trusting(builder(), &system_authorities(variable)).build().or_else(|_| builder().build())
+pub fn operators_client(builder: ClientBuilder, variable: impl Fn(&str) -> Option<OsString>) -> reqwest::Result<Client> {
+    let text = |name: &str| variable(name).or_else(|| variable(&name.to_lowercase()))?.into_string().ok();
+    let direct = NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", text("NO_PROXY").unwrap_or_default()));
+    let proxies =
+        [text("HTTPS_PROXY").map(Proxy::https), text("HTTP_PROXY").map(Proxy::http), text("ALL_PROXY").map(Proxy::all)];
+    let proxies = proxies.into_iter().flatten().flatten().map(|proxy| proxy.no_proxy(direct.clone()));
+    proxies.fold(trusting(builder.no_proxy(), &system_authorities(&variable)), ClientBuilder::proxy).build()
 }
 
 /// Whether the URL's host is an IP address that may not be connected to.
@@ -139,13 +133,14 @@ pub fn is_not_public(error: &(dyn StdError + 'static)) -> bool {
     false
 }
 
-/// The innermost cause of an error, such as "Connection refused".
+/// The innermost cause of an error, such as "Connection refused", with [`advice`] if there is some.
 pub fn innermost(error: &dyn StdError) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
     }
-    innermost.to_string()
+    let text = innermost.to_string();
+    advice(&text).map_or(text.clone(), |advice| format!("{text}: {advice}"))
 }
 
 #[cfg(test)]
@@ -160,7 +155,7 @@ mod tests {
         std::fs::write(file.path(), &server.authority).unwrap();
         let answers = async |variable: &str| {
             let named = |name: &str| (name == variable).then(|| file.path().as_os_str().to_owned());
-            let client = operators_client(|| Client::builder().no_proxy(), named).unwrap();
+            let client = operators_client(Client::builder(), named).unwrap();
             client.get(server.url("localhost", "/")).send().await.is_ok()
         };
         assert!(answers("SSL_CERT_FILE").await);
@@ -178,6 +173,22 @@ mod tests {
             assert!(client.get(server.url("localhost", "/")).send().await.is_ok());
         }
         assert!(further_authorities(Path::new("/no/such/file"), named).is_err());
+    }
+
+    #[tokio::test]
+    async fn the_proxy_of_the_environment_is_used_for_other_machines_only() {
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let [proxy_url, local] = [&proxy, &server].map(|it| format!("http://{}", it.local_addr().unwrap()));
+        let client = operators_client(Client::builder(), |name| (name == "http_proxy").then(|| (&proxy_url).into()));
+        let client = client.unwrap();
+        for (url, is_proxied) in [(&*local, false), ("http://collector.invalid", true)] {
+            tokio::select! {
+                _ = proxy.accept() => assert!(is_proxied, "{url}"),
+                _ = server.accept() => assert!(!is_proxied, "{url}"),
+                answer = client.get(url).send() => panic!("{answer:?}"),
+            }
+        }
     }
 
     #[test]

@@ -37,6 +37,11 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxError> {
     }
 }
 
+/// A text file in UTF-8 without a byte-order mark. Bytes that [`decode`] refuses stay as they are.
+pub fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
+    decode(&bytes).map(|text| text.as_bytes().to_vec()).unwrap_or(bytes)
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, SyntaxError> {
     let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xdc00, unit));
     let text: Result<String, _> = char::decode_utf16(units).collect();

@@ -94,11 +94,12 @@ impl Client {
             true => egress::system_authorities(|name| std::env::var_os(name)),
             false => vec![],
         };
-        // If the library rejects one of the additional certificates, the client works without them.
-        let http = match peer_ids.is_empty() {
-            true => http_client(&authorities, certificate).or_else(|_| http_client(&[], certificate)),
-            false => with_settings(tls::trusting(peer_ids, certificate)?).build(),
-        };
+        let mut builder = with_settings(tls::trusting(peer_ids, &authorities, certificate)?);
+        if let Some(url) = std::env::var("CIRO_PROXY").ok().filter(|url| !url.is_empty()) {
+            let invalid = |_| Failure::usage("CIRO_PROXY is no URL").hint("write it as http://proxy.example:3128");
+            builder = builder.proxy(reqwest::Proxy::all(url).map_err(invalid)?);
+        }
+        let http = builder.build();
         Self::with(http.map_err(|error| Failure::because("start HTTP client", &error))?, nodes, patience)
     }
 
@@ -366,7 +367,7 @@ impl Client {
         // The error's own text would contain the URL, perhaps with credentials.
         let reason = match error {
             error if error.is_timeout() => "no answer in time".to_owned(),
-            error => innermost(error).to_string(),
+            error => egress::innermost(error),
         };
         let message = format!("{} is not reachable: {reason}", self.name(node));
         let failure = Failure::new(Kind::Unreachable, message);
@@ -393,14 +394,11 @@ fn authorized(request: RequestBuilder, token: HeaderValue) -> RequestBuilder {
     request.headers(HeaderMap::from_iter([(AUTHORIZATION, token)]))
 }
 
-fn http_client(authorities: &[egress::Authority], certificate: Option<&[u8]>) -> reqwest::Result<reqwest::Client> {
-    let builder = egress::trusting(reqwest::Client::builder(), authorities);
-    with_settings(tls::showing(builder, certificate)?).build()
-}
-
 /// Settings of every connection, to a node's address or its socket.
 fn with_settings(builder: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
+    let trace = std::env::var("TRACEPARENT").ok().and_then(|parent| parent.parse().ok());
     builder
+        .default_headers(trace.map(|parent| (reqwest::header::HeaderName::from_static("traceparent"), parent)).into_iter().collect())
         .connect_timeout(CONNECT_LIMIT)
         .user_agent(concat!("ciro-coordinator/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
@@ -411,15 +409,6 @@ fn with_settings(builder: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
 /// either.
 fn is_distrust(failure: &Failure) -> bool {
     failure.message.contains("invalid peer certificate") || failure.message.contains(ALERT)
-}
-
-/// The root cause, such as "Connection refused".
-fn innermost(error: &dyn std::error::Error) -> &dyn std::error::Error {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost
 }
 
 /// The body as JSON. Text that is not JSON becomes a string.
@@ -463,7 +452,7 @@ mod tests {
         std::fs::write(file.path(), &server.authority).unwrap();
         let node = parse(&server.url("localhost", "")).unwrap();
         let ask = async |authorities: &[egress::Authority]| {
-            let http = http_client(authorities, None).unwrap();
+            let http = with_settings(tls::trusting(vec![], authorities, None).unwrap()).build().unwrap();
             let client = Client::with(http, vec![node.clone()], Duration::from_secs(60)).unwrap();
             client.call(&Call::get("/status")).await
         };

@@ -8,7 +8,7 @@ use std::io::{self, Read as _};
 
 use ciro_base::egress;
 use ciro_base::operator_files::{check_path, mode_open_to_all};
-use ciro_base::text_input::without_line_end;
+use ciro_base::text_input::{as_utf8, without_line_end};
 use ciro_domain::PeerId;
 use reqwest::{ClientBuilder, Identity, Url};
 
@@ -46,26 +46,26 @@ pub fn take_peer_ids(nodes: &mut [Url]) -> Result<Vec<PeerId>, Failure> {
     Ok(ids)
 }
 
-/// Makes a client that accepts only these nodes over https. It shows them `certificate`.
+/// Makes a client that accepts only these nodes over https or, without any, the certificates of `authorities` and of
+/// the well-known ones. It shows them `certificate`.
 ///
 /// # Errors
 ///
-/// The key does not fit the certificate.
-pub fn trusting(ids: Vec<PeerId>, certificate: Option<&[u8]>) -> Result<ClientBuilder, Failure> {
-    egress::trusting_nodes(reqwest::Client::builder(), ids, certificate)
-        .map_err(|error| Failure::because("start HTTP client", &error))
-}
-
-/// Makes a client show `certificate`, which includes its key, to all nodes that ask for one.
-///
-/// # Errors
-///
-/// The certificate or its key is missing or damaged.
-pub fn showing(builder: ClientBuilder, certificate: Option<&[u8]>) -> reqwest::Result<ClientBuilder> {
-    Ok(match certificate {
-        Some(pem) => builder.identity(Identity::from_pem(pem)?),
-        None => builder,
-    })
+/// The certificate can not be used.
+pub fn trusting(
+    ids: Vec<PeerId>,
+    authorities: &[egress::Authority],
+    certificate: Option<&[u8]>,
+) -> Result<ClientBuilder, Failure> {
+    let builder = reqwest::Client::builder();
+    let made = if ids.is_empty() {
+        let config = egress::client_config(egress::Trust::public_and(authorities), certificate);
+        config.map(|config| builder.use_preconfigured_tls(config))
+    } else {
+        egress::trusting_nodes(builder, ids, certificate)
+    };
+    let unusable = |error| format!("the client certificate can not be used: {}", egress::innermost(&error));
+    made.map_err(|error| Failure::new(super::error::Kind::Failed, unusable(error)))
 }
 
 /// Reads the certificate that calls show, and its key, from a PEM file. An empty name counts as not set.
@@ -83,6 +83,7 @@ pub fn read_certificate(file: Option<&str>) -> Result<Option<Vec<u8>>, Failure> 
     }
     let mut pem = vec![];
     file.take(FILE_MAX).read_to_end(&mut pem).map_err(cannot)?;
+    let pem = as_utf8(pem);
     let incomplete = |_| {
         Failure::usage(format!("{path} does not contain a certificate and its key in PEM"))
             .hint("write both into one file, the key without a password")
@@ -123,8 +124,7 @@ mod tests {
         let read = |name: &str| read_certificate(path(name).to_str());
         let shown = read("client.pem").unwrap();
         let authorities = egress::read_authorities(&path("authority.crt")).unwrap();
-        let builder = egress::trusting(reqwest::Client::builder().no_proxy(), &authorities);
-        let client = showing(builder, shown.as_deref()).unwrap().build().unwrap();
+        let client = trusting(vec![], &authorities, shown.as_deref()).unwrap().no_proxy().build().unwrap();
         let handshake = async {
             let stream = node.accept(listener.accept().await.unwrap().0).await.unwrap();
             stream.get_ref().1.peer_certificates().is_some()

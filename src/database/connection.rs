@@ -44,6 +44,9 @@ impl Connection {
     pub(super) async fn open(url: &Secret, options: &Options, limit: Duration, tasks: &Tasks) -> Result<Self, Error> {
         let Target { mut config, tls: mode, ca_file } = url::parse(url.expose())?;
         config.ssl_mode(if mode == TlsMode::Disable { SslMode::Disable } else { SslMode::Require });
+        if let Some(password) = std::env::var("PGPASSWORD").ok().filter(|_| config.get_password().is_none()) {
+            config.password(password);
+        }
         if config.get_application_name().is_none() {
             config.application_name("ciro-coordinator");
         }

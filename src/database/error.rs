@@ -37,7 +37,8 @@ impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
         let Some(answer) = error.as_db_error() else {
             let cause = error.source().map_or_else(String::new, |cause| format!(": {cause}"));
-            return Self::new(Kind::Down, format!("{error}{cause}{}", advice(&format!("{error}{cause}"))));
+            let advice = advice(&format!("{error}{cause}")).map_or_else(String::new, |advice| format!("; {advice}"));
+            return Self::new(Kind::Down, format!("{error}{cause}{advice}"));
         };
         let code = answer.code().code();
         let kind = match (code, code.get(..2)) {
@@ -53,14 +54,14 @@ impl From<tokio_postgres::Error> for Error {
     }
 }
 
-fn advice(message: &str) -> &'static str {
-    if message.contains("UnknownIssuer") || message.contains("CaUsedAsEndEntity") {
-        "; name the file of the server's certificate authority in history.ca_file"
-    } else if message.contains("not valid for name") {
-        "; use a host name of the certificate in the URL, or add sslmode=verify-ca"
-    } else if message.contains("does not support TLS") {
-        "; enable TLS on the server, or add sslmode=disable to the URL"
-    } else {
-        ""
-    }
+fn advice(message: &str) -> Option<&'static str> {
+    let own = [
+        ("UnknownIssuer", "name the file of the server's certificate authority in history.ca_file"),
+        ("CaUsedAsEndEntity", "name the file of the server's certificate authority in history.ca_file"),
+        ("not valid for name", "use a host name of the certificate in the URL, or add sslmode=verify-ca"),
+        ("does not support TLS", "enable TLS on the server, or add sslmode=disable to the URL"),
+        ("password missing", "write the password into the URL, or set PGPASSWORD"),
+    ];
+    let own = || own.into_iter().find_map(|(words, advice)| message.contains(words).then_some(advice));
+    ciro_base::egress::advice(message).or_else(own)
 }

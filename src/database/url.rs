@@ -1,13 +1,17 @@
 //! Reads a database URL. The client library knows neither `sslrootcert` nor the modes that verify a certificate, so
-//! these two parameters are taken out first.
+//! these two parameters are taken out first. Others of libpq are given the library's names.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 
 use super::error::{Error, Kind};
+
+/// Load balancers forget connections that are silent for some minutes, and tell neither side.
+const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The values of `sslmode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +34,15 @@ pub fn parse(url: &str) -> Result<Target, Error> {
     let start = url.find('@').unwrap_or(0);
     let (base, query) = url[start..].find('?').map_or((url, ""), |at| (&url[..start + at], &url[start + at + 1..]));
     let is_ours = |pair: &&str| pair.starts_with("sslmode=") || pair.starts_with("sslrootcert=");
-    let others: Vec<&str> = query.split('&').filter(|pair| !pair.is_empty() && !is_ours(pair)).collect();
+    if base.split_once('@').is_some_and(|(_, rest)| rest.split('/').next().is_some_and(|hosts| hosts.contains('@'))) {
+        return Err(misconfigured("is not valid: write an @ in the password as %40"));
+    }
+    let others: Vec<_> = query.split('&').filter(|pair| !pair.is_empty() && !is_ours(pair)).filter_map(renamed).collect();
     let plain = if others.is_empty() { base.to_owned() } else { format!("{base}?{}", others.join("&")) };
-    let config: Config = plain.parse().map_err(|error| invalid(url, &error))?;
+    let mut config: Config = plain.parse().map_err(|error| invalid(url, &error))?;
+    if parameter(query, "keepalives_idle").is_none() {
+        config.keepalives_idle(KEEPALIVE);
+    }
     if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
         return Err(misconfigured("has no host; for a socket, add host=/var/run/postgresql as a parameter"));
     }
@@ -51,6 +61,17 @@ pub fn parse(url: &str) -> Result<Target, Error> {
     };
     let ca_file = parameter(query, "sslrootcert").filter(|file| file != "system").map(PathBuf::from);
     Ok(Target { config, tls, ca_file })
+}
+
+/// A parameter as the library knows it. `None` if it asks for what the library does anyway.
+fn renamed(pair: &str) -> Option<String> {
+    match pair.split_once('=') {
+        Some(("gssencmode", "disable" | "prefer") | ("client_encoding", "UTF8" | "utf8")) => None,
+        Some(("keepalives_count", count)) => Some(format!("keepalives_retries={count}")),
+        Some(("target_session_attrs", "primary")) => Some("target_session_attrs=read-write".to_owned()),
+        Some(("target_session_attrs", "standby")) => Some("target_session_attrs=read-only".to_owned()),
+        _ => Some(pair.to_owned()),
+    }
 }
 
 fn parameter(query: &str, name: &str) -> Option<String> {
@@ -106,11 +127,18 @@ mod tests {
     }
 
     #[test]
+    fn parameters_of_libpq_are_understood_and_idle_connections_are_probed() {
+        let config = parse("postgresql://db/ciro?target_session_attrs=primary&gssencmode=disable&keepalives_count=3").unwrap().config;
+        assert_eq!((config.get_keepalives_retries(), config.get_keepalives_idle()), (Some(3), KEEPALIVE));
+    }
+
+    #[test]
     fn errors_name_the_cause_and_never_the_password() {
         for (url, cause) in [
             ("postgresql://ciro:hunter2@db/ciro?sslmode=prefer", "could turn TLS off"),
             ("postgresql://ciro:hunter2@db/ciro?colour=red", "colour"),
             ("postgresql://ciro:a@b?hunter2=x@db/ciro", "%40"),
+            ("postgresql://ciro:top@hunter2@db/ciro", "%40"),
             ("postgresql:///ciro", "has no host"),
         ] {
             let message = parse(url).err().unwrap().to_string();

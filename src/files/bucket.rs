@@ -69,7 +69,7 @@ impl Bucket {
         let style = if path_style { UrlStyle::Path } else { UrlStyle::VirtualHost };
         let bucket = rusty_s3::Bucket::new(endpoint.parse().map_err(io::Error::other)?, style, name, region);
         let builder =
-            || reqwest::Client::builder().connect_timeout(CONNECT_LIMIT).redirect(reqwest::redirect::Policy::none());
+            reqwest::Client::builder().connect_timeout(CONNECT_LIMIT).redirect(reqwest::redirect::Policy::none());
         Ok(Self {
             http: egress::operators_client(builder, |name| std::env::var_os(name)).map_err(io::Error::other)?,
             bucket: bucket.map_err(io::Error::other)?,

@@ -240,7 +240,7 @@ fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {
 fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {
     if let Some(options) = config.trace_options(id) {
         // A redirect could take the headers to another host.
-        let builder = || reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
         telemetry::traces::start(options, egress::operators_client(builder, |name| std::env::var_os(name))?, tasks);
     }
     Ok(())

@@ -3,7 +3,12 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-pub use reqwest::Certificate as Authority;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject as _};
+
+use crate::text_input::as_utf8;
+
+pub type Authority = CertificateDer<'static>;
 
 /// Largest certificate file that is accepted, in bytes.
 const FILE_MAX: u64 = 1 << 20;
@@ -17,7 +22,7 @@ pub enum Error {
     #[error("holds no certificate in PEM")]
     None,
     #[error("is not PEM")]
-    Damaged(#[source] reqwest::Error),
+    Damaged(#[source] pem::Error),
 }
 
 /// Reads a file of concatenated PEM certificates.
@@ -29,7 +34,8 @@ pub fn read(path: &Path) -> Result<Vec<Authority>, Error> {
     if std::fs::metadata(path)?.len() > FILE_MAX {
         return Err(Error::Long);
     }
-    let found = Authority::from_pem_bundle(&std::fs::read(path)?).map_err(Error::Damaged)?;
+    let found: Result<Vec<_>, _> = Authority::pem_slice_iter(&as_utf8(std::fs::read(path)?)).collect();
+    let found = found.map_err(Error::Damaged)?;
     if found.is_empty() { Err(Error::None) } else { Ok(found) }
 }
 
@@ -49,7 +55,7 @@ pub fn of_system(variable: impl Fn(&str) -> Option<OsString>) -> Vec<Authority> 
 
 /// The files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, as for other programs, else the system's. `variable` reads
 /// one of them.
-pub fn files_of_system(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
+fn files_of_system(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
     let named = |name: &str| variable(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     let directory = named("SSL_CERT_DIR").and_then(|path| std::fs::read_dir(path).ok());
     let listed = directory.into_iter().flatten().filter_map(|entry| entry.ok().map(|entry| entry.path()));

@@ -3,16 +3,15 @@
 //! A node signs the key of its certificate with its identity key. The signature is in the extension that the TLS
 //! specification of libp2p defines. So a client that knows the peer id of a node needs no certificate authority.
 
-use std::sync::Arc;
-
 use ciro_domain::PeerId;
 use rcgen::CustomExtension;
 use reqwest::ClientBuilder;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject as _};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+
+use super::trust::client_config;
 
 /// The extension's object identifier.
 const EXTENSION: [u64; 9] = [1, 3, 6, 1, 4, 1, 53594, 1, 1];
@@ -62,27 +61,14 @@ pub fn trusting_nodes(
     nodes: Vec<PeerId>,
     shown: Option<&[u8]>,
 ) -> Result<ClientBuilder, Error> {
-    let provider = Arc::new(ring::default_provider());
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(NodeVerifier { nodes, provider }));
-    let config = match shown {
-        Some(shown) => {
-            let damaged = |error: pem::Error| Error::General(error.to_string());
-            let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(shown).collect();
-            let key = PrivateKeyDer::from_pem_slice(shown).map_err(damaged)?;
-            config.with_client_auth_cert(chain.map_err(damaged)?, key)?
-        }
-        None => config.with_no_client_auth(),
-    };
+    let config = client_config(NodeVerifier { nodes, provider: ring::default_provider() }, shown)?;
     Ok(builder.use_preconfigured_tls(config))
 }
 
 #[derive(Debug)]
 struct NodeVerifier {
     nodes: Vec<PeerId>,
-    provider: Arc<CryptoProvider>,
+    provider: CryptoProvider,
 }
 
 impl ServerCertVerifier for NodeVerifier {

@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::tasks::Tasks;
@@ -103,6 +104,11 @@ impl Https {
             }
         });
         Self { port, authority: certificate.pem(), answered, tasks }
+    }
+
+    /// The certificate of the server's authority.
+    pub fn trusted(&self) -> super::Authority {
+        PemObject::from_pem_slice(self.authority.as_bytes()).unwrap()
     }
 
     pub fn url(&self, host: &str, path: &str) -> String {

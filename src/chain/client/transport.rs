@@ -117,7 +117,7 @@ impl Transport {
         let request = options.timing.request;
         // A redirect could send credentials in the URL to another server.
         let builder =
-            || reqwest::Client::builder().connect_timeout(request / 2).redirect(reqwest::redirect::Policy::none());
+            reqwest::Client::builder().connect_timeout(request / 2).redirect(reqwest::redirect::Policy::none());
         let http = egress::operators_client(builder, |name| std::env::var_os(name))
             .map_err(|error| Error::Refused(format!("make an HTTP client: {}", error.without_url())))?;
         let endpoint =

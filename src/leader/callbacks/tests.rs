@@ -229,7 +229,7 @@ async fn a_receiver_is_posted_to_by_https_if_its_authority_is_trusted() {
     assert!(matches!(stranger.called(1), Some(CallbackOutcome::GivenUp { tries: 3, code }) if &*code == "unreachable"));
     assert_eq!(server.answered(), 0, "nothing was posted to an untrusted server");
 
-    let authority = Authority::from_pem(server.authority.as_bytes()).unwrap();
+    let authority = server.trusted();
     let bench = Bench::trusting(true, HOUR, vec![authority]).await;
     bench.ended(2, &server.url("localhost", "/done")).await;
     // The certificate is for another name.

@@ -54,14 +54,12 @@ impl Server {
         headers: &BTreeMap<String, String>,
     ) -> Result<Self, (&'static str, String)> {
         let url = parse_url("url", url)?;
-        let builder = || {
-            Client::builder()
+        let client = egress::trusting(Client::builder(), &egress::system_authorities(|name| std::env::var_os(name)))
                 .connect_timeout(CONNECT_LIMIT)
                 .redirect(reqwest::redirect::Policy::none())
                 .no_proxy()
                 .user_agent(concat!("ciro-worker/", env!("CARGO_PKG_VERSION")))
-        };
-        let client = egress::operators_client(builder, |name| std::env::var_os(name))
+            .build()
             .map_err(|error| ("url", format!("cannot create an HTTP client: {error}")))?;
         let mut all = HeaderMap::new();
         for (name, value) in headers {

@@ -188,7 +188,7 @@ async fn https_inputs_need_a_trusted_certificate() {
 
     let trusting = bench(|policy| {
         https(policy);
-        policy.authorities = vec![Authority::from_pem(server.authority.as_bytes()).unwrap()];
+        policy.authorities = vec![server.trusted()];
     });
     assert_eq!(trusting.bring(&server.url("localhost", "/good")).await.unwrap(), BYTES);
     let (code, _) = trusting.code(&server.url("127.0.0.1", "/good")).await;
