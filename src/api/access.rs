@@ -71,6 +71,8 @@ pub struct Options {
     pub client_certificates: bool,
     /// Proxies whose connections count as TLS, and whose `X-Forwarded-For` is believed.
     pub trusted_proxies: Vec<ipnet::IpNet>,
+    /// Whether connections from this machine's addresses count as local.
+    pub trust_local: bool,
 }
 
 impl Default for Options {
@@ -81,6 +83,7 @@ impl Default for Options {
             plain_http: PlainHttp::All,
             client_certificates: false,
             trusted_proxies: vec![],
+            trust_local: true,
         }
     }
 }

@@ -103,7 +103,7 @@ impl Accept for TcpListener {
         let (stream, client) = self.accept().await?;
         prepare(&stream, limits.stall);
         let is_local = client.ip().is_loopback() || stream.local_addr().is_ok_and(|own| own.ip() == client.ip());
-        Ok((Accepted::Tcp(stream), Connection::from_address(client.ip(), is_local)))
+        Ok((Accepted::Tcp(stream), Connection::from_address(client.ip(), is_local && limits.access.trust_local)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! TLS on the API's port: which certificate the node shows, and which ones it accepts from clients ([`clients`]).
 //!
 //! The operator names the files of a certificate and its key ([`pair`]), or the node uses one that it has made
-//! ([`own`]). The operator's files are read again every 30 seconds, so a new certificate needs no restart.
+//! ([`own`]). The operator's files are read again every 30 seconds and on SIGHUP, so a new certificate needs no restart.
 //!
 //! Invariants
 //!
@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -95,8 +96,9 @@ impl Certificates {
         if self.0.files.is_none() && self.0.clients.is_none() {
             return;
         }
+        let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+            let _ = tokio::time::timeout(CHECK_EVERY, hangup.recv()).await;
             let certificates = self.clone();
             // A failure means that the process ends.
             let _ = tasks.spawn_blocking(move || certificates.refresh(clock::now())).await;
@@ -172,12 +174,12 @@ impl Certificates {
 fn warning(shown: &Shown, now: Timestamp) -> Option<String> {
     let (expires, problem) = (shown.pair.expires, shown.problem.as_ref());
     if let Some(problem) = problem {
-        let until = time(expires);
-        return Some(format!(
-            "api.tls_certificate_file and api.tls_key_file can not be used: {problem}. The API keeps its certificate, \
-             which is valid until {until}"
-        ));
+        let effect = match shown.pair.chain.first().and_then(ciro_base::egress::node_of) {
+            Some(_) => "The API shows the node's own certificate, which clients that expect yours refuse".to_owned(),
+            None => format!("The API keeps its certificate, which is valid until {}", time(expires)),
+        };
+        return Some(format!("api.tls_certificate_file and api.tls_key_file can not be used: {problem}. {effect}"));
     }
     let is_near = expires.0.saturating_sub(now.0) < WARN_MS;
-    is_near.then(|| format!("the certificate in api.tls_certificate_file expires at {}: replace it", time(expires)))
+    is_near.then(|| format!("a certificate in api.tls_certificate_file expires at {}: replace it", time(expires)))
 }

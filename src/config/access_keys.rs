@@ -1,6 +1,6 @@
 //! Keys for access to the API, and which combinations of them are invalid.
 
-use super::key::{Const, Default, EMPTY, Key, integer, list, word};
+use super::key::{always, flag, Const, Default, EMPTY, Key, integer, list, word};
 use super::{Config, rule};
 
 pub(super) const TOKENS: Key = word(
@@ -70,6 +70,13 @@ pub(super) const TRUSTED_PROXIES: Key = list(
     &[],
     "IP addresses of proxies, or ranges such as 10.42.0.0/16. Their connections count as https://, and their \
      X-Forwarded-For tells the client's address.",
+);
+
+pub(super) const TRUST_LOCAL: Key = flag(
+    "api.trust_local",
+    always(Const::Bool(true)),
+    "Whether connections from this machine's own addresses are exempt from api.plain_http and client certificates. Set \
+     it to false behind a port forwarder, such as that of rootless Podman, or a sidecar.",
 );
 
 /// Combinations that can not work.

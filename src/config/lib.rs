@@ -184,6 +184,7 @@ pub struct Api {
     pub tls_client_ca_file: PathBuf,
     pub plain_http: PlainHttp,
     pub trusted_proxies: Vec<String>,
+    pub trust_local: bool,
 }
 
 /// Whether calls to a new cluster need a token.

@@ -110,6 +110,7 @@ const KEYS: &[Key] = &[
     access_keys::TLS_CLIENT_CA_FILE,
     access_keys::PLAIN_HTTP,
     access_keys::TRUSTED_PROXIES,
+    access_keys::TRUST_LOCAL,
     // network
     word("network.name", rule::network_name, Default::By(network_name), "Peers with another network name are refused."),
     Key {

@@ -394,22 +394,27 @@ async fn stop(groups: &Groups, raft: &consensus::Raft, signals: &mut Signals) {
     }
 }
 
-/// SIGTERM and SIGINT. Until this is created, they end the process immediately.
+/// SIGTERM, SIGINT and SIGHUP. Until this is created, they end the process immediately.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    hangup: Signal,
 }
 
 impl Signals {
     fn watch() -> std::io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        Ok(Self { terminate, interrupt, hangup: signal(SignalKind::hangup())? })
     }
 
-    /// Completes on the next signal.
+    /// Completes on the next signal that stops the node. The certificates listen for SIGHUP themselves.
     async fn next(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => info!("SIGTERM, stopping"),
-            _ = self.interrupt.recv() => info!("SIGINT, stopping"),
+        loop {
+            tokio::select! {
+                _ = self.terminate.recv() => return info!("SIGTERM, stopping"),
+                _ = self.interrupt.recv() => return info!("SIGINT, stopping"),
+                _ = self.hangup.recv() => info!("SIGHUP, reading the files of certificates again"),
+            }
         }
     }
 }

@@ -31,8 +31,16 @@ pub enum PairError {
     Unreadable(PathBuf, io::ErrorKind),
     #[error("the certificate is missing, incomplete or not PEM")]
     Certificate,
-    #[error("the key is missing, incomplete or of an unknown kind")]
+    #[error("the certificate has X.509 version 1; sign it again with `-extfile <(echo subjectAltName=DNS:HOST)`")]
+    Version,
+    #[error("the node's certificate must come first in its file, before those of the authorities")]
+    Order,
+    #[error("the key is missing, incomplete or not PEM")]
     Key,
+    #[error("the key is encrypted; remove its password with `openssl pkey -in FILE -out NEW_FILE`")]
+    Encrypted,
+    #[error("the key is of an unknown kind; supported are RSA of 2048 to 4096 bits, P-256, P-384 and Ed25519")]
+    KeyKind,
     #[error("the key does not fit the certificate")]
     Mismatch,
     #[error("the certificate is valid only from {} on", time(*.0))]
@@ -46,6 +54,7 @@ pub enum PairError {
 pub struct Pair {
     /// The certificate and those of its authorities.
     pub chain: Vec<CertificateDer<'static>>,
+    /// The first end of a certificate in the chain.
     pub expires: Timestamp,
     pub config: Arc<ServerConfig>,
 }
@@ -69,11 +78,18 @@ impl Pair {
         if now >= expires {
             return Err(PairError::Expired(expires));
         }
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PairError::Key)?;
-        let config = server_config(chain.clone(), key).map_err(|error| match error {
+        let is_encrypted = key.windows(9).any(|word| word == b"ENCRYPTED");
+        let unreadable = |otherwise| if is_encrypted { PairError::Encrypted } else { otherwise };
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| unreadable(PairError::Key))?;
+        let fits = |other: &CertificateDer<'static>| server_config(vec![other.clone()], key.clone_key()).is_ok();
+        let config = server_config(chain.clone(), key.clone_key()).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) if chain.iter().any(fits) => PairError::Order,
             rustls::Error::InconsistentKeys(_) => PairError::Mismatch,
-            _ => PairError::Key,
+            rustls::Error::InvalidCertificate(_) if format!("{error}").contains("Version") => PairError::Version,
+            rustls::Error::InvalidCertificate(_) => PairError::Certificate,
+            _ => unreadable(PairError::KeyKind),
         })?;
+        let expires = chain.iter().filter_map(validity).fold(expires, |first, (_, end)| first.min(end));
         Ok(Self { chain, expires, config: Arc::new(config) })
     }
 }
@@ -83,7 +99,7 @@ pub fn content(path: &Path) -> Result<Vec<u8>, PairError> {
     let mut bytes = vec![];
     let read = File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
     read.map_err(|error| PairError::Unreadable(path.to_owned(), error.kind()))?;
-    Ok(bytes)
+    Ok(ciro_base::text_input::as_utf8(bytes))
 }
 
 /// From when and until when the certificate is valid.
