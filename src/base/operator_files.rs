@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 
@@ -52,8 +53,21 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
         return std::fs::read(path);
     }
     let mut bytes = vec![];
-    io::stdin().lock().read_to_end(&mut bytes)?;
+    stdin()?.read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Standard input, for a file that is named `-`.
+///
+/// # Errors
+///
+/// Another file has that name too, and would have left nothing for this one.
+pub fn stdin() -> io::Result<io::StdinLock<'static>> {
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+    if IS_TAKEN.swap(true, Ordering::Relaxed) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "standard input is named twice"));
+    }
+    Ok(io::stdin().lock())
 }
 
 /// Reads a short text in any Unicode encoding, with or without a byte-order mark, and at most `most` bytes of it.

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use ciro_base::operator_files::{check_path, mode_open_to_all};
+use ciro_base::operator_files::{check_path, mode_open_to_all, stdin};
 use ciro_base::text_input::{bare, decode, without_line_end};
 use parking_lot::Mutex;
 use reqwest::Url;
@@ -45,6 +45,9 @@ impl Credential {
         let is_set = |text: &&str| !text.trim().is_empty();
         if let Some(path) = file.filter(is_set) {
             let path = without_line_end(path);
+            if tidy(path).starts_with("ciro_t_") && !Path::new(path).exists() {
+                return Err(Failure::usage("the name of the token file is a token").hint("set CIRO_TOKEN instead"));
+            }
             check_path(path).map_err(|problem| Failure::usage(format!("token file {path:?} {problem}")))?;
             return Self::of_file(Path::new(path)).map(Some);
         }
@@ -56,7 +59,7 @@ impl Credential {
     fn of_file(path: &Path) -> Result<Self, Failure> {
         let cannot = |error: std::io::Error| cannot_read(path, &error);
         if path == Path::new("-") {
-            return Ok(Self { header: Mutex::new(read(std::io::stdin(), path)?), file: None, only: None });
+            return Ok(Self { header: Mutex::new(read(stdin().map_err(cannot)?, path)?), file: None, only: None });
         }
         let file = File::open(path).map_err(cannot)?;
         let header = read(&file, path)?;
@@ -229,6 +232,7 @@ mod tests {
     fn no_message_shows_a_token() {
         let credential = Credential::given(None, Some("hunter2")).unwrap().unwrap();
         assert!(!format!("{credential:?} {:?}", login()).contains("hunter2"));
+        assert!(!Credential::given(Some("ciro_t_1_hunter2"), None).unwrap_err().to_string().contains("hunter2"));
         assert!(!Credential::given(None, Some("hunter2 x")).unwrap_err().to_string().contains("hunter2"));
     }
 }

@@ -126,7 +126,12 @@ pub fn chain(error: &dyn StdError) -> String {
 
 /// Text from other programs, made safe for a terminal.
 pub fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.chars().map(|c| if is_unsafe(c) { ' ' } else { c }).collect()
+}
+
+/// Whether a character controls a terminal, or turns the direction of the text after it.
+pub(super) fn is_unsafe(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 pub(super) fn cannot(action: &str, path: &Path, error: &std::io::Error) -> Failure {

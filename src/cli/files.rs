@@ -7,6 +7,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ciro_base::operator_files::stdin;
 use ciro_submission::JOB_NAME_MAX;
 
 use super::error::{Failure, Kind};
@@ -41,7 +42,7 @@ impl Source {
     pub fn of(path: &Path) -> Result<Self, Failure> {
         let unreadable = |error| cannot_read(path, &error);
         let mut pipe: Box<dyn Read> = match path {
-            _ if path == Path::new("-") => Box::new(std::io::stdin().lock()),
+            _ if path == Path::new("-") => Box::new(stdin().map_err(|error| cannot_read(path, &error))?),
             _ if fs::metadata(path).map_err(unreadable)?.is_file() => return Ok(Self::File(path.to_owned())),
             _ => Box::new(fs::File::open(path).map_err(unreadable)?),
         };
@@ -110,7 +111,7 @@ impl Source {
 /// Reads a whole file; `-` is standard input.
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let bytes =
-        if path == Path::new("-") { limited(std::io::stdin().lock()) } else { fs::File::open(path).and_then(limited) };
+        if path == Path::new("-") { stdin().and_then(limited) } else { fs::File::open(path).and_then(limited) };
     bytes.map_err(|error| cannot_read(path, &error))
 }
 

@@ -145,7 +145,12 @@ pub fn thing(value: &Value) -> Result<(), Failure> {
         let items = items.as_array().map(Vec::as_slice).unwrap_or_default();
         let keys = keys_of(items);
         let columns: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), key.as_str())).collect();
-        list(items, &columns)?;
+        if name == "alarms" {
+            // Their texts say what to do, so they are never cut.
+            table(&[], items.iter().map(|alarm| keys.iter().map(|key| cell(&alarm[key])).collect()).collect())?;
+        } else {
+            list(items, &columns)?;
+        }
     }
     Ok(())
 }

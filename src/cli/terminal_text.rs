@@ -3,6 +3,8 @@
 //! Line breaks, tabs and carriage returns stay; progress bars need the latter. Escape sequences and other control
 //! characters are removed, and bytes that are not UTF-8 are replaced. The text may arrive in pieces that end anywhere.
 
+use super::error::is_unsafe;
+
 const ESCAPE: char = '\u{1b}';
 
 #[derive(Default)]
@@ -51,7 +53,7 @@ impl TerminalFilter {
             (Within::Escape, ' '..='/') => Within::Escape,
             _ => Within::Text,
         };
-        char == '\n' || (matches!(was, Within::Text) && (!char.is_control() || matches!(char, '\t' | '\r')))
+        char == '\n' || (matches!(was, Within::Text) && (!is_unsafe(char) || matches!(char, '\t' | '\r')))
     }
 }
 
@@ -66,6 +68,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn no_text_turns_the_direction_of_a_line() {
+        assert_eq!((indented("a\u{202e}b"), crate::error::printable("a\u{2067}b")), ("ab".into(), "a b".into()));
+    }
 
     #[test]
     fn colours_and_titles_are_removed_and_lines_stay() {

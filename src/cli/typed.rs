@@ -1,21 +1,25 @@
 //! Secrets that are typed, or come from standard input.
 
-use std::io::{BufRead, IsTerminal, Read, Write};
-use std::process::{Command, Stdio};
+use std::io::{self, BufRead, Read, Stdin, Write};
 
-use super::error::Failure;
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
+
+use super::error::{Failure, Kind};
 
 /// Longest line that is read, in bytes.
 const LINE_MAX: u64 = 1_024;
 
 /// Reads a line without showing it on a terminal. `hint` says how else the secret can be given.
 pub fn secret(prompt: &str, hint: &str) -> Result<String, Failure> {
-    let stdin = std::io::stdin();
-    let quiet = stdin.is_terminal().then(|| Quiet::new(prompt));
-    let mut line = String::new();
-    let read = stdin.lock().take(LINE_MAX).read_line(&mut line);
-    drop(quiet);
-    read.map_err(|error| Failure::because("read standard input", &error))?;
+    let (stdin, mut line) = (io::stdin(), String::new());
+    let read = match tcgetattr(&stdin) {
+        Ok(usual) => read_hidden(&stdin, &usual, prompt).map(|typed| line = typed),
+        Err(_) => stdin.lock().take(LINE_MAX).read_line(&mut line).map(drop),
+    };
+    read.map_err(|error| match error.kind() {
+        io::ErrorKind::Interrupted => Failure::new(Kind::Interrupted, "interrupted"),
+        _ => Failure::because("read standard input", &error),
+    })?;
     let line = line.trim_end_matches(['\n', '\r']);
     if line.is_empty() {
         return Err(Failure::usage("the input was empty").hint(hint));
@@ -23,26 +27,21 @@ pub fn secret(prompt: &str, hint: &str) -> Result<String, Failure> {
     Ok(line.to_owned())
 }
 
-/// Stops the terminal from showing what is typed, until it is dropped.
-struct Quiet;
-
-impl Quiet {
-    fn new(prompt: &str) -> Self {
-        stty("-echo");
-        // Without standard error there is nobody who could read the prompt.
-        let _ = std::io::stderr().write_all(prompt.as_bytes());
-        Self
+/// Ctrl-C ends the line instead of the process, so that the terminal gets its `usual` settings back.
+fn read_hidden(terminal: &Stdin, usual: &Termios, prompt: &str) -> io::Result<String> {
+    let (mut hidden, interrupt) = (usual.clone(), usual.special_codes[SpecialCodeIndex::VINTR]);
+    hidden.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
+    hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
+    tcsetattr(terminal, OptionalActions::Now, &hidden)?;
+    // Without standard error there is nobody who could read the prompt.
+    let _ = io::stderr().write_all(prompt.as_bytes());
+    // A terminal gives one line for each read.
+    let mut line = [0; LINE_MAX as usize];
+    let read = terminal.lock().read(&mut line);
+    let _ = io::stderr().write_all(b"\n");
+    tcsetattr(terminal, OptionalActions::Now, usual)?;
+    match &line[..read?] {
+        [.., last] if *last == interrupt => Err(io::ErrorKind::Interrupted.into()),
+        line => String::from_utf8(line.to_vec()).map_err(io::Error::other),
     }
-}
-
-impl Drop for Quiet {
-    fn drop(&mut self) {
-        stty("echo");
-        let _ = std::io::stderr().write_all(b"\n");
-    }
-}
-
-fn stty(what: &str) {
-    // Without `stty` the terminal shows what is typed.
-    let _ = Command::new("stty").arg(what).stdout(Stdio::null()).stderr(Stdio::null()).status();
 }

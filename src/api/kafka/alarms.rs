@@ -47,7 +47,7 @@ fn down(summary: &Summary) -> Option<String> {
     let why = own.last_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
     Some(format!(
         "no broker of {} is reachable{why}; the node retries automatically. Jobs submitted by HTTP are not affected; {} \
-         events wait for delivery",
+         events wait for delivery. An address that is not in this list comes from the broker's advertised.listeners",
         own.bootstrap_servers.join(", "),
         summary.undelivered
     ))

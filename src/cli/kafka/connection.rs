@@ -76,7 +76,10 @@ pub fn failed(error: &Error) -> Failure {
     let (kind, hint) = match error {
         Error::Down(_) | Error::Stopping => (
             Kind::Unreachable,
-            Some("check that the broker is running; set its address with --bootstrap HOST:PORT or --config"),
+            Some(
+                "check that the broker is running; set its address with --bootstrap HOST:PORT or --config. If it \
+                 answers there, its advertised.listeners must name an address that this machine reaches",
+            ),
         ),
         Error::NoTopic(_) => (Kind::Refused, Some("create the topic, or choose another with --topic")),
         Error::Refused(_) => {

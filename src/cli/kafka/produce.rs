@@ -147,7 +147,7 @@ fn json_job(kind: &str, payload: &[u8], args: &Produce) -> Vec<u8> {
 /// Sends the lines of a file as records. Lines that are available at the same time are one batch.
 async fn lines(path: &Path, args: &Produce, topic: &str, writer: &Writer, remote: &Remote) -> Result<(), Failure> {
     let input: Box<dyn Read> = if path == Path::new("-") {
-        Box::new(std::io::stdin().lock())
+        Box::new(ciro_base::operator_files::stdin().map_err(|error| cannot_read(path, &error))?)
     } else {
         Box::new(File::open(path).map_err(|error| cannot_read(path, &error))?)
     };
