@@ -259,6 +259,16 @@ fn backup(api: &Api) -> Component {
     }
 }
 
+pub fn not_enabled_warning(section: &str) -> String {
+    format!("[{section}] is filled in, but not used: set {section}.enabled = true")
+}
+
+/// Says so if the component's section is filled in but not enabled.
+fn unless_not_enabled(api: &Api, section: &str, component: Component) -> Component {
+    let is_forgotten = component.status == Condition::Disabled && api.context.info.not_enabled.contains(&section);
+    if is_forgotten { Component::new(Condition::Disabled, not_enabled_warning(section)) } else { component }
+}
+
 /// Kafka never makes a node unhealthy: only intake from Kafka and delivery to it depend on it.
 fn kafka(summary: &Summary) -> Component {
     let alarms: Vec<String> = summary.alarms().into_iter().map(|alarm| alarm.detail).collect();

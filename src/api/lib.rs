@@ -58,6 +58,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket, transport::parse_network};
+pub use health::not_enabled_warning;
 pub use jobs::{ExplainService, receipt};
 pub use problem::{Code, Problem};
 pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
@@ -124,6 +125,8 @@ pub struct NodeInfo {
     pub ignored_join: Vec<NodeId>,
     /// `cluster.expect`.
     pub expected_nodes: u32,
+    /// Sections of the configuration that are filled in, but not enabled.
+    pub not_enabled: Vec<&'static str>,
 }
 
 /// The limits of the API, and what happens when they are exceeded. Clients share them, see [`shares`].

@@ -80,7 +80,9 @@ pub enum Format {
 pub const JOBS: &str = "ciro::jobs";
 
 /// Libraries that are too verbose at their usual levels.
-const QUIET: &str = ",openraft=warn,libp2p_kad=error,libp2p_mdns=error";
+/// Raft would warn of every message to a dead member, which the leader reports once.
+const QUIET: &str = ",openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
+                     openraft::engine::handler::replication_handler=error,libp2p_kad=error,libp2p_mdns=error";
 
 /// Libraries whose log lines any peer can provoke, until the disk is full. The mesh counts what matters of them as
 /// offences. `RUST_LOG` must name such a library to show its lines.
@@ -94,6 +96,7 @@ const PROVOKED: &str = "libp2p_gossipsub=off,libp2p_identify=off,libp2p_yamux=of
 /// A filter that can not be parsed; a subscriber that is already installed; no thread left.
 pub fn init(level: &str, format: Format) -> Result<(), Error> {
     let filter = match std::env::var("RUST_LOG") {
+        Ok(wanted) if wanted.trim() == "warn" => parse(&quieted("warn"))?,
         Ok(wanted) if !wanted.trim().is_empty() => parse(&wanted)?,
         _ => parse(&quieted(level))?,
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ciro_api::admin_socket;
 use ciro_base::{files, operator_files};
-use ciro_config::{Config, Sources};
+use ciro_config::{Config, Environment, Origin, Sources};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, eaccess};
 
@@ -17,7 +17,7 @@ use super::start::{refused, variables};
 pub const OTHERS: &str = "check that the node is running, and name its data directory: --local=DIRECTORY";
 
 /// The socket that was named: directly, or by its directory. With an empty name, the one of the node that `start` would
-/// run here.
+/// run here, or else that of a production node.
 ///
 /// # Errors
 ///
@@ -31,8 +31,14 @@ pub fn socket(named: &str) -> Result<PathBuf, Failure> {
 fn configured() -> Result<PathBuf, Failure> {
     let file = std::env::var_os("CIRO_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from);
     let sources = Sources { file, variables: variables(), ..Sources::default() };
-    let (config, _) = Config::load(&sources).map_err(|error| refused(&error).hint(OTHERS))?;
-    let socket = admin_socket::path(&config.node.admin_socket, &config.node.data_dir);
+    let (config, layered) = Config::load(&sources).map_err(|error| refused(&error).hint(OTHERS))?;
+    let socket_of = |config: &Config| admin_socket::path(&config.node.admin_socket, &config.node.data_dir);
+    let mut socket = socket_of(&config);
+    let is_chosen = ["environment", "node.data_dir", "node.admin_socket"].map(|key| layered.origin(key)).iter().any(|origin| *origin != Origin::Default);
+    let production = Config::defaults(Environment::Production);
+    if !is_chosen && !socket.as_deref().is_some_and(Path::exists) && production.node.data_dir.is_dir() {
+        socket = socket_of(&production);
+    }
     socket.ok_or_else(|| Failure::usage("the node has no socket: node.admin_socket is none"))
 }
 

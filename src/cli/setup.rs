@@ -21,7 +21,7 @@ pub struct GenerateArgs {
     environment: Environment,
     /// The file to write; `-` is standard output
     path: PathBuf,
-    /// Overwrite an existing file
+    /// Overwrite an existing file, even if it was changed after this command wrote it
     #[arg(long)]
     force: bool,
 }
@@ -42,8 +42,10 @@ pub fn generate(args: &GenerateArgs) -> Result<(), Failure> {
         return output::bytes(text.as_bytes());
     }
     make_parent(&args.path)?;
+    let is_generated = |old: String| Environment::ALL.into_iter().any(|environment| config::generate(environment) == old);
+    let may_replace = args.force || args.path.is_file() && fs::read_to_string(&args.path).is_ok_and(is_generated);
     let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).create_new(!args.force);
+    options.write(true).create(true).truncate(true).create_new(!may_replace);
     let mut file = options.open(&args.path).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => Failure::new(Kind::Refused, format!("{} already exists", args.path.display()))
             .hint("to overwrite it, use --force"),

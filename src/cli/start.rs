@@ -132,6 +132,9 @@ pub fn run(args: Args) -> Result<(), Failure> {
     telemetry::abort_on_panic(|| storage::is_opening() || kafka::is_guarded());
     telemetry::metrics::enable(config.metrics.enabled);
     match &args.node.config {
+        Some(path) if !layered.uses_file() => {
+            tracing::warn!(path = %path.display(), environment = %config.environment, "no setting comes from this file");
+        }
         Some(path) => tracing::info!(path = %path.display(), "configuration read"),
         None => tracing::info!("no configuration file, using defaults"),
     }

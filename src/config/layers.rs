@@ -108,6 +108,15 @@ impl Layered {
         table
     }
 
+    pub(super) fn value(&self, path: &str) -> Option<&Value> {
+        self.values.get(path).map(|(value, _)| value)
+    }
+
+    /// Whether any value comes from the file.
+    pub fn uses_file(&self) -> bool {
+        self.values.values().any(|(_, origin)| matches!(origin, Origin::File { .. }))
+    }
+
     pub fn origin(&self, path: &str) -> Origin {
         self.values.get(path).map_or(Origin::Default, |(_, origin)| origin.clone())
     }

@@ -149,6 +149,9 @@ pub struct Config {
     pub graphite: Graphite,
     pub history: History,
     pub traces: Traces,
+    /// Sections that are filled in, but not enabled.
+    #[serde(skip)]
+    pub not_enabled: Vec<&'static str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -305,8 +308,14 @@ impl Config {
             config.node.key_file = config.node.data_dir.join("node.key");
         }
         config.network.mdns_enabled &= config.network.discovery_enabled;
+        config.not_enabled = validate::not_enabled(&config, &layered);
         let problems = validate::problems(&config, &layered);
         if problems.is_empty() { Ok((config, layered)) } else { Err(Error(problems)) }
+    }
+
+    /// Whether the API has the TCP port that the mesh would take.
+    pub fn shares_port_with_api(&self) -> bool {
+        self.network.p2p_port == self.api.bind.port() && self.network.p2p_port != 0
     }
 
     /// Warnings for the operator at every start: settings that are valid, but probably not intended.

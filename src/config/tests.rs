@@ -225,11 +225,7 @@ fn a_file_may_have_any_unicode_encoding() {
 #[test]
 fn combinations_that_can_not_work_are_refused() {
     let twice = format!("/ip4/10.0.0.1/tcp/1/p2p/{PEER},/ip4/10.0.0.2/tcp/1/p2p/{PEER}");
-    let cases: [(&[(&str, &str)], &str); 11] = [
-        (
-            &[("network.p2p_port", "8080")],
-            "network.p2p_port: is 8080, like the port of api.bind, but the two must differ",
-        ),
+    let cases: [(&[(&str, &str)], &str); 10] = [
         (&[("environment", "production"), ("api.bind", "127.0.0.1:0")], "api.bind: port 0 (any free port) is only for"),
         (
             &[("environment", "staging"), ("network.p2p_port", "0")],

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::layers::{Layered, Origin};
+use super::schema::keys;
 use super::{Config, access_keys, backup, callbacks, chain, jobs, kafka, membership, rule};
 
 /// With a lower value, a worker can count as offline after a single late heartbeat, or because it sends heartbeats at
@@ -32,12 +33,6 @@ pub(super) fn problems(config: &Config, layered: &Layered) -> Vec<String> {
 
 fn ports(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     let (api, p2p) = (config.api.bind.port(), config.network.p2p_port);
-    if api == p2p && api != 0 {
-        refuse(
-            "network.p2p_port",
-            format!("is {p2p}, like the port of api.bind, but the two must differ (defaults: API 8080, p2p 4001)"),
-        );
-    }
     if !config.environment.is_local() {
         let any = "port 0 (any free port) is only for development and test, because others must know the port";
         if api == 0 {
@@ -110,7 +105,11 @@ fn discovery(config: &Config, layered: &Layered, refuse: &mut impl FnMut(&str, S
     if !config.environment.is_local() {
         refuse(
             "network.mdns_enabled",
-            "is only for development and test; set network.bootstrap_peers instead".to_owned(),
+            format!(
+                "is only for development and test; set network.bootstrap_peers instead. If the file was made for \
+                 development, replace it: ciro-coordinator generate-config {} PATH",
+                config.environment
+            ),
         );
     } else if !config.network.discovery_enabled {
         refuse("network.mdns_enabled", "needs network.discovery_enabled = true".to_owned());
@@ -128,6 +127,17 @@ fn missing_parts(config: &Config, layered: &Layered, refuse: &mut impl FnMut(&st
     }
 }
 
+/// The sections that somebody has filled in, and probably forgot to enable.
+pub(super) fn not_enabled(config: &Config, layered: &Layered) -> Vec<&'static str> {
+    let is_filled = |section: &str| {
+        let is_switched_off = layered.origin(&format!("{section}.enabled")) != Origin::Default;
+        let mut set = keys().filter(|key| key.section() == section && layered.origin(key.path) != Origin::Default);
+        set.any(|key| !is_switched_off || layered.value(key.path) != Some(&key.default_in(config.environment)))
+    };
+    let sections = [("kafka", config.kafka.enabled), ("blockchain", config.blockchain.enabled)];
+    sections.into_iter().filter(|(name, is_enabled)| !is_enabled && is_filled(name)).map(|(name, _)| name).collect()
+}
+
 /// Valid settings that are probably not intended.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut warnings = vec![];
@@ -137,6 +147,19 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
              reaches it can submit and cancel jobs; see docs/guides/access.md",
             config.api.bind
         ));
+    }
+    if config.shares_port_with_api() {
+        warnings.push(format!(
+            "network.p2p_port is {0}, like the port of api.bind, so the mesh uses only UDP there. Workers and nodes can \
+             not find this node by its host name: give them /ip4/ADDRESS/udp/{0}/quic-v1/p2p/ID, or choose another port",
+            config.network.p2p_port
+        ));
+    }
+    warnings.extend(config.not_enabled.iter().map(|section| ciro_api::not_enabled_warning(section)));
+    if config.cluster.secret.as_ref().is_some_and(|secret| secret.expose().trim().contains(['\n', '"', '\''])) {
+        let differs = "cluster.secret has quotes or several lines, and all of it counts. Of cluster.secret_file only the \
+                       first line does, so other nodes may have another secret";
+        warnings.push(differs.to_owned());
     }
     if !config.network.gossip_enabled {
         warnings

@@ -67,10 +67,10 @@ impl FromStr for Host {
 
 /// The peers that answer at these hosts now, each with a multiaddr that ends in its id.
 pub async fn find(hosts: &[Host]) -> Vec<(PeerId, String)> {
-    let addresses: BTreeSet<SocketAddr> = join_all(hosts.iter().map(look_up)).await.into_iter().flatten().collect();
+    let addresses: BTreeSet<SocketAddr> = join_all(hosts.iter().map(look_up)).await.into_iter().flatten().flatten().collect();
     let identified = addresses.into_iter().take(KEEP_MAX).map(async |address| {
         let peer = timeout(HANDSHAKE_LIMIT, identify(address)).await.ok()??;
-        Some((peer, with_peer(&Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port())), peer)))
+        Some((peer, peer_address(address, peer)))
     });
     let mut answers = pin!(identified.collect::<FuturesUnordered<_>>().filter_map(ready));
     let mut found = Vec::from_iter(answers.next().await);
@@ -87,10 +87,23 @@ pub async fn answers_at(address: &str) -> Option<bool> {
     Some(find(&[Host { name, port }]).await.iter().any(|(found, _)| *found == peer))
 }
 
-async fn look_up(host: &Host) -> Vec<SocketAddr> {
-    let found = timeout(LOOKUP_LIMIT, lookup_host((host.name.as_str(), host.port))).await;
-    let found = found.map_err(std::io::Error::from).and_then(|found| found);
-    found.inspect_err(|error| tracing::debug!(host.name, %error, "name not resolved")).into_iter().flatten().collect()
+/// For each of the hosts that has none of the peers `found`, a sentence with the reason.
+pub async fn unanswered(hosts: &[Host], found: &[(PeerId, String)]) -> Vec<String> {
+    let answers = |address: &SocketAddr| found.iter().any(|(peer, at)| *at == peer_address(*address, *peer));
+    let reason = async |host: &Host| match look_up(host).await {
+        Err(error) => Some(format!("{} can not be resolved: {error}", host.name)),
+        Ok(addresses) if addresses.iter().any(answers) => None,
+        Ok(addresses) => Some(format!("{} does not answer at {addresses:?}", host.name)),
+    };
+    join_all(hosts.iter().map(reason)).await.into_iter().flatten().collect()
+}
+
+fn peer_address(address: SocketAddr, peer: PeerId) -> String {
+    with_peer(&Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port())), peer)
+}
+
+async fn look_up(host: &Host) -> std::io::Result<BTreeSet<SocketAddr>> {
+    Ok(timeout(LOOKUP_LIMIT, lookup_host((host.name.as_str(), host.port))).await??.collect())
 }
 
 async fn identify(address: SocketAddr) -> Option<PeerId> {
@@ -103,6 +116,15 @@ async fn identify(address: SocketAddr) -> Option<PeerId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn hosts_without_an_answer_are_named_with_the_reason() {
+        let hosts = ["nodes.invalid", "127.0.0.1:1", "127.0.0.1:2"].map(|host| host.parse().unwrap());
+        let peer = crate::Identity::from_secret([1; 32]).id();
+        let said = unanswered(&hosts, &[(peer, peer_address(([127, 0, 0, 1], 2).into(), peer))]).await;
+        assert!(said[0].starts_with("nodes.invalid can not be resolved"), "{said:?}");
+        assert_eq!(said[1..], ["127.0.0.1 does not answer at {127.0.0.1:1}"]);
+    }
 
     #[test]
     fn hosts_are_read_with_and_without_a_port() {

@@ -42,7 +42,7 @@ pub use gossip::{Gossip, Validation};
 pub use handle::start_with_metrics;
 pub use handle::{Handle, Inbox, start, start_light};
 
-pub use hosts::{Host, answers_at, find};
+pub use hosts::{Host, answers_at, find, unanswered};
 pub use identity::{Identity, verify};
 pub use inbound::{BUSY, Reply, Request};
 pub use learn_network::learn_network;

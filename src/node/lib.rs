@@ -234,7 +234,8 @@ async fn listen(bind: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
 
 fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {
     let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), config.environment.as_str().to_owned());
-    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes: config.cluster.expect }
+    let (expected_nodes, not_enabled) = (config.cluster.expect, config.not_enabled.clone());
+    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes, not_enabled }
 }
 
 fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {

@@ -52,6 +52,10 @@ pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: consensus::Ha
             None => {}
         }
     }
+    if client.read(|state| state.requires_tokens() && state.access().tokens().next().is_none()) {
+        let local = format!("ciro-coordinator --local={}", dir.display());
+        warn!("the API requires tokens, and there is none yet: {local} token create --name ops --can admin");
+    }
     if let Err(error) = write(&file, &dir) {
         warn!(%error, "write node.json");
     }

@@ -61,6 +61,7 @@ pub(super) fn start(config: &Config, key: Secret, mesh: &mesh::Handle, tasks: &T
 }
 
 async fn look_up(hosts: Vec<Host>, mesh: mesh::Handle, found: watch::Sender<BTreeSet<NodeId>>) {
+    let mut logged = vec![];
     loop {
         let members = mesh.members();
         let is_missing = |member: &NodeId| *member != mesh.id() && !mesh.is_connected(*member);
@@ -68,7 +69,12 @@ async fn look_up(hosts: Vec<Host>, mesh: mesh::Handle, found: watch::Sender<BTre
             let named = mesh::find(&hosts).await;
             mesh.learn(&named);
             let connected = mesh.peers().into_iter().filter(PeerView::is_connected_coordinator).take(CONNECTED_MAX);
-            found.send_replace(named.into_iter().map(|(id, _)| id).chain(connected.map(|peer| peer.id)).collect());
+            found.send_replace(named.iter().map(|(id, _)| *id).chain(connected.map(|peer| peer.id)).collect());
+            let silent = mesh::unanswered(&hosts, &named).await;
+            for reason in silent.iter().filter(|reason| !logged.contains(*reason)) {
+                tracing::warn!("cluster.peers: {reason}");
+            }
+            logged = silent;
         }
         tokio::time::sleep(INTERVAL).await;
     }

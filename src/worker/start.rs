@@ -108,6 +108,9 @@ async fn ask_coordinators(mut settings: Settings) -> Result<Settings, Error> {
     let remembered = settings.data_dir.join("coordinators.json");
     let knows_none = Coordinators::new(&settings.coordinators, remembered.clone()).all(|_| true).is_empty();
     settings.coordinators.extend(mesh::find(&settings.hosts).await);
+    if knows_none && settings.coordinators.is_empty() {
+        mesh::unanswered(&settings.hosts, &[]).await.iter().for_each(|reason| warn!("network.coordinators: {reason}"));
+    }
     while knows_none && settings.coordinators.is_empty() {
         tokio::time::sleep(UNANSWERED / 10).await;
         settings.coordinators = mesh::find(&settings.hosts).await;

@@ -15,12 +15,17 @@ const PUBLIC: &str = "ciro::";
 /// The prefixes that stand for [`PUBLIC`] in the paths of modules, the longest first.
 const CRATES: [&str; 2] = ["ciro_base::", "ciro_"];
 
+/// The module of the coordinator in the CIRO Network's own program. It stands for all of this project.
+const FORMER: &str = "ciro_worker::coordinator";
+
 /// Adds a directive for the Rust modules to each one that names a public target.
 pub(super) fn with_module_paths(filter: &str) -> String {
     let mut directives = vec![filter.to_owned()];
     for rest in filter.split(',').filter_map(|directive| directive.trim().strip_prefix(PUBLIC)) {
         directives.extend(CRATES.map(|prefix| format!("{prefix}{rest}")));
     }
+    let levels = filter.split(',').filter_map(|directive| directive.trim().strip_prefix(FORMER));
+    directives.extend(levels.filter(|level| level.is_empty() || level.starts_with('=')).map(|level| format!("ciro{level}")));
     directives.join(",")
 }
 
