@@ -59,3 +59,16 @@ tests:
       - expr: count(ALERTS{alertstate="firing", alertname="CiroHistoryLoses"})
         eval_time: 50m
         exp_samples: [{labels: '{}', value: 1}]
+
+  - name: a job that nobody can run fires one alert while another job runs
+    interval: 1m
+    input_series:
+      - {series: 'ciro_raft_is_leader{job="ciro"}', values: '1x20'}
+      - {series: 'ciro_jobs{job="ciro", state="pending"}', values: '1x20'}
+      - {series: 'ciro_jobs{job="ciro", state="running"}', values: '1x20'}
+      - {series: 'ciro_job_unmatched_seconds{job="ciro", instance="a"}', values: '0+60x20'}
+      - {series: 'ciro_job_unmatched_seconds{job="ciro", instance="b"}', values: '0+60x20'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="CiroNoWorkerFits"}', value: 1}]

@@ -164,6 +164,16 @@ groups:
           description: '{{ $value }} jobs wait. `ciro-coordinator job explain ID` says why one of them does. Start workers that fit.'
           runbook_url: docs/guides/workers.md#which-jobs-a-worker-bids-for
 
+      - alert: CiroNoWorkerFits
+        expr: max by (job) (ciro_job_unmatched_seconds) > 600
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: No worker can run a job that has waited for {{ $value | humanizeDuration }}
+          description: '`ciro-coordinator job list --state pending` shows the jobs, `job explain ID` what the workers lack.'
+          runbook_url: docs/operations/troubleshooting.md#a-job-stays-pending
+
       - alert: CiroJobsFail
         expr: sum by (job) (job_state:ciro_jobs_ended_total:increase15m{state="failed"} > 10) / sum by (job) (job_state:ciro_jobs_ended_total:increase15m) > 0.1
         for: 5m

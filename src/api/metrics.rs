@@ -65,6 +65,7 @@ pub fn gauges(context: &Context) -> Gauges {
     context.client.read(|state| Gauges {
         jobs: job_counts(state),
         workers: worker_counts(state),
+        unmatched_secs: state.unmatched_since().map_or(0, |since| clock::now().since(since) / 1_000),
         jobs_submitted_total: state.submitted_total(),
         jobs_ended_total: FINAL.into_iter().map(|end| (end.as_str(), state.ended_total(end))).collect(),
         leader: status.role == Role::Leader,

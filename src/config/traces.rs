@@ -37,8 +37,8 @@ pub(super) const KEYS: &[Key] = &[
         "traces.endpoint",
         endpoint,
         EMPTY,
-        "A collector that takes OTLP over HTTP, such as http://localhost:4318. Without a path, /v1/traces is added. \
-         Empty: no traces.",
+        "A collector that takes OTLP over HTTP, such as http://localhost:4318. /v1/traces is added if there is no path, \
+         or if the path is answered with 404. Empty: no traces.",
     )),
     hidden(word(
         "traces.headers",
@@ -59,11 +59,11 @@ fn headers(text: &str) -> Result<(), &'static str> {
     rule::ensure(parse_headers(text).is_some(), "expected name=value, with commas between several")
 }
 
-/// Reads the form of OTEL_EXPORTER_OTLP_HEADERS, in which a blank may be written as %20.
+/// Reads the form of OTEL_EXPORTER_OTLP_HEADERS, in which a byte may be written as %20 is.
 fn parse_headers(text: &str) -> Option<HeaderMap> {
     let header = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
-        let mut value = HeaderValue::from_str(&value.trim().replace("%20", " ")).ok()?;
+        let mut value = HeaderValue::from_str(&percent_encoding::percent_decode_str(value.trim()).decode_utf8().ok()?).ok()?;
         value.set_sensitive(true);
         Some((name.trim().parse::<HeaderName>().ok()?, value))
     };
@@ -81,7 +81,7 @@ mod tests {
             let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
             Config::load(&Sources { flags, ..Sources::default() }).map(|(config, _)| config.traces)
         };
-        let traces = load("http://localhost:4318", "Authorization=Basic%20YTpi==, x-team = a").unwrap();
+        let traces = load("http://localhost:4318", "Authorization=Basic%20YTpi%3D=, x-team = a").unwrap();
         assert_eq!(traces.url().unwrap().as_str(), "http://localhost:4318/v1/traces");
         assert_eq!(traces.headers()["authorization"], "Basic YTpi==");
         assert_eq!(load("https://a.example/otlp", "").unwrap().url().unwrap().path(), "/otlp");

@@ -7,13 +7,17 @@
 use super::cow_map::Set;
 use super::fair_queueing::Flow;
 use super::job::Job;
-use super::matching::Class;
+use super::matching::{Class, may_win};
 use super::queue_key::{FIRST, LAST, PriorityKey, QueueKey};
 use super::state::State;
 use super::time::Timestamp;
+use super::worker::Liveness;
 
 /// Number of awards simulated to find a position.
 pub const EXACT: usize = 1_024;
+
+/// Number of classes that are compared with all workers to find one that nobody can run.
+const OLDEST_CLASSES: usize = 32;
 
 /// The position of an open job in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,15 @@ impl State {
             Some(ahead) => QueuePosition { ahead, exact: true },
             None => QueuePosition { ahead: own.max(EXACT), exact: false },
         }
+    }
+
+    /// Since when a job has waited that no online worker fits. One job of each class stands for all of it.
+    pub fn unmatched_since(&self) -> Option<Timestamp> {
+        let mut jobs: Vec<_> = self.index.classes().filter_map(|(_, job)| self.job(job)).collect();
+        jobs.sort_unstable_by_key(|job| job.queued_at);
+        let online = || self.workers().filter(|worker| worker.verdict == Liveness::Online);
+        let mut oldest = jobs.into_iter().take(OLDEST_CLASSES);
+        oldest.find(|job| !online().any(|worker| may_win(&job.spec, worker, None))).map(|job| job.queued_at)
     }
 
     /// Whether the order is simply that of the priority keys: only one flow waits, no job has a deadline or has

@@ -1,6 +1,7 @@
 //! Reports each job that ends in this term to the metrics and the traces.
 //!
-//! This is best effort: it holds nothing back for a later leader, so a few jobs are missed when the leader changes.
+//! This is best effort: it holds nothing back for a later leader, so the metrics miss a few jobs when the leader
+//! changes. A span that is sent twice is the same span, so a new leader sends those of the last seconds again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,21 @@ use super::{Options, PeriodicDuty, TermContext};
 
 /// Events that are read while the state is locked.
 const AT_ONCE: usize = 256;
+
+/// The time before a term whose spans may have been lost with the last leader, and the most events to read of it.
+const RESENT_MS: u64 = 15_000;
+const RESENT_EVENTS: u64 = 4_096;
+
+/// Sends the spans of the jobs that ended shortly before this term.
+pub(super) fn resend_spans(term: &TermContext) {
+    if !traces::is_enabled() {
+        return;
+    }
+    let (state, now) = (term.context.client.view(), term.context.client.log_now());
+    let mut ends = JobEnds { seen: state.journal().last_seq().saturating_sub(RESENT_EVENTS) };
+    let jobs = std::iter::from_fn(|| ends.next(&state)).flatten();
+    jobs.filter(|job| job.finished_at.is_some_and(|at| now.since(at) < RESENT_MS)).for_each(|job| traces::job_ended(&job));
+}
 
 pub(super) struct JobEnds {
     /// The last event that was looked at.

@@ -159,6 +159,7 @@ impl LeaderTerm {
         tasks.spawn_until_stopped("callbacks", callbacks::run(term.clone()));
         tasks.spawn_until_stopped("history", history::run(term.clone()));
         drive(&tasks, &term, job_ends::JobEnds::of(&term));
+        job_ends::resend_spans(&term);
         drive(&tasks, &term, completed_elsewhere::CompletedElsewhere(job_ends::JobEnds::of(&term)));
         drive(&tasks, &term, log_tick::LogTick);
         drive(&tasks, &term, retention::RetentionDuty);

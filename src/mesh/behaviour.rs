@@ -91,7 +91,10 @@ pub(super) fn behaviour(
 
 #[cfg(feature = "metrics")]
 fn measured(gossip: gossip::Behaviour, registry: &mut Registry) -> gossip::Behaviour {
-    gossip.with_metrics(registry.sub_registry_with_prefix("libp2p_gossip"), libp2p::gossipsub::MetricsConfig::default())
+    let mut config = libp2p::gossipsub::MetricsConfig::default();
+    // OpenMetrics forbids a histogram with a sum and negative buckets.
+    config.score_buckets.retain(|bound| *bound >= 0.0);
+    gossip.with_metrics(registry.sub_registry_with_prefix("libp2p_gossip"), config)
 }
 
 fn limits(total: u32) -> ConnectionLimits {

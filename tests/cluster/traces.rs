@@ -57,6 +57,31 @@ async fn a_trace_joins_the_client_the_attempts_the_command_and_the_callback() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spans_survive_the_leader_and_a_retry_has_its_own() {
+    let tasks = Tasks::new();
+    let collector = Receiver::start(0, &tasks).await;
+    let mut cluster = start(3, collector.url("/fine")).await;
+    cluster.add_worker_with("[jobs.fails]\ncommand = ['false']\n");
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let job = json!({"type": "fails", "payload": "", "retry": {"max_attempts": 1}});
+    let job = cluster.client.accepted(follower, "fails", &job).await.body;
+    let id = job["id"].as_str().unwrap();
+    cluster.client.get(follower, &format!("/jobs/{id}?wait=terminal")).await;
+    cluster.client.in_state(follower, id, "failed", secs(60)).await;
+    cluster.kill(leader);
+    let ends = |count| {
+        let ends = spans(&collector).into_iter().filter(|span| span["name"] == "job");
+        let ends: std::collections::BTreeMap<_, _> = ends.map(|span| (span["spanId"].to_string(), span)).collect();
+        (ends.len() == count).then_some(ends)
+    };
+    let first = until(secs(60), "the job's span arrives", async || ends(1)).await.into_keys().next().unwrap();
+    cluster.cli(follower, &["job", "retry", id]);
+    let both = until(secs(60), "the span of the retry arrives", async || ends(2)).await;
+    assert!(both.values().any(|span| span["parentSpanId"] == first.trim_matches('"')), "{both:?}");
+    tasks.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "scripts/test.sh --all: beside a_trace_joins_the_client_the_attempts_the_command_and_the_callback"]
 async fn a_collector_that_hangs_costs_only_spans() {
     let tasks = Tasks::new();

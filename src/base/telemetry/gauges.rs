@@ -10,6 +10,8 @@ pub struct Gauges {
     pub jobs: BTreeMap<&'static str, u64>,
     pub workers: BTreeMap<&'static str, u64>,
     pub jobs_submitted_total: u64,
+    /// The wait of the oldest job that no online worker fits; 0 if there is none.
+    pub unmatched_secs: u64,
     /// Ends of jobs by state.
     pub jobs_ended_total: BTreeMap<&'static str, u64>,
     pub leader: bool,

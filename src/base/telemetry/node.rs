@@ -47,6 +47,7 @@ fn replicated(g: &Gauges) -> Vec<Metric> {
         Metric::new("ciro_workers", Unit::None, "Workers by state", by_state(&g.workers)),
         Metric::one("ciro_jobs_submitted", Unit::None, "Jobs accepted by the cluster since it was created", submitted),
         Metric::new("ciro_jobs_ended", Unit::None, "Ends of jobs since the cluster was created", ended.collect()),
+        gauge("ciro_job_unmatched", Unit::Seconds, "Wait of the oldest job that no worker fits", g.unmatched_secs),
         gauge("ciro_journal_seq", Unit::None, "Number of the newest event in the journal", g.journal_seq),
         gauge("ciro_callbacks_waiting", Unit::None, "Callbacks that wait for delivery", g.callbacks_waiting),
         gauge("ciro_callback_receivers", Unit::None, "Receivers with waiting callbacks", g.callback_receivers),

@@ -307,3 +307,13 @@ proptest! {
         prop_assert_eq!(asked(&one) == asked(&three), class(&one) == class(&three));
     }
 }
+
+#[test]
+fn a_job_that_nobody_can_run_is_found_among_older_ones() {
+    let mut state = State::default();
+    apply(&mut state, 1, vec![register(worker(1), 1)]);
+    apply(&mut state, 2, some(0..3, &spec(b"")));
+    assert_eq!(state.unmatched_since(), None);
+    apply(&mut state, 5, some(3..4, &JobSpec { kind: "render".to_owned(), ..spec(b"") }));
+    assert_eq!(state.unmatched_since(), Some(Timestamp(5)));
+}

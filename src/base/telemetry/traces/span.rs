@@ -74,15 +74,19 @@ pub(super) struct Span {
     pub links: Vec<Parent>,
 }
 
-/// The span `job`, and for each attempt `wait` and `run`.
+/// The span `job`, and for each attempt `wait` and `run`. After a retry by a client, a further span `job` below the
+/// first one has the attempts since then.
 pub(super) fn of_job(job: &Job) -> impl Iterator<Item = Span> {
-    let id = Parent::of(job.id, Name::Job);
+    let first = Parent::of(job.id, Name::Job);
+    let is_retried = job.history.iter().any(|line| line.cause == Cause::Reopened);
+    let id = if is_retried { Parent { span: span_id(&[&job.id.0, &job.queued_at.0.to_be_bytes()]), ..first } } else { first };
+    let begun = if is_retried { job.queued_at } else { job.submitted_at };
     let code = || job.error.as_ref().map_or_else(String::new, |error| error.code.clone());
     let whole = Span {
         id,
-        parent: None,
+        parent: is_retried.then_some(first.span),
         name: "job",
-        time: job.submitted_at..job.finished_at.unwrap_or(job.submitted_at),
+        time: begun..job.finished_at.unwrap_or(begun),
         attributes: vec![
             ("ciro.job.id", job.id.to_string()),
             ("ciro.job.type", job.spec.kind.clone()),
@@ -91,7 +95,8 @@ pub(super) fn of_job(job: &Job) -> impl Iterator<Item = Span> {
         error: (job.state == JobState::Failed).then(code),
         links: vec![],
     };
-    [whole].into_iter().chain(job.attempts().flat_map(move |attempt| of_attempt(job.id, id.span, &attempt)))
+    let attempts = job.attempts().filter(move |attempt| attempt.awarded_at >= begun);
+    [whole].into_iter().chain(attempts.flat_map(move |attempt| of_attempt(job.id, id.span, &attempt)))
 }
 
 fn of_attempt(job: JobId, parent: u64, attempt: &AttemptTimes) -> [Span; 2] {
@@ -119,7 +124,7 @@ pub(super) fn of_submission(client: Parent, jobs: &[JobId], time: Range<Timestam
         parent: Some(client.span),
         name: "submit",
         time,
-        attributes: vec![],
+        attributes: jobs.first().map(|job| ("ciro.job.id", job.to_string())).into_iter().collect(),
         error: None,
         links: jobs.iter().map(|job| Parent::of(*job, Name::Job)).collect(),
     }
