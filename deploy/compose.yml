@@ -72,6 +72,7 @@ services:
 
   kafka:
     image: apache/kafka:4.1.1
+    restart: unless-stopped
     environment:
       KAFKA_NODE_ID: "1"
       KAFKA_PROCESS_ROLES: broker,controller
@@ -89,12 +90,14 @@ services:
   # Without a password: workers and their jobs are not in this network.
   postgres:
     image: postgres:15
+    restart: unless-stopped
     environment: {POSTGRES_USER: ciro, POSTGRES_HOST_AUTH_METHOD: trust}
     networks: [services]
     volumes: ["postgres:/var/lib/postgresql/data"]
 
   prometheus:
     image: prom/prometheus:v2.53.0
+    restart: unless-stopped
     ports: ["127.0.0.1:9090:9090"]
     networks: [services]
     volumes:

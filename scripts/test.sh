@@ -13,10 +13,11 @@ set -uo pipefail
 . "$(dirname "$0")/test-places.sh"
 . "$(dirname "$0")/test-deploy.sh"
 . "$(dirname "$0")/test-examples.sh"
+. "$(dirname "$0")/test-kubernetes.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts clippy tests containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz)
-LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests packages image docs dependencies advisories fuzz ' # only with --all, or by name
+STEPS=(format scripts alerts clippy tests containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
+LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
 TOOLS=$(cache_dir)/tools

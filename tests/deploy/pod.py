@@ -26,7 +26,8 @@ security = pod["securityContext"]
 def value_of(variable, earlier):
     source = variable.get("valueFrom", {})
     if "fieldRef" in source:
-        return {"metadata.name": pod_name, "metadata.namespace": "default"}[source["fieldRef"]["fieldPath"]]
+        fields = {"metadata.name": pod_name, "metadata.namespace": "default", "status.podIP": "192.0.2.1"}
+        return fields[source["fieldRef"]["fieldPath"]]
     if "configMapKeyRef" in source:
         key = source["configMapKeyRef"]
         return by_name["ConfigMap", key["name"]]["data"][key["key"]]

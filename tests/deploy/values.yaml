@@ -1,6 +1,7 @@
 # Values that take the other branch of every condition in the chart. The pods of `scripts/test.sh image` run with them.
 existingSecret: own
 networkPolicy: false
+tls: {enabled: true}
 image:
   pullSecrets: [{name: registry}]
 node:

@@ -16,13 +16,24 @@ clusterDomain: cluster.local
 # Lets only the pods of this release reach the mesh port. Everybody who reaches it can become a worker.
 networkPolicy: true
 
+# One certificate for the service of the API, which clients can check. Without it each node shows its own.
+tls:
+  enabled: false
+  # A Secret with tls.crt and tls.key, such as one of cert-manager. Empty: Helm makes one for ten years, and keeps it.
+  existingSecret: ""
+  # Further names for the certificate that Helm makes. To change them, delete its Secret before the upgrade.
+  names: []
+
 node:
   # 1, 3 or 5. New pods join by themselves. Before you lower it, remove the nodes from the cluster.
   replicas: 3
+  # Set these only for one command: shrink allows fewer replicas, and force skips all checks of an upgrade.
+  shrink: false
+  force: false
   # The configuration file. The chart sets the addresses and the keys for forming the cluster.
   config: |
     environment = "production"
-  # Further variables, as in a pod: for instance CIRO__DATABASE_URL from a Secret.
+  # Further variables, as in a pod: for instance CIRO__DATABASE_URL from a Secret. They replace those of the chart.
   env: []
   # Further volumes, such as a certificate or a keystore.
   volumes: []

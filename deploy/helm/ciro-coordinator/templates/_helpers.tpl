@@ -42,3 +42,41 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 {{- end }}
+
+{{- define "ciro.tlsSecret" -}}
+{{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) }}
+{{- end }}
+
+{{/* The variables of a container. Takes those of the chart and those of the user, which replace them. */}}
+{{- define "ciro.env" -}}
+{{- $own := dict }}
+{{- range last . }}{{ $_ := set $own .name true }}{{ end -}}
+env:
+{{- range first . }}
+{{- if not (hasKey $own .name) }}
+  - {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- range last . }}
+  - {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{- define "ciro.nodeEnv" -}}
+- {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+- {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+- {name: CIRO__NETWORK__EXTERNAL_ADDRESSES, value: "/dns/$(POD_NAME).{{ include "ciro.mesh" . }}/tcp/4001"}
+- {name: CIRO__CLUSTER__PEERS, value: "{{ include "ciro.mesh" . }}"}
+- {name: CIRO__CLUSTER__EXPECT, valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-config, key: expect}}}
+- {name: CIRO__CLUSTER__SECRET_FILE, value: /app/secret/cluster.secret}
+{{- if (.Values.tls).enabled }}
+- {name: CIRO__API__TLS_CERTIFICATE_FILE, value: /app/tls/tls.crt}
+- {name: CIRO__API__TLS_KEY_FILE, value: /app/tls/tls.key}
+{{- end }}
+{{- end }}
+
+{{- define "ciro.workerEnv" -}}
+- {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+- {name: CIRO_WORKER__NETWORK__COORDINATORS, value: "{{ include "ciro.mesh" . }}"}
+{{- end }}

@@ -43,22 +43,7 @@ spec:
           image: {{ include "ciro.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [ciro-node]
-          env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: POD_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: CIRO__NETWORK__EXTERNAL_ADDRESSES
-              value: /dns/$(POD_NAME).{{ include "ciro.mesh" . }}/tcp/4001
-            - name: CIRO__CLUSTER__PEERS
-              value: {{ include "ciro.mesh" . }}
-            - name: CIRO__CLUSTER__EXPECT
-              valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-config, key: expect}}
-            - name: CIRO__CLUSTER__SECRET_FILE
-              value: /app/secret/cluster.secret
-            {{- range $node.env }}
-            - {{ toJson . }}
-            {{- end }}
+          {{- include "ciro.env" (list (include "ciro.nodeEnv" . | fromYamlArray) $node.env) | nindent 10 }}
           ports:
             - {name: api, containerPort: 8080}
             - {name: mesh, containerPort: 4001, protocol: TCP}
@@ -86,6 +71,9 @@ spec:
             - {name: data, mountPath: /var/lib/ciro-coordinator}
             - {name: config, mountPath: /app/config, readOnly: true}
             - {name: secret, mountPath: /app/secret, readOnly: true}
+            {{- if (.Values.tls).enabled }}
+            - {name: api-tls, mountPath: /app/tls, readOnly: true}
+            {{- end }}
             {{- range $node.volumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -94,6 +82,10 @@ spec:
           configMap: {name: {{ .Release.Name }}-config}
         - name: secret
           secret: {secretName: {{ .Values.existingSecret | default (printf "%s-secret" .Release.Name) }}, defaultMode: 288}
+        {{- if (.Values.tls).enabled }}
+        - name: api-tls
+          secret: {secretName: {{ include "ciro.tlsSecret" . }}, defaultMode: 288}
+        {{- end }}
         {{- range $node.volumes }}
         - {{ toJson . }}
         {{- end }}

@@ -24,14 +24,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           # Every pod has a new key, so it unregisters when it stops.
           args: [ciro-worker, --config, /app/config/worker.toml, --leave]
-          env:
-            - name: POD_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: CIRO_WORKER__NETWORK__COORDINATORS
-              value: {{ include "ciro.mesh" . }}
-            {{- range $worker.env }}
-            - {{ toJson . }}
-            {{- end }}
+          {{- include "ciro.env" (list (include "ciro.workerEnv" . | fromYamlArray) $worker.env) | nindent 10 }}
           readinessProbe:
             exec: {command: [test, -e, /var/lib/ciro-worker/worker.json]}
             periodSeconds: 5
