@@ -94,10 +94,11 @@ impl Creation<'_> {
             format!("--pids-limit={}", self.settings.max_processes),
             format!("--ulimit=fsize={}", self.max_disk_bytes),
         ];
-        // podman's defaults are above what some machines allow.
-        for (name, resource) in [("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)] {
+        // podman's defaults are above what some machines allow. It lowers its own limit of processes to the kernel's.
+        let pid_max = std::fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|max| max.trim().parse().ok());
+        for (name, resource, bound) in [("nofile", Resource::RLIMIT_NOFILE, None), ("nproc", Resource::RLIMIT_NPROC, pid_max)] {
             let most = getrlimit(resource).ok().map(|(_, hard)| hard).filter(|hard| *hard != RLIM_INFINITY);
-            limits.extend(most.map(|most| format!("--ulimit={name}={most}")));
+            limits.extend(most.map(|most| format!("--ulimit={name}={}", most.min(bound.unwrap_or(most)))));
         }
         limits
     }
