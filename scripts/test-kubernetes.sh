@@ -4,10 +4,10 @@
 
 step_kubernetes() {
   need_kubernetes && need_tools openssl curl jq && debug_programs || return
-  K8S=$(mktemp -d) K8S_PIDS=()
-  trap 'kill -9 "${K8S_PIDS[@]}" 2>/dev/null; rm -rf "$K8S"' EXIT
-  export KUBECONFIG=$K8S/kubeconfig REGISTRY=registry.example
-  start_control_plane && ln -s "$ROOT/deploy" "$K8S" && cd "$K8S" || return
+  SITE=$(mktemp -d) SERVERS=()
+  trap 'kill -9 "${SERVERS[@]}" 2>/dev/null; rm -rf "$SITE"' EXIT
+  export KUBECONFIG=$SITE/kubeconfig REGISTRY=registry.example
+  start_control_plane && ln -s "$ROOT/deploy" "$SITE" && cd "$SITE" || return
   step 'install, grow, and upgrade'
   eval "$(sed -n '/^cat >ciro.yaml/,/^helm /p' "$ROOT/docs/guides/deploy.md")" >/dev/null && pods_become_ready 3 || return
   kubectl get secret ciro-tls -o jsonpath='{.data}' >certificate.json
@@ -32,26 +32,27 @@ need_kubernetes() {
 }
 
 in_background() {
-  "$@" >"$K8S/${1##*/}.log" 2>&1 &
-  K8S_PIDS+=($!)
+  "$@" >"$SITE/${1##*/}.log" 2>&1 &
+  SERVERS+=($!)
 }
 
 start_control_plane() {
   local token api
-  token=$(openssl rand -hex 16) api=$(free_port)
-  openssl genrsa -out "$K8S/accounts.key" 2048 2>/dev/null && echo "$token,admin,1,system:masters" >"$K8S/tokens" || return
-  (cd "$K8S" && exec etcd --unsafe-no-fsync --listen-client-urls unix://etcd:1 --advertise-client-urls unix://etcd:1 \
-    --listen-peer-urls unix://etcd:2) >"$K8S/etcd.log" 2>&1 &
-  K8S_PIDS+=($!)
-  in_background kube-apiserver --etcd-servers "unix://$K8S/etcd:1" --bind-address 127.0.0.1 --secure-port "$api" \
-    --advertise-address 192.0.2.1 --cert-dir "$K8S" --token-auth-file "$K8S/tokens" --service-cluster-ip-range 10.96.0.0/24 \
-    --service-account-issuer test --service-account-key-file "$K8S/accounts.key" \
-    --service-account-signing-key-file "$K8S/accounts.key" --disable-admission-plugins ServiceAccount
+  token=$(openssl rand -hex 16)
+  free_port api
+  openssl genrsa -out "$SITE/accounts.key" 2048 2>/dev/null && echo "$token,admin,1,system:masters" >"$SITE/tokens" || return
+  (cd "$SITE" && exec etcd --unsafe-no-fsync --listen-client-urls unix://etcd:1 --advertise-client-urls unix://etcd:1 \
+    --listen-peer-urls unix://etcd:2) >"$SITE/etcd.log" 2>&1 &
+  SERVERS+=($!)
+  in_background kube-apiserver --etcd-servers "unix://$SITE/etcd:1" --bind-address 127.0.0.1 --secure-port "$api" \
+    --advertise-address 192.0.2.1 --cert-dir "$SITE" --token-auth-file "$SITE/tokens" --service-cluster-ip-range 10.96.0.0/24 \
+    --service-account-issuer test --service-account-key-file "$SITE/accounts.key" \
+    --service-account-signing-key-file "$SITE/accounts.key" --disable-admission-plugins ServiceAccount
   {
     kubectl config set-cluster test --server "https://127.0.0.1:$api" --insecure-skip-tls-verify &&
       kubectl config set-credentials admin --token "$token" &&
       kubectl config set-context test --cluster test --user admin && kubectl config use-context test
-  } >/dev/null && within 120 'the API server is ready' kubectl get namespace default >/dev/null || return
+  } >/dev/null && within 120 'the API server is ready' kubectl get namespace default || return
   in_background kube-controller-manager --kubeconfig "$KUBECONFIG" --controllers statefulset --leader-elect=false --secure-port 0
 }
 
@@ -87,8 +88,8 @@ client_checks_certificate() {
   local file port token
   step 'a client with a token and a checked certificate'
   for file in ca.crt tls.crt tls.key; do jq -r ".\"$file\"" certificate.json | base64 -d >"$file"; done
-  port=$(free_port)
-  in_background "$(bin ciro-coordinator)" start --environment production --data-dir "$K8S/node" --api-bind "127.0.0.1:$port" \
+  free_port port
+  in_background "$(bin ciro-coordinator)" start --environment production --data-dir "$SITE/node" --api-bind "127.0.0.1:$port" \
     --p2p-port "$port" --set api.tls_certificate_file=tls.crt --set api.tls_key_file=tls.key --set api.trust_local=false
   within 60 'the node is ready' test -e node/node.json &&
     token=$("$(bin ciro-coordinator)" --local=node token create --name ops --can admin) &&

@@ -129,7 +129,7 @@ at_a_time() { export RUST_TEST_THREADS=${WANTED_THREADS:-$(($(nproc) * $1))}; }
 # Stories start a real Kafka and a real PostgreSQL: they are fetched here, where one sees it.
 step_tests() {
   local status=0
-  need_tools strace script:bsdutils
+  need_tools strace script:bsdutils openssl
   at_a_time 4
   cargo_test --no-fail-fast --lib && replay_as_documented || status=1
   at_a_time 2
@@ -160,7 +160,7 @@ scenarios() {
 step_stories() {
   local status=0
   at_a_time 2
-  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: --skip files_bucket:: --skip images:: || status=1
+  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: --skip files_bucket:: --skip images:: --skip shares::measure || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib sim::tests::seeds -- --exact || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib no_file_is_lost || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1

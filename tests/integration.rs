@@ -23,6 +23,8 @@ mod contract;
 mod explain;
 #[path = "integration/faults.rs"]
 mod faults;
+#[path = "integration/first_minutes.rs"]
+mod first_minutes;
 #[path = "integration/jobs.rs"]
 mod jobs;
 #[path = "integration/kafka.rs"]

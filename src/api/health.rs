@@ -87,8 +87,8 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
         ("mesh", mesh(&api, &status)),
         ("workers", workers(&api)),
         ("backup", backup(&api)),
-        ("kafka", kafka(&Summary::of(&api.context))),
-        ("blockchain", blockchain(&super::chain::Summary::of(&api.context))),
+        ("kafka", unless_not_enabled(&api, "kafka", kafka(&Summary::of(&api.context)))),
+        ("blockchain", unless_not_enabled(&api, "blockchain", blockchain(&super::chain::Summary::of(&api.context)))),
         ("tls", tls(&api)),
         ("database", database(&api)),
     ]);

@@ -1,6 +1,6 @@
 //! Keys for access to the API, and which combinations of them are invalid.
 
-use super::key::{always, flag, Const, Default, EMPTY, Key, integer, list, word};
+use super::key::{Const, Default, EMPTY, Key, always, flag, integer, list, word};
 use super::{Config, rule};
 
 pub(super) const TOKENS: Key = word(

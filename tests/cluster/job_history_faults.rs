@@ -213,3 +213,21 @@ async fn only_a_database_with_the_right_certificate_gets_the_password() {
     assert!(!cluster.log(0).contains(password.trim()), "the log has the password");
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_of_version_1_and_pgpassword_work_as_with_psql() {
+    let postgres = Postgres::start(&["--tls"]);
+    // OpenSSL 3.0 makes version 1 without extensions.
+    let sign = "openssl req -new -key localhost.key -subj /CN=localhost | openssl x509 -req -CA root.pem -CAkey root.key >localhost.pem";
+    crate::programs::run(std::process::Command::new("sh").args(["-ec", sign]).current_dir(&postgres.dir));
+    let password = std::fs::read_to_string(postgres.dir.join("password")).unwrap();
+    let url = postgres.url.replace(&format!(":{}", password.trim()), "") + "?sslmode=require&target_session_attrs=primary";
+    for newest in ["TLSv1.3", "TLSv1.2"] {
+        postgres.sql(&format!("alter system set ssl_max_protocol_version = '{newest}'"));
+        postgres.sql("select pg_reload_conf()");
+        let cluster = postgres.cluster(1, &[(URL, &url), ("PGPASSWORD", password.trim())]).await;
+        cluster.history_is_complete().await;
+        drop(cluster);
+        postgres.sql("drop schema ciro cascade");
+    }
+}

@@ -71,16 +71,21 @@ fn run(text: &str, variables: &[(&str, String)], dir: &std::path::Path) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_command_in_the_operations_pages_works() {
+async fn every_command_in_the_operations_pages_works_where_tokens_are_required() {
     let mut cluster = Cluster::start_with_spares(3, 2, 1).await;
     let ticket = cluster.client.submit(0, &cluster.client.mark(0.05)).await;
     cluster.client.ended(0, &ticket.id, crate::secs(20)).await;
     let dir = tempfile::tempdir().unwrap();
     fs::copy(cluster.config(), dir.path().join("coordinator.toml")).unwrap();
+    let token = cluster.create_token(0, "ops", "admin");
+    cluster.client.set_token(&token);
+    cluster.cli(0, &["access", "require"]);
+    fs::write(dir.path().join("ops.header"), format!("Authorization: Bearer {token}\n")).unwrap();
     // Of the two nodes that join, the first one is removed again.
     let (mut coming, leaving) = (3..5, 3);
     let mut variables = vec![
         ("API", cluster.api(0)),
+        ("CIRO_TOKEN", token),
         ("MEMBER", cluster.nodes[0].address()),
         ("ID", cluster.nodes[leaving].id.clone()),
     ];

@@ -131,10 +131,13 @@ impl Node {
         self.ask("POST", path).json(body).send().await
     }
 
+    pub fn signal(&self, signal: nix::sys::signal::Signal) {
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(i32::try_from(self.child.id()).unwrap()), signal).unwrap();
+    }
+
     /// Asks the node to stop. Returns whether it exited successfully within `limit`.
     pub async fn stop(&mut self, limit: Duration) -> bool {
-        let pid = nix::unistd::Pid::from_raw(i32::try_from(self.child.id()).unwrap());
-        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
+        self.signal(nix::sys::signal::Signal::SIGTERM);
         let start = clock::instant();
         while start.elapsed() < limit {
             if let Some(status) = self.child.try_wait().unwrap() {

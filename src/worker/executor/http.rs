@@ -196,7 +196,7 @@ fn cause(error: &reqwest::Error) -> String {
     if reason.downcast_ref::<reqwest::Error>().is_some() {
         "the connection was lost".to_owned()
     } else {
-        reason.to_string()
+        egress::innermost(reason)
     }
 }
 
