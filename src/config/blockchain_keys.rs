@@ -118,8 +118,8 @@ pub(super) const MAX_ESCROW: Key = word(
 pub(super) const CHARGE_CLIENTS: Key = flag(
     "blockchain.charge_clients",
     OFF,
-    "Charge settled jobs to their client_address, up to the limit that this client set in the contract. The \
-         node does not check who submits: everybody who reaches the API or Kafka can spend that limit.",
+    "Charge settled jobs to their client_address, up to the limit that this client set in the contract. Where \
+     tokens are required, the token must list the account; otherwise everybody can spend that limit.",
 );
 
 pub(super) const BATCH_CALLS: Key =

@@ -282,13 +282,13 @@ const KEYS: &[Key] = &[
         10_000,
         "Reading pauses when this many jobs from Kafka are unfinished, and resumes at half of it.",
     ),
-    integer("kafka.batch_records", 1, 10_000, 500, "Maximum number of Kafka records in one log entry."),
+    integer("kafka.batch_records", 1, 10_000, 500, "Most Kafka records in one log entry; above 8192, 8192."),
     integer(
         "kafka.batch_bytes",
         1_024,
         4 << 20,
         1 << 20,
-        "Maximum size of these records together, bytes. A single record may be larger.",
+        "Most bytes of these records together; above 1 MiB, 1 MiB. A single record may be larger.",
     ),
     word(
         "kafka.security_protocol",
