@@ -189,7 +189,7 @@ mod tests {
         let asked = |headers: &[(&'static str, &str)]| {
             let mut request = Request::with_query(vec![]);
             for (name, value) in headers {
-                Arc::make_mut(&mut request.headers).insert(*name, value.parse().unwrap());
+                std::sync::Arc::make_mut(&mut request.headers).insert(*name, value.parse().unwrap());
             }
             wanted(&request, output)
         };

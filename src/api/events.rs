@@ -18,7 +18,6 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_domain::JobId;
@@ -40,6 +39,7 @@ use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::{Header, Route};
+use super::shares::Permit;
 use super::{Api, json_format};
 use crate::access::{Need, Scope};
 
@@ -177,7 +177,7 @@ fn start(api: &Api, request: &Request) -> Result<(u64, bool), Problem> {
 }
 
 /// Sends events until the client disconnects. When the node stops, this future is dropped, which ends the stream.
-async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent>, permit: crate::shares::Permit) {
+async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent>, permit: Permit) {
     let mut applied = api.client().applied();
     let mut cursor = begin(&api, start, &out).await;
     // The last number that the client knows.

@@ -335,7 +335,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_incomplete_body_times_out() {
-        let mut body = UnreadBody::new(stream::pending::<Result<Bytes, warp::Error>>(), Pool::new("bytes", 8).empty(Holder::Anonymous));
+        let mut body = UnreadBody::new(
+            stream::pending::<Result<Bytes, warp::Error>>(),
+            Pool::new("bytes", 8).empty(Holder::Anonymous),
+        );
         let problem = body.read(&SPEC, &HeaderMap::new(), Duration::from_millis(10)).await.unwrap_err();
         assert_eq!(problem.code, Code::BodyTimeout);
     }

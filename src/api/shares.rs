@@ -83,7 +83,10 @@ impl Permit {
             return Err(Problem::new(Code::Overloaded, format!("too many {what} on this node")));
         }
         if matches!(self.holder, Holder::Client(_)) && own > share(all, *limit) {
-            return Err(Problem::new(Code::Overloaded, format!("this client has its share of the {what} on this node")));
+            return Err(Problem::new(
+                Code::Overloaded,
+                format!("this client has its share of the {what} on this node"),
+            ));
         }
         held.all = all;
         held.by.insert(self.holder, own + units);

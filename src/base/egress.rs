@@ -29,8 +29,7 @@ use tokio::sync::Semaphore;
 
 pub use address::is_public;
 pub use ca_certificates::{
-    Authority, Error as AuthorityError, of_system as system_authorities,
-    read as read_authorities,
+    Authority, Error as AuthorityError, of_system as system_authorities, read as read_authorities,
 };
 pub use node_certificate::{node_extension, node_of, trusting_nodes};
 pub use trust::{Check, Trust, advice, client_config, trusting};
@@ -105,7 +104,10 @@ pub fn further_authorities(
 /// # Errors
 ///
 /// The library can not make a client from `builder`.
-pub fn operators_client(builder: ClientBuilder, variable: impl Fn(&str) -> Option<OsString>) -> reqwest::Result<Client> {
+pub fn operators_client(
+    builder: ClientBuilder,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> reqwest::Result<Client> {
     let text = |name: &str| variable(name).or_else(|| variable(&name.to_lowercase()))?.into_string().ok();
     let direct = NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", text("NO_PROXY").unwrap_or_default()));
     let proxies =

@@ -398,7 +398,9 @@ fn authorized(request: RequestBuilder, token: HeaderValue) -> RequestBuilder {
 fn with_settings(builder: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
     let trace = std::env::var("TRACEPARENT").ok().and_then(|parent| parent.parse().ok());
     builder
-        .default_headers(trace.map(|parent| (reqwest::header::HeaderName::from_static("traceparent"), parent)).into_iter().collect())
+        .default_headers(
+            trace.map(|parent| (reqwest::header::HeaderName::from_static("traceparent"), parent)).into_iter().collect(),
+        )
         .connect_timeout(CONNECT_LIMIT)
         .user_agent(concat!("ciro-coordinator/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())

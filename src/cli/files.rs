@@ -110,8 +110,7 @@ impl Source {
 
 /// Reads a whole file; `-` is standard input.
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes =
-        if path == Path::new("-") { stdin().and_then(limited) } else { fs::File::open(path).and_then(limited) };
+    let bytes = if path == Path::new("-") { stdin().and_then(limited) } else { fs::File::open(path).and_then(limited) };
     bytes.map_err(|error| cannot_read(path, &error))
 }
 

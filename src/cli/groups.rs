@@ -77,8 +77,14 @@ pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -
 }
 
 /// The jobs of a group that pass one more filter, in the order of their submission.
-async fn filtered(client: &Client, group: Group<'_>, filter: (&str, &str), remote: &Remote) -> Result<Vec<Value>, Failure> {
-    let (call, bar) = (fresh("/jobs").query(group.0, group.1).query(filter.0, filter.1), output::progress(0, "listing"));
+async fn filtered(
+    client: &Client,
+    group: Group<'_>,
+    filter: (&str, &str),
+    remote: &Remote,
+) -> Result<Vec<Value>, Failure> {
+    let (call, bar) =
+        (fresh("/jobs").query(group.0, group.1).query(filter.0, filter.1), output::progress(0, "listing"));
     let (mut jobs, mut cursor) = (Vec::new(), None);
     loop {
         let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
@@ -112,7 +118,9 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
         Change::Retry => (("dead", "true"), "retrying", "retried", "job that can be retried"),
     };
     let ids = match jobs.group() {
-        Some(group) => filtered(client, group, filter, remote).await?.iter().map(|job| output::cell(&job["id"])).collect(),
+        Some(group) => {
+            filtered(client, group, filter, remote).await?.iter().map(|job| output::cell(&job["id"])).collect()
+        }
         None => jobs.ids.clone(),
     };
     if let Some((name, value)) = jobs.group().filter(|_| ids.is_empty()) {

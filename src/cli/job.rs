@@ -216,7 +216,9 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
         match pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await {
             // A node of an earlier version supports only one order.
             Err(failure) if failure.has_code("unknown_parameter") => pages(client, &call, "jobs", args.limit).await?,
-            Ok(jobs) if jobs.next_cursor.is_none() && may_be_archived => with_archived(client, &call, jobs, args.limit).await?,
+            Ok(jobs) if jobs.next_cursor.is_none() && may_be_archived => {
+                with_archived(client, &call, jobs, args.limit).await?
+            }
             jobs => jobs?,
         }
     };

@@ -34,7 +34,10 @@ fn configured() -> Result<PathBuf, Failure> {
     let (config, layered) = Config::load(&sources).map_err(|error| refused(&error).hint(OTHERS))?;
     let socket_of = |config: &Config| admin_socket::path(&config.node.admin_socket, &config.node.data_dir);
     let mut socket = socket_of(&config);
-    let is_chosen = ["environment", "node.data_dir", "node.admin_socket"].map(|key| layered.origin(key)).iter().any(|origin| *origin != Origin::Default);
+    let is_chosen = ["environment", "node.data_dir", "node.admin_socket"]
+        .map(|key| layered.origin(key))
+        .iter()
+        .any(|origin| *origin != Origin::Default);
     let production = Config::defaults(Environment::Production);
     if !is_chosen && !socket.as_deref().is_some_and(Path::exists) && production.node.data_dir.is_dir() {
         socket = socket_of(&production);

@@ -42,7 +42,8 @@ pub fn generate(args: &GenerateArgs) -> Result<(), Failure> {
         return output::bytes(text.as_bytes());
     }
     make_parent(&args.path)?;
-    let is_generated = |old: String| Environment::ALL.into_iter().any(|environment| config::generate(environment) == old);
+    let is_generated =
+        |old: String| Environment::ALL.into_iter().any(|environment| config::generate(environment) == old);
     let may_replace = args.force || args.path.is_file() && fs::read_to_string(&args.path).is_ok_and(is_generated);
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).create_new(!may_replace);

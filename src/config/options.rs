@@ -62,7 +62,11 @@ impl Config {
         mesh::Options {
             network: network.name.clone(),
             role: mesh::Role::Coordinator,
-            listen: network.listen().into_iter().filter(|it| !(self.shares_port_with_api() && it.contains("/tcp/"))).collect(),
+            listen: network
+                .listen()
+                .into_iter()
+                .filter(|it| !(self.shares_port_with_api() && it.contains("/tcp/")))
+                .collect(),
             external: network.external_addresses.clone(),
             persistent: kept.into_iter().cloned().collect(),
             members: self.cluster.member_ids(),

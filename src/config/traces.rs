@@ -63,7 +63,8 @@ fn headers(text: &str) -> Result<(), &'static str> {
 fn parse_headers(text: &str) -> Option<HeaderMap> {
     let header = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
-        let mut value = HeaderValue::from_str(&percent_encoding::percent_decode_str(value.trim()).decode_utf8().ok()?).ok()?;
+        let mut value =
+            HeaderValue::from_str(&percent_encoding::percent_decode_str(value.trim()).decode_utf8().ok()?).ok()?;
         value.set_sensitive(true);
         Some((name.trim().parse::<HeaderName>().ok()?, value))
     };

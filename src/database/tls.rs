@@ -18,9 +18,8 @@ pub fn connector(mode: TlsMode, ca_file: Option<&Path>) -> Result<MakeRustlsConn
     let misconfigured = |message| Error::new(Kind::Misconfigured, message);
     let trusted = match (check, ca_file) {
         (Check::Nothing, _) => vec![],
-        (_, Some(file)) => egress::read_authorities(file).map_err(|error| {
-            misconfigured(format!("read {}: {}", file.display(), egress::innermost(&error)))
-        })?,
+        (_, Some(file)) => egress::read_authorities(file)
+            .map_err(|error| misconfigured(format!("read {}: {}", file.display(), egress::innermost(&error))))?,
         (_, None) => egress::system_authorities(|name| std::env::var_os(name)),
     };
     let config = egress::client_config(Trust::only(check, trusted), None);

@@ -37,7 +37,8 @@ pub fn parse(url: &str) -> Result<Target, Error> {
     if base.split_once('@').is_some_and(|(_, rest)| rest.split('/').next().is_some_and(|hosts| hosts.contains('@'))) {
         return Err(misconfigured("is not valid: write an @ in the password as %40"));
     }
-    let others: Vec<_> = query.split('&').filter(|pair| !pair.is_empty() && !is_ours(pair)).filter_map(renamed).collect();
+    let others: Vec<_> =
+        query.split('&').filter(|pair| !pair.is_empty() && !is_ours(pair)).filter_map(renamed).collect();
     let plain = if others.is_empty() { base.to_owned() } else { format!("{base}?{}", others.join("&")) };
     let mut config: Config = plain.parse().map_err(|error| invalid(url, &error))?;
     if parameter(query, "keepalives_idle").is_none() {
@@ -128,7 +129,9 @@ mod tests {
 
     #[test]
     fn parameters_of_libpq_are_understood_and_idle_connections_are_probed() {
-        let config = parse("postgresql://db/ciro?target_session_attrs=primary&gssencmode=disable&keepalives_count=3").unwrap().config;
+        let config = parse("postgresql://db/ciro?target_session_attrs=primary&gssencmode=disable&keepalives_count=3")
+            .unwrap()
+            .config;
         assert_eq!((config.get_keepalives_retries(), config.get_keepalives_idle()), (Some(3), KEEPALIVE));
     }
 

@@ -279,7 +279,11 @@ impl Applier<'_> {
         change(job);
         self.state.fence.lift(job);
         let state = job.state;
-        self.state.index.change(Some(&was), Some(&IndexEntries::of(job, now, self.state.level)), &mut self.state.shares);
+        self.state.index.change(
+            Some(&was),
+            Some(&IndexEntries::of(job, now, self.state.level)),
+            &mut self.state.shares,
+        );
         self.touched.jobs.insert(id);
         self.drop_produced(id);
         Ok(Applied::Job { job: id, state })

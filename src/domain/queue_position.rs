@@ -66,8 +66,7 @@ impl State {
     /// Number of open jobs of the same flow that are served earlier, of any class.
     fn own_ahead(&self, line: &QueueKey) -> usize {
         let classes = classes_of(&self.index.lines, line.flow);
-        let before =
-            |class| self.index.lines.count(&(line.flow, class, FIRST), &(line.flow, class, line.priority_key));
+        let before = |class| self.index.lines.count(&(line.flow, class, FIRST), &(line.flow, class, line.priority_key));
         classes.map(before).sum()
     }
 }

@@ -19,7 +19,7 @@ mod money;
 mod properties;
 mod queue;
 mod resources;
-mod shares;
 mod restore;
+mod shares;
 mod snapshots;
 mod votes;

@@ -28,7 +28,8 @@ pub(super) fn resend_spans(term: &TermContext) {
     let (state, now) = (term.context.client.view(), term.context.client.log_now());
     let mut ends = JobEnds { seen: state.journal().last_seq().saturating_sub(RESENT_EVENTS) };
     let jobs = std::iter::from_fn(|| ends.next(&state)).flatten();
-    jobs.filter(|job| job.finished_at.is_some_and(|at| now.since(at) < RESENT_MS)).for_each(|job| traces::job_ended(&job));
+    jobs.filter(|job| job.finished_at.is_some_and(|at| now.since(at) < RESENT_MS))
+        .for_each(|job| traces::job_ended(&job));
 }
 
 pub(super) struct JobEnds {

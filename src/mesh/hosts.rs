@@ -67,7 +67,8 @@ impl FromStr for Host {
 
 /// The peers that answer at these hosts now, each with a multiaddr that ends in its id.
 pub async fn find(hosts: &[Host]) -> Vec<(PeerId, String)> {
-    let addresses: BTreeSet<SocketAddr> = join_all(hosts.iter().map(look_up)).await.into_iter().flatten().flatten().collect();
+    let addresses: BTreeSet<SocketAddr> =
+        join_all(hosts.iter().map(look_up)).await.into_iter().flatten().flatten().collect();
     let identified = addresses.into_iter().take(KEEP_MAX).map(async |address| {
         let peer = timeout(HANDSHAKE_LIMIT, identify(address)).await.ok()??;
         Some((peer, peer_address(address, peer)))

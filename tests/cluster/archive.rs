@@ -146,7 +146,8 @@ async fn archived_jobs_are_read_as_before_on_every_node() {
         assert_eq!(list(&cluster, node, "state=failed").await, Vec::<String>::new());
         let tagged = list(&cluster, node, "state=all&tag=n1").await.len();
         assert_eq!(tagged, (0..FULL + 20).filter(|n| n % 3 == 1).count());
-        let by_command = |limit: &str| cluster.cli(node, &["job", "list", "--state", "all", "--limit", limit]).lines().count() - 1;
+        let by_command =
+            |limit: &str| cluster.cli(node, &["job", "list", "--state", "all", "--limit", limit]).lines().count() - 1;
         assert_eq!([by_command("10000"), by_command(&(all.len() - 1).to_string())], [all.len(), all.len() - 1]);
         let again = cluster.client.post(node, "/jobs", "cold-0", &body(0)).await.unwrap();
         assert_eq!((again.status, again.body["id"].as_str()), (200, Some(&*probe)), "a retry created another job");

@@ -221,7 +221,8 @@ async fn a_certificate_of_version_1_and_pgpassword_work_as_with_psql() {
     let sign = "openssl req -new -key localhost.key -subj /CN=localhost | openssl x509 -req -CA root.pem -CAkey root.key >localhost.pem";
     crate::programs::run(std::process::Command::new("sh").args(["-ec", sign]).current_dir(&postgres.dir));
     let password = std::fs::read_to_string(postgres.dir.join("password")).unwrap();
-    let url = postgres.url.replace(&format!(":{}", password.trim()), "") + "?sslmode=require&target_session_attrs=primary";
+    let url =
+        postgres.url.replace(&format!(":{}", password.trim()), "") + "?sslmode=require&target_session_attrs=primary";
     for newest in ["TLSv1.3", "TLSv1.2"] {
         postgres.sql(&format!("alter system set ssl_max_protocol_version = '{newest}'"));
         postgres.sql("select pg_reload_conf()");

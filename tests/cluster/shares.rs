@@ -104,7 +104,8 @@ async fn latencies(client: &Client) -> [Duration; 2] {
     let mut times = [vec![], vec![]];
     for _ in 0..300 {
         let (begun, job) = (clock::instant(), json!({"type": "noop", "payload": ""}));
-        let job = answer(client.request(0, Method::POST, "/jobs").timeout(secs(60)).json(&job)).await.expect("an answer");
+        let job =
+            answer(client.request(0, Method::POST, "/jobs").timeout(secs(60)).json(&job)).await.expect("an answer");
         assert_eq!(job.status, 201, "{job:?}");
         times[0].push(begun.elapsed());
         let wait = format!("/jobs/{}?wait=terminal&timeout_secs=60", job.body["id"].as_str().expect("an id"));
@@ -122,11 +123,14 @@ async fn measure_a_client_beside_a_greedy_one() {
     let mut cluster = Cluster::start_with(3, 0, &settings).await;
     cluster.add_noop_worker();
     cluster.workers_online(1).await;
-    let [greedy, modest] = ["greedy", "modest"].map(|name| cluster.client.with_token(&cluster.create_token(0, name, "submit")));
+    let [greedy, modest] =
+        ["greedy", "modest"].map(|name| cluster.client.with_token(&cluster.create_token(0, name, "submit")));
     println!("alone: p99 of submit and of end {:?}", latencies(&modest).await);
     let open = greedy.accepted(0, "open", &void()).await.body;
     let wait = format!("/jobs/{}?wait=terminal&timeout_secs=300", open["id"].as_str().expect("an id"));
-    flood(&cluster, &greedy, 64, |client, _| client.request(0, Method::POST, "/jobs").json(&json!({"type": "noop", "payload": ""})));
+    flood(&cluster, &greedy, 64, |client, _| {
+        client.request(0, Method::POST, "/jobs").json(&json!({"type": "noop", "payload": ""}))
+    });
     flood(&cluster, &greedy, 300, |client, _| client.request(0, Method::GET, "/events"));
     flood(&cluster, &greedy, 8, |client, number| {
         let bytes = number.to_be_bytes().repeat(1 << 17);

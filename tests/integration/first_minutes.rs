@@ -126,7 +126,8 @@ async fn certificates_from_openssl_work_or_the_warning_names_the_cause() {
         cp own.pem tls.pem; cp own.key tls.key",
     );
     let [certificate, key] = ["tls.pem", "tls.key"].map(|name| here.join(name).display().to_string());
-    let node = Node::start_with(&[("CIRO__API__TLS_CERTIFICATE_FILE", &certificate), ("CIRO__API__TLS_KEY_FILE", &key)]).await;
+    let node =
+        Node::start_with(&[("CIRO__API__TLS_CERTIFICATE_FILE", &certificate), ("CIRO__API__TLS_KEY_FILE", &key)]).await;
     let url = node.api.replace("http://127.0.0.1", "https://localhost");
     works(here, &format!("SSL_CERT_FILE=own.pem ciro-coordinator --node {url} status"));
     for (change, logged) in [

@@ -109,7 +109,8 @@ impl Connection {
             if matches!(caller.identity, Identity::Local { .. }) {
                 continue;
             }
-            let allowed = client.read(|state| decide(state.access(), state.now(), need, self.proved(caller.identity, state)));
+            let allowed =
+                client.read(|state| decide(state.access(), state.now(), need, self.proved(caller.identity, state)));
             if options.is_cut_off(client, need, caller.identity)
                 || !allowed.is_ok_and(|now| now == scope || now == Scope::All)
             {

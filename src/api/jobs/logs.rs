@@ -23,8 +23,8 @@ use crate::access::Need;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
-use crate::shares::Holder;
 use crate::route::Route;
+use crate::shares::Holder;
 use crate::{Api, json_format, respond};
 
 /// How long a request for JSON waits with `follow`. Shorter than proxies keep a silent connection.

@@ -113,7 +113,8 @@ impl ServerCertVerifier for Trust {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let is_trusted_itself = || self.trusted.contains(own) && parse(own).is_some_and(|own| own.validity().is_valid());
+        let is_trusted_itself =
+            || self.trusted.contains(own) && parse(own).is_some_and(|own| own.validity().is_valid());
         if self.check != Check::Nothing && !is_trusted_itself() {
             let parsed = ParsedCertificate::try_from(own)?;
             verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, self.algorithms.all)?;
@@ -136,7 +137,8 @@ impl ServerCertVerifier for Trust {
         let key = &parsed.public_key().subject_public_key.data;
         let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
-        let is_signed = algorithms.any(|algorithm| algorithm.verify_signature(key, message, signed.signature()).is_ok());
+        let is_signed =
+            algorithms.any(|algorithm| algorithm.verify_signature(key, message, signed.signature()).is_ok());
         is_signed.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
     }
 
@@ -175,7 +177,8 @@ mod tests {
             (true, &[], 3_000, "-addext subjectAltName"),
         ] {
             let key = KeyPair::generate().unwrap();
-            let mut params = CertificateParams::new(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()).unwrap();
+            let mut params =
+                CertificateParams::new(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
             let certificate = params.self_signed(&key).unwrap();

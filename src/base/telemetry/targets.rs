@@ -25,7 +25,8 @@ pub(super) fn with_module_paths(filter: &str) -> String {
         directives.extend(CRATES.map(|prefix| format!("{prefix}{rest}")));
     }
     let levels = filter.split(',').filter_map(|directive| directive.trim().strip_prefix(FORMER));
-    directives.extend(levels.filter(|level| level.is_empty() || level.starts_with('=')).map(|level| format!("ciro{level}")));
+    directives
+        .extend(levels.filter(|level| level.is_empty() || level.starts_with('=')).map(|level| format!("ciro{level}")));
     directives.join(",")
 }
 

@@ -1,7 +1,7 @@
 //! The queues of open jobs, one for each flow and class, and their first jobs.
 
 use super::Index;
-use crate::fair_queueing::{Flow, EVEN_AWARDS};
+use crate::fair_queueing::{EVEN_AWARDS, Flow};
 use crate::ids::JobId;
 use crate::matching::Class;
 use crate::queue_key::{FIRST, LAST, PriorityKey, QueueHead, QueueKey};
@@ -50,9 +50,7 @@ impl Index {
             self.urgent.add((line.class, deadline, line.priority_key.3));
         }
         self.open += 1;
-        self.change_line(line, pass / EVEN_AWARDS, |index| {
-            index.lines.add((line.flow, line.class, line.priority_key))
-        })
+        self.change_line(line, pass / EVEN_AWARDS, |index| index.lines.add((line.flow, line.class, line.priority_key)))
     }
 
     pub(super) fn dequeue(&mut self, line: &QueueKey, pass: u64) -> (bool, bool) {

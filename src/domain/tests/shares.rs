@@ -25,7 +25,7 @@ fn state_within(limits: Limits) -> State {
 
 /// Submits the next job with a token of `client`. Returns whether it is accepted.
 fn offer(state: &mut State, client: &str, address: u64, min_ram_mb: u32) -> bool {
-    let requirements = Requirements { min_ram_mb: min_ram_mb.into(), ..Requirements::default() };
+    let requirements = Requirements { min_ram_mb: min_ram_mb.into(), ..Requirements::default() }.into();
     let spec = JobSpec { client_address: Some(format!("0x{address:x}").into()), requirements, ..spec(b"") };
     let Command::Submit(job) = submit(id(state.submitted_total()), spec, b"") else { unreachable!() };
     let job = Command::Submit(Box::new(Submit { source: Source::Client(ClientId::of(client)), ..*job }));

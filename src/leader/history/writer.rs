@@ -1,6 +1,6 @@
 //! Moves finished jobs to the database, batch by batch, over one connection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;

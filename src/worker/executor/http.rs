@@ -55,10 +55,10 @@ impl Server {
     ) -> Result<Self, (&'static str, String)> {
         let url = parse_url("url", url)?;
         let client = egress::trusting(Client::builder(), &egress::system_authorities(|name| std::env::var_os(name)))
-                .connect_timeout(CONNECT_LIMIT)
-                .redirect(reqwest::redirect::Policy::none())
-                .no_proxy()
-                .user_agent(concat!("ciro-worker/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(CONNECT_LIMIT)
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .user_agent(concat!("ciro-worker/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| ("url", format!("cannot create an HTTP client: {error}")))?;
         let mut all = HeaderMap::new();

@@ -88,7 +88,8 @@ pub(super) async fn run(mut options: Options, http: reqwest::Client, mut waiting
 /// Vendors give a base URL such as `…/otlp`, which looks like a whole one. So [`PATH`] is added after a 404.
 async fn post(options: &mut Options, http: &reqwest::Client, spans: &[Span]) -> Result<Rejected, Failure> {
     // The URL may contain a key.
-    let silent = |error: reqwest::Error| Failure { reason: egress::innermost(&error.without_url()), is_temporary: true };
+    let silent =
+        |error: reqwest::Error| Failure { reason: egress::innermost(&error.without_url()), is_temporary: true };
     loop {
         let request = http.post(options.endpoint.clone()).headers(options.headers.clone()).timeout(REQUEST_LIMIT);
         let mut answer = request.json(&document(options, spans)).send().await.map_err(silent)?;
@@ -172,7 +173,8 @@ mod tests {
         };
         let (headers, network, node) = Default::default();
         let mut options = Options { endpoint, headers, percent: 100, network, node };
-        let spans = [of_submission(Parent { trace: [1; 16], span: 1, is_sampled: true }, &[], Timestamp(1)..Timestamp(2))];
+        let spans =
+            [of_submission(Parent { trace: [1; 16], span: 1, is_sampled: true }, &[], Timestamp(1)..Timestamp(2))];
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let (posted, ()) = tokio::join!(post(&mut options, &http, &spans), collector);
         assert!(matches!(posted, Ok(Rejected { spans: 1, reason }) if reason == "too old"));

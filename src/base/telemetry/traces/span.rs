@@ -79,7 +79,11 @@ pub(super) struct Span {
 pub(super) fn of_job(job: &Job) -> impl Iterator<Item = Span> {
     let first = Parent::of(job.id, Name::Job);
     let is_retried = job.history.iter().any(|line| line.cause == Cause::Reopened);
-    let id = if is_retried { Parent { span: span_id(&[&job.id.0, &job.queued_at.0.to_be_bytes()]), ..first } } else { first };
+    let id = if is_retried {
+        Parent { span: span_id(&[&job.id.0, &job.queued_at.0.to_be_bytes()]), ..first }
+    } else {
+        first
+    };
     let begun = if is_retried { job.queued_at } else { job.submitted_at };
     let code = || job.error.as_ref().map_or_else(String::new, |error| error.code.clone());
     let whole = Span {

@@ -96,7 +96,9 @@ impl Creation<'_> {
         ];
         // podman's defaults are above what some machines allow. It lowers its own limit of processes to the kernel's.
         let pid_max = std::fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|max| max.trim().parse().ok());
-        for (name, resource, bound) in [("nofile", Resource::RLIMIT_NOFILE, None), ("nproc", Resource::RLIMIT_NPROC, pid_max)] {
+        for (name, resource, bound) in
+            [("nofile", Resource::RLIMIT_NOFILE, None), ("nproc", Resource::RLIMIT_NPROC, pid_max)]
+        {
             let most = getrlimit(resource).ok().map(|(_, hard)| hard).filter(|hard| *hard != RLIM_INFINITY);
             limits.extend(most.map(|most| format!("--ulimit={name}={}", most.min(bound.unwrap_or(most)))));
         }
