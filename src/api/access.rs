@@ -133,11 +133,15 @@ impl Authorized {
         Ok(())
     }
 
+    /// Whether the caller has proved this right, by a token or by the node's socket.
+    pub fn has(&self, right: Right) -> bool {
+        matches!(self.caller.identity, Identity::Local { .. }) || self.token.as_ref().is_some_and(|it| it.rights.has(right))
+    }
+
     /// The holder of what the caller takes of the node's limits.
     pub fn holder(&self) -> Holder {
-        let is_admin = self.token.as_ref().is_some_and(|token| token.rights.has(Right::Admin));
         match self.source {
-            _ if is_admin || matches!(self.caller.identity, Identity::Local { .. }) => Holder::Administrator,
+            _ if self.has(Right::Admin) => Holder::Administrator,
             Source::Client(client) => Holder::Client(client),
             _ => Holder::Anonymous,
         }
@@ -152,8 +156,7 @@ impl Authorized {
 
     /// Whether the caller may see what goes beyond the result of a probe.
     pub fn sees_details(&self, is_required: bool) -> bool {
-        let may = |token: &Arc<Token>| token.rights.has(Right::Metrics);
-        !is_required || self.token.as_ref().is_some_and(may) || matches!(self.caller.identity, Identity::Local { .. })
+        !is_required || self.has(Right::Metrics)
     }
 
     #[cfg(test)]

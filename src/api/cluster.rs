@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::member_body::{MemberBody, StorageBody, dead_voters};
 use super::params::{PEER_ID, looks_like_peer_id};
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
-use super::status::{MemberBody, dead_voters, members};
-use super::{Api, decode, json_format, respond};
+use super::{Api, decode, json_format, member_views, respond};
 
 const BODY_MAX: usize = 64 << 10;
 
@@ -49,6 +49,8 @@ struct ClusterBody {
     role: &'static str,
     term: u64,
     leader_id: Option<String>,
+    /// The last leader that this node has seen, also while there is none.
+    last_leader_id: Option<String>,
     members: Vec<MemberBody>,
     /// Ids of the voters.
     voters: Vec<String>,
@@ -95,17 +97,6 @@ fn handed_over(handed: &consensus::HandedOver) -> HandedOverBody {
     }
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Storage)]
-struct StorageBody {
-    used_bytes: u64,
-    free_bytes: u64,
-    /// With less free space, new jobs are refused. Other writes are still accepted.
-    min_free_bytes: u64,
-    sync_p50_us: u64,
-    sync_p99_us: u64,
-}
-
 /// The member that takes over leadership.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -134,8 +125,8 @@ fn peer_or_null() -> utoipa::openapi::schema::Object {
 }
 
 async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
+    member_views::refresh(&api.context).await;
     let status = api.client().status();
-    let storage = api.client().storage();
     let in_flight = api.client().read(|state| state.members().in_flight());
     let ids = |voter| -> Vec<String> {
         status.members.iter().filter(|member| member.voter == voter).map(|member| member.id.to_string()).collect()
@@ -145,7 +136,8 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         role: status.role.as_str(),
         term: status.term,
         leader_id: status.leader.map(|leader| leader.to_string()),
-        members: members(&status),
+        last_leader_id: api.elections.last_leader(),
+        members: member_views::complete_members(&api.context, status.leader),
         voters: ids(true),
         learners: ids(false),
         dead_voters: Some(dead_voters(&status)),
@@ -158,13 +150,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         purged_index: status.purged,
         log_entries: status.last_log.saturating_sub(status.purged),
         feature_level: status.level,
-        storage: StorageBody {
-            used_bytes: storage.used_bytes,
-            free_bytes: storage.free_bytes,
-            min_free_bytes: storage.min_free_bytes,
-            sync_p50_us: storage.sync.p50_us,
-            sync_p99_us: storage.sync.p99_us,
-        },
+        storage: api.client().storage().into(),
         handed_over: api.client().handed_over().as_ref().map(handed_over),
     })
 }

@@ -20,7 +20,8 @@ use super::problem::{Code, Problem};
 use super::request::Request;
 use super::respond;
 use super::route::Route;
-use super::status::{dead_voters, worker_counts};
+use super::member_body::dead_voters;
+use super::status::{worker_counts};
 use super::{Api, separate_cluster};
 use crate::access::Need;
 

@@ -3,6 +3,7 @@
 mod admission;
 mod archived;
 mod body;
+mod bulk;
 mod callback;
 pub(crate) mod ended;
 mod error_body;
@@ -19,10 +20,12 @@ mod requirements;
 mod runs;
 mod secrets;
 mod submit;
+mod summary;
 mod types;
 
 pub use callback::QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX;
 pub use explain::ExplainService;
+pub use summary::Cache as SummaryCache;
 
 use ciro_domain::access::Right;
 use ciro_submission::Submission;
@@ -43,7 +46,7 @@ const IDEMPOTENCY_KEY: Header = Header {
 };
 
 pub fn routes(limits: &Limits) -> Vec<Route> {
-    [writes(limits), lists(), parts(), vec![types::route()]].concat()
+    [writes(limits), lists(), parts(), bulk::routes(), vec![summary::route(), types::route()]].concat()
 }
 
 fn writes(limits: &Limits) -> Vec<Route> {
@@ -118,30 +121,14 @@ fn writes(limits: &Limits) -> Vec<Route> {
 }
 
 fn lists() -> Vec<Route> {
-    let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     vec![
         Route::get(Need::SeeJobs, "/jobs", "List jobs, by default those that have not ended", read::list)
             .params(pagination::params(&[16, ended::CURSOR_BYTES]))
-            .param(Param::new(
-                "state",
-                Kind::Choice(states),
-                "Only jobs in this state. active (the default): all that have not ended.",
-            ))
-            .param(Param::new(
-                "dead",
-                Kind::Choice(vec!["true", "false"]),
-                "true: only failed jobs that can be retried, that is, whose deadline has not passed.",
-            ))
-            .param(Param::new("type", Kind::Name, "Only jobs of this type."))
-            .param(Param::new("worker", Kind::PeerId, "Only jobs whose current or last run is by this worker."))
-            .param(Param::new("client", Kind::Text(66), "Only jobs of the client with this address, or without an address and of the token's client with this name."))
-            .param(Param::new("tag", Kind::Text(64), "Only jobs with this tag."))
-            .param(Param::new("since", Kind::Time, "Only jobs submitted at or after this time."))
-            .param(Param::new("until", Kind::Time, "Only jobs that ended before this time."))
+            .params(filter::params())
             .param(Param::new(
                 "order",
-                Kind::Choice(vec!["id", "newest", "ended"]),
-                "id (the default): by id, including archived jobs. newest: last submitted first, only jobs in memory. \
+                Kind::Choice(vec!["id", "newest", "oldest", "ended"]),
+                "id (the default): by id, including archived jobs. newest, oldest: by submission, only jobs in memory. \
                  ended: finished jobs, last ended first, including those that only the history has.",
             ))
             .fresh()

@@ -25,17 +25,21 @@ mod chain;
 mod cluster;
 mod consistency;
 mod download;
+mod elections;
 mod events;
 mod files;
 mod health;
 mod history;
 mod jobs;
 mod kafka;
+mod member_body;
+mod member_views;
 mod members;
 mod metrics;
 mod network;
 mod newcomers;
 mod openapi;
+mod origins;
 mod pagination;
 mod params;
 mod problem;
@@ -50,6 +54,7 @@ mod settlement;
 mod shares;
 mod status;
 mod tls;
+mod ui;
 mod workers;
 
 use std::sync::Arc;
@@ -60,6 +65,7 @@ use tokio::sync::Semaphore;
 pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket, transport::parse_network};
 pub use health::not_enabled_warning;
 pub use jobs::{ExplainService, receipt};
+pub use member_views::MemberViews;
 pub use problem::{Code, Problem};
 pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
 pub use server::serve;
@@ -107,6 +113,7 @@ pub struct Context {
     /// `None` if there is no history of jobs.
     pub database: Option<ciro_database::Handle>,
     pub callback_tries: CallbackTriesLookup,
+    pub member_views: MemberViews,
 }
 
 impl Context {
@@ -123,6 +130,8 @@ pub struct NodeInfo {
     pub started: Timestamp,
     /// Members of another cluster that this node was told to join after it had formed its own.
     pub ignored_join: Vec<NodeId>,
+    /// The URL at which browsers reach this node, if it is known.
+    pub api_url: Option<String>,
     /// `cluster.expect`.
     pub expected_nodes: u32,
     /// Sections of the configuration that are filled in, but not enabled.
@@ -210,6 +219,8 @@ struct Api {
     /// Questions to the leader about callbacks.
     callback_questions: Arc<Semaphore>,
     contract: Arc<openapi::Contract>,
+    job_summary: Arc<jobs::SummaryCache>,
+    elections: Arc<elections::Elections>,
     cluster_warning: Arc<separate_cluster::WarningCache>,
     access: Arc<access::Counters>,
 }
@@ -225,6 +236,8 @@ impl Api {
             chain_reads: Pool::new("reads of the chain", context.limits.chain_reads),
             callback_questions: Arc::new(Semaphore::new(jobs::CALLBACK_QUESTIONS_MAX)),
             contract: Arc::new(openapi::Contract::of(routes, &context.info.version, &context.limits)),
+            job_summary: Arc::default(),
+            elections: elections::Elections::watch(context.client.clone(), &tasks),
             cluster_warning: Arc::default(),
             access: Arc::default(),
             context: Arc::new(context),
@@ -276,11 +289,13 @@ fn routes(limits: &Limits) -> Vec<route::Route> {
         kafka::routes(),
         history::routes(),
         cluster::routes(),
+        elections::routes(),
         members::routes(),
         backup::routes(),
         access::routes(),
         events::routes(),
         openapi::routes(),
+        ui::routes(),
     ]
     .into_iter()
     .flatten()

@@ -8,6 +8,8 @@ use ciro_base::{clock, telemetry};
 use ciro_consensus::{Member, Role, Status};
 use ciro_domain::access::Right;
 use ciro_domain::archive::FINAL;
+use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::{Job, State, Timestamp};
 use warp::reply::Response;
 
 use super::chain;
@@ -16,7 +18,8 @@ use super::params::{Kind, Param};
 use super::problem::Problem;
 use super::request::Request;
 use super::route::Route;
-use super::status::{dead_voters, job_counts, worker_counts};
+use super::member_body::dead_voters;
+use super::status::{job_counts, worker_counts};
 use super::{Api, Context, json_format, respond};
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -41,7 +44,7 @@ pub fn routes() -> Vec<Route> {
             "Get time series of this node's most important metrics",
             history,
         )
-        .param(Param::new("name", Kind::Text(128), "Only the series with this name."))
+        .param(Param::new("name", Kind::Text(1_024), "Only the series with these names, with commas between them."))
         .param(Param::new("from", Kind::Time, "Only points at or after this time."))
         .param(Param::new("to", Kind::Time, "Only points at or before this time."))
         .param(Param::new(
@@ -68,6 +71,8 @@ pub fn gauges(context: &Context) -> Gauges {
         unmatched_secs: state.unmatched_since().map_or(0, |since| clock::now().since(since) / 1_000),
         jobs_submitted_total: state.submitted_total(),
         jobs_ended_total: FINAL.into_iter().map(|end| (end.as_str(), state.ended_total(end))).collect(),
+        recent_waits_ms: recent(state, Job::wait_ms),
+        recent_runs_ms: recent(state, Job::run_ms),
         leader: status.role == Role::Leader,
         voters_dead: dead_voters(&status).len() as u64,
         followers: followers(&status),
@@ -101,6 +106,14 @@ pub fn gauges(context: &Context) -> Gauges {
         files,
         backup: context.backup.view().scheduled.then(|| backup(context)),
     })
+}
+
+fn recent(state: &State, time_ms: fn(&Job) -> Option<u64>) -> Vec<u64> {
+    let since = Timestamp(clock::now().0.saturating_sub(telemetry::history::INTERVAL.as_secs() * 1_000));
+    let ended = state.ended_in_memory(EndKey::first_at(since)..EndKey::MAX, Order::NewestFirst).take(500);
+    let mut times: Vec<u64> = ended.filter_map(|ended| time_ms(&ended.job)).collect();
+    times.sort_unstable();
+    times
 }
 
 fn followers(status: &Status) -> Vec<Follower> {

@@ -24,6 +24,10 @@ pub enum Kind {
         max: u64,
     },
     Choice(Vec<&'static str>),
+    /// One or more of these, with commas between them.
+    Choices(Vec<&'static str>),
+    /// The start or the end of a job's id.
+    IdPart,
     /// At most this many characters.
     Text(usize),
     /// A lower-case identifier.
@@ -45,6 +49,8 @@ impl Param {
         match &self.kind {
             Kind::Integer { min, max } => json!({"type": "integer", "minimum": min, "maximum": max}),
             Kind::Choice(values) => json!({"type": "string", "enum": values}),
+            Kind::Choices(values) => json!({"type": "string", "pattern": format!("^({0})(,({0}))*$", values.join("|"))}),
+            Kind::IdPart => json!({"type": "string", "pattern": "^-?([0-9a-fA-F]-?){6,32}$"}),
             Kind::Text(max) => json!({"type": "string", "minLength": 1, "maxLength": max}),
             Kind::Name => json!({"type": "string", "pattern": NAME}),
             Kind::Time => json!({"type": "string", "format": "date-time"}),
@@ -66,6 +72,10 @@ impl Param {
                 (digits && inside, format!("an integer from {min} to {max}"))
             }
             Kind::Choice(values) => (values.contains(&value), format!("one of {}", values.join(", "))),
+            Kind::Choices(values) => {
+                (value.split(',').all(|part| values.contains(&part)), format!("one or more of {}", values.join(", ")))
+            }
+            Kind::IdPart => (IdPart::parse(value).is_some(), "6 to 32 hex digits".to_owned()),
             Kind::Text(max) => ((1..=*max).contains(&value.chars().count()), format!("text of 1 to {max} characters")),
             Kind::Name => (is_name(value), NAME_RULE.to_owned()),
             Kind::Time => (json_format::parse_time(value).is_some(), json_format::TIME_RULE.to_owned()),
@@ -80,6 +90,28 @@ impl Param {
             }
         };
         if valid { Ok(()) } else { Err(wanted) }
+    }
+}
+
+/// Hex digits with which an id begins or ends.
+#[derive(Clone, Copy)]
+pub struct IdPart {
+    value: u128,
+    /// The bits of an id that the digits leave out.
+    other_bits: u32,
+}
+
+impl IdPart {
+    pub fn parse(text: &str) -> Option<Self> {
+        let digits = text.replace('-', "");
+        let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit()) && !text.contains("--");
+        let other_digits = 32_u32.checked_sub(digits.len().try_into().ok()?).filter(|others| is_hex && *others <= 26)?;
+        Some(Self { value: u128::from_str_radix(&digits, 16).ok()?, other_bits: other_digits * 4 })
+    }
+
+    pub fn is_in(self, id: ciro_domain::JobId) -> bool {
+        let id = u128::from_be_bytes(id.0);
+        id >> self.other_bits == self.value || id << self.other_bits == self.value << self.other_bits
     }
 }
 

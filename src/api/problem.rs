@@ -57,7 +57,7 @@ codes! {
     NotAllowed 403 "not_allowed" "The caller lacks a right" "The field names the missing right. GET /access/me shows those of the token."
     MayNotSpend 403 "may_not_spend" "The caller may not spend the cluster's money" "Submit the job without settlement, name an account of the token as client_address, or use a token with the right spend."
     NotYourAccount 403 "not_your_account" "The caller may not charge this account" "Use an account that the token lists: GET /access/me shows them."
-    CrossOrigin 403 "cross_origin" "Writes from web pages of other sites are refused" "Send the request from a program, or from a page of this node that was opened by IP address or as localhost."
+    CrossOrigin 403 "cross_origin" "Writes from web pages of other sites are refused" "Send the request from a program, or from a page of this node that was opened by IP address, as localhost, or at its api.public_url."
     PlainHttp 403 "plain_http" "The request came over plain HTTP" "Send it to https://. If it came through your own proxy, set api.trusted_proxies. If it had a token, rotate the token, because others could read it."
     CertificateRequired 403 "certificate_required" "The client has shown no certificate" "Use https:// with a certificate of the authority in api.tls_client_ca_file. For the command line, set CIRO_CLIENT_CERTIFICATE to a PEM file with the certificate and its key."
     UnknownRoute 404 "unknown_route" "There is no such route" "See /docs for the routes of this node."

@@ -21,7 +21,7 @@ use super::problem::{Code, Problem};
 use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::Route;
 use super::shares::{Holder, Pool};
-use super::{Api, Context, consistency, params, respond, session};
+use super::{Api, Context, consistency, origins, params, respond, session};
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -126,6 +126,7 @@ impl Router {
                 inbound.before.applied = Some(*index);
             }
             self.stamp(response.headers_mut(), &id, seen, inbound.before);
+            origins::allow(&self.api.context, &inbound.headers, response.headers_mut());
             let (status, took) = (response.status().as_u16(), started.elapsed());
             telemetry::metrics::http_served(method.as_str(), route, status, took);
             tracing::debug!(route, status, took_us = took.as_micros(), "served");
@@ -169,7 +170,8 @@ impl Router {
             Arc::make_mut(&mut inbound.headers).remove(header::AUTHORIZATION);
         }
         // Other sites can not know a token, and browsers do not add it by themselves.
-        if route.method != Method::GET && caller.token.is_none() {
+        let is_of_member = || origins::member_origin(&self.api.context, &inbound.headers).is_some();
+        if route.method != Method::GET && caller.token.is_none() && !is_of_member() {
             same_origin(&inbound.headers)?;
         }
         let seen = session::of(&inbound.headers)?;

@@ -1,7 +1,6 @@
 //! `GET /status`: a summary of this node.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_consensus as consensus;
@@ -12,6 +11,8 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::Api;
+use super::member_body::{MemberBody, members};
+use super::member_views;
 use super::problem::Problem;
 use super::request::Request;
 use super::respond;
@@ -95,53 +96,6 @@ impl FinishedBody {
     }
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Member)]
-pub struct MemberBody {
-    pub id: String,
-    /// Multiaddr with the peer id.
-    pub address: String,
-    pub voter: bool,
-    /// Index of the newest log entry that the member is known to have; null on nodes that do not lead.
-    pub matched_index: Option<u64>,
-    /// Number of log entries that the member lacks; null on nodes that do not lead.
-    pub lag: Option<u64>,
-    /// The highest feature level that the member's build supports; null if this node has not asked it yet.
-    pub newest_level: Option<u32>,
-    /// Milliseconds since the leader last heard the member; null on nodes that do not lead.
-    pub silent_ms: Option<u64>,
-    /// Whether the member counts as dead because of its silence. Nodes that do not lead judge by their own connections.
-    pub dead: Option<bool>,
-    /// Milliseconds for which the member has lagged behind the leader; null on nodes that do not lead.
-    pub behind_ms: Option<u64>,
-}
-
-/// Voters that this node has not heard for too long.
-pub fn dead_voters(status: &consensus::Status) -> Vec<String> {
-    status.members.iter().filter(|member| member.voter && member.dead).map(|member| member.id.to_string()).collect()
-}
-
-pub fn members(status: &consensus::Status) -> Vec<MemberBody> {
-    let leads = status.role == consensus::Role::Leader;
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let one = |member: &consensus::Member| {
-        let own = (leads && member.id == status.node).then_some(status.last_log);
-        let matched = member.matched.filter(|_| leads).or(own);
-        MemberBody {
-            id: member.id.to_string(),
-            address: member.address.clone(),
-            voter: member.voter,
-            matched_index: matched,
-            lag: matched.map(|matched| status.last_log.saturating_sub(matched)),
-            newest_level: member.newest_level,
-            silent_ms: member.silence.map(ms),
-            dead: Some(member.dead),
-            behind_ms: member.behind.map(ms),
-        }
-    };
-    status.members.iter().map(one).collect()
-}
-
 /// Number of jobs in each state, including states without jobs.
 pub fn job_counts(state: &State) -> BTreeMap<&'static str, u64> {
     let mut counts: BTreeMap<_, _> = JobState::ALL.iter().map(|state| (state.as_str(), 0)).collect();
@@ -160,7 +114,7 @@ pub fn worker_counts(state: &State) -> BTreeMap<&'static str, u64> {
 
 async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     let (status, archive) = (api.client().status(), api.client().archive());
-    let info = &api.context.info;
+    let (info, urls) = (&api.context.info, member_views::api_urls(&api.context));
     let body = api.client().read(|state| StatusBody {
         node_id: status.node.to_string(),
         version: info.version.clone(),
@@ -171,7 +125,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         applied_index: state.applied(),
         committed_index: status.committed.max(state.applied()),
         state_hash: state.hash().to_string(),
-        members: members(&status),
+        members: members(&status).into_iter().map(|it| MemberBody { api_url: urls.get(&it.id).cloned(), ..it }).collect(),
         jobs: job_counts(state),
         finished_jobs: FinishedBody::of(state, archive),
         workers: worker_counts(state),

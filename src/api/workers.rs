@@ -1,5 +1,6 @@
 //! Workers: registration, draining and condition.
 
+mod earnings;
 pub mod regions;
 mod registration;
 
@@ -81,6 +82,7 @@ pub fn routes() -> Vec<Route> {
             .answers::<WorkerBody>(200, "The worker can get new jobs")
             .write()
             .problems(&[Code::UnknownWorker]),
+        earnings::route(),
         Route::get(Right::Read, "/workers/{id}/health", "Get the health of a worker", health)
             .fresh()
             .answers::<WorkerHealth>(200, "Last heartbeat, state and reputation")

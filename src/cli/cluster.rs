@@ -18,6 +18,8 @@ const PEERS: &[(&str, &str)] = &[
     ("addresses", "addresses"),
 ];
 
+const ELECTIONS: &[(&str, &str)] = &[("time", "at"), ("term", "term"), ("leader", "leader_id"), ("leaderless ms", "leaderless_ms")];
+
 const LEVELS: &[(&str, &str)] = &[("member", "id"), ("newest level", "newest_level")];
 
 const NODES: &[(&str, &str)] = &[
@@ -34,6 +36,8 @@ const NODES: &[(&str, &str)] = &[
 pub enum Command {
     /// The members and their logs; with several --node, the view of each node
     Status,
+    /// The changes of leader that the node has seen since it started
+    Elections,
     /// The cluster's feature level, and the levels that each member's build supports
     FeatureLevel {
         /// Raise the level by one. Afterwards, builds that do not support the new level can not be used any more
@@ -75,6 +79,11 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
     match command {
         Command::Status => views(&client, remote).await,
+        Command::Elections => {
+            let answer = client.call(&Call::get("/cluster/elections")).await?.body;
+            let elections = answer["elections"].as_array().map_or(&[][..], Vec::as_slice);
+            if remote.json { output::json(&answer) } else { output::list(elections, ELECTIONS) }
+        }
         Command::FeatureLevel { raise: true } => {
             show(&client.call(&Call::post("/cluster/feature-level")).await?.body, remote)
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::client::{Call, Client, fresh, job_path};
 use super::error::Failure;
 use super::groups::{self, COLUMNS, Change, Selection};
+use super::job_filters::{self, Filters};
 use super::pages::{Listed, pages};
-use super::suggested::Suggested;
-use super::wait::{Limit, STATES};
-use super::{Remote, award, download, explain, history, idle, logs, output, output_dir, receipt, submit, watch};
+use super::wait::Limit;
+use super::{Remote, award, download, explain, idle, logs, output, output_dir, receipt, submit, watch};
 
 /// The columns of a list of finished jobs.
 const ENDED_COLUMNS: &[(&str, &str)] = &[
@@ -53,6 +53,12 @@ pub enum Command {
     Cancel(Selection),
     /// Retry failed jobs with a new limit of attempts
     Retry(Selection),
+    /// Cancel all unfinished jobs that match filters, a thousand with each request
+    CancelAll(job_filters::BulkArgs),
+    /// Retry all failed jobs that match filters
+    RetryAll(job_filters::BulkArgs),
+    /// Count waiting and failed jobs by their reasons
+    Summary,
     /// Wait until jobs have ended; exit code 5 unless all completed
     Wait {
         #[command(flatten)]
@@ -104,33 +110,14 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
-    /// Only jobs in this state
-    #[arg(long, value_parser = Suggested(STATES))]
-    state: Option<String>,
-    /// Only jobs of this type
-    #[arg(long = "type", value_name = "TYPE")]
-    kind: Option<String>,
-    /// Only jobs of the worker with this peer id
-    #[arg(long, value_name = "ID")]
-    worker: Option<String>,
-    /// Only jobs of this client: its address on chain, or the client that its token names
-    #[arg(long, value_name = "CLIENT")]
-    client: Option<String>,
-    /// Only jobs with this tag
-    #[arg(long)]
-    tag: Option<String>,
-    /// Only jobs submitted at or after this time: RFC 3339, or a day in UTC
-    #[arg(long, value_name = "TIME", value_parser = history::time)]
-    since: Option<String>,
-    /// Only jobs that ended before this time
-    #[arg(long, value_name = "TIME", value_parser = history::time)]
-    until: Option<String>,
+    #[command(flatten)]
+    filters: Filters,
+    /// The oldest job first
+    #[arg(long, conflicts_with_all = ["history", "all"])]
+    oldest: bool,
     /// Finished jobs, last ended first, including those that only the history in PostgreSQL has
     #[arg(long)]
     history: bool,
-    /// Only failed jobs that can be retried, see `job retry`
-    #[arg(long)]
-    dead: bool,
     /// Maximum number of jobs to show
     #[arg(long, default_value_t = 50)]
     limit: usize,
@@ -159,6 +146,9 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             download::result(&client, jobs.single().ok_or_else(several)?, output, remote).await
         }
         Command::Logs(args) => logs::run(args, &client, remote).await,
+        Command::CancelAll(args) => job_filters::change_all(&client, "/jobs/cancel", &args, remote).await,
+        Command::RetryAll(args) => job_filters::change_all(&client, "/jobs/retry", &args, remote).await,
+        Command::Summary => show(&client, &Call::get("/jobs/summary"), remote).await,
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;
@@ -188,26 +178,14 @@ async fn types(client: &Client, remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Failure> {
-    let dead = args.dead.then(|| "true".to_owned());
-    let filters = [
-        ("state", &args.state),
-        ("dead", &dead),
-        ("type", &args.kind),
-        ("worker", &args.worker),
-        ("client", &args.client),
-        ("tag", &args.tag),
-        ("since", &args.since),
-        ("until", &args.until),
-    ];
-    let call = filters
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value.as_ref()?)))
-        .fold(fresh("/jobs"), |call, (name, value)| call.query(name, value));
+    let call = args.filters.on(fresh("/jobs"));
+    if args.oldest {
+        return pages(client, &call.query("order", "oldest"), "jobs", args.limit).await?.show("jobs", COLUMNS, remote);
+    }
     if args.history {
         let limit = if args.all { usize::MAX } else { args.limit };
         return pages(client, &call.query("order", "ended"), "jobs", limit).await?.show("jobs", ENDED_COLUMNS, remote);
     }
-    let may_be_archived = matches!(args.state.as_deref(), Some("all" | "completed" | "failed" | "cancelled"));
     let jobs = if args.all {
         let mut jobs = pages(client, &call, "jobs", usize::MAX).await?;
         jobs.items.sort_by_cached_key(|job| Reverse(job["submitted_index"].as_u64()));
@@ -216,7 +194,7 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
         match pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await {
             // A node of an earlier version supports only one order.
             Err(failure) if failure.has_code("unknown_parameter") => pages(client, &call, "jobs", args.limit).await?,
-            Ok(jobs) if jobs.next_cursor.is_none() && may_be_archived => {
+            Ok(jobs) if jobs.next_cursor.is_none() && args.filters.may_be_archived() => {
                 with_archived(client, &call, jobs, args.limit).await?
             }
             jobs => jobs?,

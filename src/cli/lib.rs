@@ -26,6 +26,7 @@ mod groups;
 mod history;
 mod input_uri;
 mod job;
+mod job_filters;
 mod kafka;
 mod local;
 mod login;
@@ -45,6 +46,7 @@ mod pages;
 mod receipt;
 mod restore;
 mod run;
+mod series;
 mod setup;
 mod start;
 mod status;
@@ -244,6 +246,8 @@ enum Command {
     Status,
     /// A node's health by component; exit code 1 if it is unhealthy
     Health,
+    /// Series of a node's key figures for the last day, such as jobs_pending and job_wait_p95_seconds
+    Metrics(series::Args),
     /// Tokens: who may use the API, and for what
     #[command(subcommand)]
     Token(token::Command),
@@ -335,6 +339,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Kafka(command) => block_on(kafka::run(command, &remote)),
         Command::Blockchain(command) => block_on(chain::run(command, &remote)),
         Command::History(command) => block_on(history::run(command, &remote)),
+        Command::Metrics(args) => block_on(series::run(&args, &remote)),
         Command::Token(command) => block_on(token::run(command, &remote)),
         Command::Access(command) => block_on(access::run(command, &remote)),
         Command::Audit(args) => block_on(audit::run(&args, &remote)),

@@ -79,6 +79,14 @@ pub(super) const TRUST_LOCAL: Key = flag(
      it to false behind a port forwarder, such as that of rootless Podman, or a sidecar.",
 );
 
+pub(super) const PUBLIC_URL: Key = word(
+    "api.public_url",
+    rule::http_url,
+    EMPTY,
+    "The URL at which browsers reach this node. Its web UI may change things there, and goes on at the URL of another \
+     member when this node is gone. Empty: api.bind, if that is one address.",
+);
+
 /// Combinations that can not work.
 pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     let (certificate, key) = ("api.tls_certificate_file", "api.tls_key_file");

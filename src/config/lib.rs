@@ -188,6 +188,7 @@ pub struct Api {
     pub plain_http: PlainHttp,
     pub trusted_proxies: Vec<String>,
     pub trust_local: bool,
+    pub public_url: String,
 }
 
 /// Whether calls to a new cluster need a token.

@@ -352,6 +352,16 @@ impl Config {
         }
     }
 
+    /// The URL of this node for browsers. `bound`: the API's address, with the port that it has got.
+    pub fn api_url(&self, bound: std::net::SocketAddr) -> Option<String> {
+        let is_plain = self.api.plain_http == api::PlainHttp::All || bound.ip().is_loopback();
+        match self.api.public_url.trim_end_matches('/') {
+            "" if bound.ip().is_unspecified() => None,
+            "" => Some(format!("{}://{bound}", if is_plain { "http" } else { "https" })),
+            url => Some(url.to_owned()),
+        }
+    }
+
     pub fn api_limits(&self) -> api::Limits {
         api::Limits {
             connections: self.api.max_connections,

@@ -111,6 +111,7 @@ const KEYS: &[Key] = &[
     access_keys::PLAIN_HTTP,
     access_keys::TRUSTED_PROXIES,
     access_keys::TRUST_LOCAL,
+    access_keys::PUBLIC_URL,
     // network
     word("network.name", rule::network_name, Default::By(network_name), "Peers with another network name are refused."),
     Key {

@@ -286,6 +286,11 @@ impl Access {
         self.audit.after(cursor).map(|(_, entry)| entry)
     }
 
+    /// Audit entries before `cursor`, newest first.
+    pub fn audit_before(&self, cursor: Option<u64>) -> impl Iterator<Item = &Arc<AuditEntry>> {
+        self.audit.before(cursor.unwrap_or(u64::MAX)).map(|(_, entry)| entry)
+    }
+
     /// Number of audit entries ever written.
     pub fn audited_total(&self) -> u64 {
         self.policy.audited

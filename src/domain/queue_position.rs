@@ -42,6 +42,13 @@ impl State {
         }
     }
 
+    /// The first job of each queue of open jobs, and the length of that queue. Its jobs have the same requirements.
+    pub fn queues(&self) -> impl Iterator<Item = (&Job, usize)> {
+        self.index.heads.keys().filter_map(|&(class, _, (.., job), flow)| {
+            Some((&**self.job(job)?, self.index.lines.count(&(flow, class, FIRST), &(flow, class, LAST))))
+        })
+    }
+
     /// Since when a job has waited that no online worker fits. One job of each class stands for all of it.
     pub fn unmatched_since(&self) -> Option<Timestamp> {
         let mut jobs: Vec<_> = self.index.classes().filter_map(|(_, job)| self.job(job)).collect();

@@ -190,7 +190,7 @@ async fn start(
         lost_bids,
         unreachable: reachability::start(raft.client(), &mesh, &groups.mesh),
         identity,
-        info: node_info(&config, ignored_join),
+        info: node_info(&config, ignored_join, listening.1),
         limits: config.api_limits(),
         files,
         backup: start_backups(&config, raft.client(), &groups.api),
@@ -199,6 +199,7 @@ async fn start(
         chain,
         database,
         callback_tries,
+        member_views: api::MemberViews::default(),
     };
     explain.open(context.clone(), groups.api.clone());
     start_api(&config, context, listening, &groups.api);
@@ -232,10 +233,10 @@ async fn listen(bind: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
     Ok((listener, address))
 }
 
-fn node_info(config: &Config, ignored_join: Vec<NodeId>) -> api::NodeInfo {
+fn node_info(config: &Config, ignored_join: Vec<NodeId>, bound: SocketAddr) -> api::NodeInfo {
     let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), config.environment.as_str().to_owned());
     let (expected_nodes, not_enabled) = (config.cluster.expect, config.not_enabled.clone());
-    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes, not_enabled }
+    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes, not_enabled, api_url: config.api_url(bound) }
 }
 
 fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {

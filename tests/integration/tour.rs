@@ -73,7 +73,8 @@ impl Things {
         };
         let empty_file = ciro_domain::Digest::of(b"").to_string();
         let path = pattern.replace("{id}", id).replace("{node_id}", &self.node).replace("{sha256}", &empty_file);
-        path.replace("/upload", "/upload?size=0")
+        let path = path.replace("{file}", "app.js").replace("/upload", "/upload?size=0");
+        if matches!(pattern, "/jobs/cancel" | "/jobs/retry") { path + "?tag=none" } else { path }
     }
 
     fn body(&self, pattern: &str) -> Option<Value> {

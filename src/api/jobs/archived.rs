@@ -19,7 +19,7 @@ const READS_MAX: usize = 2_000;
 /// Ids that are looked up in the archive's index at once.
 const READ_BATCH: usize = 1_024;
 
-/// Archived jobs in the order of their ids, limited to those whose state the filter accepts.
+/// Archived jobs in the order of their ids, limited to those whose id and state the filter accepts.
 struct Cold<'a> {
     client: &'a consensus::Handle,
     filter: &'a Filter,
@@ -33,7 +33,7 @@ impl Cold<'_> {
         loop {
             if let Some((id, state)) = self.slice.next() {
                 self.cursor = Some(id);
-                if self.filter.takes_state(state) {
+                if self.filter.may_take(id, state) {
                     return Some(id);
                 }
             } else if self.done {

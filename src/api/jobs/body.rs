@@ -24,7 +24,11 @@ use crate::{json_format, problem};
 #[schema(as = Job)]
 pub struct JobBody {
     #[schema(format = "uuid")]
-    id: String,
+    pub id: String,
+    /// In lists: why a pending job waits, as the `reason` of its explanation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub reason: Option<&'static str>,
     r#type: String,
     /// The client's label for the job.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,6 +198,7 @@ impl JobBody {
         let pending = job.state == ciro_domain::JobState::Pending;
         Self {
             id: job.id.to_string(),
+            reason: None,
             r#type: job.spec.kind.clone(),
             name: job.spec.name().map(str::to_owned),
             state: job.state.as_str(),

@@ -22,7 +22,7 @@ use crate::{Api, json_format};
 pub struct CallbackBody {
     /// not_due before the job has ended for the first time; then the state of the callback for its last end.
     #[schema(pattern = "^(not_due|waiting|delivered|given_up)$")]
-    state: &'static str,
+    pub state: &'static str,
     /// Number of the event that the callback reports. Its `event_id` ends with this number.
     event: Option<u64>,
     /// When the callback got into this state.

@@ -14,11 +14,13 @@ mod attempts;
 mod bids;
 mod candidates;
 mod chain;
+mod reasons;
 mod relaxations;
 mod room;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -34,6 +36,8 @@ use ciro_base::clock;
 use ciro_domain::queue_position::QueuePosition;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
+pub use reasons::Reasons;
+use reasons::why_pending;
 use relaxations::ChangeBody;
 
 use super::body::TransitionBody;
@@ -85,6 +89,9 @@ pub struct Explanation {
     attempts: Vec<AttemptBody>,
     /// The current or last award.
     award: Option<AwardBody>,
+    /// By worker, for the bids that lost the award on their cost: about the highest price at which each would have won.
+    /// A bid that no price would have helped is left out.
+    winning_prices: BTreeMap<String, String>,
     /// With redundancy: the awards of all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -225,6 +232,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         changes,
         attempts: attempts::of(job),
         award: job.leading_run().map(AwardBody::of),
+        winning_prices: bids::winning_prices(job),
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(AwardBody::of).collect()),
         runs: RunBody::all(job),
         error: job.error.as_deref().map(ErrorBody::of),
@@ -238,62 +246,6 @@ fn named_module_note(module: Digest) -> String {
         "; the job refers to WebAssembly module {module} without including it, so only workers that have stored the \
          module bid"
     )
-}
-
-/// Names the offline worker that the job waits for, if there is one.
-fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
-    let is_last = !job.needs_run();
-    let run = job.runs_held().find(|run| run.is_disconnected() && (is_last || job.is_in_grace(run, now)))?;
-    let (worker, grace) = (run.award.worker, job.grace_until(run)?);
-    let which = if is_last { "the last attempt".to_owned() } else { format!("attempt {}", run.attempt) };
-    let until = json_format::time(if is_last { grace.max(run.award.lease_until) } else { grace });
-    Some(format!(
-        "worker {worker}, which has {which}, does not answer; the attempt continues if the worker is back by {until}"
-    ))
-}
-
-fn why_pending(job: &Job, workers: &Candidates, waits: bool, now: Timestamp) -> (&'static str, String) {
-    if let Some(detail) = silent_worker(job, now) {
-        return ("worker_silent", detail);
-    }
-    if waits {
-        let detail = format!(
-            "attempt {} failed; the job is offered to workers again at {}",
-            job.attempt,
-            json_format::time(job.next_attempt_at)
-        );
-        return ("waiting_for_retry", detail);
-    }
-    let Candidates { known, fitting, eligible, paused, not_ready, failed, .. } = *workers;
-    if known == 0 {
-        return ("no_workers", "no worker is registered".to_owned());
-    }
-    if fitting == 0 && !job.runs.is_empty() {
-        let detail = format!("none of {known} workers meets the job's requirements without already having a run of it");
-        return ("no_worker_fits", detail);
-    }
-    if fitting == 0 {
-        return ("no_worker_fits", format!("none of {known} workers meets the job's requirements"));
-    }
-    if eligible == 0 {
-        let counts = [(not_ready, "not ready"), (paused, "paused after failures")];
-        let causes = counts.iter().filter(|(count, _)| *count > 0).map(|(count, cause)| format!("; {cause}: {count}"));
-        let causes: String = causes.collect();
-        let fit = format!("{fitting} of {known} workers meet the job's requirements");
-        return ("no_worker_available", format!("{fit}, but none of them can take a job now{causes}"));
-    }
-    let asked = job.redundancy();
-    if job.runs.is_empty() && eligible < asked {
-        let detail =
-            format!("the job needs {asked} workers at the same time, but only {eligible} of {known} can run it now");
-        return ("no_worker_available", detail);
-    }
-    if (1..eligible).contains(&failed) {
-        let detail =
-            format!("{eligible} of {known} workers may bid; the job has failed on {failed}, and prefers the others");
-        return ("in_auction", detail);
-    }
-    ("in_auction", format!("{eligible} of {known} workers may bid"))
 }
 
 fn why(job: &Job) -> (&'static str, String) {

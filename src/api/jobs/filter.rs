@@ -5,21 +5,54 @@ use std::ops::Range;
 use ciro_base::clock;
 use ciro_database::JobQuery;
 use ciro_domain::access::ClientId;
-use ciro_domain::archive::FINAL;
 use ciro_domain::ends::EndKey;
 use ciro_domain::job::Source;
-use ciro_domain::{Job, JobState, Timestamp, WorkerId};
+use ciro_domain::{Job, JobId, JobState, Timestamp, WorkerId};
 use ciro_submission::address;
 
 use super::body::worker_of;
+use super::callback::CallbackBody;
 use crate::access::Scope;
 use crate::json_format;
+use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
+
+pub(super) fn params() -> [Param; 12] {
+    let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
+    let callbacks = vec!["not_due", "waiting", "delivered", "given_up"];
+    [
+        Param::new(
+            "state",
+            Kind::Choices(states),
+            "Only jobs in these states. active: all that have not ended. That is the default, unless another filter is \
+             about the id or the end of a job.",
+        ),
+        Param::new(
+            "dead",
+            Kind::Choice(vec!["true", "false"]),
+            "true: only failed jobs that can be retried, that is, whose deadline has not passed.",
+        ),
+        Param::new("id", Kind::IdPart, "Only jobs whose id begins or ends with these 6 or more digits."),
+        Param::new("type", Kind::Name, "Only jobs of this type."),
+        Param::new("worker", Kind::PeerId, "Only jobs whose current or last run is by this worker."),
+        Param::new("client", Kind::Text(66), "Only jobs with this client or client_address."),
+        Param::new("tag", Kind::Text(64), "Only jobs with this tag."),
+        Param::new("error", Kind::Text(64), "Only jobs whose last error has this code."),
+        Param::new("exit_code", Kind::Integer { min: 0, max: 255 }, "Only jobs whose command failed with this code."),
+        Param::new("callback", Kind::Choice(callbacks), "Only jobs whose callback is in this state."),
+        Param::new("since", Kind::Time, "Only jobs submitted at or after this time."),
+        Param::new("until", Kind::Time, "Only jobs that ended before this time."),
+    ]
+}
 
 pub(super) struct Filter {
     /// The jobs that the caller may see.
     scope: Scope,
-    state: String,
+    states: Vec<JobState>,
+    id: Option<IdPart>,
+    error: Option<String>,
+    exit_code: Option<u64>,
+    callback: Option<String>,
     kind: Option<String>,
     worker: Option<Option<WorkerId>>,
     client: Option<String>,
@@ -35,10 +68,19 @@ impl Filter {
         let owned = |name| request.text(name).map(str::to_owned);
         let dead = request.text("dead") == Some("true");
         let wants_ended = request.text("order") == Some("ended") || request.text("until").is_some();
-        let usual = if wants_ended { "all" } else { "active" };
+        let is_about_ends = ["id", "error", "exit_code", "callback"].iter().any(|name| request.text(name).is_some());
+        let usual = if wants_ended || is_about_ends { "all" } else { "active" };
+        let named = request.text("state").unwrap_or(if dead { "failed" } else { usual });
+        let is_named = |state: &JobState| {
+            named.split(',').any(|name| name == "all" || name == state.as_str() || name == "active" && !state.is_final())
+        };
         Self {
             scope: request.caller.scope,
-            state: owned("state").unwrap_or_else(|| if dead { "failed" } else { usual }.to_owned()),
+            states: JobState::ALL.into_iter().filter(is_named).collect(),
+            id: request.text("id").and_then(IdPart::parse),
+            error: owned("error"),
+            exit_code: request.integer("exit_code"),
+            callback: owned("callback"),
             dead: dead.then(clock::now),
             kind: owned("type"),
             worker: request.worker_filter("worker"),
@@ -49,13 +91,18 @@ impl Filter {
         }
     }
 
+    /// As [`Self::of`], but a request that names no state means all.
+    pub(super) fn or_all_states(request: &Request) -> Self {
+        let filter = Self::of(request);
+        if request.text("state").is_some() { filter } else { Self { states: JobState::ALL.to_vec(), ..filter } }
+    }
+
     pub(super) fn takes(&self, job: &Job) -> bool {
-        let state = match self.state.as_str() {
-            "all" => true,
-            "active" => !job.state.is_final(),
-            state => job.state.as_str() == state,
-        };
-        state
+        let exit_code = || job.error.as_ref()?.exit_code()?.try_into().ok();
+        self.may_take(job.id, job.state)
+            && self.error.as_ref().is_none_or(|code| job.error.as_ref().is_some_and(|error| error.code == *code))
+            && self.exit_code.is_none_or(|code| exit_code() == Some(code))
+            && self.callback.as_ref().is_none_or(|state| CallbackBody::of(job).is_some_and(|it| it.state == state))
             && self.scope.lists(job.source)
             && self.dead.is_none_or(|now| job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now))
             && self.kind.as_ref().is_none_or(|kind| *kind == job.spec.kind)
@@ -76,7 +123,7 @@ impl Filter {
     /// The part of the filter that the database can apply.
     pub(super) fn for_history(&self) -> JobQuery<'_> {
         JobQuery {
-            state: FINAL.into_iter().map(JobState::as_str).find(|state| *state == self.state),
+            state: if let [only] = self.states[..] { Some(only.as_str()) } else { None },
             kind: self.kind.as_deref(),
             worker: self.worker.flatten().map(|worker| worker.to_string()),
             client: self.client.as_deref(),
@@ -86,14 +133,14 @@ impl Filter {
         }
     }
 
-    /// Whether the list may contain archived jobs that ended in this state.
-    pub(super) fn takes_state(&self, state: JobState) -> bool {
-        self.state == "all" || self.state == state.as_str()
+    /// Whether the list may contain a job with this id and state. The index of the archive has both.
+    pub(super) fn may_take(&self, id: JobId, state: JobState) -> bool {
+        self.id.is_none_or(|part| part.is_in(id)) && self.states.contains(&state)
     }
 
     /// Whether the list may contain jobs that have ended.
     pub(super) fn wants_finished(&self) -> bool {
-        matches!(self.state.as_str(), "all" | "completed" | "failed" | "cancelled")
+        self.states.iter().any(|state| state.is_final())
     }
 }
 
@@ -111,7 +158,7 @@ fn runs_on(job: &Job, worker: WorkerId) -> bool {
 #[cfg(test)]
 mod tests {
     use ciro_domain::access::ClientId;
-    use ciro_domain::{JobId, PeerId, fixtures};
+    use ciro_domain::{PeerId, fixtures};
 
     use super::*;
 
@@ -129,6 +176,16 @@ mod tests {
             request.caller.scope = Scope::Client(alice);
             assert_eq!(Filter::of(&request).takes(&job), own, "{source:?}");
         }
+    }
+
+    #[test]
+    fn a_job_is_found_by_either_end_of_its_id() {
+        let id: JobId = "01a2b6ed-8c47-72fe-8a25-9c46da3c9983".parse().unwrap();
+        for (part, is_found) in [("01a2b6", true), ("01A2B6ED-8c4", true), ("3c9983", true), (&id.to_string(), true), ("1a2b6e", false)] {
+            let filter = Filter::of(&Request::with_query(vec![("id", part.to_owned())]));
+            assert_eq!(filter.may_take(id, JobState::Completed), is_found, "{part}");
+        }
+        assert!(["01a2b", "+1a2b6e", "01a--2b6", &"0".repeat(33)].iter().all(|part| IdPart::parse(part).is_none()));
     }
 
     #[test]

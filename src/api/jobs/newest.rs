@@ -1,8 +1,9 @@
-//! Lists that begin with the jobs submitted last. Ids can not order them, because ids that follow from idempotency keys
+//! Lists in the order of submission. Ids can not order them, because ids that follow from idempotency keys
 //! do not grow with time.
 
 use std::sync::Arc;
 
+use ciro_domain::ends::Order;
 use ciro_domain::{Job, State};
 
 use super::body::JobBody;
@@ -14,8 +15,8 @@ use crate::pagination::Page;
 type SortKey = [u8; 16];
 
 /// Fills a page with jobs in memory that follow the position `after`.
-pub(super) fn fill(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, after: Option<SortKey>) {
-    let behind = |job: &Arc<Job>| filter.takes(job).then(|| (sort_key(job), Arc::clone(job)));
+pub(super) fn fill(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, after: Option<SortKey>, order: Order) {
+    let behind = |job: &Arc<Job>| filter.takes(job).then(|| (sort_key(job, order), Arc::clone(job)));
     let behind = |job: &Arc<Job>| behind(job).filter(|(key, _)| after.is_none_or(|after| *key > after));
     let mut jobs: Vec<(SortKey, Arc<Job>)> = if filter.wants_finished() {
         view.jobs_after(None).filter_map(behind).collect()
@@ -36,9 +37,10 @@ pub(super) fn fill(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, 
     }
 }
 
-fn sort_key(job: &Job) -> SortKey {
+fn sort_key(job: &Job, order: Order) -> SortKey {
     let mut key = [0; 16];
-    key[..8].copy_from_slice(&(u64::MAX - job.submitted_index).to_be_bytes());
+    let index = if order == Order::NewestFirst { u64::MAX - job.submitted_index } else { job.submitted_index };
+    key[..8].copy_from_slice(&index.to_be_bytes());
     key[8..].copy_from_slice(&job.id.0[8..]);
     key
 }

@@ -4,18 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_consensus as consensus;
+use ciro_domain::ends::Order;
 use ciro_domain::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
 use super::body::{JobBody, JobEvents, JobList, JobStatus, ResultBody, TransitionBody};
+use super::explain::Reasons;
 use super::filter::Filter;
 use super::{archived, ended, newest, progress};
 use crate::consistency::{self, ReadAt};
 use crate::pagination::{Page, after};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
-use crate::{Api, history, respond};
+use crate::{Api, Context, history, respond};
 
 /// How long `wait=terminal` waits by default, in seconds.
 const WAIT_DEFAULT: u64 = 30;
@@ -29,26 +31,26 @@ pub async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     if is_by_end {
         return respond::json(&ended::list(&api, &request).await?.for_caller(&request.caller));
     }
-    let (view, client) = (api.client().view(), api.client().clone());
+    let (view, context) = (api.client().view(), Arc::clone(&api.context));
     // The filter may have to check every job before it finds a match.
-    api.run_blocking(move || respond::json(&page(&view, &client, &request)?.for_caller(&request.caller))).await?
+    api.run_blocking(move || respond::json(&page(&view, &context, &request)?.for_caller(&request.caller))).await?
 }
 
-fn page(view: &State, client: &consensus::Handle, request: &Request) -> Result<JobList, Problem> {
+fn page(view: &State, context: &Context, request: &Request) -> Result<JobList, Problem> {
     let filter = Filter::of(request);
     let mut page = Page::of(request);
-    if request.text("order") == Some("newest") {
-        newest::fill(&mut page, view, &filter, after(request));
-        let (jobs, next_cursor) = page.finish();
-        return Ok(JobList { jobs, next_cursor, applied_index: view.applied() });
-    }
     let start = after(request).map(JobId);
-    if filter.wants_finished() {
-        archived::fill(&mut page, view, client, &filter, start)?;
-    } else {
-        fill(&mut page, view, &filter, view.active_jobs_after(start));
+    match request.text("order") {
+        Some("newest") => newest::fill(&mut page, view, &filter, after(request), Order::NewestFirst),
+        Some("oldest") => newest::fill(&mut page, view, &filter, after(request), Order::OldestFirst),
+        _ if filter.wants_finished() => archived::fill(&mut page, view, &context.client, &filter, start)?,
+        _ => fill(&mut page, view, &filter, view.active_jobs_after(start)),
     }
-    let (jobs, next_cursor) = page.finish();
+    let (mut jobs, next_cursor) = page.finish();
+    let mut reasons = Reasons::new(context, view);
+    for body in &mut jobs {
+        body.reason = body.id.parse().ok().and_then(|id| reasons.of(view.job(id)?));
+    }
     Ok(JobList { jobs, next_cursor, applied_index: view.applied() })
 }
 

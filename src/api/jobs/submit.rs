@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ciro_base::{clock, telemetry};
 use ciro_consensus::{self as consensus, RealTime};
-use ciro_domain::access::{ClientId, Identity, Right};
+use ciro_domain::access::{ClientId, Right};
 use ciro_domain::command::{Rejection, Reply, Submit};
 use ciro_domain::job::Source;
 use ciro_domain::{Applied, Command, JobId, State, Timestamp};
@@ -23,7 +23,7 @@ use crate::{Api, Limits, decode, respond};
 /// Larger bodies are parsed on a blocking thread, so that they do not delay other requests.
 const PARSE_INLINE: usize = 64 << 10;
 
-const CANCEL_REASON: &str = "cancelled by the client";
+pub(super) const CANCEL_REASON: &str = "cancelled by the client";
 
 pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source);
@@ -303,11 +303,7 @@ fn bounded(items: usize, most: usize) -> Result<(), Problem> {
 
 /// Adds to the audit that an operator changes a job of others. Clients can not fill the audit.
 async fn note_change(api: &Api, action: &str, job: JobId, caller: &Authorized) -> Result<(), Problem> {
-    let is_operator = match &caller.token {
-        Some(token) => token.rights.has(Right::Operate),
-        None => matches!(caller.caller.identity, Identity::Local { .. }),
-    };
-    if !is_operator {
+    if !caller.has(Right::Operate) {
         return Ok(());
     }
     match newest_source_of(api, job).await? {

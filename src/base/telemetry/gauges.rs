@@ -14,6 +14,9 @@ pub struct Gauges {
     pub unmatched_secs: u64,
     /// Ends of jobs by state.
     pub jobs_ended_total: BTreeMap<&'static str, u64>,
+    /// Waits and runs of up to 500 jobs that ended since the last sample of the series, shortest first.
+    pub recent_waits_ms: Vec<u64>,
+    pub recent_runs_ms: Vec<u64>,
     pub leader: bool,
     /// Voters that the leader has not heard for long; 0 on followers.
     pub voters_dead: u64,

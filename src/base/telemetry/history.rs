@@ -26,7 +26,7 @@ pub const POINTS_MAX: usize = 8_640;
 const DEFAULT_POINTS: u64 = 1_000;
 
 /// The series, in the order of a sample's values.
-pub const NAMES: [&str; 25] = [
+pub const NAMES: [&str; 32] = [
     "jobs_pending",
     "jobs_assigned",
     "jobs_running",
@@ -52,6 +52,13 @@ pub const NAMES: [&str; 25] = [
     "kafka_messages_out_total",
     "kafka_undelivered",
     "kafka_dead_letters",
+    "jobs_completed_total",
+    "jobs_failed_total",
+    "jobs_cancelled_total",
+    "job_wait_p50_seconds",
+    "job_wait_p95_seconds",
+    "job_run_p50_seconds",
+    "job_run_p95_seconds",
 ];
 
 static HISTORY: Mutex<History> = Mutex::new(History { samples: VecDeque::new() });
@@ -76,7 +83,7 @@ pub fn record(gauges: &Gauges) {
     lock().push(Sample { at_ms: clock::now().0, values });
 }
 
-/// The series `name`, or all if it is `None`, from `from_ms` to `to_ms`, both included, in milliseconds since the
+/// The series in `name`, which has commas between them, or all, from `from_ms` to `to_ms`, both included, in milliseconds since the
 /// epoch. Returns the last point of each `step_ms`, by default of each thousandth of the range. Unknown values are
 /// null. An unknown name returns no series; see [`NAMES`].
 pub fn query(name: Option<&str>, from_ms: Option<u64>, to_ms: Option<u64>, step_ms: Option<u64>) -> Json {
@@ -102,7 +109,7 @@ impl History {
     fn query(&self, name: Option<&str>, from: u64, to: u64, step: Option<u64>) -> Json {
         let step = step.unwrap_or_else(|| self.default_step(from, to));
         let picked = self.pick(from, to, step);
-        let wanted = NAMES.iter().enumerate().filter(|(_, known)| name.is_none_or(|name| name == **known));
+        let wanted = NAMES.iter().enumerate().filter(|(_, known)| name.is_none_or(|names| names.split(',').any(|name| name == **known)));
         let series: Map<String, Json> = wanted
             .map(|(i, known)| {
                 let points = picked.iter().map(|sample| json!([sample.at_ms, sample.values[i]])).collect();
@@ -136,6 +143,8 @@ impl History {
 fn values(g: &Gauges) -> [f64; NAMES.len()] {
     let job = |state| as_f64(g.jobs.get(state).copied().unwrap_or_default());
     let worker = |state| as_f64(g.workers.get(state).copied().unwrap_or_default());
+    let ended = |state| as_f64(g.jobs_ended_total.get(state).copied().unwrap_or_default());
+    let percentile = |ms: &[u64], percent: usize| ms.get(ms.len() * percent / 100).map_or(f64::NAN, |ms| as_f64(*ms) / 1e3);
     let messages = |of: fn(&Traffic) -> u64| as_f64(g.kafka.topics.values().map(of).sum());
     [
         job("pending"),
@@ -163,6 +172,13 @@ fn values(g: &Gauges) -> [f64; NAMES.len()] {
         messages(|traffic| traffic.written),
         as_f64(g.kafka.undelivered),
         as_f64(g.kafka.letters),
+        ended("completed"),
+        ended("failed"),
+        ended("cancelled"),
+        percentile(&g.recent_waits_ms, 50),
+        percentile(&g.recent_waits_ms, 95),
+        percentile(&g.recent_runs_ms, 50),
+        percentile(&g.recent_runs_ms, 95),
     ]
 }
 

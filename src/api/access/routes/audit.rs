@@ -7,6 +7,7 @@ use warp::reply::Response;
 
 use crate::access::Need;
 use crate::pagination::{self, Page};
+use crate::params::{Kind, Param};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
@@ -14,7 +15,8 @@ use crate::{Api, json_format, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(Need::AlwaysAdmin, "/audit", "List who did what, oldest first", list)
+        Route::get(Need::AlwaysAdmin, "/audit", "List who did what", list)
+            .param(Param::new("order", Kind::Choice(vec!["oldest", "newest"]), "By default the oldest is first."))
             .params(pagination::params(&[8]))
             .fresh()
             .answers::<AuditList>(200, "A page of the audit. The newest 50 000 entries are kept"),
@@ -47,7 +49,11 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let after = pagination::after::<8>(&request).map(u64::from_be_bytes);
     let mut page = Page::<AuditBody, 8>::of(&request);
     api.client().read(|state| {
-        for entry in state.access().audit_after(after) {
+        let entries: Box<dyn Iterator<Item = _>> = match request.text("order") {
+            Some("newest") => Box::new(state.access().audit_before(after)),
+            _ => Box::new(state.access().audit_after(after)),
+        };
+        for entry in entries {
             if !page.push(entry.number.to_be_bytes(), || body(entry)) {
                 break;
             }

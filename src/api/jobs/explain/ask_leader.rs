@@ -18,8 +18,8 @@ use ciro_mesh::Lane;
 use tracing::debug;
 
 use super::here;
-use crate::Context;
 use crate::jobs::callback;
+use crate::{Context, member_views};
 
 /// Time for the leader's answer, in addition to one round trip. Including this node's own answer afterwards, a client
 /// waits at most 100 ms.
@@ -36,13 +36,16 @@ impl ExplainService {
     }
 
     /// The answer to a [`question`]: the index of the state that it was made from, then JSON. Also answers questions
-    /// about [callbacks](callback::answer).
+    /// about [callbacks](callback::answer) and [members](member_views::answer).
     ///
     /// # Errors
     ///
     /// The reason why there is no answer.
     pub async fn answer(&self, question: Bytes) -> Result<Bytes, String> {
         let (context, tasks) = self.0.get().cloned().ok_or("the API has not started")?;
+        if let Some(answer) = member_views::answer(&context, &question) {
+            return Ok(answer);
+        }
         if let Some(answer) = callback::answer(&context, &question) {
             return answer;
         }

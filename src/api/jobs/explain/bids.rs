@@ -1,5 +1,7 @@
 //! The price that a job offers and the workers' bids, as far as this node knows.
 
+use std::collections::BTreeMap;
+
 use ciro_domain::unplaced::{LostBid, UnplacedRound, Why};
 use ciro_domain::{Job, Timestamp};
 use serde::Serialize;
@@ -72,6 +74,15 @@ pub fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<(&'st
     };
     let detail = format!("the job offers {offered}, but has to offer at least {price} to be assigned; {when}");
     Some(("price_too_low", detail))
+}
+
+/// For each worker whose bid lost the job's award, the price at which it would have won.
+pub fn winning_prices(job: &Job) -> BTreeMap<String, String> {
+    let award = job.leading_run().map(|run| &run.award);
+    let evidence = award.and_then(|award| award.evidence.as_ref()?.open(award.worker, award.price));
+    let weights = ciro_domain::score::weights(&job.spec);
+    let prices = evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights, job.spec.max_price.is_some()));
+    prices.map(|(worker, price)| (worker.to_string(), price.to_string())).collect()
 }
 
 impl PriceBody {

@@ -1,0 +1,121 @@
+//! `POST /jobs/cancel` and `POST /jobs/retry`: one change to the jobs that are named, or that match a filter.
+
+use ciro_base::clock;
+use ciro_domain::access::Right;
+use ciro_domain::{Command, Job, JobId, State};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use warp::reply::Response;
+
+use super::filter::{self, Filter};
+use super::submit::CANCEL_REASON;
+use crate::access::{Need, Payer};
+use crate::pagination::after;
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, decode, respond};
+
+/// Jobs that one request changes.
+const JOBS_MAX: usize = 1_000;
+
+const BODY_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Cancel,
+    Retry,
+}
+
+pub(super) fn routes() -> Vec<Route> {
+    let route = |path, summary, change| {
+        Route::post(Need::ChangeJobs, path, summary, move |api, request| run(api, request, change))
+            .params(filter::params())
+            .param(Param::new("dry_run", Kind::Choice(vec!["true", "false"]), "true: only count the jobs."))
+            .param(Param::new("cursor", Kind::Cursor(&[16]), "The next_cursor of the previous answer."))
+            .takes::<Named>(false, BODY_MAX)
+            .fresh()
+            .answers::<Changed>(200, "Up to 1000 jobs are changed. Repeat the request with next_cursor until it is null")
+            .write()
+            .problems(&[Code::MayNotSpend])
+    };
+    vec![
+        route("/jobs/cancel", "Cancel the unfinished jobs that are named or match a filter", Change::Cancel),
+        route("/jobs/retry", "Retry the failed jobs that are named or match a filter", Change::Retry),
+    ]
+}
+
+/// Needed unless there is a filter.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = JobIds)]
+struct Named {
+    /// Only jobs with these ids.
+    ids: Option<Vec<String>>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = JobsChanged)]
+struct Changed {
+    /// The jobs after the cursor to which the change applies.
+    matched: usize,
+    changed: usize,
+    /// The jobs that ended meanwhile, or were refused.
+    refused: usize,
+    /// The reason for the first of these.
+    first_refusal: Option<String>,
+    next_cursor: Option<String>,
+}
+
+fn named(request: &Request) -> Result<Option<Vec<JobId>>, Problem> {
+    let Named { ids } = if request.body.is_empty() { Named::default() } else { decode::json(&request.body)? };
+    if ids.is_none() && filter::params().iter().all(|param| request.text(param.name).is_none()) {
+        let problem = Problem::new(Code::MissingField, "neither ids nor a filter is given").field("ids");
+        return Err(problem.hint("For all jobs, add state=all."));
+    }
+    let invalid = |_| Problem::new(Code::InvalidField, "ids must be UUIDs").field("ids");
+    ids.map(|ids| ids.iter().map(|id| id.parse().map_err(invalid)).collect()).transpose()
+}
+
+/// The jobs that the request would change, in the order of their ids.
+fn matching(state: &State, request: &Request, change: Change, ids: Option<Vec<JobId>>) -> Vec<JobId> {
+    let (filter, now) = (Filter::or_all_states(request), clock::now());
+    let ids = ids.map(std::collections::BTreeSet::from_iter);
+    let applies = |job: &Job| match change {
+        Change::Cancel => !job.state.is_final(),
+        Change::Retry => job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now),
+    };
+    let jobs = state.jobs_after(after(request).map(JobId)).filter(|job| applies(job) && filter.takes(job));
+    jobs.map(|job| job.id).filter(|id| ids.as_ref().is_none_or(|ids| ids.contains(id))).collect()
+}
+
+async fn run(api: Api, request: Request, change: Change) -> Result<Response, Problem> {
+    let (ids, view, caller) = (named(&request)?, api.client().view(), request.caller.clone());
+    let is_dry = request.text("dry_run") == Some("true");
+    let filter: Vec<String> = request.query.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let mut jobs = api.run_blocking(move || matching(&view, &request, change, ids)).await?;
+    let mut answer = Changed { matched: jobs.len(), changed: 0, refused: 0, first_refusal: None, next_cursor: None };
+    if is_dry || jobs.is_empty() {
+        return respond::json(&answer);
+    }
+    answer.next_cursor = (jobs.len() > JOBS_MAX).then(|| hex::encode(jobs[JOBS_MAX - 1].0));
+    jobs.truncate(JOBS_MAX);
+    if let Some(payer) = Payer::of(&api, &caller).filter(|_| change == Change::Retry) {
+        let check = |state: &State| jobs.iter().filter_map(|id| state.job(*id)).try_for_each(|job| payer.check_retry(job));
+        api.client().read(check).map_err(|refused| Problem::from(refused).hint("Nothing was changed. Use a token with the right spend."))?;
+    }
+    if caller.has(Right::Operate) {
+        let target = format!("{} jobs {}", jobs.len(), filter.join(" "));
+        api.note(if change == Change::Cancel { "jobs_cancel" } else { "jobs_retry" }, target.chars().take(120).collect()).await?;
+    }
+    let command = |job| match change {
+        Change::Cancel => Command::Cancel { job, reason: CANCEL_REASON.to_owned() },
+        Change::Retry => Command::Retry { job },
+    };
+    let replies = api.client().submit_many(jobs.into_iter().map(command).collect(), api.limits().write_deadline).await?.replies;
+    let refusals = || replies.iter().filter_map(|reply| reply.as_ref().err());
+    answer.refused = refusals().count();
+    answer.first_refusal = refusals().next().map(ToString::to_string);
+    respond::json(&Changed { changed: replies.len() - answer.refused, ..answer })
+}

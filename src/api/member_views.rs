@@ -1,0 +1,126 @@
+//! The facts that only each member knows of itself: its URL, its disk, its round trips, and on the leader the progress
+//! of the others.
+//!
+//! Members are asked only while somebody looks. The question has the asker's own view, so the others know its URL
+//! before it dies and its page turns to them. A member of an older version refuses the question.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ciro_base::clock;
+use ciro_domain::NodeId;
+use ciro_mesh::Lane;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::Context;
+use super::member_body::{MemberBody, StorageBody, members};
+
+/// The start of the question. The other questions on its lane are shorter than a view.
+const QUESTION: &[u8] = b"the view of a member:";
+
+/// Time for an answer, beside the round trip.
+const LIMIT: Duration = Duration::from_millis(50);
+
+/// Members are asked again after the first time. A view is not shown after the second.
+const ASK_AFTER: Duration = Duration::from_secs(1);
+const OLD_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct View {
+    id: NodeId,
+    api_url: Option<String>,
+    storage: StorageBody,
+    round_trips_us: BTreeMap<String, u32>,
+    members: Vec<MemberBody>,
+}
+
+impl View {
+    fn of(context: &Context) -> Self {
+        let status = context.client.status();
+        let connected = status.members.iter().filter(|member| context.mesh.is_connected(member.id));
+        Self {
+            id: status.node,
+            api_url: context.info.api_url.clone(),
+            storage: context.client.storage().into(),
+            round_trips_us: connected.filter_map(|it| Some((it.id.to_string(), context.mesh.rtt_us(it.id)?))).collect(),
+            members: members(&status),
+        }
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub struct MemberViews {
+    views: Arc<Mutex<BTreeMap<NodeId, (Instant, View)>>>,
+    asked: Arc<Mutex<Option<Instant>>>,
+}
+
+impl MemberViews {
+    /// Keeps a view in JSON, and forgets those of former members.
+    fn keep(&self, context: &Context, json: &[u8]) {
+        let (members, mut views) = (context.mesh.members(), self.views.lock());
+        views.extend(serde_json::from_slice(json).map(|view: View| (view.id, (clock::instant(), view))));
+        views.retain(|id, _| members.contains(id));
+    }
+}
+
+/// Asks the other members, unless that was just done.
+pub async fn refresh(context: &Context) {
+    let views = &context.member_views;
+    {
+        let mut asked = views.asked.lock();
+        if asked.is_some_and(|at| at.elapsed() < ASK_AFTER) {
+            return;
+        }
+        *asked = Some(clock::instant());
+    }
+    let question = Bytes::from([QUESTION, &serde_json::to_vec(&View::of(context)).unwrap_or_default()].concat());
+    let ask = async |member: &NodeId| {
+        let limit = LIMIT + 2 * context.mesh.round_trip(*member);
+        if let Ok(Ok(answer)) = tokio::time::timeout(limit, context.mesh.request(*member, Lane::Ask, question.clone(), LIMIT)).await {
+            views.keep(context, &answer);
+        }
+    };
+    let members = context.mesh.members();
+    futures::future::join_all(members.iter().filter(|member| context.mesh.is_connected(**member)).map(ask)).await;
+}
+
+/// This node's answer to another one. `None`: not this question.
+pub fn answer(context: &Context, question: &[u8]) -> Option<Bytes> {
+    context.member_views.keep(context, question.strip_prefix(QUESTION)?);
+    serde_json::to_vec(&View::of(context)).ok().map(Bytes::from)
+}
+
+/// The last known URL of each member that has one.
+pub fn api_urls(context: &Context) -> BTreeMap<String, String> {
+    let views = context.member_views.views.lock();
+    let others = views.iter().map(|(id, (_, view))| (*id, &view.api_url));
+    let all = others.chain([(context.identity.id(), &context.info.api_url)]);
+    all.filter_map(|(id, url)| Some((id.to_string(), url.clone()?))).collect()
+}
+
+/// The members, with what they and the leader have just told.
+pub fn complete_members(context: &Context, leader: Option<NodeId>) -> Vec<MemberBody> {
+    let (own, mut urls) = (View::of(context), api_urls(context));
+    let views = context.member_views.views.lock();
+    let fresh = views.values().filter(|(at, _)| at.elapsed() < OLD_AFTER).map(|(_, view)| view);
+    let fresh: BTreeMap<String, &View> = fresh.chain([&own]).map(|view| (view.id.to_string(), view)).collect();
+    let of_leader = leader.and_then(|leader| fresh.get(&leader.to_string())).map_or(&[][..], |view| &view.members);
+    let complete = |member: &MemberBody| {
+        let (view, told) = (fresh.get(&member.id), of_leader.iter().find(|it| it.id == member.id).unwrap_or(member));
+        MemberBody {
+            matched_index: told.matched_index,
+            lag: told.lag,
+            silent_ms: told.silent_ms,
+            behind_ms: told.behind_ms,
+            api_url: urls.remove(&member.id),
+            storage: view.map(|view| view.storage.clone()),
+            round_trips_us: view.map(|view| view.round_trips_us.clone()),
+            ..member.clone()
+        }
+    };
+    own.members.iter().map(complete).collect()
+}
