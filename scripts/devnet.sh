@@ -524,6 +524,7 @@ TEXT
   kill the leader             scripts/devnet.sh demo --kill-leader
   what it is doing            scripts/devnet.sh status; scripts/devnet.sh logs 1 -f
 ${BOLD}stop it${PLAIN}                       scripts/devnet.sh down
+${BOLD}web UI${PLAIN}                        $api/$(! secured || printf '  (log in with the token in %s)' "$RUN/admin.token")
 TEXT
 }
 

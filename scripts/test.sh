@@ -16,7 +16,7 @@ set -uo pipefail
 . "$(dirname "$0")/test-kubernetes.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts clippy tests containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
+STEPS=(format scripts alerts clippy tests ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
 LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
@@ -165,6 +165,11 @@ step_stories() {
   CIRO_SIM_SEEDS=1000 some_tests --lib no_file_is_lost || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1
   return "$status"
+}
+
+step_ui() {
+  debug_programs && scripts/ui.sh check || return
+  if [ "$ALL" = yes ]; then scripts/ui.sh test; else scripts/ui.sh test main; fi
 }
 
 step_s3() {

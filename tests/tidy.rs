@@ -73,6 +73,9 @@ fn files_under(folder: &Path, extension: &str) -> Vec<PathBuf> {
     paths.sort();
     let mut found = Vec::new();
     for path in paths {
+        if path.ends_with("node_modules") {
+            continue;
+        }
         if path.is_dir() {
             found.extend(files_under(&path, extension));
         } else if extension.is_empty() || path.extension().is_some_and(|found| found == extension) {

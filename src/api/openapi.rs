@@ -1,4 +1,4 @@
-//! The API's specification (`/openapi.json`), a readable page of it, and the dashboard.
+//! The API's specification (`/openapi.json`) and a readable page of it.
 //!
 //! The OpenAPI document is generated once, from the routes that the router serves.
 
@@ -21,8 +21,6 @@ mod html;
 mod page;
 mod security;
 
-const DASHBOARD: &str = include_str!("dashboard.html");
-
 /// The address of the API, relative to that of the document, so that it is also right below a proxy's path. Without a
 /// slash at the end, because some clients append the path of a route as it is.
 const SERVER: &str = ".";
@@ -43,7 +41,6 @@ pub fn routes() -> Vec<Route> {
             "The page",
             page(),
         ),
-        Route::get(Need::Open, "/", "The dashboard of this node", dashboard).answers_raw(200, "The page", page()),
     ]
 }
 
@@ -51,7 +48,6 @@ pub fn routes() -> Vec<Route> {
 pub struct Contract {
     json: Bytes,
     docs: Page,
-    dashboard: Page,
 }
 
 impl Contract {
@@ -60,7 +56,6 @@ impl Contract {
         Self {
             json: document.to_string().into(),
             docs: Page::new(html::of(routes, version, &document["components"]["schemas"])),
-            dashboard: Page::new(DASHBOARD),
         }
     }
 }
@@ -71,10 +66,6 @@ async fn document(api: Api, _request: Request) -> Result<Response, Problem> {
 
 async fn docs(api: Api, _request: Request) -> Result<Response, Problem> {
     Ok(api.contract.docs.response())
-}
-
-async fn dashboard(api: Api, _request: Request) -> Result<Response, Problem> {
-    Ok(api.contract.dashboard.response())
 }
 
 /// The complete OpenAPI document.
@@ -187,7 +178,7 @@ fn operation_id(route: &Route) -> String {
 /// The first segment of the path.
 pub fn tag(route: &Route) -> &'static str {
     match route.path.split('/').nth(1) {
-        None | Some("" | "openapi.json" | "docs") => "node",
+        None | Some("" | "openapi.json" | "docs" | "ui") => "node",
         Some("status" | "health" | "metrics" | "events") => "node",
         Some("access" | "tokens" | "audit" | "admission") => "access",
         Some(segment) => segment,

@@ -16,8 +16,9 @@ each line names the right that a token then needs. Each of <code>metrics</code>,
 <code>operate</code> and <code>admin</code> includes those before it; <code>admin</code> includes all. For \
 <code>any</code> every valid token will do, and <code>open</code> needs none.";
 
-const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;\
-color:#1b1f24;background:#fff}code{font-family:ui-monospace,monospace}h2{margin-top:2.5rem}\
+const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;overflow-wrap:anywhere;max-width:60rem;margin:2rem auto;padding:0 1rem;\
+color:#1b1f24;background:#fff}code{font-family:ui-monospace,monospace}a{color:#0969da}pre{white-space:pre-wrap}\
+h2{margin-top:2.5rem}\
 details{border-bottom:1px solid #d8dee4;padding:.4rem 0}summary{cursor:pointer}\
 table{border-collapse:collapse;width:100%}td,th{text-align:left;vertical-align:top;padding:.25rem .8rem .25rem 0}\
 .m{display:inline-block;width:4.5rem;font-weight:600}.r{float:right;color:#636c76}:target{background:#fff8c5}\
@@ -33,7 +34,7 @@ pub fn of(routes: &[Route], version: &str, schemas: &Value) -> String {
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport \
          content=\"width=device-width\"><title>ciro-coordinator API</title><style>{STYLE}</style><h1>ciro-coordinator \
          API</h1><p>Version {}. Every node serves all routes. The complete description is <a \
-         href=openapi.json>openapi.json</a>; the state of this node is on <a href=./>the dashboard</a>.",
+         href=openapi.json>openapi.json</a>; the state of this node is on <a href=./>the web UI</a>.",
         escaped(version)
     );
     page.push_str(RIGHTS);

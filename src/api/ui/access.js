@@ -1,0 +1,133 @@
+// Tokens, and the newest entries of the audit.
+
+import { get, send } from "./api.js";
+import { h } from "./dom.js";
+import { ago, dated, time, withShortIds, words } from "./format.js";
+import {
+  act,
+  action,
+  address,
+  card,
+  copyButton,
+  field,
+  foreign,
+  heading,
+  link,
+  note,
+  problem,
+  refusalOf,
+  state,
+  submitted,
+  table,
+} from "./parts.js";
+
+const RIGHTS = ["submit", "spend", "metrics", "read", "operate", "admin"];
+const DAY_SECS = 86400;
+
+/** @type {Column<Api["Token"]>[]} */
+const TOKENS = [
+  { name: "Name", cell: (token) => h("span.clip", { title: token.id }, foreign(token.name)) },
+  { name: "State", cell: (token) => state(token.state) },
+  { name: "Rights", kind: "text", cell: (token) => token.rights.map((right) => h("span.tag", {}, right)) },
+  {
+    name: "Client",
+    kind: "extra",
+    cell: ({ client }) => h("span.clip", {}, link(address("jobs", { tab: "all", client }), foreign(client))),
+  },
+  {
+    name: "Expires",
+    kind: "number.extra",
+    cell: ({ expires_at }) => (expires_at ? dated(expires_at, { dateStyle: "medium" }) : "never"),
+  },
+  {
+    name: "Actions",
+    kind: "number",
+    cell: ({ id, name, state }) =>
+      state === "valid" &&
+      action("Revoke", ["admin"], () => send("DELETE", "/tokens/{id}", { id }), {
+        key: id,
+        question: `Revoke the token ${name}? Its calls end at once.`,
+      }),
+  },
+];
+
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function accessPage({ query }) {
+  /** @type {Api["CreatedToken"] | null} */
+  let created = null;
+
+  const create = submitted(({ name, client, days, ...ticks }, form) =>
+    act("create", async () => {
+      const wish = { name, client: client || null, rights: Object.keys(ticks), ttl_secs: Number(days) * DAY_SECS };
+      created = await send("POST", "/tokens", {}, wish);
+      form.reset();
+    }),
+  );
+
+  function tokenForm() {
+    const refusal = refusalOf("create");
+    const ticks = RIGHTS.map((right) => h("label.tick", {}, h("input", { type: "checkbox", name: right }), right));
+    const inputs = [
+      field("Name", "name", { required: true }),
+      field("Client", "client", { placeholder: "the name" }),
+      field("Valid for days", "days", { type: "number", min: 1, value: 365, required: true }),
+    ];
+    return card(
+      "New token",
+      h(
+        "form.filters",
+        { onsubmit: create },
+        inputs,
+        h("fieldset", {}, h("legend", {}, "Rights"), ticks),
+        h("button.primary", {}, "Create token"),
+      ),
+      refusal && problem(refusal),
+      created && [
+        h("pre.whole", {}, created.secret),
+        h("div.actions", {}, copyButton(created.secret, "Copy token"), h("span.dim", {}, "It is shown only now.")),
+      ],
+    );
+  }
+
+  async function load() {
+    const [access, { tokens }, audit] = await Promise.all([
+      get("/access"),
+      get("/tokens"),
+      get("/audit", { order: "newest", limit: 25, cursor: query.cursor }),
+    ]);
+    const names = new Map(tokens.map((token) => [token.id, token.name]));
+    const named = (/** @type {string} */ text) => foreign(names.get(text) ?? withShortIds(text));
+    /** @type {Column<Api["AuditEntry"]>[]} */
+    const entries = [
+      { name: "Action", cell: (entry) => words(entry.action) },
+      { name: "Target", kind: "text", cell: (entry) => named(entry.target) },
+      { name: "Caller", cell: (entry) => named(entry.caller) },
+      { name: "Address", kind: "extra", cell: (entry) => entry.address },
+      { name: "Outcome", cell: ({ outcome }) => state(outcome === "done" ? outcome : "declined", words(outcome)) },
+      { name: "When", kind: "number", cell: (entry) => h("span", { title: time(entry.at) }, ago(entry.at)) },
+    ];
+    tokens.sort((a, b) => Number(b.state === "valid") - Number(a.state === "valid") || a.name.localeCompare(b.name));
+    return () => [
+      heading("Access"),
+      card(
+        "Tokens",
+        note(
+          access.required
+            ? "The API requires a token."
+            : "The API is open: everybody who reaches it may use it without a token.",
+        ),
+        table(TOKENS, tokens, { key: (token) => token.id }),
+      ),
+      tokenForm(),
+      card(
+        "Audit",
+        table(entries, audit.entries, { key: (entry) => entry.number, empty: "Nothing was changed yet." }),
+        audit.next_cursor && h("p", {}, link(address("access", { cursor: audit.next_cursor }), "Older entries")),
+      ),
+    ];
+  }
+  return { title: "Access", load };
+}

@@ -1,0 +1,149 @@
+// The members with their roles, logs and distances, and the changes of leader.
+
+import { get, send } from "./api.js";
+import { h } from "./dom.js";
+import { ago, bytes, count, duration, short, time } from "./format.js";
+import { action, card, facts, heading, link, note, shortId, state, table } from "./parts.js";
+
+/** @type {Column<Api["Election"]>[]} */
+const ELECTIONS = [
+  { name: "New leader", cell: (election) => shortId(election.leader_id) },
+  { name: "Term", kind: "number", cell: (election) => election.term },
+  { name: "Without a leader", kind: "number", cell: (election) => duration(election.leaderless_ms) },
+  { name: "When", kind: "number", cell: (election) => h("span", { title: time(election.at) }, ago(election.at)) },
+];
+
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function clusterPage({ leader }) {
+  async function load() {
+    const [cluster, { elections }] = await Promise.all([get("/cluster"), get("/cluster/elections")]);
+    return () => {
+      // The header is asked more often, so it knows first.
+      const leaderId = cluster.leader_id && leader();
+      /** @param {Api["Member"]} member */
+      const role = ({ id, dead, voter }) =>
+        id === leaderId ? "leader" : dead ? "dead" : voter ? "follower" : "learner";
+      const [voters, dead] = [cluster.voters.length, cluster.dead_voters?.length ?? 0];
+      const spare = voters - dead - (Math.floor(voters / 2) + 1);
+      const tolerance = spare < 0 ? "The majority is lost." : `${spare === 0 ? "No more" : spare} may fail.`;
+      return [
+        heading("Cluster"),
+        h(
+          leaderId ? "section.card" : "section.card.alarm",
+          {},
+          h(
+            "p.lead",
+            {},
+            leaderId
+              ? `Term ${cluster.term}. `
+              : [
+                  "There is no leader, so nothing can be changed. ",
+                  cluster.last_leader_id && `The last one was ${short(cluster.last_leader_id)}. `,
+                ],
+            `${voters - dead} of ${voters} voters are alive. ${tolerance}`,
+            cluster.change_in_flight && ` A change is in progress: ${cluster.change_in_flight}.`,
+          ),
+        ),
+        h(
+          "div.columns",
+          {},
+          cluster.members.map((member) => memberCard(member, role(member), cluster)),
+        ),
+        h(
+          "div.columns.two",
+          {},
+          card("Round trips", distances(cluster.members, role)),
+          card(
+            "Changes of leader",
+            table(ELECTIONS, elections.slice(0, 8), {
+              key: (election) => election.term,
+              empty: "This node has seen no leader yet.",
+            }),
+            note(`As node ${short(cluster.node_id)} saw them since it started.`),
+          ),
+        ),
+      ];
+    };
+  }
+  return { title: "Cluster", load };
+}
+
+/**
+ * @param {Api["Member"]} member
+ * @param {string} role
+ * @param {Api["Cluster"]} cluster
+ */
+function memberCard({ id, address, api_url, lag, silent_ms, storage, newest_level }, role, cluster) {
+  const handOver = () => send("POST", "/cluster/transfer-leadership", {}, { to: id });
+  return h(
+    "section.card",
+    { key: id, "aria-label": `Member ${short(id)}` },
+    h(
+      "h2.spread",
+      {},
+      h("span", {}, shortId(id), id === cluster.node_id && h("span.dim", {}, " this node")),
+      state(role),
+    ),
+    facts([
+      ["Log", lag == null ? "unknown" : lag === 0 ? "complete" : `${count(lag)} entries behind`],
+      ["Last heard", role === "leader" ? "now" : silent_ms == null ? "unknown" : `${duration(silent_ms)} ago`],
+      ["Disk", storage ? `${bytes(storage.used_bytes)} used, ${bytes(storage.free_bytes)} free` : "unknown"],
+      ["Sync", storage && `${duration(storage.sync_p50_us / 1000)}, p99 ${duration(storage.sync_p99_us / 1000)}`],
+      ["API", api_url && link(`${api_url}/#/cluster`, api_url)],
+      ["Mesh", h("span.id", {}, address.split("/p2p/")[0])],
+      ["Feature level", newest_level != null && newest_level > cluster.feature_level && `${newest_level} is possible`],
+    ]),
+    role === "follower" &&
+      h(
+        "div.actions",
+        {},
+        action("Make leader", ["operate"], handOver, { key: id, question: `Hand leadership over to ${short(id)}?` }),
+      ),
+  );
+}
+
+/**
+ * The members on a circle, with the round trip on each line between them.
+ * @param {Api["Member"][]} members
+ * @param {(member: Api["Member"]) => string} role
+ */
+function distances(members, role) {
+  const places = members.map((member, place) => {
+    const angle = (2 * Math.PI * place) / members.length;
+    return {
+      member,
+      x: 220 + 150 * Math.sin(angle),
+      y: members.length > 1 ? (members.length === 3 ? 160 : 135) - 105 * Math.cos(angle) : 135,
+    };
+  });
+  const pairs = places.flatMap((a, place) =>
+    places.slice(place + 1).map((b) => {
+      const micros = a.member.round_trips_us?.[b.member.id] ?? b.member.round_trips_us?.[a.member.id];
+      return { a, b, text: micros == null ? "no link" : `${duration(micros / 1000)}`, isLinked: micros != null };
+    }),
+  );
+  const lines = pairs.map(({ a, b, isLinked }) =>
+    h(isLinked ? "line" : "line.broken", { x1: a.x, y1: a.y, x2: b.x, y2: b.y }),
+  );
+  const labels = pairs.map(({ a, b, text }) => h("text.trip", { x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 + 4 }, text));
+  const nodes = places.map(({ member, x, y }) =>
+    h(
+      `g.${role(member)}`,
+      {},
+      h("rect", { x: x - 44, y: y - 21, width: 88, height: 42, rx: 6 }),
+      h("text.id", { x, y: y - 2 }, short(member.id)),
+      h("text.role", { x, y: y + 13 }, role(member)),
+    ),
+  );
+  const spoken = pairs.map(({ a, b, text }) => `${short(a.member.id)} to ${short(b.member.id)}: ${text}`).join(". ");
+  return h(
+    "svg.map",
+    { viewBox: "0 0 440 270", role: "img", "aria-label": spoken || "One member" },
+    lines,
+    labels,
+    nodes,
+  );
+}

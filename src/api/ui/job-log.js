@@ -1,0 +1,97 @@
+// The log of one attempt of a job. It is read in parts, apart from the page, so a silent worker delays nothing else.
+
+import { Refusal, get, optional } from "./api.js";
+import { h } from "./dom.js";
+import { address, card, note, tabs } from "./parts.js";
+
+/** Bytes of each stream that are shown: its end. */
+const SHOWN = 64 * 1024;
+/** Parts that are read for one refresh. */
+const PARTS = 4;
+
+/** Escape sequences, and the text before a carriage return, which a terminal would have overwritten. */
+// eslint-disable-next-line no-control-regex
+const UNSEEN = /\x1b\[[0-?]*[ -/]*[@-~]|^.*\r(?=[^\n])/gm;
+
+/** @param {"stdout" | "stderr"} name */
+const newStream = (name) => ({ name, text: "", offset: 0, isCut: false, hasEnded: false, decoder: new TextDecoder() });
+
+/**
+ * @param {string} id
+ * @param {Record<string, string>} query its `attempt` chooses one; by default the last
+ * @param {() => void} draw
+ */
+export function jobLog(id, query, draw) {
+  let [attempt, isReading, streams] = [0, false, [newStream("stderr")]];
+  /** @type {Refusal | null} */
+  let refusal = null;
+
+  /** @param {ReturnType<typeof newStream>} stream */
+  async function read(stream) {
+    for (let parts = 0; parts < PARTS && !stream.hasEnded; parts++) {
+      const part = await optional(
+        get("/jobs/{id}/logs", { id, attempt, stream: stream.name, offset: stream.offset, format: "json" }),
+      );
+      if (part instanceof Refusal) return void (refusal = part);
+      refusal = null;
+      const text =
+        stream.text +
+        stream.decoder.decode(
+          Uint8Array.from(atob(part.data), (byte) => byte.charCodeAt(0)),
+          { stream: true },
+        );
+      stream.isCut ||= part.offset > stream.offset || text.length > SHOWN;
+      stream.offset = Math.max(part.next_offset, part.size - SHOWN);
+      [stream.text, stream.hasEnded] = [stream.offset > part.next_offset ? "" : text.slice(-SHOWN), part.ended];
+      stream.isCut ||= stream.offset > part.next_offset;
+      if (part.next_offset >= part.size) return;
+    }
+  }
+
+  /**
+   * Reads what is new, and stays at the end unless the user has scrolled away.
+   * @param {Job} job
+   * @param {Api["Attempt"][]} attempts
+   */
+  async function follow(job, attempts) {
+    const wanted = Number(query.attempt) || (attempts.at(-1)?.attempt ?? 0);
+    if (isReading || !wanted || job.kept_by === "history") return;
+    if (wanted !== attempt) [attempt, streams] = [wanted, [newStream("stderr"), newStream("stdout")]];
+    isReading = true;
+    // The next refresh tries again, and the frame tells if the node is gone.
+    await Promise.allSettled(streams.map(read));
+    isReading = false;
+    const boxes = () => [...document.querySelectorAll("pre.log")];
+    const scrolledAway = boxes().filter((box) => box.scrollTop + box.clientHeight < box.scrollHeight - 8);
+    draw();
+    for (const box of boxes()) if (!scrolledAway.includes(box)) box.scrollTop = box.scrollHeight;
+  }
+
+  /** @param {Api["Attempt"][]} attempts */
+  function view(attempts) {
+    if (!attempt) return null;
+    const texts = streams
+      .filter(({ text }) => text && !(text.includes("\0") && text.includes("\ufffd")))
+      .map(({ name, text, isCut }) => [
+        h("h3", { key: name }, name === "stderr" ? "Standard error" : "Standard output", isCut && ", its end"),
+        h("pre.log", { key: name, tabindex: 0 }, text.replace(UNSEEN, "")),
+      ]);
+    const choices = attempts
+      .slice(-10)
+      .map(
+        ({ attempt: number }) =>
+          /** @type {[Child, string, boolean]} */ ([
+            `Attempt ${number}`,
+            address(`jobs/${id}`, { attempt: number }),
+            number === attempt,
+          ]),
+      );
+    return card(
+      "Log",
+      choices.length > 1 && tabs("Logs of attempts", choices),
+      texts,
+      refusal ? note(refusal.message) : !texts.length && note("The attempt has printed no text."),
+    );
+  }
+  return { follow, view };
+}

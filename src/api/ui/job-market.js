@@ -1,0 +1,132 @@
+// The market of one job: what workers lack while it waits, and who bid what when it was awarded.
+
+import { h } from "./dom.js";
+import { count, duration, sentence, several, words } from "./format.js";
+import { bar, card, foreign, note, shortId, state, table } from "./parts.js";
+
+/** @param {Api["Explanation"]} why */
+export function waiting({
+  workers,
+  workers_omitted,
+  changes,
+  price,
+  last_round,
+  queue_position,
+  queue_position_exact,
+}) {
+  const lack = (/** @type {Api["Misfit"]} */ { requirement, wanted, offered }) =>
+    h(
+      "div",
+      {},
+      h("b", {}, words(requirement)),
+      ": wanted ",
+      foreign(wanted),
+      ", offered ",
+      foreign(offered || "none"),
+    );
+  /** @type {Column<Api["WorkerFit"]>[]} */
+  const fits = [
+    { name: "Worker", cell: (worker) => shortId(worker.worker_id, "workers") },
+    { name: "State", cell: (worker) => state(worker.state) },
+    {
+      name: "Lacks",
+      kind: "text",
+      cell: (worker) => (worker.misfits.length ? worker.misfits.map(lack) : h("span.dim", {}, "nothing")),
+    },
+    { name: "Free slots", kind: "number.extra", cell: (worker) => worker.room },
+  ];
+  /** @type {Column<Api["LostBid"]>[]} */
+  const bids = [
+    { name: "Bidder", cell: (bid) => shortId(bid.worker_id, "workers") },
+    { name: "Why not", kind: "text", cell: (bid) => bid.detail },
+    { name: "Price", kind: "number", cell: (bid) => count(bid.price) },
+  ];
+  const advice = [
+    ...changes.map(({ detail }) => sentence(detail)),
+    ...(price?.would_do ? [`A price of ${count(price.would_do)} would be enough`] : []),
+  ];
+  return card(
+    "Why it waits",
+    advice.length > 0 &&
+      h(
+        "ul",
+        {},
+        advice.map((text) => h("li", {}, foreign(text))),
+      ),
+    !!queue_position &&
+      note(`${queue_position_exact ? "" : "At least "}${several(queue_position, "job")} come before it.`),
+    table(fits, workers, {
+      key: (worker) => worker.worker_id,
+      empty: "No worker is registered. Start one with ciro-worker.",
+    }),
+    workers_omitted > 0 && note(`${several(workers_omitted, "more worker")} lack at least as much.`),
+    !!last_round?.lost.length && [h("h3", {}, "Bids of the last round"), table(bids, last_round.lost)],
+  );
+}
+
+/** @type {Record<string, string>} */
+const FATES = {
+  won: "Won",
+  elsewhere: "Its free slots went to other jobs",
+  let_down: "It had failed this job before",
+  held_back: "It had never completed a job, and another bidder had",
+};
+
+/**
+ * @param {Api["Offer"]} offer
+ * @param {Api["Offer"]} winner
+ * @param {Maybe<string>} winningPrice
+ */
+function outcome(offer, winner, winningPrice) {
+  if (offer.fate !== "lost") return offer.fate === "won" ? state("won", FATES.won) : FATES[offer.fate];
+  const worse = Object.entries({
+    "higher price": BigInt(offer.price) > BigInt(winner.price),
+    slower: offer.expected_ms > winner.expected_ms,
+    "lower reputation": offer.reputation < winner.reputation,
+    "more load": offer.load_permille > winner.load_permille + 20,
+    farther: (offer.rtt_us ?? 0) > (winner.rtt_us ?? 0) + 5000,
+    "not in a preferred region": !offer.preferred && winner.preferred,
+    "close to another run": offer.near !== "apart",
+  }).flatMap(([text, isWorse]) => (isWorse ? [text] : []));
+  const change = winningPrice
+    ? `It would have won at a price of about ${count(winningPrice)}.`
+    : "No price would have won.";
+  return [`Lost: ${worse.join(", ") || "nearly equal"}. `, h("span.dim", {}, change)];
+}
+
+/**
+ * @param {Job} job
+ * @param {Api["Explanation"]} why
+ */
+export function market(job, { award, winning_prices }) {
+  if (!award) return null;
+  if (!award.evidence)
+    return card(
+      "Market",
+      note(
+        "The bids of this award are no longer kept. ",
+        shortId(award.worker_id, "workers"),
+        ` won at a price of ${count(award.price)}.`,
+      ),
+    );
+  const { offers, bids } = award.evidence;
+  /** @type {Column<Api["Offer"]>[]} */
+  const columns = [
+    { name: "Bidder", cell: (offer) => shortId(offer.worker_id, "workers") },
+    { name: "Price", kind: "number", cell: (offer) => count(offer.price) },
+    { name: "Reputation", kind: "number.extra", cell: (offer) => offer.reputation },
+    {
+      name: "Round trip",
+      kind: "number.extra",
+      cell: (offer) => offer.rtt_us != null && duration(offer.rtt_us / 1000),
+    },
+    { name: "Score", cell: (offer) => bar(offer.score, 1000, Math.round(offer.score)) },
+    { name: "Outcome", kind: "text", cell: (offer) => outcome(offer, offers[0], winning_prices[offer.worker_id]) },
+  ];
+  const rule = job.weights ? "the job's own weights" : `the policy “${words(job.policy)}”`;
+  return card(
+    "Market",
+    note(`${offers.length} of ${several(bids, "bid")} for attempt ${award.attempt}, compared by ${rule}.`),
+    table(columns, offers, { key: (offer) => offer.worker_id }),
+  );
+}

@@ -1,0 +1,276 @@
+// One job: its reason first, then its attempts, log, market, files and fields.
+
+import { Refusal, get, optional, orNull, request, send, urlOf } from "./api.js";
+import { h } from "./dom.js";
+import { between, bytes, clock, count, duration, sentence, short, time, withShortIds, words } from "./format.js";
+import { jobLog } from "./job-log.js";
+import { market, waiting } from "./job-market.js";
+import {
+  action,
+  address,
+  card,
+  copyButton,
+  download,
+  facts,
+  foreign,
+  heading,
+  link,
+  note,
+  shortId,
+  state,
+  table,
+} from "./parts.js";
+
+const MAY_CHANGE = ["operate", "submit"];
+const PREVIEW_BYTES = 4096;
+
+/** @typedef {{size: number, text: string | null}} Preview */
+
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function jobPage({ id, query, draw }) {
+  const log = jobLog(id, query, draw);
+  /** @type {Preview | Refusal | null} */
+  let preview = null;
+
+  async function load() {
+    const [job, why, status] = await Promise.all([
+      get("/jobs/{id}", { id }),
+      get("/jobs/{id}/explain", { id }),
+      get("/jobs/{id}/status", { id }),
+    ]);
+    if (job.state === "completed" && !orNull(preview)) preview = await optional(previewOf(id));
+    log.follow(job, why.attempts);
+    return () => [
+      heading(["Job ", h("span.id", {}, short(id)), " ", state(job.state)], buttons(job)),
+      summary(job, why, status),
+      job.state === "pending" && waiting(why),
+      h(
+        "div.split",
+        {},
+        h("div", {}, timeline(job, why), log.view(why.attempts), market(job, why)),
+        h(
+          "div",
+          {},
+          output(job, preview),
+          card("Details", details(job)),
+          inputs(job),
+          h("details.card", {}, h("summary", {}, "JSON"), h("pre", { tabindex: 0 }, JSON.stringify(job, null, 2))),
+        ),
+      ),
+    ];
+  }
+  return { title: `Job ${short(id)}`, load };
+}
+
+/**
+ * @param {string} id
+ * @returns {Promise<Preview>} without a text if the output is none
+ */
+async function previewOf(id) {
+  const response = await request(
+    urlOf("/jobs/{id}/output", { id }),
+    { headers: { range: `bytes=0-${PREVIEW_BYTES - 1}` } },
+    [416],
+  );
+  const size = Number(response.headers.get("content-range")?.split("/")[1] ?? response.headers.get("content-length"));
+  const text = response.ok ? await response.text() : "";
+  // The range may end within a character.
+  return { size, text: text.includes("\0") || text.slice(0, -1).includes("\ufffd") ? null : text };
+}
+
+/** @param {Job} job */
+function buttons({ id, state, finished_at, kept_by }) {
+  return [
+    copyButton(id, "Copy id"),
+    copyButton(`curl -s --oauth2-bearer "$CIRO_TOKEN" ${urlOf("/jobs/{id}", { id })}`, "Copy as curl"),
+    !finished_at &&
+      action("Cancel job", MAY_CHANGE, () => send("DELETE", "/jobs/{id}", { id }), {
+        question: `Cancel job ${short(id)}?`,
+      }),
+    state === "failed" &&
+      kept_by === "nodes" &&
+      action("Retry job", MAY_CHANGE, () => send("POST", "/jobs/{id}/retry", { id })),
+  ];
+}
+
+/**
+ * @param {Job} job
+ * @param {Api["Explanation"]} why
+ * @param {Api["JobStatus"]} status
+ */
+function summary({ error, state, kept_by }, why, { progress, progress_message }) {
+  const shown = state === "completed" ? null : error;
+  // The error follows in its own box.
+  const detail = shown?.detail ? why.detail.replace(`: ${shown.detail} (${shown.code})`, "") : why.detail;
+  return h(
+    state === "failed" ? "section.card.alarm" : "section.card",
+    {},
+    h("p.lead", {}, foreign(sentence(withShortIds(detail)))),
+    progress != null &&
+      h("p", {}, h("progress", { value: progress, "aria-label": "Progress" }), " ", foreign(progress_message)),
+    shown?.detail && [
+      h("h2", {}, `${state === "failed" ? "Error" : "Last error"}: ${words(shown.code)}`),
+      h("pre.whole", {}, shown.detail),
+    ],
+    kept_by === "history" && note("Only the history has this job. Its output, log and bids are no longer kept."),
+  );
+}
+
+/**
+ * One bar for each attempt: hatched while the job waited for it, solid while it ran.
+ * @param {Job} job
+ * @param {Api["Explanation"]} why
+ */
+function timeline(job, { attempts, history }) {
+  const [start, whole] = [job.submitted_at, Math.max(1, between(job.submitted_at, job.finished_at))];
+  /** @type {(kind: string, from: string, to: Maybe<string>) => Element} */
+  const span = (kind, from, to) => {
+    const x = Math.min(99.4, (100 * between(start, from)) / whole);
+    return h(`rect.${kind}`, {
+      x: `${x}%`,
+      width: `${Math.max(0.6, (100 * between(from, to)) / whole)}%`,
+      height: "100%",
+      rx: 2,
+    });
+  };
+  const queuedBefore = (/** @type {string} */ at) =>
+    history.filter((line) => line.state === "pending" && line.at <= at).at(-1)?.at ?? start;
+  /** @type {(label: Child, spans: Child, text: Child) => Element} */
+  const row = (label, spans, text) =>
+    h("li", {}, h("span", {}, label), h("svg", { "aria-hidden": "true" }, spans), h("span.dim", {}, text));
+  const rows = attempts.map(({ attempt, worker_id, awarded_at, ended_at, outcome }) => {
+    const [awarded, colour] = [
+      awarded_at ?? start,
+      !ended_at ? "blue" : ["completed", "voted"].includes(outcome) ? "good" : outcome === "failed" ? "bad" : "dim",
+    ];
+    const spans = [span("hatched", queuedBefore(awarded), awarded), span(colour, awarded, ended_at)];
+    const text = [
+      `waited ${duration(between(queuedBefore(awarded), awarded))}, ran ${duration(between(awarded, ended_at))} on `,
+      shortId(worker_id, "workers"),
+    ];
+    return row([`${attempt}. `, state(outcome)], spans, text);
+  });
+  if (job.state === "pending" || !attempts.length) {
+    const since = queuedBefore(job.finished_at ?? "9");
+    rows.push(
+      row(
+        state("pending"),
+        span("hatched", since, job.finished_at),
+        `waited ${duration(between(since, job.finished_at))}`,
+      ),
+    );
+  }
+  return card(
+    "Attempts",
+    h("ol.timeline", {}, rows),
+    h("div.axis.dim", {}, h("span", {}, clock(start)), h("span", {}, `+ ${duration(whole)}`)),
+  );
+}
+
+/**
+ * @param {Job} job
+ * @param {Preview | Refusal | null} preview
+ */
+function output({ id, container, state }, preview) {
+  if (!preview || state !== "completed") return null;
+  if (preview instanceof Refusal) return card("Output", note(preview.message));
+  const name = `${id}.${container?.outputs ? "tar" : "out"}`;
+  return card(
+    "Output",
+    preview.text
+      ? h("pre", { tabindex: 0 }, preview.text, preview.size > PREVIEW_BYTES && "…")
+      : note(preview.size ? "The output is not text." : "The output is empty."),
+    h(
+      "div.actions",
+      {},
+      download(`Download ${bytes(preview.size)}`, urlOf("/jobs/{id}/output", { id }), name),
+      download("Receipt", urlOf("/jobs/{id}/receipt", { id }), `${id}.receipt.json`),
+    ),
+  );
+}
+
+/** @param {Job} job */
+function inputs({ input, files = [], name, finished_at }) {
+  const all = [
+    ...(input.uri?.startsWith("ciro:") ? [{ ...input, name: name ?? "input", unpack: false }] : []),
+    ...files,
+  ];
+  /** @type {Column<(typeof all)[number]>[]} */
+  const columns = [
+    { name: "File", kind: "text", cell: (file) => foreign(file.name) },
+    {
+      name: "Size",
+      kind: "number",
+      cell: (file) =>
+        download(
+          `${bytes(file.size)}`,
+          urlOf("/files/{sha256}", { sha256: file.sha256 }),
+          file.name + (file.unpack ? ".tar" : ""),
+          ["submit"],
+        ),
+    },
+  ];
+  return (
+    all.length > 0 &&
+    card("Input files", table(columns, all), finished_at && note("Files are removed some days after their last use."))
+  );
+}
+
+/** @param {Job} job */
+function details(job) {
+  const { resources, container, callback, settlement } = job;
+  const filtered = (/** @type {string} */ name, /** @type {Maybe<string>} */ value) =>
+    value && link(address("jobs", { tab: "all", [name]: value }), foreign(value));
+  const required = Object.entries(job.requirements).filter(
+    ([name, value]) => `${value}` !== "" && value !== (name === "max_worker_load" ? 1 : 0) && value != null,
+  );
+  return facts([
+    ["Id", h("span.id", {}, job.id)],
+    ["Name", foreign(job.name)],
+    ["Type", filtered("type", job.type)],
+    ["Client", filtered("client", job.client)],
+    ["Account", filtered("client", job.client_address)],
+    ["Tags", job.tags.length > 0 && job.tags.map((tag) => h("span.tag", {}, filtered("tag", tag)))],
+    ["Image", container && h("code", {}, foreign([container.image, ...container.args].join(" ")))],
+    [
+      "Variables",
+      job.env &&
+        Object.entries(job.env).map(([name, value]) => h("div", {}, h("code", {}, foreign(`${name}=${value}`)))),
+    ],
+    ["Secrets", job.secret_names?.join(", ")],
+    [
+      "Reserves",
+      resources &&
+        `${resources.cpus} cores, ${bytes(resources.ram_mb * 2 ** 20)}, ${resources.gpus} cards ${resources.gpu_model ?? ""}`,
+    ],
+    ["Requires", foreign(required.map(([name, value]) => `${words(name)} ${value}`).join(", "))],
+    [
+      "Input",
+      [
+        bytes(job.input.size),
+        job.input.uri && !job.input.uri.startsWith("ciro:") && [" from ", foreign(job.input.uri)],
+      ],
+    ],
+    ["Priority", `${job.priority} of 10`],
+    ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
+    ["Price", job.state === "completed" && count(job.price)],
+    ["Highest price", count(job.max_price)],
+    ["Submitted", `${time(job.submitted_at)}, by ${job.source}`],
+    ["Deadline", time(job.deadline)],
+    ["Ended", time(job.finished_at)],
+    ["Callback", callback && [state(callback.state), callback.error && ` ${words(callback.error)}`]],
+    [
+      "Settlement",
+      settlement.state && [
+        state(settlement.state),
+        settlement.paid && ` paid ${count(settlement.paid)}`,
+        settlement.parked?.join(", "),
+      ],
+    ],
+    ["Payment", settlement.settled && h("span.id", {}, settlement.settled.transaction_hash)],
+    ["Trace id", h("span.id", {}, job.id.replaceAll("-", ""))],
+  ]);
+}

@@ -1,0 +1,155 @@
+// The overview: what needs a person, the numbers of jobs, the last day in charts, and the last failures.
+
+import { can, get, optional, orNull } from "./api.js";
+import { chart } from "./chart.js";
+import { h } from "./dom.js";
+import { ago, count, dated, duration, isStuck, reason, several, withShortIds } from "./format.js";
+import { JOB_COLUMNS, endedJobs, failureOf, groupAddress } from "./jobs.js";
+import { address, card, heading, link, note, state, table } from "./parts.js";
+
+const SERIES =
+  "jobs_completed_total,jobs_failed_total,jobs_pending,jobs_running,job_wait_p50_seconds,job_wait_p95_seconds,raft_term";
+const POINTS = 120;
+const DAY_SECS = 86400;
+
+/** @typedef {import("./chart.js").Point} Point */
+
+/** @type {Record<string, string>} */
+const PAGE_OF_COMPONENT = {
+  workers: "#/workers",
+  kafka: "#/connections",
+  blockchain: "#/connections",
+  database: "#/connections",
+};
+
+/** @returns {Page} */
+export function overviewPage() {
+  async function load() {
+    const [status, health, summary, failed] = await Promise.all([
+      get("/status"),
+      get("/health"),
+      get("/jobs/summary"),
+      endedJobs({ state: "failed" }, 10),
+    ]);
+    const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, DAY_SECS) / POINTS));
+    const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step }))) : null;
+    const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
+    const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Price"].includes(name));
+    return () => [
+      heading("Overview"),
+      tiles(can("read") ? status.jobs : summary.counts, can("read") ? status.workers : null),
+      attention(health, summary),
+      series && charts(series),
+      card("Last failures", table(columns, failed.jobs, { key: (job) => job.id, empty: "No job has failed." })),
+    ];
+  }
+  return { title: "Overview", load };
+}
+
+/**
+ * @param {Record<string, number>} jobs
+ * @param {Record<string, number> | null} workers
+ */
+function tiles(jobs, workers) {
+  /** @type {(label: Child, number: number, href: string) => Element} */
+  const tile = (label, number, href) => h("a.tile", { href }, h("b", {}, count(number)), " ", label);
+  const of = (/** @type {string} */ name, /** @type {string} */ tab, more = 0) =>
+    tile(state(name), jobs[name] + more, address("jobs", { tab }));
+  return h(
+    "div.tiles",
+    {},
+    of("running", "running", jobs.assigned),
+    of("pending", "waiting"),
+    of("failed", "failed"),
+    of("completed", "ended"),
+    of("cancelled", "ended"),
+    workers && tile(state("online", "workers online"), workers.online + workers.busy, "#/workers"),
+  );
+}
+
+/**
+ * @param {Api["Health"]} health
+ * @param {Api["JobSummary"]} summary
+ */
+function attention(health, summary) {
+  /** @type {(sign: Child, href: Maybe<string>, text: string, when?: Child) => Element} */
+  const item = (sign, href, text, when) =>
+    h("li", {}, sign, href ? link(href, text) : h("span", {}, text), h("span.dim", {}, when));
+  const ill = Object.entries(health.components).filter(
+    ([, { status, detail }]) => detail && ["degraded", "unhealthy"].includes(status),
+  );
+  const items = [
+    ...ill.map(([name, { status, detail }]) =>
+      item(state(status, name), can("read") ? (PAGE_OF_COMPONENT[name] ?? "#/cluster") : null, withShortIds(detail)),
+    ),
+    ...summary.waiting
+      .filter((group) => isStuck(group.reason))
+      .slice(0, 5)
+      .map((group) =>
+        item(
+          state("degraded", "waiting"),
+          `#/jobs/${group.example_id}`,
+          `${several(group.count, "job")} of type ${group.type}: ${reason(group.reason)}`,
+          `first ${ago(group.oldest_at)}`,
+        ),
+      ),
+    ...summary.failed
+      .slice(0, 5)
+      .map((group) =>
+        item(
+          state("failed"),
+          groupAddress(group, "failed"),
+          `${several(group.count, "job")} of type ${group.type}: ${failureOf(group)}`,
+          `first ${ago(group.oldest_at)}`,
+        ),
+      ),
+  ];
+  return card(
+    "Needs attention",
+    items.length ? h("ul.attention", {}, items) : note(state("healthy", "Nothing needs attention.")),
+  );
+}
+
+/**
+ * A counter as its growth per minute.
+ * @param {Point[]} points
+ * @returns {Point[]}
+ */
+const perMinute = (points) =>
+  points
+    .slice(1)
+    .map(([at, total], place) => [
+      at,
+      (Math.max(0, (total ?? 0) - (points[place][1] ?? 0)) * 60000) / (at - points[place][0]),
+    ]);
+
+/** @param {Record<string, Point[]>} series */
+function charts(series) {
+  const marks = series.raft_term
+    .filter(([, term], place) => place > 0 && term !== series.raft_term[place - 1][1])
+    .map(([at]) => at);
+  const options = {
+    marks,
+    time: (/** @type {number} */ at) => dated(at, { timeStyle: "short" }),
+    value: (/** @type {number} */ of) => count(+of.toFixed(1)),
+  };
+  const ends = [
+    { name: "completed", colour: "good", points: perMinute(series.jobs_completed_total) },
+    { name: "failed", colour: "bad", points: perMinute(series.jobs_failed_total) },
+  ];
+  const open = [
+    { name: "waiting", colour: "dim", points: series.jobs_pending },
+    { name: "running", colour: "blue", points: series.jobs_running },
+  ];
+  const waits = [
+    { name: "median", colour: "blue", points: series.job_wait_p50_seconds },
+    { name: "95th percentile", colour: "warn", points: series.job_wait_p95_seconds },
+  ];
+  return h(
+    "div.columns",
+    {},
+    card("Jobs ended per minute", chart(ends, options)),
+    card("Unfinished jobs", chart(open, options)),
+    card("Wait for a worker", chart(waits, { ...options, value: (secs) => duration(secs * 1000) })),
+  );
+}

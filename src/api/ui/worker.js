@@ -1,0 +1,172 @@
+// One worker: its machine and what is reserved of it, its earnings, its reputation, and its jobs.
+
+import { get, optional, orNull, send } from "./api.js";
+import { h } from "./dom.js";
+import { ago, bytes, count, duration, several, short, time, words } from "./format.js";
+import { JOB_COLUMNS, endedJobs } from "./jobs.js";
+import {
+  action,
+  address,
+  bar,
+  card,
+  copyButton,
+  facts,
+  foreign,
+  heading,
+  link,
+  note,
+  shortId,
+  state,
+  table,
+} from "./parts.js";
+import { place, slots, types } from "./workers.js";
+
+const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Price"].includes(name));
+
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function workerPage({ id }) {
+  async function load() {
+    const [worker, health, earnings, history, running, failed] = await Promise.all([
+      get("/workers/{id}", { id }),
+      get("/workers/{id}/health", { id }),
+      get("/workers/{id}/earnings", { id }),
+      get("/history/status").then((status) =>
+        status.state === "connected" ? optional(get("/history/stats", { by: "worker", name: id })) : null,
+      ),
+      get("/jobs", { worker: id, state: "assigned,running", order: "oldest", limit: 20 }),
+      endedJobs({ worker: id, state: "failed" }, 5),
+    ]);
+    const problems = [
+      ...health.ailments.map(words),
+      ...worker.unavailable.map(({ type, reason, detail }) => `${type} is ${words(reason)}: ${detail}`),
+    ];
+    const change = worker.state === "draining" ? /** @type {const} */ ("resume") : "drain";
+    const button = action(
+      change === "drain" ? "Drain" : "Resume",
+      ["operate"],
+      () => send("POST", `/workers/{id}/${change}`, { id }),
+      { key: "drain" },
+    );
+    const key = (/** @type {Job} */ job) => job.id;
+    return () => [
+      heading(["Worker ", h("span.id", {}, short(id)), " ", state(worker.state)], copyButton(id, "Copy id"), button),
+      problems.length > 0 &&
+        h(
+          "section.card.alarm",
+          {},
+          problems.map((text) => h("p", {}, foreign(text))),
+        ),
+      h(
+        "div.columns",
+        {},
+        card("Reserved", reserved(worker)),
+        card("Earned", earned(worker, earnings, orNull(history)?.rows[0])),
+        card("Machine", machine(worker, health)),
+      ),
+      card(
+        "Running jobs",
+        table(COLUMNS, running.jobs, { key, empty: "It runs no job now." }),
+        h("p", {}, link(address("jobs", { tab: "all", worker: id }), "All its jobs")),
+      ),
+      h(
+        "div.columns.two",
+        {},
+        card(
+          "Last failures",
+          table(
+            COLUMNS.filter(({ name }) => !["State", "Client"].includes(name)),
+            failed.jobs,
+            { key, empty: "No job has failed on it." },
+          ),
+        ),
+        reputation(health.reputation),
+      ),
+    ];
+  }
+  return { title: `Worker ${short(id)}`, load };
+}
+
+/** @param {Api["Worker"]} worker */
+function reserved(worker) {
+  const { free, capabilities: has } = worker;
+  const [cores, cards, memory] = [
+    has.cpu_cores - free.cpus,
+    has.gpu_count - free.gpus,
+    Math.max(0, Math.round(has.ram_gb * 1024 - free.ram_mb)),
+  ];
+  return facts([
+    ["Slots", slots(worker)],
+    ["Cores", bar(cores, has.cpu_cores, `${+cores.toFixed(2)} of ${has.cpu_cores}`)],
+    ["Memory", bar(memory, has.ram_gb * 1024, `${+(memory / 1024).toFixed(1)} of ${bytes(has.ram_gb * 2 ** 30)}`)],
+    ["Cards", has.gpu_count ? bar(cards, has.gpu_count, `${cards} of ${has.gpu_count}`) : "none"],
+    ["Model", has.gpu_count > 0 && [foreign(has.gpu_model), `, ${bytes(has.gpu_memory_gb * 2 ** 30)}`]],
+  ]);
+}
+
+/**
+ * @param {Api["Worker"]} worker
+ * @param {Api["Earnings"]} earnings
+ * @param {Maybe<Api["HistoryCount"]>} history
+ */
+function earned(worker, { amount, jobs, since }, history) {
+  return [
+    h("p.figure", {}, count(amount)),
+    note(
+      since
+        ? `for ${several(jobs, "job")} since ${time(since)}, in the smallest unit of the payment token`
+        : "It has completed none of the jobs in memory.",
+    ),
+    facts([
+      ["In the history", history && `${count(history.price)} for ${several(history.completed, "job")}`],
+      ["Paid to", worker.payout_address ? h("span.id", {}, worker.payout_address) : "no account"],
+    ]),
+  ];
+}
+
+/**
+ * @param {Api["Worker"]} worker
+ * @param {Api["WorkerHealth"]} health
+ */
+function machine(worker, { heartbeat }) {
+  const usage = (/** @type {Maybe<number>} */ part) => part != null && bar(part, 1, `${Math.round(part * 100)} %`);
+  return facts([
+    ["Job types", types(worker)],
+    ["Region", place(worker)],
+    ["Processors", usage(heartbeat?.cpu_usage)],
+    ["Memory", usage(heartbeat?.memory_usage)],
+    ["Cards", usage(heartbeat?.gpu_usage)],
+    [
+      "Heard",
+      heartbeat ? `${ago(heartbeat.at)}, up for ${duration(heartbeat.uptime_secs * 1000)}` : "never by this node",
+    ],
+    ["Version", foreign(worker.version)],
+  ]);
+}
+
+/** @param {Api["Reputation"]} reputation */
+function reputation({ score, changes, completed, failed, lost, banned_until }) {
+  /** @type {Column<Api["ReputationChange"]>[]} */
+  const columns = [
+    { name: "Job", cell: (change) => shortId(change.job_id, "jobs") },
+    {
+      name: "Event",
+      kind: "text",
+      cell: ({ fact, times }) => `${words(fact)}${times > 1 ? `, ${count(times)} times` : ""}`,
+    },
+    { name: "Change", kind: "number", cell: ({ delta }) => (delta > 0 ? `+${delta}` : delta) },
+    { name: "When", kind: "number", cell: (change) => ago(change.at) },
+  ];
+  const newest = [...changes].sort((a, b) => b.at.localeCompare(a.at)).slice(0, 5);
+  return card(
+    "Reputation",
+    facts([
+      ["Score", bar(score, 1000, `${score} of 1,000`)],
+      ["Jobs", `${count(completed)} completed, ${count(failed)} failed, ${count(lost)} lost`],
+      ["Banned until", time(banned_until)],
+    ]),
+    table(columns, newest, { empty: "It has not changed yet." }),
+  );
+}

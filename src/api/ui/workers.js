@@ -1,0 +1,80 @@
+// The list of workers.
+
+import { get } from "./api.js";
+import { h } from "./dom.js";
+import { ago, count } from "./format.js";
+import { address, bar, card, foreign, heading, link, shortId, state, table, tabs } from "./parts.js";
+
+const ROWS = 100;
+
+/** @param {Api["Worker"]} worker */
+export const slots = ({ jobs_running, max_parallel_jobs }) =>
+  bar(jobs_running, max_parallel_jobs, `${jobs_running} of ${max_parallel_jobs}`);
+
+/** @param {Api["Worker"]} worker */
+export const place = ({ location }) => foreign([location.region, location.country].filter(Boolean).join(", "));
+
+/** @param {Api["Worker"]} worker */
+export function types({ capabilities, unavailable }) {
+  const one = (/** @type {string} */ type) =>
+    unavailable.some((off) => off.type === type) ? state("paused", type) : type;
+  return capabilities.job_types.map((type) => h("span.tag", {}, one(type)));
+}
+
+/** @type {Column<Api["Worker"]>[]} */
+const COLUMNS = [
+  { name: "Worker", cell: (worker) => shortId(worker.id, "workers") },
+  { name: "State", cell: (worker) => state(worker.state) },
+  { name: "Slots in use", cell: slots },
+  { name: "Job types", kind: "text", cell: (worker) => h("span.clamp", {}, types(worker)) },
+  {
+    name: "Cards",
+    kind: "extra",
+    cell: ({ capabilities: has }) =>
+      has.gpu_count > 0 && h("span.clip", {}, `${has.gpu_count} × `, foreign(has.gpu_model)),
+  },
+  { name: "Region", kind: "extra", cell: (worker) => h("span.clip", {}, place(worker)) },
+  { name: "Reputation", kind: "number.extra", cell: (worker) => worker.reputation },
+  { name: "Heard", kind: "number.extra", cell: (worker) => ago(worker.last_heartbeat_at) },
+];
+
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function workersPage({ query }) {
+  const shown = query.state ?? "active";
+  async function load() {
+    const [status, list] = await Promise.all([
+      get("/status"),
+      get("/workers", { state: shown, limit: ROWS, cursor: query.cursor }),
+    ]);
+    const all = Object.values(status.workers).reduce((sum, workers) => sum + workers, 0);
+    const { offline, banned } = status.workers;
+    const counts = Object.entries({ active: all - offline - banned, offline, banned, all });
+    return () => [
+      heading("Workers"),
+      tabs(
+        "States",
+        counts.map(([name, workers]) => [
+          [name[0].toUpperCase() + name.slice(1), h("span.count", {}, count(workers))],
+          address("workers", { state: name }),
+          name === shown,
+        ]),
+      ),
+      card(
+        null,
+        table(COLUMNS, list.workers, {
+          key: (worker) => worker.id,
+          empty:
+            shown === "active"
+              ? "No worker is active. Start one with ciro-worker --coordinator HOST."
+              : "There is no such worker.",
+        }),
+        list.next_cursor &&
+          h("p", {}, link(address("workers", { state: shown, cursor: list.next_cursor }), `Next ${ROWS}`)),
+      ),
+    ];
+  }
+  return { title: "Workers", load };
+}
