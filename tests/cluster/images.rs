@@ -129,7 +129,8 @@ async fn a_container_without_bounds_is_stopped_with_the_cause_and_harms_no_other
     cluster.client.in_state(0, &beside, "running", secs(60)).await;
     let cases = [
         ("x=x; while :; do x=$x$x; done", "out_of_memory", "its 128 MiB"),
-        ("cat /dev/zero >/tmp/file", "out_of_memory", "its 128 MiB"),
+        ("cat /dev/zero >/tmp/file", "disk_limit", "its 32 MiB"),
+        ("while head -c 30000000 /dev/zero >/tmp/$((n += 1)); do :; done; exit 137", "out_of_memory", "its 128 MiB"),
         ("while :; do sleep 99 & done", "too_many_processes", "32 processes"),
         ("(f() { f | f & }; f) 2>/dev/null; exec sleep 99", "too_many_processes", "32 processes"),
         ("cat /dev/zero >file", "disk_limit", "its 32 MiB"),
@@ -257,7 +258,7 @@ async fn a_worker_whose_engine_ignores_limits_takes_no_images() {
     std::os::unix::fs::chown(&home, Some(65_534), None).unwrap();
     let at = home.path().display();
     let engine =
-        format!("setpriv --reuid=65534 --regid=65534 --clear-groups env -C / HOME={at} XDG_RUNTIME_DIR={at} podman");
+        format!("setpriv --reuid=65534 --regid=65534 --clear-groups env -u CONTAINERS_STORAGE_CONF -C / HOME={at} XDG_RUNTIME_DIR={at} podman");
     let mut cluster = Cluster::start(1, 0).await;
     cluster.add_worker_with(&podman.worker(&engine.split(' ').map(str::to_owned).collect::<Vec<_>>(), ""));
     let id = submit(&cluster, &format!("{}/tools:1", podman.registry), &[], "");

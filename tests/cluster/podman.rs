@@ -38,7 +38,7 @@ impl Podman {
             Process::spawn("registry", serve.args(["serve", &format!("{at}/registry.yml")]), &dir.path().join("log"));
         let engine = format!(
             "env CONTAINERS_REGISTRIES_CONF={at}/registries.conf podman --root={at}/store --runroot={at}/run \
-             --tmpdir={at}/tmp --events-backend=none"
+             --tmpdir={at}/tmp --events-backend=file"
         );
         until(secs(30), "the registry listens", async || std::net::TcpStream::connect(&registry).ok()).await;
         Self { engine: engine.split(' ').map(str::to_owned).collect(), registry, servers: vec![server], dir }

@@ -234,6 +234,7 @@ impl Run<'_> {
             }
             Some(state) if state.has_exited() => match usage.exceeded().await {
                 Some(failure) => failure,
+                None if has(&["file too large", "file size limit"]) => usage.disk_limit(),
                 None if has(&NO_PROCESS) => usage.too_many_processes(),
                 None => {
                     let is_offline = !self.job_type.has_network && has(&NO_NETWORK);

@@ -85,10 +85,14 @@ impl Usage {
         let most = self.bytes_at_start.saturating_add(self.max_disk_bytes);
         let detail = match tree_bytes(&self.directory, most) {
             Ok(bytes) if bytes.saturating_add(self.deleted_bytes()) < most => return None,
-            Ok(_) => format!("the container has reached its {} MiB of disk", self.max_disk_bytes >> 20),
+            Ok(_) => return Some(self.disk_limit()),
             Err(error) => format!("the container's files can not be measured: {error}"),
         };
         Some(Failure::retryable("disk_limit", detail))
+    }
+
+    pub fn disk_limit(&self) -> Failure {
+        Failure::retryable("disk_limit", format!("the container has reached its {} MiB of disk", self.max_disk_bytes >> 20))
     }
 
     fn deleted_bytes(&self) -> u64 {
