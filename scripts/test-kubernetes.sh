@@ -34,6 +34,7 @@ need_kubernetes() {
 in_background() {
   "$@" >"$SITE/${1##*/}.log" 2>&1 &
   SERVERS+=($!)
+  disown
 }
 
 start_control_plane() {
@@ -44,6 +45,7 @@ start_control_plane() {
   (cd "$SITE" && exec etcd --unsafe-no-fsync --listen-client-urls unix://etcd:1 --advertise-client-urls unix://etcd:1 \
     --listen-peer-urls unix://etcd:2) >"$SITE/etcd.log" 2>&1 &
   SERVERS+=($!)
+  disown
   in_background kube-apiserver --etcd-servers "unix://$SITE/etcd:1" --bind-address 127.0.0.1 --secure-port "$api" \
     --advertise-address 192.0.2.1 --cert-dir "$SITE" --token-auth-file "$SITE/tokens" --service-cluster-ip-range 10.96.0.0/24 \
     --service-account-issuer test --service-account-key-file "$SITE/accounts.key" \
@@ -92,7 +94,7 @@ client_checks_certificate() {
   in_background "$(bin ciro-coordinator)" start --environment production --data-dir "$SITE/node" --api-bind "127.0.0.1:$port" \
     --p2p-port "$port" --set api.tls_certificate_file=tls.crt --set api.tls_key_file=tls.key --set api.trust_local=false
   within 60 'the node is ready' test -e node/node.json &&
-    token=$("$(bin ciro-coordinator)" --local=node token create --name ops --can admin) &&
-    curl -fsS --noproxy '*' --cacert ca.crt --resolve "ciro-api:$port:127.0.0.1" --oauth2-bearer "$token" "https://ciro-api:$port/jobs" &&
+    token=$("$(bin ciro-coordinator)" --local=node token create --name ops --can admin 2>/dev/null) &&
+    curl -fsS -o /dev/null --noproxy '*' --cacert ca.crt --resolve "ciro-api:$port:127.0.0.1" --oauth2-bearer "$token" "https://ciro-api:$port/jobs" &&
     curl -sS --noproxy '*' --oauth2-bearer "$token" "http://127.0.0.1:$port/jobs" | grep -q plain_http
 }

@@ -80,8 +80,9 @@ pub enum Format {
 pub const JOBS: &str = "ciro::jobs";
 
 /// Libraries that are too verbose at their usual levels.
-/// Raft would warn of every message to a dead member, which the leader reports once.
+/// Raft would warn of every message to a dead member, which the leader reports once, and of a normal first start.
 const QUIET: &str = ",openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
+                     openraft::core::raft_core=error,\
                      openraft::engine::handler::replication_handler=error,libp2p_kad=error,libp2p_mdns=error";
 
 /// Libraries whose log lines any peer can provoke, until the disk is full. The mesh counts what matters of them as

@@ -85,7 +85,7 @@ async fn a_stream_ends_with_the_secret_that_opened_it() {
     .await;
 }
 
-/// Repeats one kind of request on `connections` connections, without a pause.
+/// Repeats one kind of request on `connections` connections. It pauses only as long as a refusal asks.
 fn flood(cluster: &Cluster, client: &Client, connections: usize, request: fn(&Client, u64) -> reqwest::RequestBuilder) {
     for connection in 0..connections as u64 {
         let client = client.clone();
@@ -93,6 +93,9 @@ fn flood(cluster: &Cluster, client: &Client, connections: usize, request: fn(&Cl
             for turn in 0.. {
                 if let Ok(mut answer) = request(&client, connection << 32 | turn).timeout(secs(300)).send().await {
                     while let Ok(Some(_)) = answer.chunk().await {}
+                    if answer.headers().contains_key("retry-after") {
+                        tokio::time::sleep(secs(1)).await;
+                    }
                 }
             }
         });
@@ -102,7 +105,7 @@ fn flood(cluster: &Cluster, client: &Client, connections: usize, request: fn(&Cl
 /// The 99th percentile of the time to submit a job, and of the time until it has ended.
 async fn latencies(client: &Client) -> [Duration; 2] {
     let mut times = [vec![], vec![]];
-    for _ in 0..300 {
+    for _ in 0..200 {
         let (begun, job) = (clock::instant(), json!({"type": "noop", "payload": ""}));
         let job =
             answer(client.request(0, Method::POST, "/jobs").timeout(secs(60)).json(&job)).await.expect("an answer");
@@ -113,7 +116,7 @@ async fn latencies(client: &Client) -> [Duration; 2] {
         times[1].push(begun.elapsed());
         assert_eq!(client.get(0, "/health/live").await.expect("the probe is answered").status, 200);
     }
-    times.map(|mut times| *times.select_nth_unstable(296).1)
+    times.map(|mut times| *times.select_nth_unstable(197).1)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,17 +131,17 @@ async fn measure_a_client_beside_a_greedy_one() {
     println!("alone: p99 of submit and of end {:?}", latencies(&modest).await);
     let open = greedy.accepted(0, "open", &void()).await.body;
     let wait = format!("/jobs/{}?wait=terminal&timeout_secs=300", open["id"].as_str().expect("an id"));
-    flood(&cluster, &greedy, 64, |client, _| {
-        client.request(0, Method::POST, "/jobs").json(&json!({"type": "noop", "payload": ""}))
-    });
-    flood(&cluster, &greedy, 300, |client, _| client.request(0, Method::GET, "/events"));
-    flood(&cluster, &greedy, 8, |client, number| {
-        let bytes = number.to_be_bytes().repeat(1 << 17);
-        client.request(0, Method::PUT, &format!("/files/{}", hex::encode(Sha256::digest(&bytes)))).body(bytes)
-    });
+    flood(&cluster, &greedy, 300, |client, _| client.request(0, Method::GET, "/events?job=00000000-0000-0000-0000-000000000000"));
     let mut waits = vec![];
     for _ in 0..2_100 {
         waits.push(hold(&cluster, &greedy.token(), &wait).await);
     }
-    println!("beside it: p99 of submit and of end {:?}", latencies(&modest).await);
+    println!("beside its waits and streams: {:?}", latencies(&modest).await);
+    waits.drain(..500);
+    flood(&cluster, &greedy, 64, |client, _| client.request(0, Method::POST, "/jobs").json(&json!({"type": "noop", "payload": ""})));
+    flood(&cluster, &greedy, 8, |client, number| {
+        let bytes = number.to_be_bytes().repeat(1 << 17);
+        client.request(0, Method::PUT, &format!("/files/{}", hex::encode(Sha256::digest(&bytes)))).body(bytes)
+    });
+    println!("beside its submissions and uploads too: {:?}", latencies(&modest).await);
 }

@@ -60,7 +60,7 @@ async fn a_trace_joins_the_client_the_attempts_the_command_and_the_callback() {
 async fn spans_survive_the_leader_and_a_retry_has_its_own() {
     let tasks = Tasks::new();
     let collector = Receiver::start(0, &tasks).await;
-    let mut cluster = start(3, collector.url("/fine")).await;
+    let mut cluster = start(3, collector.url("/flaky/v1/traces")).await;
     cluster.add_worker_with("[jobs.fails]\ncommand = ['false']\n");
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let job = json!({"type": "fails", "payload": "", "retry": {"max_attempts": 1}});
