@@ -135,7 +135,8 @@ impl Authorized {
 
     /// Whether the caller has proved this right, by a token or by the node's socket.
     pub fn has(&self, right: Right) -> bool {
-        matches!(self.caller.identity, Identity::Local { .. }) || self.token.as_ref().is_some_and(|it| it.rights.has(right))
+        matches!(self.caller.identity, Identity::Local { .. })
+            || self.token.as_ref().is_some_and(|it| it.rights.has(right))
     }
 
     /// The holder of what the caller takes of the node's limits.

@@ -16,12 +16,12 @@ use warp::http::StatusCode;
 use warp::reply::Response;
 
 use super::kafka::Summary;
+use super::member_body::dead_voters;
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::respond;
 use super::route::Route;
-use super::member_body::dead_voters;
-use super::status::{worker_counts};
+use super::status::worker_counts;
 use super::{Api, separate_cluster};
 use crate::access::Need;
 

@@ -80,7 +80,9 @@ pub async fn refresh(context: &Context) {
     let question = Bytes::from([QUESTION, &serde_json::to_vec(&View::of(context)).unwrap_or_default()].concat());
     let ask = async |member: &NodeId| {
         let limit = LIMIT + 2 * context.mesh.round_trip(*member);
-        if let Ok(Ok(answer)) = tokio::time::timeout(limit, context.mesh.request(*member, Lane::Ask, question.clone(), LIMIT)).await {
+        if let Ok(Ok(answer)) =
+            tokio::time::timeout(limit, context.mesh.request(*member, Lane::Ask, question.clone(), LIMIT)).await
+        {
             views.keep(context, &answer);
         }
     };

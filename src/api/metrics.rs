@@ -14,11 +14,11 @@ use warp::reply::Response;
 
 use super::chain;
 use super::kafka::Summary;
+use super::member_body::dead_voters;
 use super::params::{Kind, Param};
 use super::problem::Problem;
 use super::request::Request;
 use super::route::Route;
-use super::member_body::dead_voters;
 use super::status::{job_counts, worker_counts};
 use super::{Api, Context, json_format, respond};
 

@@ -2,14 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use warp::http::{HeaderMap, HeaderValue, header};
+use warp::http::{HeaderMap, HeaderValue, Uri, header};
 
 use super::{Context, member_views};
 
 /// The origins of the members' URLs.
 pub fn of_members(context: &Context) -> BTreeSet<String> {
-    let urls = member_views::api_urls(context).into_values().filter_map(|url| reqwest::Url::parse(&url).ok());
-    urls.map(|url| url.origin().ascii_serialization()).collect()
+    member_views::api_urls(context).values().filter_map(|url| origin_of(url)).collect()
+}
+
+/// The origin as browsers write it.
+fn origin_of(url: &str) -> Option<String> {
+    let url: Uri = url.to_lowercase().parse().ok()?;
+    let (scheme, host) = (url.scheme_str()?, url.host()?);
+    let port = url.port_u16().filter(|port| *port != if scheme == "https" { 443 } else { 80 });
+    Some(format!("{scheme}://{host}{}", port.map(|port| format!(":{port}")).unwrap_or_default()))
 }
 
 /// The request's `Origin`, if it is that of a member.

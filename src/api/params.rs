@@ -49,7 +49,9 @@ impl Param {
         match &self.kind {
             Kind::Integer { min, max } => json!({"type": "integer", "minimum": min, "maximum": max}),
             Kind::Choice(values) => json!({"type": "string", "enum": values}),
-            Kind::Choices(values) => json!({"type": "string", "pattern": format!("^({0})(,({0}))*$", values.join("|"))}),
+            Kind::Choices(values) => {
+                json!({"type": "string", "pattern": format!("^({0})(,({0}))*$", values.join("|"))})
+            }
             Kind::IdPart => json!({"type": "string", "pattern": "^-?([0-9a-fA-F]-?){6,32}$"}),
             Kind::Text(max) => json!({"type": "string", "minLength": 1, "maxLength": max}),
             Kind::Name => json!({"type": "string", "pattern": NAME}),
@@ -105,7 +107,8 @@ impl IdPart {
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.replace('-', "");
         let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit()) && !text.contains("--");
-        let other_digits = 32_u32.checked_sub(digits.len().try_into().ok()?).filter(|others| is_hex && *others <= 26)?;
+        let other_digits =
+            32_u32.checked_sub(digits.len().try_into().ok()?).filter(|others| is_hex && *others <= 26)?;
         Some(Self { value: u128::from_str_radix(&digits, 16).ok()?, other_bits: other_digits * 4 })
     }
 

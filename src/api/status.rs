@@ -125,7 +125,10 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         applied_index: state.applied(),
         committed_index: status.committed.max(state.applied()),
         state_hash: state.hash().to_string(),
-        members: members(&status).into_iter().map(|it| MemberBody { api_url: urls.get(&it.id).cloned(), ..it }).collect(),
+        members: members(&status)
+            .into_iter()
+            .map(|it| MemberBody { api_url: urls.get(&it.id).cloned(), ..it })
+            .collect(),
         jobs: job_counts(state),
         finished_jobs: FinishedBody::of(state, archive),
         workers: worker_counts(state),

@@ -68,10 +68,12 @@ async fn page(api: Api, _: Request) -> Result<Response, Problem> {
 
 async fn file(_: Api, request: Request) -> Result<Response, Problem> {
     let unknown = || Problem::new(Code::UnknownRoute, "the web UI has no such file");
-    let File { name, text, prepared } = FILES.iter().find(|file| file.name == request.path("file")).ok_or_else(unknown)?;
+    let File { name, text, prepared } =
+        FILES.iter().find(|file| file.name == request.path("file")).ok_or_else(unknown)?;
     let (etag, packed) = prepared.get_or_init(|| (format!("W/\"{}\"", Digest::of(text.as_bytes())), gzip(text)));
     let asked = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let media = [(".css", STYLE), (".svg", IMAGE)].into_iter().find(|(end, _)| name.ends_with(end)).map_or(SCRIPT, |it| it.1);
+    let media =
+        [(".css", STYLE), (".svg", IMAGE)].into_iter().find(|(end, _)| name.ends_with(end)).map_or(SCRIPT, |it| it.1);
     let mut response = respond::text(media, *text);
     if asked(header::IF_NONE_MATCH) == etag {
         response = respond::empty();

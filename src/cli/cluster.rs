@@ -18,7 +18,8 @@ const PEERS: &[(&str, &str)] = &[
     ("addresses", "addresses"),
 ];
 
-const ELECTIONS: &[(&str, &str)] = &[("time", "at"), ("term", "term"), ("leader", "leader_id"), ("leaderless ms", "leaderless_ms")];
+const ELECTIONS: &[(&str, &str)] =
+    &[("time", "at"), ("term", "term"), ("leader", "leader_id"), ("leaderless ms", "leaderless_ms")];
 
 const LEVELS: &[(&str, &str)] = &[("member", "id"), ("newest level", "newest_level")];
 

@@ -70,7 +70,8 @@ impl Filters {
 
     pub fn may_be_archived(&self) -> bool {
         let is_final = |state| matches!(state, "all" | "completed" | "failed" | "cancelled");
-        let implies_all = [&self.until, &self.id, &self.error, &self.exit_code, &self.callback].iter().any(|it| it.is_some());
+        let implies_all =
+            [&self.until, &self.id, &self.error, &self.exit_code, &self.callback].iter().any(|it| it.is_some());
         self.state.as_ref().map_or(implies_all, |states| states.split(',').any(is_final))
     }
 }
@@ -85,7 +86,10 @@ pub struct BulkArgs {
 }
 
 pub async fn change_all(client: &Client, path: &str, args: &BulkArgs, remote: &Remote) -> Result<(), Failure> {
-    let first = args.filters.on(Call::post(path).idempotent().query("consistency", "linearizable")).query("dry_run", args.dry_run);
+    let first = args
+        .filters
+        .on(Call::post(path).idempotent().query("consistency", "linearizable"))
+        .query("dry_run", args.dry_run);
     let (mut call, mut matched, mut changed, mut refusal) = (first.clone(), None, 0, None);
     let bar = output::progress(0, "changing");
     loop {

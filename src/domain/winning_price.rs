@@ -14,11 +14,14 @@ impl Evidence {
 
     fn winning_price(&self, lost: &ScoredBid, weights: &Weights, has_max_price: bool) -> Option<Price> {
         let winner = self.offers.first()?;
-        let others = self.offers.iter().filter(|offer| offer.worker != lost.worker).map(|offer| offer.terms.price).max()?;
+        let others =
+            self.offers.iter().filter(|offer| offer.worker != lost.worker).map(|offer| offer.terms.price).max()?;
         let sets_scale = !has_max_price && lost.terms.price == self.scale.price;
         let wins_at = |price| {
-            let scale = Scale { price: if sets_scale { others.max(Price(price)) } else { self.scale.price }, ..self.scale };
-            cost(weights, &scale, &BidTerms { price: Price(price), ..lost.terms }) < cost(weights, &scale, &winner.terms)
+            let scale =
+                Scale { price: if sets_scale { others.max(Price(price)) } else { self.scale.price }, ..self.scale };
+            cost(weights, &scale, &BidTerms { price: Price(price), ..lost.terms })
+                < cost(weights, &scale, &winner.terms)
         };
         let (mut wins, mut loses) = (wins_at(0).then_some(0)?, lost.terms.price.0);
         while loses.saturating_sub(wins) > 1 {

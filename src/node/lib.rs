@@ -132,8 +132,6 @@ async fn start(
 ) -> Result<Arc<consensus::Raft>, Error> {
     let identity = open_identity(&config)?;
     let id = identity.id();
-    info!(node = %id, version = env!("CARGO_PKG_VERSION"), environment = config.environment.as_str(), "starting");
-
     let callbacks = callbacks::open(&config).map_err(Error::Callbacks)?;
     let callback_tries = callbacks::tries(callbacks.clone());
     let (store, new) = groups.mesh.spawn_blocking(store_opener(&config, id)).await??;
@@ -208,7 +206,9 @@ async fn start(
 
 fn open_identity(config: &Config) -> Result<mesh::Identity, Error> {
     storage::check_key(&config.node.data_dir.join("store"), &config.key_file())?;
-    mesh::Identity::load_or_create(&config.key_file()).map_err(Error::Identity)
+    let identity = mesh::Identity::load_or_create(&config.key_file()).map_err(Error::Identity)?;
+    info!(node = %identity.id(), version = env!("CARGO_PKG_VERSION"), environment = config.environment.as_str(), "starting");
+    Ok(identity)
 }
 
 async fn open_files(options: ciro_files::Options, tasks: &Tasks) -> Result<ciro_files::Opened, Error> {
@@ -236,7 +236,15 @@ async fn listen(bind: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
 fn node_info(config: &Config, ignored_join: Vec<NodeId>, bound: SocketAddr) -> api::NodeInfo {
     let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), config.environment.as_str().to_owned());
     let (expected_nodes, not_enabled) = (config.cluster.expect, config.not_enabled.clone());
-    api::NodeInfo { version, environment, started: clock::now(), ignored_join, expected_nodes, not_enabled, api_url: config.api_url(bound) }
+    api::NodeInfo {
+        version,
+        environment,
+        started: clock::now(),
+        ignored_join,
+        expected_nodes,
+        not_enabled,
+        api_url: config.api_url(bound),
+    }
 }
 
 fn start_traces(config: &Config, id: NodeId, tasks: &Tasks) -> reqwest::Result<()> {

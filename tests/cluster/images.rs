@@ -257,8 +257,9 @@ async fn a_worker_whose_engine_ignores_limits_takes_no_images() {
     let (podman, home) = (Podman::start().await, tempfile::tempdir().unwrap());
     std::os::unix::fs::chown(&home, Some(65_534), None).unwrap();
     let at = home.path().display();
-    let engine =
-        format!("setpriv --reuid=65534 --regid=65534 --clear-groups env -u CONTAINERS_STORAGE_CONF -C / HOME={at} XDG_RUNTIME_DIR={at} podman");
+    let engine = format!(
+        "setpriv --reuid=65534 --regid=65534 --clear-groups env -u CONTAINERS_STORAGE_CONF -C / HOME={at} XDG_RUNTIME_DIR={at} podman"
+    );
     let mut cluster = Cluster::start(1, 0).await;
     cluster.add_worker_with(&podman.worker(&engine.split(' ').map(str::to_owned).collect::<Vec<_>>(), ""));
     let id = submit(&cluster, &format!("{}/tools:1", podman.registry), &[], "");

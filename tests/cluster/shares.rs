@@ -131,14 +131,18 @@ async fn measure_a_client_beside_a_greedy_one() {
     println!("alone: p99 of submit and of end {:?}", latencies(&modest).await);
     let open = greedy.accepted(0, "open", &void()).await.body;
     let wait = format!("/jobs/{}?wait=terminal&timeout_secs=300", open["id"].as_str().expect("an id"));
-    flood(&cluster, &greedy, 300, |client, _| client.request(0, Method::GET, "/events?job=00000000-0000-0000-0000-000000000000"));
+    flood(&cluster, &greedy, 300, |client, _| {
+        client.request(0, Method::GET, "/events?job=00000000-0000-0000-0000-000000000000")
+    });
     let mut waits = vec![];
     for _ in 0..2_100 {
         waits.push(hold(&cluster, &greedy.token(), &wait).await);
     }
     println!("beside its waits and streams: {:?}", latencies(&modest).await);
     waits.drain(..500);
-    flood(&cluster, &greedy, 64, |client, _| client.request(0, Method::POST, "/jobs").json(&json!({"type": "noop", "payload": ""})));
+    flood(&cluster, &greedy, 64, |client, _| {
+        client.request(0, Method::POST, "/jobs").json(&json!({"type": "noop", "payload": ""}))
+    });
     flood(&cluster, &greedy, 8, |client, number| {
         let bytes = number.to_be_bytes().repeat(1 << 17);
         client.request(0, Method::PUT, &format!("/files/{}", hex::encode(Sha256::digest(&bytes)))).body(bytes)

@@ -36,7 +36,10 @@ pub(super) fn routes() -> Vec<Route> {
             .param(Param::new("cursor", Kind::Cursor(&[16]), "The next_cursor of the previous answer."))
             .takes::<Named>(false, BODY_MAX)
             .fresh()
-            .answers::<Changed>(200, "Up to 1000 jobs are changed. Repeat the request with next_cursor until it is null")
+            .answers::<Changed>(
+                200,
+                "Up to 1000 jobs are changed. Repeat the request with next_cursor until it is null",
+            )
             .write()
             .problems(&[Code::MayNotSpend])
     };
@@ -102,18 +105,26 @@ async fn run(api: Api, request: Request, change: Change) -> Result<Response, Pro
     answer.next_cursor = (jobs.len() > JOBS_MAX).then(|| hex::encode(jobs[JOBS_MAX - 1].0));
     jobs.truncate(JOBS_MAX);
     if let Some(payer) = Payer::of(&api, &caller).filter(|_| change == Change::Retry) {
-        let check = |state: &State| jobs.iter().filter_map(|id| state.job(*id)).try_for_each(|job| payer.check_retry(job));
-        api.client().read(check).map_err(|refused| Problem::from(refused).hint("Nothing was changed. Use a token with the right spend."))?;
+        let check =
+            |state: &State| jobs.iter().filter_map(|id| state.job(*id)).try_for_each(|job| payer.check_retry(job));
+        api.client()
+            .read(check)
+            .map_err(|refused| Problem::from(refused).hint("Nothing was changed. Use a token with the right spend."))?;
     }
     if caller.has(Right::Operate) {
         let target = format!("{} jobs {}", jobs.len(), filter.join(" "));
-        api.note(if change == Change::Cancel { "jobs_cancel" } else { "jobs_retry" }, target.chars().take(120).collect()).await?;
+        api.note(
+            if change == Change::Cancel { "jobs_cancel" } else { "jobs_retry" },
+            target.chars().take(120).collect(),
+        )
+        .await?;
     }
     let command = |job| match change {
         Change::Cancel => Command::Cancel { job, reason: CANCEL_REASON.to_owned() },
         Change::Retry => Command::Retry { job },
     };
-    let replies = api.client().submit_many(jobs.into_iter().map(command).collect(), api.limits().write_deadline).await?.replies;
+    let replies =
+        api.client().submit_many(jobs.into_iter().map(command).collect(), api.limits().write_deadline).await?.replies;
     let refusals = || replies.iter().filter_map(|reply| reply.as_ref().err());
     answer.refused = refusals().count();
     answer.first_refusal = refusals().next().map(ToString::to_string);

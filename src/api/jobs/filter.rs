@@ -72,7 +72,9 @@ impl Filter {
         let usual = if wants_ended || is_about_ends { "all" } else { "active" };
         let named = request.text("state").unwrap_or(if dead { "failed" } else { usual });
         let is_named = |state: &JobState| {
-            named.split(',').any(|name| name == "all" || name == state.as_str() || name == "active" && !state.is_final())
+            named
+                .split(',')
+                .any(|name| name == "all" || name == state.as_str() || name == "active" && !state.is_final())
         };
         Self {
             scope: request.caller.scope,
@@ -181,7 +183,9 @@ mod tests {
     #[test]
     fn a_job_is_found_by_either_end_of_its_id() {
         let id: JobId = "01a2b6ed-8c47-72fe-8a25-9c46da3c9983".parse().unwrap();
-        for (part, is_found) in [("01a2b6", true), ("01A2B6ED-8c4", true), ("3c9983", true), (&id.to_string(), true), ("1a2b6e", false)] {
+        for (part, is_found) in
+            [("01a2b6", true), ("01A2B6ED-8c4", true), ("3c9983", true), (&id.to_string(), true), ("1a2b6e", false)]
+        {
             let filter = Filter::of(&Request::with_query(vec![("id", part.to_owned())]));
             assert_eq!(filter.may_take(id, JobState::Completed), is_found, "{part}");
         }

@@ -109,7 +109,10 @@ impl History {
     fn query(&self, name: Option<&str>, from: u64, to: u64, step: Option<u64>) -> Json {
         let step = step.unwrap_or_else(|| self.default_step(from, to));
         let picked = self.pick(from, to, step);
-        let wanted = NAMES.iter().enumerate().filter(|(_, known)| name.is_none_or(|names| names.split(',').any(|name| name == **known)));
+        let wanted = NAMES
+            .iter()
+            .enumerate()
+            .filter(|(_, known)| name.is_none_or(|names| names.split(',').any(|name| name == **known)));
         let series: Map<String, Json> = wanted
             .map(|(i, known)| {
                 let points = picked.iter().map(|sample| json!([sample.at_ms, sample.values[i]])).collect();
@@ -144,7 +147,8 @@ fn values(g: &Gauges) -> [f64; NAMES.len()] {
     let job = |state| as_f64(g.jobs.get(state).copied().unwrap_or_default());
     let worker = |state| as_f64(g.workers.get(state).copied().unwrap_or_default());
     let ended = |state| as_f64(g.jobs_ended_total.get(state).copied().unwrap_or_default());
-    let percentile = |ms: &[u64], percent: usize| ms.get(ms.len() * percent / 100).map_or(f64::NAN, |ms| as_f64(*ms) / 1e3);
+    let percentile =
+        |ms: &[u64], percent: usize| ms.get(ms.len() * percent / 100).map_or(f64::NAN, |ms| as_f64(*ms) / 1e3);
     let messages = |of: fn(&Traffic) -> u64| as_f64(g.kafka.topics.values().map(of).sum());
     [
         job("pending"),

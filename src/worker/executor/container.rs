@@ -210,6 +210,8 @@ impl Run<'_> {
 
     fn start(&self) -> io::Result<Attached> {
         let mut command = self.job_type.engine.command(["start", "--attach", "--interactive", &self.name]);
+        // The monitor of podman leaves a file `oom` in this directory.
+        command.current_dir(self.place.scratch(""));
         command.stdin(match process::fetched(self.work) {
             Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
             None => Stdio::piped(),

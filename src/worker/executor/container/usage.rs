@@ -92,7 +92,10 @@ impl Usage {
     }
 
     pub fn disk_limit(&self) -> Failure {
-        Failure::retryable("disk_limit", format!("the container has reached its {} MiB of disk", self.max_disk_bytes >> 20))
+        Failure::retryable(
+            "disk_limit",
+            format!("the container has reached its {} MiB of disk", self.max_disk_bytes >> 20),
+        )
     }
 
     fn deleted_bytes(&self) -> u64 {
