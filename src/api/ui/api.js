@@ -147,7 +147,10 @@ async function alive(url) {
   return url;
 }
 
-/** The rights that each right includes. */
+/**
+ * The rights that each right includes.
+ * @type {Record<string, string>}
+ */
 const INCLUDED = { admin: "operate read metrics submit spend", operate: "read metrics", read: "metrics" };
 
 /** @type {Api["Me"] | null} */
@@ -167,10 +170,7 @@ export const isUnauthorized = (error) => error instanceof Refusal && error.probl
 
 /** @param {string} right */
 export function can(right) {
-  const included = (/** @type {string} */ own) => [
-    own,
-    .../** @type {Record<string, string>} */ ((INCLUDED)[own] ?? "").split(" "),
-  ];
+  const included = (/** @type {string} */ own) => [own, ...(INCLUDED[own] ?? "").split(" ")];
   return me !== null && ((!me.required && right !== "admin") || me.rights.flatMap(included).includes(right));
 }
 

@@ -150,7 +150,7 @@ function topBar() {
     ? [h("bdi.dim", {}, api.me?.name), h("button", { onclick: () => (logOut(), reloadAll()) }, "Log out")]
     : link("#/login", "Log in");
   const zone = h(
-    "button.quiet",
+    "button.quiet.zone",
     { onclick: () => (toggleUtc(), draw()), title: "Switch between local time and UTC" },
     usesUtc() ? "UTC" : "Local time",
   );

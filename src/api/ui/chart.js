@@ -69,7 +69,7 @@ export function chart(series, { value, time, marks = [], isBars = false }) {
     { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
     grid,
     leaders,
-    series.map(isBars ? bars : line),
+    isBars ? series.map(bars) : series.map(line),
   );
   const labels = (/** @type {Child[]} */ texts) => texts.map((text) => h("span", {}, text));
   const plot = [

@@ -109,7 +109,8 @@ function summary({ error, state, kept_by }, why, { progress, progress_message })
     state === "failed" ? "section.card.alarm" : "section.card",
     {},
     h("p.lead", {}, foreign(sentence(withShortIds(detail)))),
-    progress != null &&
+    state === "running" &&
+      progress != null &&
       h("p", {}, h("progress", { value: progress, "aria-label": "Progress" }), " ", foreign(progress_message)),
     shown?.detail && [
       h("h2", {}, `${state === "failed" ? "Error" : "Last error"}: ${words(shown.code)}`),
@@ -225,7 +226,7 @@ function details(job) {
   const filtered = (/** @type {string} */ name, /** @type {Maybe<string>} */ value) =>
     value && link(address("jobs", { tab: "all", [name]: value }), foreign(value));
   const required = Object.entries(job.requirements).filter(
-    ([name, value]) => `${value}` !== "" && value !== (name === "max_worker_load" ? 1 : 0) && value != null,
+    ([, value]) => `${value}` !== "" && value !== 0 && value != null,
   );
   return facts([
     ["Id", h("span.id", {}, job.id)],

@@ -125,9 +125,9 @@ const perMinute = (points) =>
 
 /** @param {Record<string, Point[]>} series */
 function charts(series) {
-  const marks = series.raft_term
-    .filter(([, term], place) => place > 0 && term !== series.raft_term[place - 1][1])
-    .map(([at]) => at);
+  // Term 0 is the time before the first leader.
+  const terms = series.raft_term.filter(([, term]) => term);
+  const marks = terms.filter(([, term], place) => place > 0 && term !== terms[place - 1][1]).map(([at]) => at);
   const options = {
     marks,
     time: (/** @type {number} */ at) => dated(at, { timeStyle: "short" }),
