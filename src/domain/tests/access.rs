@@ -4,10 +4,11 @@ use core::net::IpAddr;
 
 use super::fixture::{bytes, check, register, spec, submit, worker};
 use crate::access::{
-    AccessCommand, AccessError, Accounts, Caller, Identity, NewToken, Right, Rights, TokenId, TokenSecret,
+    AccessCommand, AccessError, Accounts, Caller, ClientId, Identity, NewToken, Right, Rights, TokenId, TokenSecret,
     WorkerInvitation,
 };
 use crate::apply::Position;
+use crate::archive::Archived;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
 use crate::feature_level::{ACCESS, FIRST};
 use crate::ids::Digest;
@@ -93,6 +94,16 @@ fn a_revoked_or_expired_token_writes_nothing_wherever_the_command_was_accepted()
     assert_eq!(log.by(shown(2), job(5)), refused(AccessError::TokenRevoked(TokenId([2; 8]))));
     assert_eq!(log.by(shown(3), job(6)), refused(AccessError::TokenUnknown));
     assert_eq!(log.state.jobs_after(None).count(), 3);
+}
+
+#[test]
+fn an_archived_job_names_its_client() {
+    let mut log = Log::new();
+    log.access(LOCAL, create(1, &[Right::Submit], None)).unwrap();
+    log.by(shown(1), job(1)).unwrap();
+    let job = log.state.job(JobId([1; 16])).unwrap().clone();
+    let beside = log.state.with_archived_job(Archived { job, payload: None, output: None, settlement: None });
+    assert_eq!(beside.access().client_name(ClientId::of("alice")), Some("alice"));
 }
 
 #[test]
