@@ -25,7 +25,7 @@ use super::{Remote, download};
 #[group(id = "run")]
 #[command(after_help = "Examples:\n  ciro-coordinator job run --type sha256 README.md\n  \
     ciro-coordinator job run --type transcode clip.mov --output clip.mp4\n  \
-    ciro-coordinator job run --image python:3 --attach fit.py --output-dir out -- python fit.py\n  \
+    ciro-coordinator job run --image python:3 --attach fit.py -- python fit.py\n  \
     sort words | ciro-coordinator job run --type wordcount - --output count.txt")]
 pub struct Args {
     #[command(flatten)]
