@@ -60,6 +60,9 @@ pub struct Capabilities {
     /// of the job types that take more than an input
     #[prost(message, repeated, tag = "17")]
     pub accepted_inputs: ::prost::alloc::vec::Vec<AcceptedInputs>,
+    /// short jobs that it may hold beyond max_parallel_jobs
+    #[prost(uint32, tag = "18")]
+    pub waiting_slots: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcceptedInputs {

@@ -89,7 +89,7 @@ pub struct OpenJob {
     pub image: ::prost::alloc::string::String,
 }
 /// Worker to coordinators: the answer to one announcement, also when it is empty. A worker does not answer if it is
-/// not asked, runs none of the announced types, or has no free slot.
+/// not asked, runs none of the announced types, or has neither a free slot nor an offer of waiting slots.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Bids {
     #[prost(uint64, tag = "1")]
@@ -109,6 +109,9 @@ pub struct Bids {
     /// ed25519 over domain::bid_proof: the head and the Merkle root of the bids
     #[prost(bytes = "bytes", tag = "7")]
     pub signature: ::prost::bytes::Bytes,
+    /// how many of the short jobs may wait in all, with those that wait already
+    #[prost(uint32, tag = "8")]
+    pub waiting_slots: u32,
     /// wire::reach of the coordinators that got it directly, so that nobody forwards it to them
     #[prost(fixed64, tag = "10")]
     pub reach: u64,
@@ -359,6 +362,9 @@ pub struct Assignment {
     /// the job requires a card's memory
     #[prost(bool, tag = "14")]
     pub needs_gpu: bool,
+    /// Without a free slot the attempt may wait this long, and is then given back as not_ready. 0: it is refused.
+    #[prost(uint32, tag = "15")]
+    pub wait_ms: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

@@ -145,6 +145,8 @@ struct CapabilitiesBody {
     /// URI schemes from which the worker downloads inputs.
     input_schemes: Vec<String>,
     max_parallel_jobs: u32,
+    /// Short jobs that the worker may hold beyond `max_parallel_jobs`. They count in `jobs_running`.
+    waiting_slots: u32,
     cuda_compute_capability: String,
     tee: &'static str,
     /// Parts of the protocol that the worker supports beyond the first release. Empty below feature level 3.
@@ -206,6 +208,7 @@ impl CapabilitiesBody {
             accelerators: has.accelerators.clone(),
             input_schemes: has.input_schemes.clone(),
             max_parallel_jobs: has.max_parallel_jobs,
+            waiting_slots: has.waiting_slots(),
             cuda_compute_capability: has.cuda_compute_capability.clone(),
             tee: match has.tee {
                 Tee::None => "none",

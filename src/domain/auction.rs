@@ -118,11 +118,16 @@ impl PackedEvidence {
         self.0.len()
     }
 
-    /// The winner's estimate of the duration, without decoding the rest; 0: none.
-    pub(super) fn expected_ms(&self) -> u32 {
+    /// The winner's estimate of the duration; 0: none.
+    pub fn expected_ms(&self) -> u32 {
+        self.winning_terms().map_or(0, |terms| terms.expected_ms)
+    }
+
+    /// The winner's terms but its price, without decoding the rest.
+    pub(super) fn winning_terms(&self) -> Option<BidTerms> {
         let config = bincode::config::standard().with_limit::<SEALED_MAX>();
         let head: Result<((Scale, u32, BidTerms), usize), _> = bincode::serde::decode_from_slice(&self.0, config);
-        head.map_or(0, |((_, _, won), _)| won.expected_ms)
+        head.ok().map(|((_, _, won), _)| won)
     }
 }
 

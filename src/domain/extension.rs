@@ -102,12 +102,14 @@ pub enum WorkerExtension {
     Features(Vec<String>),
     /// The job types that take more than an input.
     AcceptedInputs(Vec<AcceptedInputs>),
+    /// How many short jobs it may hold beyond its slots: see [`super::waiting_slots`].
+    WaitingSlots(u32),
 }
 
 impl Extension for WorkerExtension {
     fn level(&self) -> u32 {
         match self {
-            Self::Features(_) | Self::AcceptedInputs(_) => EXTENSIONS,
+            Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
         }
     }
 }

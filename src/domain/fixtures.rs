@@ -80,6 +80,16 @@ pub fn state(worker: WorkerId, places: u32, jobs: impl IntoIterator<Item = JobId
     state
 }
 
+/// Like [`state`] at feature level 3, and the worker has `waiting` waiting slots.
+pub fn state_with_waiting_slots(worker: WorkerId, places: u32, waiting: u32) -> State {
+    let known = state(worker, places, [], vec![]).worker(worker).map(|known| known.capabilities.clone());
+    let extensions = [crate::extension::WorkerExtension::WaitingSlots(waiting)].into();
+    let capabilities = Box::new(Capabilities { extensions, ..known.unwrap_or_default() });
+    let register =
+        Command::RegisterWorker { worker, capabilities, location: Location::default(), version: String::new() };
+    state(worker, places, [], vec![Command::RaiseLevel { to: 2 }, Command::RaiseLevel { to: 3 }, register])
+}
+
 /// Limits that a simulation reaches now and then.
 const SMALL: Limits = Limits {
     letters: 8,

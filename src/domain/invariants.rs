@@ -95,7 +95,7 @@ fn check_worker(state: &State, worker: &Worker) {
     let held = state.jobs_of(worker.id).map_or(0, BTreeSet::len);
     assert!(worker.reputation <= 1_000 && worker.changes.len() <= CHANGES_MAX);
     assert!(worker.changes.is_sorted_by_key(|change| change.at));
-    assert!(held as u32 <= worker.capabilities.max_parallel_jobs, "{} holds {held} jobs", worker.id);
+    assert!(held as u32 <= worker.capabilities.jobs_max(), "{} holds {held} jobs", worker.id);
     let resources = state.jobs_of(worker.id).into_iter().flatten().filter_map(|id| state.job(*id)?.spec.resources());
     let reserved = resources.fold(Resources::default(), Resources::plus);
     assert!(worker.capabilities.resources().covers(reserved), "{} has reserved {reserved}", worker.id);

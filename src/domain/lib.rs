@@ -53,6 +53,7 @@ pub mod state;
 pub mod time;
 pub mod unplaced;
 pub mod validate;
+pub mod waiting_slots;
 mod winning_price;
 pub mod worker;
 pub mod worker_health;

@@ -352,10 +352,9 @@ impl State {
         }
     }
 
-    /// Number of further attempts that the worker may take.
+    /// Number of further attempts that the worker can run at once.
     pub fn free_slots(&self, worker: &Worker) -> u32 {
-        let held = self.jobs_of(worker.id).map_or(0, BTreeSet::len);
-        worker.capabilities.max_parallel_jobs.saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
+        worker.capabilities.max_parallel_jobs.saturating_sub(self.held_count(worker))
     }
 
     /// Bytes of a client's unfinished jobs.

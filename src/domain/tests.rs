@@ -23,3 +23,4 @@ mod restore;
 mod shares;
 mod snapshots;
 mod votes;
+mod waiting_slots;

@@ -311,6 +311,7 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     list("input_schemes", &capabilities.input_schemes)?;
     extensions(&capabilities.extensions, |extension| match extension {
         WorkerExtension::Features(features) => list("features", features),
+        WorkerExtension::WaitingSlots(slots) => range("waiting_slots", (*slots).into(), 1, PARALLEL_MAX.into()),
         WorkerExtension::AcceptedInputs(all) => {
             range("accepted_inputs", all.len() as u64, 0, LIST_MAX as u64)?;
             all.iter().try_for_each(|accepted| {

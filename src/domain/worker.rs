@@ -45,7 +45,7 @@ impl Capabilities {
     pub fn features(&self) -> &[String] {
         let found = self.extensions.iter().find_map(|extension| match extension {
             WorkerExtension::Features(features) => Some(&features[..]),
-            WorkerExtension::AcceptedInputs(_) => None,
+            _ => None,
         });
         found.unwrap_or_default()
     }

@@ -5,6 +5,9 @@
 //! has an attempt repeats its answer. An accepted assignment has started; a declined job is
 //! announced again.
 //!
+//! The start of a very short job is recorded only if its assignment is sent again. Most have ended by then, which
+//! saves one of their four commands.
+//!
 //! Doubtful deliveries (repeats, and those to workers that have not answered lately) take at most
 //! half of the slots, and unreachable workers are retried with exponential back-off, so they do not
 //! delay others.
@@ -20,6 +23,7 @@ use ciro_base::{clock, wire};
 use ciro_domain::extension::JobExtension;
 use ciro_domain::feature_level::EXTENSIONS;
 use ciro_domain::run::Run;
+use ciro_domain::waiting_slots::SHORT_MIN_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -94,6 +98,7 @@ pub(super) struct Item {
     payload: Option<Arc<[u8]>>,
     lease_ms: u64,
     file_max_bytes: u64,
+    wait_ms: u32,
 }
 
 pub(super) async fn run(term: TermContext) {
@@ -149,7 +154,14 @@ pub(super) fn choose(
         let payload = state.payload(job.id).cloned();
         let file_max_bytes = if state.level() >= EXTENSIONS { state.files().quotas().file_bytes } else { 0 };
         let lease_ms = award.lease_until.since(at);
-        let item = Item { job: Arc::clone(job), attempt: key.1, payload, lease_ms, file_max_bytes };
+        let item = Item {
+            job: Arc::clone(job),
+            attempt: key.1,
+            payload,
+            lease_ms,
+            file_max_bytes,
+            wait_ms: state.wait_ms(award),
+        };
         pack(batches, award.worker, item, most, due == Due::Doubtful);
     }
     sent.forget(&waiting, now);
@@ -181,7 +193,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms } = item;
     let input = &job.spec.input;
     proto::Assignment {
         attempt: Some(wire::attempt_ref(job.id, *attempt)),
@@ -203,6 +215,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         resources: wire::resources_to_proto(&job.spec),
         container: job.spec.container().map(wire::container_to_proto),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
+        wait_ms: *wait_ms,
     }
 }
 
@@ -230,22 +243,31 @@ async fn take_answer(term: &TermContext, worker: WorkerId, attempts: &[Key], ans
     else {
         return term.context.mesh.penalise(worker, "malformed_reply");
     };
-    let commands = term.context.client.read(|state| outcomes(state, worker, attempts, &reply.items));
+    let at = term.context.client.log_now();
+    let commands = term.context.client.read(|state| outcomes(state, at, worker, attempts, &reply.items));
     if let Err(error) = term.record("dispatch", commands).await {
         debug!(worker = %worker, %error, "answers not recorded, the assignments will be sent again");
     }
 }
 
 /// The commands that record a worker's answers. Jobs that have changed meanwhile need none.
-pub(super) fn outcomes(state: &State, worker: WorkerId, attempts: &[Key], items: &[proto::ItemReply]) -> Vec<Command> {
-    let run = |(id, attempt): &Key| state.job(*id).and_then(|job| job.run(*attempt));
-    let still_assigned: Vec<bool> = attempts.iter().map(|key| run(key).is_some_and(is_unanswered)).collect();
+pub(super) fn outcomes(
+    state: &State,
+    at: Timestamp,
+    worker: WorkerId,
+    attempts: &[Key],
+    items: &[proto::ItemReply],
+) -> Vec<Command> {
+    let needs_command = |&(&(id, attempt), item): &(&Key, &proto::ItemReply)| {
+        let Some((job, run)) = state.job(id).and_then(|job| Some((job, job.run(attempt)?))) else { return false };
+        is_unanswered(run) && !(item.accepted && ends_soon(state, job, run, at))
+    };
     let accepted = items.iter().filter(|item| item.accepted).count();
     metrics::assignments("accepted", accepted);
     metrics::assignments("declined", items.len() - accepted);
-    let answers = attempts.iter().zip(items).zip(still_assigned).filter(|(_, waits)| *waits);
+    let answers = attempts.iter().zip(items).filter(needs_command);
     answers
-        .map(|((&(job, attempt), item), _)| {
+        .map(|(&(job, attempt), item)| {
             if item.accepted {
                 return Command::Started { job, attempt, worker };
             }
@@ -256,6 +278,14 @@ pub(super) fn outcomes(state: &State, worker: WorkerId, attempts: &[Key], items:
             Command::Decline { job, attempt, worker }
         })
         .collect()
+}
+
+/// Whether a run will probably have ended before its assignment is sent again.
+fn ends_soon(state: &State, job: &Job, run: &Run, at: Timestamp) -> bool {
+    let award = &run.award;
+    Duration::from_millis(at.since(award.assigned_at)) < RESEND_AFTER
+        && state.could_wait(job, award)
+        && award.evidence.as_ref().is_some_and(|evidence| evidence.expected_ms() <= SHORT_MIN_MS)
 }
 
 /// Deliveries so far, and workers that get none for now.

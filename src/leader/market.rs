@@ -28,6 +28,7 @@ pub(super) mod responders;
 pub(super) mod room;
 pub(super) mod round;
 pub(super) mod untried;
+pub(super) mod waiting_slots;
 
 use std::time::Duration;
 

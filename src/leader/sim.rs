@@ -8,7 +8,8 @@
 //!
 //! Real code: all of `domain`; the turns of settlement and the steps of auction rounds; the decisions of the other
 //! `leader` duties (leases, offline workers, stop orders, dispatch, publishing); `soft_state::Heartbeats`; the worker's
-//! bidder, signatures, running attempts and reserved resources. Odd seeds have graphics cards ([`cards`]).
+//! bidder, signatures, running attempts and reserved resources. Odd seeds have graphics cards ([`cards`]), and half of the
+//! others have waiting slots.
 //!
 //! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
 //! ([`duties`]), the mesh, execution and outbox of workers ([`workers`]), Kafka ([`broker`]) and its consumer, the

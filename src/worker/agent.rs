@@ -7,14 +7,14 @@ mod availability;
 mod coordinator_gossip;
 mod coordinator_requests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, CoordinatorReply, Register, SharedKey};
 use ciro_base::{clock, wire};
-use ciro_domain::PeerId;
+use ciro_domain::{PeerId, waiting_slots};
 use ciro_mesh::{Audience, Gossip, Handle, Inbox, Lane, Request, Topic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
@@ -24,7 +24,7 @@ use self::coordinator_gossip::CoordinatorGossip;
 use super::Settings;
 use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
-use super::bidder::{self, WorkerCapacity};
+use super::bidder::{self, WaitingTerms, WorkerCapacity};
 use super::coordinators::Coordinators;
 use super::failure_pause::FailurePauses;
 use super::gpu::Gpus;
@@ -34,7 +34,9 @@ use super::output_server::OutputServer;
 use super::own_faults::OwnFaults;
 use super::registrar::{Registration, register};
 use super::resource_pool::ResourcePool;
+use super::run_times::RunTimes;
 use super::running_attempts::{Cause, Key, RunningAttempts};
+use super::slots::LastOffer;
 
 /// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
 /// outbox until the next start.
@@ -71,8 +73,8 @@ pub(super) struct Agent {
     redial_at: Instant,
     /// Another process has this worker's key, and this one was told to end.
     pub(super) displaced: bool,
-    /// Moving average of the run time of each job type, in milliseconds.
-    expected_ms: BTreeMap<String, u32>,
+    run_times: RunTimes,
+    last_offer: LastOffer,
 }
 
 /// The queues and the timer that the agent reads.
@@ -104,7 +106,8 @@ impl Agent {
             own_faults: OwnFaults::default(),
             redial_at: clock::instant(),
             displaced: false,
-            expected_ms: BTreeMap::new(),
+            run_times: RunTimes::default(),
+            last_offer: LastOffer::default(),
         }
     }
 
@@ -228,29 +231,39 @@ impl Agent {
         }
     }
 
-    fn bid(&self, leader: PeerId, announcement: &Announcement) {
-        let terms = self.available_terms();
+    /// The answer to an announcement, if the leader waits for one.
+    fn bids_for(&self, leader: PeerId, announcement: &Announcement) -> Option<Bids> {
+        let (terms, now) = (self.available_terms(), clock::instant());
+        let short_ms = waiting_slots::short_ms(self.parts.mesh.rtt_us(leader));
+        let is_short = |kind: &&str| self.run_times.is_short(kind, Duration::from_millis(short_ms.into()));
+        let short_types: Vec<&str> = terms.keys().map(String::as_str).filter(is_short).collect();
+        let takes_jobs = !self.is_stopping() && !self.takes_none();
         let capacity = WorkerCapacity {
             capabilities: &self.settings.capabilities,
             terms: &terms,
-            expected_ms: &self.expected_ms,
+            expected_ms: self.run_times.expected_ms(),
             fetched_max: self.settings.transfers.inputs.max_bytes,
             stored_max: self.settings.transfers.stored_max_bytes,
             pool: &self.pool,
             room: self.room(),
             load_permille: self.parts.running_attempts.load_permille(),
+            waiting: WaitingTerms {
+                slots_max: if takes_jobs { self.settings.capabilities.waiting_slots() } else { 0 },
+                short_ms,
+                short_types: &short_types,
+                short_slots: self.parts.attempt_runner.slots.short_count(now),
+            },
             turn: rand::random(),
         };
         // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.
-        let room = self.parts.running_attempts.free_slots_for_leader();
-        if !bidder::is_due(
-            announcement,
-            self.parts.mesh.id(),
-            &WorkerCapacity { room, terms: &self.settings.terms, ..capacity },
-        ) {
-            return;
-        }
-        let mut bids = bidder::answer(announcement, &capacity);
+        let room = self.parts.running_attempts.free_slots_for_leader() + u32::from(self.last_offer.may_be_known(now));
+        let as_known = WorkerCapacity { room, terms: &self.settings.terms, ..capacity };
+        bidder::is_due(announcement, self.parts.mesh.id(), &as_known).then(|| bidder::answer(announcement, &capacity))
+    }
+
+    fn bid(&mut self, leader: PeerId, announcement: &Announcement) {
+        let Some(mut bids) = self.bids_for(leader, announcement) else { return };
+        self.last_offer.note(bids.waiting_slots, clock::instant());
         bids.reach = self.reach();
         let audience = if self.reaches(leader) { Audience::One(leader) } else { Audience::Everyone };
         let (mesh, attempt_runner) = (self.parts.mesh.clone(), Arc::clone(&self.parts.attempt_runner));
@@ -276,9 +289,7 @@ impl Agent {
             if self.settings.terms.get(&done.kind).is_some_and(|terms| !terms.images.is_empty()) {
                 return;
             }
-            let took = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
-            let average = self.expected_ms.entry(done.kind).or_insert(took);
-            *average = (u64::from(*average) * 7 / 8 + u64::from(took) / 8).try_into().unwrap_or(u32::MAX);
+            self.run_times.record(done.kind, took);
         }
     }
 

@@ -11,13 +11,14 @@ use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, OutputPolicy};
 use super::inputs::{self, Inputs};
 use super::job_logs::JobLogs;
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
+use super::slots::{Claim, Slot, Slots};
 use super::stored_files::StoredFiles;
 
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
@@ -31,6 +32,7 @@ const STOP_NOTICED: Duration = Duration::from_secs(1);
 
 /// What all attempts share.
 pub(super) struct AttemptRunner {
+    pub slots: Slots,
     pub executor: Executor,
     pub inputs: std::sync::Arc<Inputs>,
     pub stored_files: StoredFiles,
@@ -53,7 +55,27 @@ pub(super) struct Done {
 }
 
 impl AttemptRunner {
-    pub async fn run(&self, work: Attempt, stop: oneshot::Receiver<Cause>) {
+    /// Runs an attempt when it has a slot. One that gets none goes to another worker, and no attempt is used up.
+    pub async fn run(&self, work: Attempt, claim: Claim, mut stop: oneshot::Receiver<Cause>) {
+        let (key @ (job, attempt), is_short) = (work.key, !claim.short_for.is_zero());
+        let slot = tokio::select! {
+            biased;
+            slot = self.slots.enter(key, claim) => slot,
+            _ = &mut stop => None,
+            () = self.stop.cancelled() => None,
+        };
+        let done = if let Some(slot) = slot {
+            self.run_in(slot, work, stop, is_short).await
+        } else {
+            info!(%job, attempt, "given back before it had a slot");
+            self.outbox.put(not_run(key, wire::NOT_READY)).await;
+            Done { key, kind: work.kind, took: None, failure: None }
+        };
+        // Fails only if the agent has ended, at the end of the process.
+        let _ = self.done.send(done).await;
+    }
+
+    async fn run_in(&self, slot: Slot<'_>, work: Attempt, stop: oneshot::Receiver<Cause>, is_short: bool) -> Done {
         let started = clock::instant();
         let (key, kind, log) = (work.key, work.kind.clone(), work.log.clone());
         let is_result = self.executor.takes_result_from_stdout(&work);
@@ -70,14 +92,18 @@ impl AttemptRunner {
                 _ => None,
             },
         };
+        // The waiting attempts would fail in the same way.
+        if done.failure.as_ref().is_some_and(|failure| failure.scope != FailureScope::Job) {
+            self.slots.give_back_waiting();
+        }
+        drop(slot);
         let report = async {
-            if let Some(report) = self.report(key, ended, took) {
+            if let Some(report) = self.report(key, ended, took, is_short) {
                 self.outbox.put(report).await;
             }
         };
         tokio::join!(report, self.logs.end(key, &log, is_result));
-        // Fails only if the agent has ended, at the end of the process.
-        let _ = self.done.send(done).await;
+        done
     }
 
     /// Service managers signal all processes of a worker, including its jobs. A job that such a signal ended did not
@@ -128,7 +154,7 @@ impl AttemptRunner {
         self.executor.run(&work, stop).await
     }
 
-    fn report(&self, key: Key, ended: AttemptResult, took: Duration) -> Option<Report> {
+    fn report(&self, key: Key, ended: AttemptResult, took: Duration, is_short: bool) -> Option<Report> {
         let (job, attempt) = key;
         let duration_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let outcome = match ended {
@@ -145,7 +171,11 @@ impl AttemptRunner {
                 report::Outcome::Failure(failure_to_proto(failure, duration_ms))
             }
             AttemptResult::Output { bytes, exit_code } => {
-                info!(%job, attempt, bytes = bytes.len(), duration_ms, "done");
+                if is_short {
+                    debug!(%job, attempt, bytes = bytes.len(), duration_ms, "done");
+                } else {
+                    info!(%job, attempt, bytes = bytes.len(), duration_ms, "done");
+                }
                 let sha256 = Digest::of(&bytes);
                 let output = proto::Output { inline: bytes, exit_code, duration_ms, ..proto::Output::default() };
                 report::Outcome::Output(self.signed(key, sha256, output))
@@ -166,8 +196,12 @@ impl AttemptRunner {
 }
 
 /// The report of an attempt that an earlier process did not finish.
-pub(super) fn interrupted((job, attempt): Key) -> Report {
-    let failure = Failure::retryable("worker_restarted", "");
+pub(super) fn interrupted(key: Key) -> Report {
+    not_run(key, "worker_restarted")
+}
+
+fn not_run((job, attempt): Key, code: &'static str) -> Report {
+    let failure = Failure::retryable(code, "");
     let outcome = Some(report::Outcome::Failure(failure_to_proto(failure, 0)));
     Report { attempt: Some(wire::attempt_ref(job, attempt)), outcome }
 }

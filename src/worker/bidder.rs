@@ -9,9 +9,9 @@
 //!   and the image or module if the job names one.
 //! * No bid is below the operator's price. Bids above a job's maximum price cannot win; a few of them follow the
 //!   others, so that a client can learn at what price a waiting job would run.
-//! * There may be more bids than free slots: the leader awards at most `room` jobs.
+//! * There may be more bids than free slots: the leader awards at most `room` jobs, and fills the waiting slots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
@@ -34,7 +34,10 @@ const MESSAGE_MAX: usize = 60 * 1024;
 /// free slot of the cluster, so a job gets four bids on average.
 const BIDS_PER_ROOM: usize = 8;
 
-/// Least number of bids of a worker with a free slot.
+/// Bids per waiting slot. A round announces one job for each.
+const BIDS_PER_WAITING_SLOT: usize = 2;
+
+/// Least number of bids of a worker with room.
 const BIDS_MIN: usize = 16;
 
 /// Bids above the maximum price, per announcement.
@@ -57,6 +60,18 @@ pub struct JobTypeTerms {
     pub images: Vec<String>,
 }
 
+/// The terms on which jobs may wait for a slot: see [`ciro_domain::waiting_slots`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WaitingTerms<'a> {
+    pub slots_max: u32,
+    /// The longest short run, and the most waiting work for each short slot.
+    pub short_ms: u32,
+    /// The job types whose runs are reliably short.
+    pub short_types: &'a [&'a str],
+    /// Slots that are free or have a short run.
+    pub short_slots: u32,
+}
+
 /// What this worker can offer now.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkerCapacity<'a> {
@@ -71,6 +86,7 @@ pub struct WorkerCapacity<'a> {
     pub pool: &'a ResourcePool,
     pub room: u32,
     pub load_permille: u32,
+    pub waiting: WaitingTerms<'a>,
     /// Random for each answer: selects which of the later jobs get bids.
     pub turn: u64,
 }
@@ -91,14 +107,14 @@ pub fn answer(announcement: &Announcement, capacity: &WorkerCapacity<'_>) -> Bid
         seq: announcement.seq,
         room: capacity.room,
         load_permille: capacity.load_permille,
-        bids: Vec::new(),
+        waiting_slots: waiting_slots(announcement, capacity),
         ..Bids::default()
     };
     let mut size = bids.encoded_len();
     let able = announcement.jobs.iter().filter_map(|job| bid_for(job, capacity, false)).collect();
     let expensive = announcement.jobs.iter().filter_map(|job| bid_for(job, capacity, true));
-    let expensive = expensive.take(most_bids(capacity.room).min(EXPENSIVE_BIDS_MAX));
-    let chosen = choose(able, most_bids(capacity.room), capacity.turn);
+    let expensive = expensive.take(most_bids(capacity.room, 0).min(EXPENSIVE_BIDS_MAX));
+    let chosen = choose(able, most_bids(capacity.room, bids.waiting_slots), capacity.turn);
     for bid in chosen.into_iter().chain(expensive).take(wire::ANNOUNCED_MAX) {
         // Tag and length prefix take at most 3 bytes at this size.
         size += bid.encoded_len() + 3;
@@ -120,11 +136,26 @@ fn choose(mut able: Vec<Bid>, most: usize, turn: u64) -> Vec<Bid> {
     able
 }
 
-fn most_bids(room: u32) -> usize {
-    if room == 0 {
-        return 0;
+fn most_bids(room: u32, waiting_slots: u32) -> usize {
+    match (room as usize).saturating_mul(BIDS_PER_ROOM).saturating_add(waiting_slots as usize * BIDS_PER_WAITING_SLOT) {
+        0 => 0,
+        bids => bids.clamp(BIDS_MIN, wire::ANNOUNCED_MAX),
     }
-    (room as usize).saturating_mul(BIDS_PER_ROOM).clamp(BIDS_MIN, wire::ANNOUNCED_MAX)
+}
+
+/// How many of the announced jobs may wait in all. The leader sees only mean run times. So there are none if a type is
+/// short on average, but not reliably.
+fn waiting_slots(announcement: &Announcement, capacity: &WorkerCapacity<'_>) -> u32 {
+    let WaitingTerms { slots_max, short_ms, short_types, short_slots } = capacity.waiting;
+    let kinds: BTreeSet<&str> = announcement.jobs.iter().map(|job| job.r#type.as_str()).collect();
+    let mut slowest_ms = 0;
+    for kind in kinds.into_iter().filter(|kind| capacity.terms.contains_key(*kind)) {
+        match capacity.expected_ms.get(kind).filter(|ms| **ms <= short_ms) {
+            Some(_) if !short_types.contains(&kind) => return 0,
+            expected_ms => slowest_ms = slowest_ms.max(expected_ms.copied().unwrap_or(0)),
+        }
+    }
+    short_slots.saturating_mul(short_ms).checked_div(slowest_ms).unwrap_or(0).min(slots_max)
 }
 
 /// With `expensive`, bids only if the price is above the job's maximum, else only if it is not.
@@ -234,6 +265,7 @@ mod tests {
                 pool: &self.pool,
                 room,
                 load_permille: 250,
+                waiting: WaitingTerms::default(),
                 turn: 0,
             }
         }
@@ -312,6 +344,20 @@ mod tests {
     fn without_free_slots_the_answer_has_no_bids() {
         let bids = answer(&announce(vec![job(1)]), &shop().capacity(0));
         assert_eq!((bids.term, bids.seq, bids.room, bids.bids.len()), (3, 9, 0, 0));
+    }
+
+    #[test]
+    fn a_full_worker_offers_waiting_slots_for_a_moment_of_work() {
+        let shop = shop();
+        let offer = |waiting| {
+            let bids = answer(&announce(vec![job(1)]), &WorkerCapacity { waiting, ..shop.capacity(0) });
+            (bids.waiting_slots, bids.bids.len())
+        };
+        let terms = WaitingTerms { slots_max: 64, short_ms: 100, short_types: &["sha256"], short_slots: 2 };
+        assert_eq!(offer(terms), (200 / 7, 1));
+        assert_eq!(offer(WaitingTerms { short_ms: 1_200, ..terms }), (64, 1));
+        assert_eq!(offer(WaitingTerms { short_slots: 0, ..terms }), (0, 0));
+        assert_eq!(offer(WaitingTerms { short_types: &[], ..terms }), (0, 0));
     }
 
     #[test]

@@ -60,6 +60,7 @@ pub struct Worker {
     pub data_dir: PathBuf,
     /// 0: the number of cores.
     pub max_parallel_jobs: u32,
+    pub waiting_slots: u32,
     /// Empty: the worker is not paid on chain, and wins no jobs that are settled there.
     pub payout_address: String,
     pub heartbeat_ms: u64,
@@ -71,6 +72,7 @@ impl Default for Worker {
         Self {
             data_dir: "./data/worker".into(),
             max_parallel_jobs: 0,
+            waiting_slots: 64,
             payout_address: String::new(),
             heartbeat_ms: 1_000,
             shutdown_grace_secs: 10,

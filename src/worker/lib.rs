@@ -41,9 +41,11 @@ mod registrar;
 mod reporter;
 pub mod resource_pool;
 pub mod rlimits;
+mod run_times;
 mod running_attempts;
 pub mod settings;
 pub mod simulate;
+mod slots;
 mod start;
 mod stored_files;
 #[cfg(test)]

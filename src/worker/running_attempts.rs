@@ -65,8 +65,8 @@ impl RunningAttempts {
         Self { room_max, running: BTreeMap::new(), finished: BTreeMap::new(), finished_order: VecDeque::new() }
     }
 
-    /// Takes an assignment, unless there is a reason not to.
-    pub fn take(&mut self, key: Key, lease: Duration, now: Instant) -> AssignmentAnswer {
+    /// Takes an assignment, unless there is a reason not to. It may be one of `waiting_slots` beyond the slots.
+    pub fn take(&mut self, key: Key, lease: Duration, now: Instant, waiting_slots: u32) -> AssignmentAnswer {
         if self.renew(key, lease, now).is_ok() {
             return AssignmentAnswer::Known;
         }
@@ -78,7 +78,8 @@ impl RunningAttempts {
         if lease.is_zero() {
             return AssignmentAnswer::Refused("lease_expired");
         }
-        if self.room() == 0 && newest.is_none_or(|newest| !self.running.contains_key(&(job, newest))) {
+        let is_full = self.busy() >= self.room_max.saturating_add(waiting_slots);
+        if is_full && newest.is_none_or(|newest| !self.running.contains_key(&(job, newest))) {
             return AssignmentAnswer::Refused("no_room");
         }
         self.replace_older(job);
@@ -206,7 +207,7 @@ mod tests {
     }
 
     fn take_new(running_attempts: &mut RunningAttempts, key: Key, now: Instant) -> oneshot::Receiver<Cause> {
-        match running_attempts.take(key, LEASE, now) {
+        match running_attempts.take(key, LEASE, now, 0) {
             AssignmentAnswer::New(stopped) => stopped,
             other => panic!("{key:?} was not taken: {other:?}"),
         }
@@ -218,9 +219,11 @@ mod tests {
         let _one = take_new(&mut running_attempts, key(1, 1), now);
         assert_eq!((running_attempts.room(), running_attempts.load_permille()), (1, 500));
         let _two = take_new(&mut running_attempts, key(2, 1), now);
-        assert!(matches!(running_attempts.take(key(3, 1), LEASE, now), AssignmentAnswer::Refused("no_room")));
+        assert!(matches!(running_attempts.take(key(3, 1), LEASE, now, 0), AssignmentAnswer::Refused("no_room")));
         running_attempts.finish(key(1, 1));
-        assert!(matches!(running_attempts.take(key(3, 1), LEASE, now), AssignmentAnswer::New(_)));
+        assert!(matches!(running_attempts.take(key(3, 1), LEASE, now, 0), AssignmentAnswer::New(_)));
+        assert!(matches!(running_attempts.take(key(4, 1), LEASE, now, 1), AssignmentAnswer::New(_)));
+        assert!(matches!(running_attempts.take(key(5, 1), LEASE, now, 1), AssignmentAnswer::Refused("no_room")));
     }
 
     #[test]
@@ -243,9 +246,9 @@ mod tests {
     fn a_repeated_assignment_runs_once_even_after_it_finished() {
         let (mut running_attempts, now) = (RunningAttempts::new(1), clock::instant());
         let _running = take_new(&mut running_attempts, key(1, 1), now);
-        assert!(matches!(running_attempts.take(key(1, 1), LEASE, now), AssignmentAnswer::Known));
+        assert!(matches!(running_attempts.take(key(1, 1), LEASE, now, 0), AssignmentAnswer::Known));
         running_attempts.finish(key(1, 1));
-        assert!(matches!(running_attempts.take(key(1, 1), LEASE, now), AssignmentAnswer::Known));
+        assert!(matches!(running_attempts.take(key(1, 1), LEASE, now, 0), AssignmentAnswer::Known));
         assert!(running_attempts.is_idle());
     }
 
@@ -257,16 +260,16 @@ mod tests {
         assert_eq!(older.try_recv(), Ok(Cause::Replaced));
         assert_eq!(running_attempts.room(), 0);
         assert!(
-            matches!(running_attempts.take(key(1, 1), LEASE, now), AssignmentAnswer::Known),
+            matches!(running_attempts.take(key(1, 1), LEASE, now, 0), AssignmentAnswer::Known),
             "the replaced attempt is still ending and not run again"
         );
         running_attempts.finish(key(1, 1));
         assert!(
-            matches!(running_attempts.take(key(1, 1), LEASE, now), AssignmentAnswer::Known),
+            matches!(running_attempts.take(key(1, 1), LEASE, now, 0), AssignmentAnswer::Known),
             "the replaced attempt has ended and is not run again"
         );
         running_attempts.finish(key(1, 2));
-        assert!(matches!(running_attempts.take(key(1, 1), LEASE, now), AssignmentAnswer::Refused("stale_attempt")));
+        assert!(matches!(running_attempts.take(key(1, 1), LEASE, now, 0), AssignmentAnswer::Refused("stale_attempt")));
     }
 
     #[test]

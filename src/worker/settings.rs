@@ -17,6 +17,7 @@ use ciro_base::{operator_files, wire};
 use ciro_domain::PeerId;
 use ciro_domain::access::WorkerInvitation;
 use ciro_domain::chain::Felt;
+use ciro_domain::extension::WorkerExtension;
 use ciro_domain::files;
 use ciro_domain::job::TIMEOUT_MAX_SECS;
 use ciro_domain::worker::{Capabilities, Location};
@@ -84,6 +85,7 @@ impl Settings {
         range(layered, "worker.shutdown_grace_secs", file.worker.shutdown_grace_secs, 0..=3_600)?;
         let slots_max = u64::try_from(wire::RUNNING_MAX).unwrap_or(u64::MAX);
         range(layered, "worker.max_parallel_jobs", file.worker.max_parallel_jobs.into(), 0..=slots_max)?;
+        range(layered, "worker.waiting_slots", file.worker.waiting_slots.into(), 0..=slots_max)?;
         operator_files::check_path(&file.worker.data_dir.to_string_lossy())
             .map_err(|problem| layered.refuse("worker.data_dir", format!("{:?} {problem}", file.worker.data_dir)))?;
         let (terms, job_type_configs) = jobs(layered)?;
@@ -91,6 +93,9 @@ impl Settings {
         let mut capabilities = capabilities(layered)?;
         let gpus = gpus::check(layered, std::env::var(gpu::VISIBLE_DEVICES).ok(), gpu::detect)?;
         gpus.declare(&mut capabilities);
+        let bid_rule = terms::bid_rule(layered)?;
+        // A bid hook is told only of free slots.
+        let waiting = waiting_slots(&capabilities, if bid_rule.is_some() { 0 } else { file.worker.waiting_slots });
         let warnings = commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).collect();
         Ok(Self {
             data_dir: file.worker.data_dir.clone(),
@@ -99,14 +104,14 @@ impl Settings {
             hosts: file.network.coordinators.iter().filter_map(|address| bare(address).parse().ok()).collect(),
             capabilities: Capabilities {
                 input_schemes: transfers.inputs.schemes.iter().cloned().chain([files::SCHEME.to_owned()]).collect(),
-                extensions: extensions(&job_type_configs),
+                extensions: extensions(&job_type_configs).into_iter().chain(waiting).collect(),
                 ..capabilities
             },
             gpus,
             location: location(layered)?,
             terms,
             job_type_configs,
-            bid_rule: terms::bid_rule(layered)?,
+            bid_rule,
             transfers,
             heartbeat: Duration::from_millis(file.worker.heartbeat_ms),
             tick: TICK,
@@ -214,6 +219,12 @@ fn capabilities(layered: &Layered) -> Result<Capabilities, config::Error> {
         payout_address: payout_address(layered)?,
         ..Capabilities::default()
     })
+}
+
+/// As many of the `wanted` waiting slots as a heartbeat can name beside the running jobs.
+fn waiting_slots(capabilities: &Capabilities, wanted: u32) -> Option<WorkerExtension> {
+    let most = u32::try_from(wire::RUNNING_MAX).unwrap_or(u32::MAX).saturating_sub(capabilities.max_parallel_jobs);
+    Some(wanted.min(most)).filter(|slots| *slots > 0).map(WorkerExtension::WaitingSlots)
 }
 
 /// Names without spaces around them, as the coordinators compare them with those that jobs require.

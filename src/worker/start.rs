@@ -30,6 +30,7 @@ use super::output_server::OutputServer;
 use super::registrar::{Registrar, Registration, register};
 use super::reporter::Reporter;
 use super::running_attempts::{Key, RunningAttempts};
+use super::slots::Slots;
 use super::stored_files::StoredFiles;
 use super::{Error, Settings, cgroup, gpu};
 use ciro_blobs::blob_store::{self, BlobStore};
@@ -289,6 +290,7 @@ impl Resources {
         let stop = CancellationToken::new();
         let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());
         let attempt_runner = Arc::new(AttemptRunner {
+            slots: Slots::new(settings.capabilities.max_parallel_jobs),
             executor,
             inputs,
             stored_files,

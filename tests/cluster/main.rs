@@ -136,6 +136,7 @@ mod shares;
 mod slow_disks;
 mod traces;
 mod upgrade;
+mod waiting_slots;
 mod workers;
 
 use std::time::Duration;

@@ -8,8 +8,11 @@ import { address, bar, card, foreign, heading, link, shortId, state, table, tabs
 const ROWS = 100;
 
 /** @param {Api["Worker"]} worker */
-export const slots = ({ jobs_running, max_parallel_jobs }) =>
-  bar(jobs_running, max_parallel_jobs, `${jobs_running} of ${max_parallel_jobs}`);
+export function slots({ jobs_running, max_parallel_jobs }) {
+  const busy = Math.min(jobs_running, max_parallel_jobs);
+  const waiting = jobs_running > busy ? `, ${jobs_running - busy} waiting` : "";
+  return bar(busy, max_parallel_jobs, `${busy} of ${max_parallel_jobs}${waiting}`);
+}
 
 /** @param {Api["Worker"]} worker */
 export const place = ({ location }) => foreign([location.region, location.country].filter(Boolean).join(", "));

@@ -80,6 +80,7 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         payout_address: from.payout_address.map(|address| address.to_string()).unwrap_or_default(),
         features: from.features().to_vec(),
         accepted_inputs: from.accepted_inputs().iter().map(accepted_to_proto).collect(),
+        waiting_slots: from.waiting_slots(),
     }
 }
 
@@ -115,6 +116,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
     let features = Some(from.features).filter(|features| !features.is_empty());
     let accepted: Vec<_> = from.accepted_inputs.into_iter().map(accepted_from_proto).collect();
     let accepted = (!accepted.is_empty()).then_some(WorkerExtension::AcceptedInputs(accepted));
+    let waiting = (from.waiting_slots > 0).then_some(WorkerExtension::WaitingSlots(from.waiting_slots));
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -131,7 +133,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: features.map(WorkerExtension::Features).into_iter().chain(accepted).collect(),
+        extensions: features.map(WorkerExtension::Features).into_iter().chain(accepted).chain(waiting).collect(),
     })
 }
 

@@ -181,7 +181,7 @@ impl Applier<'_> {
             .map_or(Ok(()), |sealed| check_evidence(job, now, worker, price, sealed))
             .map_err(Rejection::Invalid)?;
         let known = self.state.workers.get(&worker).ok_or(Rejection::UnknownWorker(worker))?;
-        self.check_available(known, job).map_err(|why| Rejection::NotAvailable { worker, why })?;
+        self.check_available(known, job, evidence).map_err(|why| Rejection::NotAvailable { worker, why })?;
         let is_redundant = job.spec.redundancy > 1;
         let (region, country) = (known.location.region.clone(), known.location.country.clone());
         let voting = is_redundant.then(|| Box::new(RunVote { region, country, ..RunVote::default() }));
@@ -200,7 +200,7 @@ impl Applier<'_> {
 
     /// Fails with the reason if a worker cannot get a job. Its current load is not in the log, so only the leader
     /// checks that requirement.
-    fn check_available(&self, worker: &Worker, job: &Job) -> Result<(), String> {
+    fn check_available(&self, worker: &Worker, job: &Job, evidence: Option<&PackedEvidence>) -> Result<(), String> {
         let max = worker.capabilities.max_parallel_jobs;
         match worker.verdict {
             Liveness::Online => {}
@@ -216,7 +216,7 @@ impl Applier<'_> {
         if job.has_worker(worker.id) {
             return Err("it has a run of the job already".to_owned());
         }
-        if self.state.free_slots(worker) == 0 {
+        if self.state.free_slots(worker) == 0 && !self.state.has_waiting_slot(worker, job, evidence) {
             return Err(format!("it holds its most of {max} jobs"));
         }
         if let Some(wanted) = job.spec.resources().filter(|wanted| !self.state.free_resources(worker).covers(*wanted)) {

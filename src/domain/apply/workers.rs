@@ -17,6 +17,9 @@ use crate::worker::{Capabilities, Liveness, Location, REPUTATION_START, Worker, 
 /// Reason given when a worker leaves.
 const UNREGISTERED: &str = "it was unregistered";
 
+/// Waiting jobs that a worker loses within this time count as one in its reputation.
+const SAME_LOSS_MS: u64 = 10_000;
+
 impl Applier<'_> {
     /// Registers a worker. A known worker keeps its jobs, draining, reputation and counters.
     pub(super) fn register(
@@ -145,7 +148,18 @@ impl Applier<'_> {
 
     pub(super) fn count_lost(&mut self, id: WorkerId, job: JobId) {
         self.change_worker(id, |worker| worker.lost = worker.lost.saturating_add(1));
-        self.rate(id, job, Fact::Lost);
+        if !self.is_loss_rated(id, job) {
+            self.rate(id, job, Fact::Lost);
+        }
+    }
+
+    /// Whether a lost job may only have waited, and its worker was just rated for another loss. Otherwise one crash with
+    /// full waiting slots would ban the worker.
+    fn is_loss_rated(&self, id: WorkerId, job: JobId) -> bool {
+        let state = &self.state;
+        let last = state.worker(id).and_then(|worker| worker.changes.last());
+        last.is_some_and(|last| last.fact == Fact::Lost && state.now.since(last.at) < SAME_LOSS_MS)
+            && state.job(job).is_some_and(|job| job.run_of(id).is_some_and(|run| state.could_wait(job, &run.award)))
     }
 
     pub(super) fn rate(&mut self, id: WorkerId, job: JobId, fact: Fact) {

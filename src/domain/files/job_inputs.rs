@@ -121,7 +121,7 @@ impl Capabilities {
     pub fn accepted_inputs(&self) -> &[AcceptedInputs] {
         let found = self.extensions.iter().find_map(|extension| match extension {
             WorkerExtension::AcceptedInputs(accepted) => Some(&accepted[..]),
-            WorkerExtension::Features(_) => None,
+            _ => None,
         });
         found.unwrap_or_default()
     }

@@ -12,9 +12,9 @@ use crate::resources::{FEATURE, Resources, is_gpu_model};
 use crate::worker::{Capabilities, REPUTATION_START};
 use crate::{Command, Digest, JobId, JobSpec, LogEntry, PeerId, Price, State, WorkerId, fixtures, invariants};
 
-const WORKER: WorkerId = PeerId([1; 32]);
+pub(super) const WORKER: WorkerId = PeerId([1; 32]);
 
-fn apply(state: &mut State, command: Command) -> Reply {
+pub(super) fn apply(state: &mut State, command: Command) -> Reply {
     let position = Position { index: state.applied() + 1, term: 1 };
     let reply = state.apply(position, &LogEntry { at: state.now(), commands: vec![command] }).remove(0);
     invariants::check(state);
@@ -52,7 +52,7 @@ fn container(image: &str) -> JobSpec {
     JobSpec { kind: "container".into(), ..reserving(0, Some(container)) }
 }
 
-fn submit(state: &mut State, job: u8, spec: JobSpec) -> Reply {
+pub(super) fn submit(state: &mut State, job: u8, spec: JobSpec) -> Reply {
     let (id, payload, fingerprint) = (JobId([job; 16]), Some(fixtures::INPUT.to_vec()), Digest::default());
     apply(state, Command::Submit(Box::new(Submit { id, spec, payload, fingerprint, source: Source::Api })))
 }

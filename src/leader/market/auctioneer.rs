@@ -24,6 +24,7 @@ use super::pending_awards::{PendingAwards, add_taken};
 use super::planner::{RoundPlanner, RoundResult};
 use super::responders::{PendingResponses, UnresponsiveWorkers};
 use super::round::{INVENTED, LATE, Round, check_round, parse};
+use super::waiting_slots::is_long;
 use crate::BidMessage;
 use crate::leases::millis;
 
@@ -151,7 +152,9 @@ impl Auctioneer {
         self.recipients = self.planner.announced(&round.asked);
         self.announced_at.push_back((self.seq, started));
         while self.announced_at.pop_front_if(|(_, at)| started.saturating_duration_since(*at) > WAIT_MAX).is_some() {}
-        let mut responses = self.unresponsive.expected_responses(round.awaited(self.term, self.seq));
+        let awaited = round.awaited(self.term, self.seq);
+        awaited.iter().for_each(|worker| self.planner.offers.withdraw(*worker));
+        let mut responses = self.unresponsive.expected_responses(awaited);
         responses.set_far_apart(|worker| {
             let delay = self.far_workers.delay(worker, round_trip(worker));
             is_far(delay, self.window).then(|| started + (delay + self.window).min(WAIT_MAX.max(self.window)))
@@ -188,6 +191,9 @@ impl Auctioneer {
             return Err("invented_round");
         }
         self.unresponsive.answered(worker);
+        if message.bids.waiting_slots == 0 {
+            self.planner.offers.withdraw(worker);
+        }
         let open = match checked {
             Ok(()) | Err(LATE) => {
                 self.note_answer(worker, seq, now);
@@ -206,17 +212,18 @@ impl Auctioneer {
         }
         open.has_news = true;
         let bids = parse(&message, &open.announced, rtt_us).ok_or("invalid_bid")?;
-        if is_far && message.bids.room > 0 {
+        if is_far && (message.bids.room > 0 || message.bids.waiting_slots > 0) {
             self.far_workers.note_bids(&open.round, worker, &open.jobs, &bids);
         }
         let round_trip = Duration::from_micros(rtt_us.unwrap_or(0).into());
         if is_far && now > open.started + round_trip + self.window * 3 / 2 {
             open.responses.note_far_miss(worker);
         }
-        open.bids.extend(bids);
         if let Some(free) = open.round.free_workers.get_mut(&worker) {
             free.room = free.room.min(message.bids.room);
+            free.waiting_slots = self.planner.offers.note(&free.worker, message.bids.waiting_slots, &open.jobs, &bids);
         }
+        open.bids.extend(bids);
         open.answers.insert(worker, message.bids);
         Ok(())
     }
@@ -313,9 +320,14 @@ impl Auctioneer {
         late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
         let overpriced = overpriced.iter().filter(|bid| !late.contains(&bid.job));
         let unplaced = round.unplaced(&wins, bids.iter().chain(overpriced), answers.len());
-        let mut jobs = round.jobs.iter();
-        for (job, worker) in wins.iter().filter_map(|win| Some((jobs.find(|job| job.id == win.job)?, win.worker))) {
-            round.free_workers.entry(worker).and_modify(|free| free.take(job, round.at));
+        let jobs: BTreeMap<JobId, &Arc<Job>> = round.jobs.iter().map(|job| (job.id, job)).collect();
+        for (job, win) in wins.iter().filter_map(|win| Some((jobs.get(&win.job)?, win))) {
+            let Some(free) = round.free_workers.get_mut(&win.worker) else { continue };
+            free.take(job, round.at);
+            if is_long(win) {
+                free.waiting_slots = 0;
+                self.planner.offers.withdraw(win.worker);
+            }
         }
         self.pending_awards.reserved.extend(reserved);
         let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));

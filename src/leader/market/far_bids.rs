@@ -8,7 +8,7 @@
 //!
 //! * Only signed bids win. An expected bid decides only how long a job waits.
 //! * No job waits for another job's bidder, nor for longer than [`WAIT_MAX`].
-//! * A worker delays no more jobs that others want than it has free slots, and none after it has declined the type.
+//! * A worker delays no more jobs that others want than it has room for, and none after it has declined the type.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,8 +88,9 @@ impl FarWorkers {
             let jobs = round.jobs.iter().cycle().skip(first % round.jobs.len().max(1)).take(round.jobs.len());
             let able = jobs.filter(|job| may_win(&job.spec, &free.worker, None));
             let expected = able.filter_map(|job| self.expected_bid(free.worker.id, job));
-            bids.extend(expected.take(BIDS_MIN.max(free.room as usize * BIDS_PER_SLOT)));
-            first += free.room as usize;
+            let room = (free.room + free.free_waiting_slots()) as usize;
+            bids.extend(expected.take(BIDS_MIN.max(room * BIDS_PER_SLOT)));
+            first += room;
         }
         bids
     }

@@ -3,7 +3,7 @@
 //! Pure logic without a clock; [`crate::market`] does the waiting and sending. What is
 //! remembered between rounds only avoids repetition: a new leader starts without it.
 //!
-//! A round names at most [`JOBS_PER_SLOT`] jobs per free slot, in the order of the queue. A job that
+//! A round names at most [`JOBS_PER_SLOT`] jobs per free slot and one per free waiting slot, in the order of the queue. A job that
 //! was announced and got no valid bid is *unwanted*: it backs off for a moment, so that it does not occupy the
 //! market; a worker that joins or returns ends this. A job whose bidders have no room left does not back off.
 
@@ -29,6 +29,7 @@ use super::redundancy::RedundancyGate;
 use super::room::{FreeWorker, free_worker};
 use super::round::{Round, able, kinds, runs_any};
 use super::untried::{UntriedWorkers, drop_bids_of_failed};
+use super::waiting_slots::Offers;
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -99,6 +100,7 @@ pub(crate) struct RoundPlanner {
     /// Whether the last scan saw a job that needs more than a slot.
     has_large: bool,
     pub backfill: Backfill,
+    pub offers: Offers,
     slots: u32,
     trials: NewcomerTrials,
     untried: UntriedWorkers,
@@ -143,7 +145,11 @@ impl RoundPlanner {
         self.notice_joined(able.iter().map(|worker| worker.id), now, input.offline_after);
         self.forget(state, now);
         let taken = input.pending_awards.taken_or_reserved(state);
-        let free = |it: &Arc<Worker>| free_worker(state, it, taken.get(&it.id).copied().unwrap_or_default());
+        self.offers.retain(input.fresh);
+        let free = |it: &Arc<Worker>| {
+            let taken = taken.get(&it.id).copied().unwrap_or_default();
+            Some((it.id, free_worker(state, it, taken, self.offers.of(it))?))
+        };
         let mut free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
         self.backfill.review(state, &able, &mut free_workers, (now, at));
         self.notice_new_room(&free_workers);
@@ -208,8 +214,13 @@ impl RoundPlanner {
         input: &PlannerInput<'_>,
     ) -> Vec<Arc<Job>> {
         let (now, at, has_large) = (input.now, input.at, &mut self.has_large);
-        let room: usize = free_workers.values().map(|free| free.room as usize).sum();
-        let limit = (room * JOBS_PER_SLOT).min(input.announced_max).min(self.congestion_window.jobs());
+        let jobs_for = |free: &FreeWorker| free.room as usize * JOBS_PER_SLOT + free.free_waiting_slots() as usize;
+        let limit = free_workers
+            .values()
+            .map(jobs_for)
+            .sum::<usize>()
+            .min(input.announced_max)
+            .min(self.congestion_window.jobs());
         if limit == 0 {
             return Vec::new();
         }

@@ -1,10 +1,10 @@
-//! The room of a worker during a round: free slots, free resources, and the part that is set aside for a waiting job.
+//! The room of a worker during a round: free slots, waiting slots, free resources, and the part that is set aside for a waiting job.
 
 use std::sync::Arc;
 
 use ciro_domain::matching::{Class, class, may_win};
 use ciro_domain::resources::{Resources, Room};
-use ciro_domain::{Job, State, Timestamp, Worker, WorkerId};
+use ciro_domain::{Job, State, Timestamp, Worker};
 
 /// A worker that can win jobs now.
 #[derive(Clone)]
@@ -12,6 +12,9 @@ pub(crate) struct FreeWorker {
     pub worker: Arc<Worker>,
     /// Its free slots.
     pub room: u32,
+    /// The waiting slots that it offers, and the number of its jobs beyond its slots.
+    pub waiting_slots: u32,
+    pub waiting: u32,
     pub resources: Resources,
     pub set_aside: Option<SetAside>,
 }
@@ -26,14 +29,35 @@ pub(crate) struct SetAside {
     spare: Room,
 }
 
-/// `taken`: the room that uncommitted awards take. `None` if the worker has no free slot.
-pub(crate) fn free_worker(state: &State, worker: &Arc<Worker>, taken: Room) -> Option<(WorkerId, FreeWorker)> {
-    let room = Some(state.free_slots(worker).saturating_sub(taken.slots)).filter(|room| *room > 0)?;
-    let resources = state.free_resources(worker).minus(taken.resources);
-    Some((worker.id, FreeWorker { worker: Arc::clone(worker), room, resources, set_aside: None }))
+/// `None` if the worker has no free slot, and less than half of its `waiting_slots` are free: a round for a few of them
+/// costs as much as one for many.
+pub(crate) fn free_worker(state: &State, worker: &Arc<Worker>, taken: Room, waiting_slots: u32) -> Option<FreeWorker> {
+    let held = state.held_count(worker).saturating_add(taken.slots);
+    let waiting = held.checked_sub(worker.capabilities.max_parallel_jobs);
+    let has_room = waiting.is_none_or(|waiting| waiting_slots > 0 && waiting <= waiting_slots / 2);
+    has_room.then(|| FreeWorker { waiting_slots, ..FreeWorker::of(state, worker, taken) })
 }
 
 impl FreeWorker {
+    /// A worker without waiting slots. `taken`: the room that uncommitted awards take.
+    pub fn of(state: &State, worker: &Arc<Worker>, taken: Room) -> Self {
+        let (slots, held) =
+            (worker.capabilities.max_parallel_jobs, state.held_count(worker).saturating_add(taken.slots));
+        Self {
+            worker: Arc::clone(worker),
+            room: slots.saturating_sub(held),
+            waiting_slots: 0,
+            waiting: held.saturating_sub(slots),
+            resources: state.free_resources(worker).minus(taken.resources),
+            set_aside: None,
+        }
+    }
+
+    /// A worker that is set aside has none, so that its slots come free.
+    pub fn free_waiting_slots(&self) -> u32 {
+        if self.set_aside.is_some() { 0 } else { self.waiting_slots.saturating_sub(self.waiting) }
+    }
+
     pub fn free(&self) -> Room {
         Room { slots: self.room, resources: self.resources }
     }
@@ -48,12 +72,15 @@ impl FreeWorker {
         self.fits_now(job) && self.set_aside.is_none_or(allows)
     }
 
-    /// Whether the worker meets the job's requirements and has room for it.
+    /// Whether the worker meets the job's requirements, and has room or a waiting slot. The latter also counts for a job
+    /// that may not wait, which must be in the round to keep its turn.
     pub fn suits(&self, job: &Job, at: Timestamp) -> bool {
-        may_win(&job.spec, &self.worker, None) && self.has_room_for(job, at)
+        let has_waiting_slot = self.free_waiting_slots() > 0 && !job.spec.needs_more_than_a_slot();
+        may_win(&job.spec, &self.worker, None) && (has_waiting_slot || self.has_room_for(job, at))
     }
 
     pub fn take(&mut self, job: &Job, at: Timestamp) {
+        self.waiting += u32::from(self.room == 0);
         Room { slots: self.room, resources: self.resources } = self.free().minus(job.spec.room_taken());
         if let Some(set_aside) = &mut self.set_aside {
             set_aside.spare = set_aside.spare.minus(set_aside.taken_by(job, at));

@@ -18,7 +18,8 @@ use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::fanout::Recipients;
 use super::pauses::Idle;
-use super::room::{FreeWorker, free_worker};
+use super::room::FreeWorker;
+use super::waiting_slots;
 use crate::BidMessage;
 
 /// While awards are being committed, a round is opened only if one in `ROOM_MIN_SHARE` slots of the workers with room
@@ -53,6 +54,7 @@ pub(super) fn runs_any(worker: &Worker, kinds: &BTreeSet<&str>) -> bool {
 
 impl Round {
     /// The auction counts only slots. A job whose resources went to an earlier one of the round waits for the next.
+    /// The awards of waiting slots come last: the log would count them against the free slots.
     pub(crate) fn award(&self, bids: &[Bid]) -> Vec<Win> {
         let jobs: Vec<&Job> = self.jobs.iter().map(AsRef::as_ref).collect();
         let mut wins = auction::award(&jobs, bids, &self.bidders());
@@ -64,6 +66,8 @@ impl Round {
             let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
             free.has_room_for(job, self.at).then(|| free.take(job, self.at)).is_some()
         });
+        let waiting = waiting_slots::award(self, bids, &wins);
+        wins.extend(waiting);
         wins
     }
 
@@ -92,7 +96,7 @@ impl Round {
     }
 
     fn room(&self) -> u32 {
-        self.free_workers.values().map(|free| free.room).fold(0, u32::saturating_add)
+        self.free_workers.values().map(|free| free.room + free.free_waiting_slots()).fold(0, u32::saturating_add)
     }
 
     /// Whether a round is worth its cost while awards are being committed: after that more slots may be free.
@@ -115,9 +119,12 @@ impl Round {
         self.jobs.retain(|job| state.job(job.id).is_some_and(|now| now.attempt == job.attempt && now.needs_run()));
         for (id, free) in &mut self.free_workers {
             let taken = taken.get(id).copied().unwrap_or_default();
-            let now = state.worker(*id).and_then(|worker| free_worker(state, worker, taken));
-            let now = now.map(|(_, now)| now.free()).unwrap_or_default();
-            (free.room, free.resources) = (now.slots.min(free.room), now.resources);
+            match state.worker(*id).map(|worker| FreeWorker::of(state, worker, taken)) {
+                Some(now) => {
+                    (free.room, free.waiting, free.resources) = (now.room.min(free.room), now.waiting, now.resources)
+                }
+                None => (free.room, free.waiting_slots) = (0, 0),
+            }
         }
     }
 
@@ -278,6 +285,7 @@ mod tests {
     use ciro_domain::{Command, fixtures};
 
     use super::*;
+    use crate::market::room::free_worker;
 
     const OPEN: JobId = JobId([1; 16]);
 
@@ -328,7 +336,8 @@ mod tests {
         let open = vec![Arc::clone(state.job(OPEN).expect("the sample's job"))];
         let obstacle = |jobs: &[Arc<Job>], slots, awarding| {
             let taken = Room { slots, ..Room::default() };
-            let free_workers = state.workers().filter_map(|worker| free_worker(&state, worker, taken)).collect();
+            let free = |worker: &Arc<Worker>| Some((worker.id, free_worker(&state, worker, taken, 0)?));
+            let free_workers = state.workers().filter_map(free).collect();
             let round = Round {
                 at: state.now(),
                 jobs: jobs.to_vec(),

@@ -38,6 +38,16 @@ impl Clients {
         Self { wishes, feed }
     }
 
+    /// Adds jobs of this type that arrive together, and are not settled.
+    pub fn add_burst(&mut self, rng: &mut StdRng, kind: &str) {
+        let at = rng.random_range(500..20_000);
+        for n in 200..220 {
+            let mut submit = draw_submit(rng, n, Source::Api, false);
+            submit.spec = JobSpec { kind: kind.to_owned(), settlement: None, redundancy: 1, ..submit.spec };
+            self.wishes.push(SimJob { submit, at, acknowledged: false });
+        }
+    }
+
     /// Records of the topic from an offset on.
     pub fn offered(&self, from: u64, now: u64) -> impl Iterator<Item = (u64, &Submit)> {
         let written = (0..).zip(&self.feed).filter(move |(_, (at, _))| *at <= now);

@@ -270,7 +270,7 @@ impl World {
                     return;
                 }
                 let commands = match &answer {
-                    Some(items) => WorkerDuties::outcomes(&world.nodes[leader.node].state, &request, items),
+                    Some(items) => world.decide(leader, |_, input| WorkerDuties::outcomes(input, &request, items)),
                     None => vec![],
                 };
                 let now = world.instant();

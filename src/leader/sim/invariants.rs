@@ -85,6 +85,9 @@ pub(super) struct Seen {
     pub refused_awards: u64,
     pub repeats: u64,
     pub reopened: u64,
+    /// Attempts that ran after they had waited for a slot, and those that were given back.
+    pub waited: u64,
+    pub given_back: u64,
 }
 
 impl Checks {
@@ -128,7 +131,7 @@ impl Checks {
                 (Command::Assign { worker, .. }, Ok(_)) => {
                     let known = state.worker(*worker);
                     let held = state.jobs_of(*worker).map_or(0, BTreeSet::len);
-                    let most = known.map_or(0, |worker| worker.capabilities.max_parallel_jobs);
+                    let most = known.map_or(0, |worker| worker.capabilities.jobs_max());
                     assert!(held <= most as usize, "{worker} holds {held} jobs of {most}");
                 }
                 _ => {}

@@ -85,8 +85,10 @@ fn a_few_seeds_meet_most_of_what_can_happen() {
         sum.voted += seen.voted;
         sum.repeats += seen.repeats;
         sum.reopened += seen.reopened;
+        sum.waited += seen.waited;
+        sum.given_back += seen.given_back;
         let counts = [sum.expired, sum.lost, sum.regained, sum.stale, sum.voted, sum.repeats, sum.reopened];
-        counts.iter().all(|count| *count > 0)
+        counts.iter().chain(&[sum.waited, sum.given_back]).all(|count| *count > 0)
     });
     println!("{met:?}: {sum:?}");
     assert!(met.is_some(), "{sum:?}");

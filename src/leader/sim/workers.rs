@@ -3,6 +3,8 @@
 //! The outbox survives a crash, running attempts do not. Results are sent to any coordinator until one has acknowledged
 //! them.
 
+mod slots;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +45,7 @@ pub(super) struct SimWorker {
     registered: bool,
     running_attempts: RunningAttempts,
     cards: SimCards,
+    slots: slots::SimSlots,
     /// Running attempts with the receivers of their stop orders.
     stops: BTreeMap<Key, Receiver<ciro_worker::Cause>>,
     outbox: BTreeMap<Key, Command>,
@@ -89,6 +92,7 @@ impl SimWorker {
             registered: false,
             running_attempts: RunningAttempts::new(max_parallel_jobs),
             cards: SimCards::new(&capabilities),
+            slots: slots::SimSlots::default(),
             stops: BTreeMap::new(),
             outbox: BTreeMap::new(),
             sending: BTreeSet::new(),
@@ -221,20 +225,23 @@ impl World {
         let offer = WorkerCapacity {
             capabilities: &hand.capabilities,
             terms: &hand.terms,
-            expected_ms: &BTreeMap::new(),
+            expected_ms: &hand.slots.expected_ms,
             fetched_max: 0,
             stored_max: 0,
             pool: &hand.cards.pool,
             room: hand.running_attempts.room(),
             load_permille: hand.running_attempts.load_permille(),
+            waiting: hand.waiting_terms(),
             turn,
         };
-        let in_books = WorkerCapacity { room: hand.running_attempts.free_slots_for_leader(), ..offer };
+        let room = hand.running_attempts.free_slots_for_leader() + u32::from(hand.slots.has_offered);
+        let in_books = WorkerCapacity { room, ..offer };
         if !self.reaches(worker) || !bidder::is_due(message, hand.id, &in_books) {
             return None;
         }
         let mut bids = bidder::answer(message, &offer);
         bids.signature = hand.identity.sign(&wire::signed_bids(&bids)?).into();
+        self.crew[worker].slots.has_offered = bids.waiting_slots > 0;
         Some(bids)
     }
 
@@ -297,7 +304,8 @@ impl World {
         if hand.running_attempts.renew(key, lease, now).is_err() && !hand.cards.begin(key, assignment) {
             return false;
         }
-        match hand.running_attempts.take(key, lease, now) {
+        let waiting_slots = if assignment.wait_ms > 0 { hand.capabilities.waiting_slots() } else { 0 };
+        match hand.running_attempts.take(key, lease, now, waiting_slots) {
             AssignmentAnswer::Known => true,
             AssignmentAnswer::Refused(code) => {
                 hand.cards.end(key);
@@ -305,11 +313,8 @@ impl World {
                 false
             }
             AssignmentAnswer::New(stop) => {
-                let life = hand.life;
                 hand.stops.insert(key, stop);
-                note!(self, "worker {worker} runs {} attempt {}", key.0, key.1);
-                let took = if self.chance(100) { self.between(3_000, 9_000) } else { self.between(50, 2_000) };
-                self.after(took, "ends", move |world| world.run_ends(worker, life, key));
+                self.claim_slot(worker, key, assignment);
                 true
             }
         }
@@ -332,6 +337,7 @@ impl World {
             hand.running_attempts.finish(key);
             hand.cards.end(key);
         }
+        self.start_waiting(worker);
         if self.reaches(worker) {
             self.hand_in(worker);
         }

@@ -99,6 +99,9 @@ impl World {
             requests: BTreeMap::new(),
             rng,
         };
+        if seed % 4 == 2 {
+            world.add_short_jobs();
+        }
         world.begin();
         world
     }

@@ -41,7 +41,7 @@ pub(crate) struct DutyInput<'a> {
 pub(crate) struct Market {
     auctioneer: Auctioneer,
     open: Option<OpenRound>,
-    /// Free slots of each worker when the round was planned.
+    /// Free slots and waiting slots of each worker when the round was planned.
     rooms: BTreeMap<WorkerId, u32>,
     /// A deliberate defect: too much room is counted.
     pub overcommits: bool,
@@ -81,7 +81,7 @@ impl Market {
             planner.plan(state, &input)
         });
         let mut round = planned.ok()?;
-        self.rooms = round.free_workers.iter().map(|(worker, free)| (*worker, free.room)).collect();
+        self.note_rooms(state);
         if self.overcommits {
             round.free_workers.values_mut().for_each(|free| free.room += 1);
         }
@@ -107,13 +107,16 @@ impl Market {
 
     /// Like [`Self::close`], for the jobs that wait for far workers.
     pub fn decide_waiting(&mut self, input: &DutyInput<'_>) -> Option<(u64, Vec<Command>)> {
-        let taken = self.auctioneer.pending_awards.taken(input.state);
-        let room = |worker: &Arc<Worker>| {
-            input.state.free_slots(worker).saturating_sub(taken.get(&worker.id).map_or(0, |it| it.slots))
-        };
-        self.rooms = input.state.workers().map(|worker| (worker.id, room(worker))).collect();
+        self.note_rooms(input.state);
         let decisions = self.auctioneer.decide_waiting(input.state, input.now, &mut |_| {});
         self.award(decisions)
+    }
+
+    fn note_rooms(&mut self, state: &State) {
+        let taken = self.auctioneer.pending_awards.taken(state);
+        let held = |worker: &Worker| state.held_count(worker) + taken.get(&worker.id).map_or(0, |it| it.slots);
+        let room = |worker: &Arc<Worker>| (worker.id, worker.capabilities.jobs_max().saturating_sub(held(worker)));
+        self.rooms = state.workers().map(room).collect();
     }
 
     fn award(&mut self, decisions: Vec<Decision>) -> Option<(u64, Vec<Command>)> {
@@ -238,8 +241,8 @@ impl WorkerDuties {
     }
 
     /// The commands that record a worker's answers.
-    pub fn outcomes(state: &State, request: &WorkerRequest, items: &[proto::ItemReply]) -> Vec<Command> {
-        dispatch::outcomes(state, request.worker, &request.keys, items)
+    pub fn outcomes(input: &DutyInput<'_>, request: &WorkerRequest, items: &[proto::ItemReply]) -> Vec<Command> {
+        dispatch::outcomes(input.state, input.at, request.worker, &request.keys, items)
     }
 }
 

@@ -46,6 +46,7 @@ impl Agent {
             }
             None => warn!(seconds, reason, "this worker cannot run jobs now: it takes none for a while"),
         }
+        self.parts.attempt_runner.slots.give_back_waiting();
         self.failure_pauses.begin(kind, clock::instant() + length, reason);
     }
 

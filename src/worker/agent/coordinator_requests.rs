@@ -8,6 +8,7 @@ use ciro_base::telemetry::traces::Parent;
 use ciro_base::wire::proto::mesh::v1::coordinator_request::Body;
 use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
 use ciro_base::{clock, wire};
+use ciro_domain::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
@@ -57,6 +58,7 @@ fn item(result: Result<(), &'static str>) -> ItemReply {
 fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let lease = Duration::from_millis(assignment.lease_ms.into());
     let (resources, needs_gpu) = (assignment.resources.clone(), assignment.needs_gpu);
+    let wait = Duration::from_millis(assignment.wait_ms.into());
     let mut work = parse(assignment).ok_or("malformed")?;
     let key @ (job, attempt) = work.key;
     let now = clock::instant();
@@ -81,7 +83,9 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     }
     work.extras.grant =
         agent.pool.reserve(key, Wanted { resources: resources.as_ref(), needs_gpu }).ok_or("no_room")?;
-    match agent.parts.running_attempts.take(key, lease, now) {
+    let waiting_slots = if wait.is_zero() { 0 } else { agent.settings.capabilities.waiting_slots() };
+    let must_wait = waiting_slots > 0 && agent.parts.running_attempts.room() == 0;
+    match agent.parts.running_attempts.take(key, lease, now, waiting_slots) {
         AssignmentAnswer::Known => {}
         AssignmentAnswer::Refused(code) => {
             info!(%job, attempt, code, "assignment refused");
@@ -89,9 +93,15 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
             return Err(code);
         }
         AssignmentAnswer::New(stop) => {
-            info!(%job, attempt, kind = work.kind, "assigned");
+            let short_for = Some(wait / WAIT_FACTOR).filter(|limit| agent.run_times.is_short(&work.kind, *limit));
+            if short_for.is_some() {
+                debug!(%job, attempt, kind = work.kind, "assigned");
+            } else {
+                info!(%job, attempt, kind = work.kind, "assigned");
+            }
             let attempt_runner = agent.parts.attempt_runner.clone();
-            agent.parts.tasks.spawn("attempt", async move { attempt_runner.run(work, stop).await });
+            let claim = attempt_runner.slots.claim(must_wait.then_some(wait), short_for.unwrap_or_default());
+            agent.parts.tasks.spawn("attempt", async move { attempt_runner.run(work, claim, stop).await });
         }
     }
     Ok(())
