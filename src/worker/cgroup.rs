@@ -66,8 +66,12 @@ pub(super) fn killed_on_machine() -> u64 {
 pub(super) fn of_process(pid: i32, name: &str) -> Option<PathBuf> {
     let listed = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     let (_, group) = group_of(Path::new(MOUNTED), &listed, "pids")?;
-    // The monitor of podman has the container's name too.
-    group.to_str().is_some_and(|path| path.contains(name) && !path.contains("conmon")).then_some(group)
+    is_of_container(&group, name).then_some(group)
+}
+
+/// The group of podman's monitor may have the container's name too, or be above the container's.
+fn is_of_container(group: &Path, name: &str) -> bool {
+    group.iter().filter_map(|part| part.to_str()).any(|part| part.contains(name) && !part.contains("conmon"))
 }
 
 pub(super) fn processes(group: &Path) -> Vec<i32> {
@@ -131,6 +135,12 @@ fn field(file: &Path, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_containers_group_is_not_that_of_its_monitor() {
+        let groups = ["/a/libpod-c0ffee.scope/container", "/a/conmon/a/libpod-c0ffee", "/a/libpod-conmon-c0ffee.scope"];
+        assert_eq!(groups.map(|group| is_of_container(Path::new(group), "c0ffee")), [true, true, false]);
+    }
 
     fn write(root: &Path, files: &[(&str, &str)]) {
         for (path, text) in files {
