@@ -10,6 +10,7 @@ mod error_body;
 mod explain;
 mod filter;
 pub(crate) mod inputs;
+mod list;
 mod logs;
 mod newest;
 mod output;
@@ -122,7 +123,7 @@ fn writes(limits: &Limits) -> Vec<Route> {
 
 fn lists() -> Vec<Route> {
     vec![
-        Route::get(Need::SeeJobs, "/jobs", "List jobs, by default those that have not ended", read::list)
+        Route::get(Need::SeeJobs, "/jobs", "List jobs, by default those that have not ended", list::get)
             .params(pagination::params(&[16, ended::CURSOR_BYTES]))
             .params(filter::params())
             .param(Param::new(

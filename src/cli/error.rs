@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::terminal_text::indented;
+use super::terminal_text::{indented, is_unsafe};
 
 /// Exit codes. They are documented in `--help`; their meaning never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,11 +127,6 @@ pub fn chain(error: &dyn StdError) -> String {
 /// Text from other programs, made safe for a terminal.
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| if is_unsafe(c) { ' ' } else { c }).collect()
-}
-
-/// Whether a character controls a terminal, or turns the direction of the text after it.
-pub(super) fn is_unsafe(char: char) -> bool {
-    char.is_control() || matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 pub(super) fn cannot(action: &str, path: &Path, error: &std::io::Error) -> Failure {

@@ -119,7 +119,7 @@ async fn show_output(client: &Client, job: &Value) -> Result<(), Failure> {
 /// The bytes as text, if a terminal can show them.
 fn shown(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= SHOWN_MAX)?;
-    text.chars().all(|c| !super::error::is_unsafe(c) || matches!(c, '\n' | '\t')).then_some(text)
+    text.chars().all(|c| !super::terminal_text::is_unsafe(c) || matches!(c, '\n' | '\t')).then_some(text)
 }
 
 pub(super) fn show_many(

@@ -3,8 +3,6 @@
 //! Line breaks, tabs and carriage returns stay; progress bars need the latter. Escape sequences and other control
 //! characters are removed, and bytes that are not UTF-8 are replaced. The text may arrive in pieces that end anywhere.
 
-use super::error::is_unsafe;
-
 const ESCAPE: char = '\u{1b}';
 
 #[derive(Default)]
@@ -55,6 +53,11 @@ impl TerminalFilter {
         };
         char == '\n' || (matches!(was, Within::Text) && (!is_unsafe(char) || matches!(char, '\t' | '\r')))
     }
+}
+
+/// Whether a character controls a terminal, or turns the direction of the text after it.
+pub(super) fn is_unsafe(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// A message with its line breaks. Its further lines are indented, so that none looks like one of this program.

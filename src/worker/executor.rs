@@ -27,7 +27,7 @@ mod tests;
 mod wasm;
 mod workspace;
 
-pub use container::{ContainerType, Engine, EngineSettings};
+pub use container::{ContainerType, Engine, EngineSettings, Images};
 pub use extras::{ClientVariables, Extras};
 pub use http::Server;
 pub use output::OutputPolicy;

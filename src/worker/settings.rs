@@ -9,7 +9,6 @@ mod terms;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::text_input::{bare, spellings};
@@ -27,7 +26,7 @@ use self::client_inputs::extensions;
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat};
-use super::executor::{Action, Engine, JobTypeConfig, Sandbox, Server};
+use super::executor::{Action, JobTypeConfig, Sandbox, Server};
 use super::gpu::Gpus;
 use super::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::wasm::module_cache::ModuleCache;
@@ -300,7 +299,7 @@ fn job_type_config(
     kind: &str,
     job: &config::Job,
     sandbox: &Sandbox,
-    engine: Option<&Arc<Engine>>,
+    engine: Option<&containers::SharedEngine>,
 ) -> Result<JobTypeConfig, config::Error> {
     let limits = &layered.file.limits;
     let max_input_bytes = job.max_input_bytes.unwrap_or(limits.max_input_bytes);

@@ -1,66 +1,22 @@
-//! Reads of jobs.
+//! Reads of one job.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::ends::Order;
 use ciro_domain::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
-use super::body::{JobBody, JobEvents, JobList, JobStatus, ResultBody, TransitionBody};
-use super::explain::Reasons;
-use super::filter::Filter;
-use super::{archived, ended, newest, progress};
+use super::body::{JobBody, JobEvents, JobStatus, ResultBody, TransitionBody};
+use super::{ended, progress};
 use crate::consistency::{self, ReadAt};
-use crate::pagination::{Page, after};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
-use crate::{Api, Context, history, respond};
+use crate::{Api, history, respond};
 
 /// How long `wait=terminal` waits by default, in seconds.
 const WAIT_DEFAULT: u64 = 30;
-
-pub async fn list(api: Api, request: Request) -> Result<Response, Problem> {
-    let is_by_end = request.text("order") == Some("ended");
-    if request.text("cursor").is_some() && is_by_end != ended::position(&request).is_some() {
-        let problem = Problem::new(Code::InvalidField, "cursor is that of a list in another order");
-        return Err(problem.field("cursor").hint("Repeat the parameters of the first page."));
-    }
-    if is_by_end {
-        return respond::json(&ended::list(&api, &request).await?.for_caller(&request.caller));
-    }
-    let (view, context) = (api.client().view(), Arc::clone(&api.context));
-    // The filter may have to check every job before it finds a match.
-    api.run_blocking(move || respond::json(&page(&view, &context, &request)?.for_caller(&request.caller))).await?
-}
-
-fn page(view: &State, context: &Context, request: &Request) -> Result<JobList, Problem> {
-    let filter = Filter::of(request);
-    let mut page = Page::of(request);
-    let start = after(request).map(JobId);
-    match request.text("order") {
-        Some("newest") => newest::fill(&mut page, view, &filter, after(request), Order::NewestFirst),
-        Some("oldest") => newest::fill(&mut page, view, &filter, after(request), Order::OldestFirst),
-        _ if filter.wants_finished() => archived::fill(&mut page, view, &context.client, &filter, start)?,
-        _ => fill(&mut page, view, &filter, view.active_jobs_after(start)),
-    }
-    let (mut jobs, next_cursor) = page.finish();
-    let mut reasons = Reasons::new(context, view);
-    for body in &mut jobs {
-        body.reason = body.id.parse().ok().and_then(|id| reasons.of(view.job(id)?));
-    }
-    Ok(JobList { jobs, next_cursor, applied_index: view.applied() })
-}
-
-fn fill<'a>(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, jobs: impl Iterator<Item = &'a Arc<Job>>) {
-    for job in jobs.filter(|job| filter.takes(job)) {
-        if !page.push(job.id.0, || JobBody::of(view, job)) {
-            return;
-        }
-    }
-}
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;

@@ -66,7 +66,7 @@ impl Round {
             let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
             free.has_room_for(job, self.at).then(|| free.take(job, self.at)).is_some()
         });
-        let waiting = waiting_slots::award(self, bids, &wins);
+        let waiting = waiting_slots::award(&self.jobs, &self.free_workers, bids, &wins);
         wins.extend(waiting);
         wins
     }

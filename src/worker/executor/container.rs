@@ -43,6 +43,7 @@ use crate::cgroup;
 use crate::job_logs::Stream;
 use crate::running_attempts::Cause;
 pub use engine::{Engine, EngineSettings};
+pub use images::Images;
 
 /// Texts by which programs report that they could not fork, and that they found no network.
 const NO_PROCESS: [&str; 3] = ["can't fork", "cannot fork", "fork: "];
@@ -52,6 +53,7 @@ const NO_NETWORK: [&str; 5] = ["unreachable", "bad address", "name resolution", 
 #[derive(Clone, Debug)]
 pub struct ContainerType {
     pub engine: Arc<Engine>,
+    pub pulled: Arc<Images>,
     /// The allowed images, in their full form.
     pub images: Vec<String>,
     pub has_network: bool,
@@ -116,7 +118,7 @@ pub(super) async fn run(
     let run = Run { job_type, container, work, sink, place, name: engine.container_name(work.key) };
     let mut stopped = pin!(asked_to_stop(stop));
     let prepared = tokio::select! {
-        prepared = async { tokio::try_join!(engine.images.get(engine, work, &container.image, progress), run.lay_out()) } => prepared,
+        prepared = async { tokio::try_join!(job_type.pulled.get(engine, work, &container.image, progress), run.lay_out()) } => prepared,
         cause = &mut stopped => return AttemptResult::stopped(cause),
     };
     let ended = match prepared {

@@ -6,13 +6,16 @@ use ciro_domain::container::full_image_pattern;
 
 use super::{commands, range};
 use crate::config::{self, Layered};
-use crate::executor::{ContainerType, Engine, EngineSettings};
+use crate::executor::{ContainerType, Engine, EngineSettings, Images};
 
 /// Most entries in the list of images of a type.
 const IMAGES_MAX: usize = 64;
 
-/// The engine that all types share. `None` if no type runs images: then none need be installed.
-pub(super) fn engine(layered: &Layered) -> Result<Option<Arc<Engine>>, config::Error> {
+/// The engine and its pulled images, which all types share.
+pub(super) type SharedEngine = (Arc<Engine>, Arc<Images>);
+
+/// `None` if no type runs images: then no engine need be installed.
+pub(super) fn engine(layered: &Layered) -> Result<Option<SharedEngine>, config::Error> {
     let (file, keys) = (&layered.file, &layered.file.containers);
     range(layered, "containers.image_cache_mb", keys.image_cache_mb, 1..=1 << 30)?;
     range(layered, "containers.max_disk_mb", keys.max_disk_mb, 1..=1 << 30)?;
@@ -25,23 +28,24 @@ pub(super) fn engine(layered: &Layered) -> Result<Option<Arc<Engine>>, config::E
     let refuse = |detail| layered.refuse("containers.engine", detail);
     let (name, global_options) = keys.engine.split_first().ok_or_else(|| refuse("expected podman or docker".into()))?;
     let path = format!("{}:{}", std::env::var("PATH").unwrap_or_default(), commands::PATH);
-    Ok(Some(Arc::new(Engine::new(EngineSettings {
+    let engine = Engine::new(EngineSettings {
         program: commands::find(name, path.trim_start_matches(':')).map_err(refuse)?,
         global_options: global_options.to_vec(),
         create_options: keys.options.clone(),
         data_dir: file.worker.data_dir.clone(),
-        image_cache_bytes: keys.image_cache_mb << 20,
         max_disk_bytes: keys.max_disk_mb << 20,
         max_processes: keys.max_processes,
         accept_missing_limits: keys.accept_missing_limits,
-    }))))
+    });
+    let pulled = Images::new(file.worker.data_dir.join("images.json"), keys.image_cache_mb << 20);
+    Ok(Some((Arc::new(engine), Arc::new(pulled))))
 }
 
 pub(super) fn job_type(
     layered: &Layered,
     kind: &str,
     job: &config::Job,
-    engine: &Arc<Engine>,
+    (engine, pulled): &SharedEngine,
 ) -> Result<ContainerType, config::Error> {
     let refuse = |key: &str, detail: String| layered.refuse(format!("jobs.{kind}.{key}"), detail);
     let of_commands = [
@@ -61,6 +65,7 @@ pub(super) fn job_type(
             .ok_or_else(|| refuse("images", format!("{pattern:?} is not valid: {expected}")))
     };
     Ok(ContainerType {
+        pulled: Arc::clone(pulled),
         engine: Arc::clone(engine),
         images: job.images.iter().map(complete).collect::<Result<_, _>>()?,
         has_network: job.network,

@@ -22,7 +22,6 @@ use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use super::guard::Guard;
-use super::images::Images;
 use super::info::Info;
 use crate::running_attempts::Key;
 
@@ -40,7 +39,6 @@ pub struct EngineSettings {
     /// After the worker's own options of `create`.
     pub create_options: Vec<String>,
     pub data_dir: PathBuf,
-    pub image_cache_bytes: u64,
     pub max_disk_bytes: u64,
     pub max_processes: u64,
     pub accept_missing_limits: bool,
@@ -49,7 +47,6 @@ pub struct EngineSettings {
 #[derive(Debug)]
 pub struct Engine {
     pub(super) settings: EngineSettings,
-    pub(super) images: Images,
     /// Random for this process.
     instance: String,
     /// Started when the containers of earlier processes were listed.
@@ -79,7 +76,6 @@ impl State {
 impl Engine {
     pub fn new(settings: EngineSettings) -> Self {
         Self {
-            images: Images::new(settings.data_dir.join("images.json"), settings.image_cache_bytes),
             settings,
             instance: format!("{:016x}", rand::random::<u64>()),
             guard: OnceLock::new(),
