@@ -44,9 +44,11 @@ data:
   worker.toml: |
     [jobs.sha256]
     command = ["sha256sum"]
+    max_memory_mb = 512
     
     [jobs.wordcount]
     command = ["wc", "-w"]
+    max_memory_mb = 512
 ---
 # The addresses of all nodes. They must find each other before any of them is ready.
 apiVersion: v1
@@ -95,7 +97,7 @@ spec:
         app.kubernetes.io/instance: "ciro"
         app.kubernetes.io/component: worker
       annotations:
-        checksum/config: "3c79fcd6b758eda2b1f8b5e4b09211e3e9c265267653b1da17619cf6d99eab22"
+        checksum/config: "abe9e853aedda66ec81035112d4378067aea9fdc1b89f64906bed9eeac309386"
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -115,10 +117,8 @@ spec:
           # Every pod has a new key, so it unregisters when it stops.
           args: [ciro-worker, --config, /app/config/worker.toml, --leave]
           env:
-            - name: POD_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: CIRO_WORKER__NETWORK__COORDINATORS
-              value: ciro-mesh.$(POD_NAMESPACE).svc.cluster.local
+            - {"name":"POD_NAMESPACE","valueFrom":{"fieldRef":{"fieldPath":"metadata.namespace"}}}
+            - {"name":"CIRO_WORKER__NETWORK__COORDINATORS","value":"ciro-mesh.$(POD_NAMESPACE).svc.cluster.local"}
           readinessProbe:
             exec: {command: [test, -e, /var/lib/ciro-worker/worker.json]}
             periodSeconds: 5
@@ -196,18 +196,13 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [ciro-node]
           env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: POD_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: CIRO__NETWORK__EXTERNAL_ADDRESSES
-              value: /dns/$(POD_NAME).ciro-mesh.$(POD_NAMESPACE).svc.cluster.local/tcp/4001
-            - name: CIRO__CLUSTER__PEERS
-              value: ciro-mesh.$(POD_NAMESPACE).svc.cluster.local
-            - name: CIRO__CLUSTER__EXPECT
-              valueFrom: {configMapKeyRef: {name: ciro-config, key: expect}}
-            - name: CIRO__CLUSTER__SECRET_FILE
-              value: /app/secret/cluster.secret
+            - {"name":"POD_NAME","valueFrom":{"fieldRef":{"fieldPath":"metadata.name"}}}
+            - {"name":"POD_NAMESPACE","valueFrom":{"fieldRef":{"fieldPath":"metadata.namespace"}}}
+            - {"name":"POD_IP","valueFrom":{"fieldRef":{"fieldPath":"status.podIP"}}}
+            - {"name":"CIRO__NETWORK__EXTERNAL_ADDRESSES","value":"/dns/$(POD_NAME).ciro-mesh.$(POD_NAMESPACE).svc.cluster.local/tcp/4001"}
+            - {"name":"CIRO__CLUSTER__PEERS","value":"ciro-mesh.$(POD_NAMESPACE).svc.cluster.local"}
+            - {"name":"CIRO__CLUSTER__EXPECT","valueFrom":{"configMapKeyRef":{"key":"expect","name":"ciro-config"}}}
+            - {"name":"CIRO__CLUSTER__SECRET_FILE","value":"/app/secret/cluster.secret"}
           ports:
             - {name: api, containerPort: 8080}
             - {name: mesh, containerPort: 4001, protocol: TCP}
