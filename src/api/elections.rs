@@ -16,7 +16,7 @@ use super::route::Route;
 use super::{Api, json_format, respond};
 
 const KEPT: usize = 50;
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 pub fn routes() -> Vec<Route> {
     let list = async |api: Api, _| respond::json(&ElectionList { elections: api.elections.0.lock().clone().into() });
@@ -66,7 +66,7 @@ impl Elections {
                 }
                 last = Some((summary.term, now.0.saturating_sub(summary.staleness_ms.unwrap_or(0))));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            clock::tick(LOOK_EVERY).await;
         }
     }
 

@@ -46,7 +46,7 @@ pub async fn run(service: BackupService, client: consensus::Handle, network: Str
     // Since when a backup is due but not started.
     let mut waiting = clock::instant();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        clock::tick(CHECK_INTERVAL).await;
         // If the clock was set back, the next backup must not be delayed for longer than one period.
         let now = clock::now();
         due = due.min(now.after_ms(ms(schedule.every)).0);

@@ -4,6 +4,7 @@
 //! with [`instant`], which does not. The domain is told the time, see
 //! [`ciro_domain::time`].
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ciro_domain::Timestamp;
@@ -20,6 +21,27 @@ pub fn now() -> Timestamp {
 #[expect(clippy::disallowed_methods, reason = "this file is the one reader of time")]
 pub fn instant() -> Instant {
     Instant::now()
+}
+
+/// The next multiple of `period`, counted from one instant for the whole process.
+///
+/// Waking a process costs more than most periodic checks do. Tasks that wait for these ticks wake together if one
+/// period is a multiple of the other.
+pub fn next_tick(period: Duration) -> Instant {
+    static FIRST: LazyLock<Instant> = LazyLock::new(instant);
+    let first = *FIRST;
+    let now = instant();
+    now + until_tick(now.saturating_duration_since(first), period)
+}
+
+/// Waits for the [`next_tick`], so at most for `period`.
+pub async fn tick(period: Duration) {
+    tokio::time::sleep(next_tick(period).saturating_duration_since(instant())).await;
+}
+
+fn until_tick(elapsed: Duration, period: Duration) -> Duration {
+    let past = elapsed.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
+    period.saturating_sub(Duration::from_nanos(u64::try_from(past).unwrap_or(u64::MAX)))
 }
 
 /// A new unique id (UUIDv7). Ids sort by the time at which they were made.
@@ -66,6 +88,14 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ticks_of_different_periods_fall_together() {
+        let until = |elapsed, period| until_tick(Duration::from_millis(elapsed), Duration::from_millis(period));
+        assert_eq!([until(1_930, 100), until(1_930, 200), until(1_930, 1_000)].map(|left| left.as_millis()), [70; 3]);
+        assert_eq!(until(2_000, 100).as_millis(), 100, "a task that runs at a tick waits for the next");
+        assert_eq!(until(5, 0), Duration::ZERO);
+    }
 
     #[test]
     fn pauses_double_up_to_the_maximum_and_start_again_after_a_success() {

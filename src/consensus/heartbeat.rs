@@ -1,13 +1,28 @@
-//! Answers to a leader's heartbeats that do not wait for the disk.
+//! A leader's heartbeats, and answers to them that do not wait for the disk.
 //!
 //! Raft's library answers a heartbeat only when all earlier entries are durable. But a heartbeat confirms no entries,
 //! only that this node follows the leader. With slow disks, a leader under steady load would seem to have lost its
 //! quorum.
 
+use std::time::Duration;
+
+use ciro_base::clock;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftState, RaftTypeConfig};
+
+/// Sends heartbeats while this node leads, at the ticks at which the other periodic tasks run.
+pub(super) async fn send<C: RaftTypeConfig, SM: RaftStateMachine<C>>(raft: Raft<C, SM>, interval: Duration) {
+    loop {
+        clock::tick(interval.max(Duration::from_millis(1))).await;
+        let leads = raft.metrics().borrow_watched().state.is_leader();
+        if leads && raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+    }
+}
 
 /// Answers as soon as Raft has registered the leader. Any answer except success is left to Raft.
 ///

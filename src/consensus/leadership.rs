@@ -73,7 +73,7 @@ pub(super) async fn watch(context: Arc<NodeContext>) {
         follow_snapshots(&context, &now, &mut kept).await;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            () = sleep(TICK) => context.receiver.expire(),
+            () = clock::tick(TICK) => context.receiver.expire(),
         }
     }
 }
@@ -172,7 +172,7 @@ fn is_snapshot_due(context: &NodeContext, metrics: &Metrics) -> bool {
 /// member that remembers it. Also records which members have no connection.
 pub(super) async fn greet_members(context: Arc<NodeContext>) {
     loop {
-        sleep(GREET_INTERVAL).await;
+        clock::tick(GREET_INTERVAL).await;
         let others = context.sources(None);
         context.disconnected.update(others.iter().copied().filter(|id| !context.transport.is_connected(*id)));
         let strangers: Vec<NodeId> = others.into_iter().filter(|id| !context.peers.is_greeted(*id)).collect();

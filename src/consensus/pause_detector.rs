@@ -12,7 +12,7 @@ use super::context::NodeContext;
 use super::linearizable_read;
 
 /// Interval of the periodic task.
-const BEAT: Duration = Duration::from_millis(50);
+const BEAT: Duration = Duration::from_millis(100);
 
 /// How long the read after a pause may take before it is repeated. It asks a new leader at once.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ pub(super) async fn watch(context: Arc<NodeContext>) {
         if let Some(at) = context.last_quorum() {
             context.pause_detector.on_quorum(at);
         }
-        sleep(BEAT).await;
+        clock::tick(BEAT).await;
     }
 }
 

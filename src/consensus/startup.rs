@@ -145,6 +145,7 @@ fn half_recovered() -> Error {
 
 fn run(context: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks: &Tasks) {
     tasks.spawn_until_stopped("leadership", leadership::watch(context.clone()));
+    tasks.spawn_until_stopped("heartbeats", super::heartbeat::send(context.raft.clone(), context.options.heartbeat));
     tasks.spawn_until_stopped("handshake", leadership::greet_members(context.clone()));
     tasks.spawn_until_stopped("recovery", leadership::recover(context.clone()));
     tasks.spawn_until_stopped("pause-detector", pause_detector::watch(context.clone()));
@@ -185,6 +186,8 @@ pub(super) fn config(options: &Options) -> Result<Config, Error> {
         heartbeat_interval: heartbeat,
         election_timeout_min: ms(options.draws().start),
         election_timeout_max: lease,
+        // The library would wake five times for each heartbeat: see `heartbeat::send`.
+        enable_tick: false,
         enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),

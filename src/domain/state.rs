@@ -419,6 +419,11 @@ impl State {
         JobState::ALL.into_iter().map(|state| (state, count(state))).collect()
     }
 
+    /// Whether any job has not ended.
+    pub fn has_unfinished_jobs(&self) -> bool {
+        JobState::ALL.into_iter().any(|state| !state.is_final() && self.index.counts[state_index(state)] > 0)
+    }
+
     /// Number of jobs ever accepted, removed ones included.
     pub fn submitted_total(&self) -> u64 {
         self.submitted_total

@@ -50,7 +50,7 @@ impl Files {
             if let Err(error) = self.step().await {
                 tracing::debug!(%error, "limits of files not applied, will be retried");
             }
-            sleep(PERIOD).await;
+            clock::tick(PERIOD).await;
         }
     }
 

@@ -16,7 +16,7 @@ impl PeriodicDuty for Deadlines {
     const NAME: &'static str = "deadlines";
 
     fn period(&self, _: &Options) -> Duration {
-        Duration::from_millis(250)
+        Duration::from_millis(200)
     }
 
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {

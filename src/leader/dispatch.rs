@@ -111,10 +111,11 @@ pub(super) async fn run(term: TermContext) {
             deliveries.push(Box::pin(deliver(term.clone(), batch)));
         }
         let pause = pauses::after_scan(scan_started.elapsed()).min(PAUSE_MAX);
+        let has_runs = term.context.client.read(|state| state.undelivered_runs().next().is_some());
         tokio::select! {
             Some(completed) = deliveries.next() => sent.end(completed, clock::instant()),
             Ok(()) = applied.changed() => {}
-            () = tokio::time::sleep(TICK) => {}
+            () = tokio::time::sleep(TICK), if has_runs => {}
         }
         pauses::rest("dispatch", pause.saturating_sub(scan_started.elapsed())).await;
     }

@@ -231,7 +231,7 @@ fn drive<D: PeriodicDuty>(tasks: &Tasks, term: &TermContext, mut duty: D) {
                 debug!(duty = D::NAME, %error, "leader duty failed, will be retried");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            tokio::time::sleep(duty.period(&term.context.options)).await;
+            ciro_base::clock::tick(duty.period(&term.context.options)).await;
         }
     });
 }

@@ -80,11 +80,13 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
         }
         let far_due = market.auctioneer.next_far_deadline().map(|at| at.saturating_duration_since(clock::instant()));
         let tick = market.linger.next_scan_in(market.term.context.options.tick).min(far_due.unwrap_or(Duration::MAX));
+        // Without jobs, only a log entry can bring work.
+        let has_jobs = far_due.is_some() || market.term.context.client.read(State::has_unfinished_jobs);
         tokio::select! {
             Some(answer) = inbox.recv(), if far_due.is_some() => market.receive(None, answer),
             commit = commits.next_completed() => market.on_commit(commit),
             _ = applied.changed() => {}
-            () = tokio::time::sleep(tick) => {}
+            () = tokio::time::sleep(tick), if has_jobs => {}
         }
     }
 }

@@ -145,6 +145,11 @@ impl AddressBook {
         self.entries.iter().filter(|(_, entry)| due(entry)).map(|(peer, _)| *peer).collect()
     }
 
+    /// Whether a peer that should be connected is not.
+    pub fn has_dials_left(&self) -> bool {
+        self.entries.values().any(|entry| entry.wanted() && entry.connected_at.is_none())
+    }
+
     /// Ends the pauses before the next dials.
     pub fn end_pauses(&mut self) {
         self.entries.values_mut().for_each(|entry| entry.next = None);

@@ -8,6 +8,7 @@ mod outsiders;
 mod swarm_events;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ use libp2p::Multiaddr;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{DialError, Swarm, SwarmEvent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -34,7 +35,7 @@ use super::shared::Shared;
 use super::streams::{Open, OpenError};
 use super::{Audience, Options, Role, Topic};
 
-/// Interval of redials, retries and the snapshot of statistics.
+/// Interval of redials and retries, while there are any.
 const TICK: Duration = Duration::from_millis(50);
 pub(super) const TICK_LIGHT: Duration = Duration::from_millis(250);
 
@@ -112,6 +113,7 @@ pub(super) struct EventLoop {
     /// Permits for concurrent dials, shared by all meshes of this process, and those that this mesh holds.
     pub(super) dials_left: Option<Arc<Semaphore>>,
     dials: HashMap<PeerId, OwnedSemaphorePermit>,
+    /// When the next slow tick is due.
     slow_at: Instant,
     looked_at: Instant,
     pub(super) tick: Duration,
@@ -161,16 +163,31 @@ impl EventLoop {
 
     pub async fn run(mut self, mut inputs: Inputs, token: CancellationToken) {
         self.on_members();
-        let mut tick = interval(self.tick);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = pin!(sleep(Duration::ZERO));
         loop {
+            // Whether there may be something to dial or to send again.
+            let mut has_work = false;
             tokio::select! {
                 () = token.cancelled() => break,
-                event = self.swarm.select_next_some() => self.on_event(event),
-                Some(command) = inputs.commands.recv() => self.on_command(command),
+                event = self.swarm.select_next_some() => {
+                    has_work = !matches!(event, SwarmEvent::Behaviour(BehaviourEvent::Gossip(_) | BehaviourEvent::Ping(_)));
+                    self.on_event(event);
+                }
+                Some(command) = inputs.commands.recv() => {
+                    has_work = true;
+                    self.on_command(command);
+                }
                 Some(message) = inputs.publishes.recv() => self.publish(message, 0),
                 Some(judged) = inputs.judged.recv() => self.on_judged(judged),
-                _ = tick.tick() => self.on_tick(clock::instant()),
+                () = &mut tick => {
+                    self.on_tick(clock::instant());
+                    tick.as_mut().reset(self.slow_at.into());
+                    has_work = self.address_book.has_dials_left();
+                }
+            }
+            if has_work || !self.unsent.is_empty() {
+                let next = tick.deadline().min(clock::next_tick(self.tick).into());
+                tick.as_mut().reset(next);
             }
         }
         self.close().await;
@@ -434,8 +451,8 @@ impl EventLoop {
             self.unblock(peer);
         }
         self.publish_unsent(now);
-        if now.saturating_duration_since(self.slow_at) >= SLOW_TICK {
-            self.slow_at = now;
+        if now >= self.slow_at {
+            self.slow_at = clock::next_tick(SLOW_TICK);
             self.copy_scores();
             self.disconnect_unsubscribed(now);
             self.make_room(now);

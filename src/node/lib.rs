@@ -300,7 +300,7 @@ fn detect_pauses(heartbeats: &Heartbeats, tasks: &Tasks) {
     tasks.spawn_until_stopped("pause_detector", async move {
         loop {
             heartbeats.note_running(clock::instant());
-            tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
+            clock::tick(PAUSE_CHECK_INTERVAL).await;
         }
     });
 }

@@ -76,6 +76,6 @@ async fn look_up(hosts: Vec<Host>, mesh: mesh::Handle, found: watch::Sender<BTre
             }
             logged = silent;
         }
-        tokio::time::sleep(INTERVAL).await;
+        ciro_base::clock::tick(INTERVAL).await;
     }
 }

@@ -113,11 +113,19 @@ impl Agent {
 
     /// Handles the next event. Cancel-safe.
     pub async fn step(&mut self, inputs: &mut AgentInputs) {
+        let is_at_rest = self.parts.running_attempts.is_idle() && !self.is_stopping();
+        let next_heartbeat = self.heartbeat_timer.next_if_unchanged().filter(|_| is_at_rest);
+        let tick = async {
+            if let Some(due) = next_heartbeat {
+                return tokio::time::sleep_until(due.into()).await;
+            }
+            inputs.tick.tick().await;
+        };
         tokio::select! {
             Some(request) = inputs.inbox.requests.recv() => self.answer(request),
             Some(gossip) = inputs.inbox.gossip.recv() => self.on_gossip(gossip, &mut inputs.inbox),
             Some(done) = inputs.done.recv() => self.finish(done),
-            _ = inputs.tick.tick() => self.on_tick(),
+            () = tick => self.on_tick(),
         }
     }
 

@@ -64,6 +64,11 @@ impl HeartbeatTimer {
         self.changed.get_or_insert(now);
     }
 
+    /// When the next heartbeat is due; `None` after a change, which makes it due earlier.
+    pub fn next_if_unchanged(&self) -> Option<Instant> {
+        self.changed.is_none().then_some(self.due)
+    }
+
     pub fn is_due(&self, now: Instant) -> bool {
         let long_ago = |at: Instant| now.saturating_duration_since(at) >= CHANGED_MIN;
         now >= self.due || (self.changed.is_some_and(long_ago) && self.last.is_none_or(long_ago))

@@ -28,7 +28,7 @@ const ALONE_MAX: Duration = Duration::from_secs(3);
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-const WATCH_PERIOD: Duration = Duration::from_millis(250);
+const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 /// Failures in a row, over some seconds, after which a warning is logged.
 const FAILURES_MANY: u32 = 8;
@@ -200,7 +200,7 @@ impl Registrar {
             || self.coordinator_client.coordinators.any(|peer| self.coordinator_client.mesh.is_connected(peer));
         let mut last = clock::instant();
         loop {
-            tokio::time::sleep(WATCH_PERIOD).await;
+            clock::tick(WATCH_PERIOD).await;
             if connected() {
                 if last.elapsed() > ALONE_MAX + WATCH_PERIOD {
                     return;

@@ -103,7 +103,7 @@ impl Connection {
     /// only its own.
     pub async fn access_ended(&self, client: &consensus::Handle, options: &Options) {
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+            ciro_base::clock::tick(CHECK_EVERY).await;
             let current = *self.current.lock();
             let Some((caller, need, scope)) = current else { continue };
             if matches!(caller.identity, Identity::Local { .. }) {

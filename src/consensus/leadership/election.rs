@@ -31,7 +31,7 @@ use crate::context::NodeContext;
 use crate::trackers::elections::{Candidacy, Pace, TURN};
 
 /// Interval of checks whether an election is due.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time for the other voters to find out as well that the leader's process has ended.
 const PROBES_DONE: Duration = Duration::from_millis(10);
@@ -88,9 +88,8 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
             (draw, is_gone) = (self::draw(&context), false);
         }
         let missed_at = context.heard_at().map(|at| at + missed).filter(|at| *at > now);
-        let next = due.into_iter().chain(missed_at).min();
-        let left = next.map_or(CHECK_INTERVAL, |next| next.saturating_duration_since(clock::instant()));
-        sleep(left.clamp(Duration::from_millis(1), CHECK_INTERVAL)).await;
+        let next = due.into_iter().chain(missed_at).fold(clock::next_tick(CHECK_INTERVAL), Instant::min);
+        sleep(next.saturating_duration_since(clock::instant()).max(Duration::from_millis(1))).await;
     }
 }
 

@@ -19,7 +19,6 @@ use ciro_base::clock;
 use ciro_domain::NodeId;
 use ciro_mesh::Lane;
 use futures::future::join_all;
-use tokio::time::sleep;
 
 use super::transfer;
 use crate::Leadership;
@@ -55,7 +54,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
     let mut watch = Watch::default();
     loop {
         let begun = clock::instant();
-        sleep(CHECK_INTERVAL).await;
+        clock::tick(CHECK_INTERVAL).await;
         let stats = context.store.sync_stats_since(begun);
         let look = Look {
             at: clock::instant(),

@@ -14,7 +14,7 @@ use ciro_domain::command::Command;
 use ciro_domain::membership::{MembershipCommand, Move};
 use ciro_domain::{NodeId, Timestamp};
 use openraft::ChangeMembers;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::ALIVE;
 use crate::Leadership;
@@ -39,7 +39,7 @@ pub(crate) async fn watch(client: Handle) {
     let context = client.context.clone();
     let mut watched: Option<(u64, Reported)> = None;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        ciro_base::clock::tick(CHECK_INTERVAL).await;
         let Leadership::Leading { term } = *context.leadership.borrow() else {
             if watched.take().is_some() {
                 context.followers.forget();
