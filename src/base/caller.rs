@@ -12,8 +12,8 @@ tokio::task_local! {
 }
 
 /// Runs `future` for a request of `caller`.
-pub async fn scope<F: Future>(caller: Caller, future: F) -> F::Output {
-    CALLER.scope(caller, future).await
+pub fn scope<F: Future>(caller: Caller, future: F) -> impl Future<Output = F::Output> {
+    CALLER.scope(caller, future)
 }
 
 /// The caller whose request this task works for.

@@ -36,8 +36,12 @@ pub(super) const RECORD_COMMANDS: usize = 8192;
 /// Limit for the bytes of commands that are queued or in flight, and so for the queue's memory.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Batches in flight. More of them overlap fsync and round trips better, fewer make larger log entries.
-const PIPELINE: usize = 8;
+/// Batches in flight. More of them overlap fsync and round trips better.
+const PIPELINE: u32 = 8;
+
+/// Least time between two batches while one is in flight, unless they are full. Most of a busy node's work is per entry
+/// and per message, not per command. A lone command does not wait, and on a far link none waits for longer than this.
+const SPACING: Duration = Duration::from_millis(10);
 
 /// How long commands that are not urgent wait for others, to share their log entry.
 const LINGER: Duration = Duration::from_millis(5);
@@ -154,7 +158,7 @@ impl ProposalQueue {
 
 /// Packs queued proposals into batches, and delivers them.
 async fn run(context: Arc<NodeContext>, mut proposals: mpsc::Receiver<PendingProposal>, tasks: Tasks) {
-    let slots = Arc::new(Semaphore::new(PIPELINE));
+    let slots = Arc::new(Semaphore::new(PIPELINE as usize));
     let mut next = proposals.recv().await;
     while let Some(first) = next.take() {
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
@@ -166,9 +170,18 @@ async fn run(context: Arc<NodeContext>, mut proposals: mpsc::Receiver<PendingPro
         });
         next = match beyond {
             Some(proposal) => Some(proposal),
-            None => proposals.recv().await,
+            None => next_after_spacing(&mut proposals, &slots).await,
         };
     }
+}
+
+/// The first proposal of the next batch, once no batch is in flight or [`SPACING`] has passed.
+async fn next_after_spacing(
+    proposals: &mut mpsc::Receiver<PendingProposal>,
+    slots: &Semaphore,
+) -> Option<PendingProposal> {
+    drop(timeout(SPACING, slots.acquire_many(PIPELINE)).await);
+    proposals.recv().await
 }
 
 /// Collects the proposals of one log entry, and returns the first that no longer fits. If none of them is urgent,

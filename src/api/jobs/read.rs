@@ -125,8 +125,9 @@ pub async fn read_any_job<R>(api: &Api, id: JobId, look: impl Fn(&State, &Job) -
         Err(problem) if problem.code == Code::UnknownJob && ended::may_have_more(api) => {}
         found => return found.map(|found| (found, false)),
     }
-    let (connection, _) = history::reader(api).await?;
-    let archived = connection.job(id).await?.ok_or_else(|| unknown(id))?;
+    // Boxed, or the future of every request would have room for a connection to the database.
+    let from_history = Box::pin(async { Ok::<_, Problem>(history::reader(api).await?.0.job(id).await?) });
+    let archived = from_history.await?.ok_or_else(|| unknown(id))?;
     let job = Arc::clone(&archived.job);
     Ok((look(&api.client().read(|state| state.with_archived_job(archived)), &job), true))
 }

@@ -22,7 +22,8 @@ pub async fn store(api: &Api, source: Source, mut checked: ValidSubmission) -> R
     let secrets = std::mem::take(&mut checked.secrets).into_iter();
     let variables = secrets.map(|(name, value)| Variable { name, value: value.expose().to_owned() }).collect();
     let bytes = wire::encode(&Secrets { salt: rand::random::<[u8; 32]>().to_vec().into(), variables });
-    let file = api.context.files.put_secrets(Owner::of(source), &bytes).await?;
+    // Boxed, or the future of every submission would have room for an upload.
+    let file = Box::pin(api.context.files.put_secrets(Owner::of(source), &bytes)).await?;
     checked.spec.extensions = checked.spec.extensions.into_iter().chain([JobExtension::SecretsFile(file)]).collect();
     Ok(checked)
 }

@@ -14,8 +14,8 @@ tokio::task_local! {
 }
 
 /// Runs `future` for the request `id`.
-pub async fn scope<F: Future>(id: &str, future: F) -> F::Output {
-    ID.scope(clip(id).into(), future).await
+pub fn scope<F: Future>(id: &str, future: F) -> impl Future<Output = F::Output> + use<F> {
+    ID.scope(clip(id).into(), future)
 }
 
 /// The id of the request that this task works for.
