@@ -9,7 +9,9 @@
 # --only measures single parts again. The rows of the other parts keep their last figures; a row that was
 # measured at another commit than the whole run names that commit. The parts:
 #
-#   defaults   submission to result, with workers that have one slot per core
+#   peers      submits beside etcd, short jobs beside a work queue on NATS and beside xargs; needs Go
+#   slots      lone jobs, jobs of 20 ms, a far worker, and the cost of a cluster without load
+#   scale      processor time for a job with up to N workers (--crowd), and with long queues
 #   tokens     submits on networks that require tokens, compared with others
 #   clearing   cost of the assignments against the optimum; needs no cluster
 #   market     100 and N simulated workers (--crowd, 1000): announcement to award, gossip, memory, explanations
@@ -23,7 +25,7 @@
 #   million    fills the nodes with a million finished jobs, and restarts them
 #   proof      every fault against a recorded history, at least 200 000 served requests, and a thousand simulated seeds
 #
-# --no-market leaves out market, notice and hostile.
+# --no-market leaves out scale, market, notice and hostile.
 #
 # --soak runs a million jobs (N) on one cluster that keeps the last 150 000 finished ones (or a fifth of N, if that is
 # less), and samples the nodes' memory and disk. It fails if either grows by more than 20 % from the second fifth of the
@@ -33,11 +35,11 @@
 # --no-page only prints the tables. The raw results are in run/bench/*.json, the samples in run/bench/soak.tsv.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
+. "$(dirname "$0")/bench-peers.sh"
 
 ROUNDS=30 SECS=20 JOBS='' WRITE=yes SOAK=no CROWDS=yes CROWD=1000 KILLS=30
 PAGE=docs/internals/benchmarks.md
-PARTS=(defaults tokens clearing market notice hostile reads life backup kafka chain million proof) ONLY=()
-DEFAULTS_JOBS=30000 # by workers with default settings
+PARTS=(peers slots scale tokens clearing market notice hostile reads life backup kafka chain million proof) ONLY=()
 TOKENS_ROUNDS=20  # of submits with and without a token, ...
 TOKENS_SECS=10    # ... each so long
 WAITING=170000    # jobs that wait while nodes explain why, beside the crowd; one client may have nine tenths of 200 000
@@ -53,8 +55,6 @@ PORTIONS=20       # of a soak: each is submitted when the one before has ended
 SAMPLE_SECS=10    # between two samples of a soak; one more follows each portion
 GROWTH_MAX=20     # percent, from the second fifth of a soak to the last
 KEPT=150000       # finished jobs that it keeps at most
-KEYS_MAX=2000000  # of removed jobs that nodes remember, ...
-KEY_BYTES=150     # ... and what one of them takes, of memory or of disk with its snapshots
 while [ $# -gt 0 ]; do
   case "$1" in
     --rounds) ROUNDS=$2; shift 2 ;;
@@ -73,6 +73,7 @@ done
 case "$SOAK" in yes) JOBS=${JOBS:-1000000} ;; *) JOBS=${JOBS:-100000} ;; esac
 [[ "$JOBS" =~ ^[1-9][0-9]*$ ]] && [ "$JOBS" -ge "$PORTIONS" ] || die "--jobs must be a number of at least $PORTIONS, not '$JOBS'"
 
+ONLY=("${ONLY[@]/#defaults/peers}") # its former name
 for part in "${ONLY[@]}"; do
   case " ${PARTS[*]} " in *" $part "*) ;; *) die "unknown part '$part'; the parts are: ${PARTS[*]}" ;; esac
 done
@@ -186,6 +187,7 @@ row names another. Unless a row says otherwise, 3 nodes and 3 workers run on one
 * One check of an ed25519 signature takes $(value lone .setup.signature_check.p50_us) µs there, one \`fdatasync\` $(ms lone .setup.disk_fdatasync.p50_us) ms.
 * Every acknowledged write is on the disks of a majority (\`fdatasync\`).
 TEXT
+  peers_table
   load_table
   life_table
   market_table
@@ -203,7 +205,6 @@ load_table() {
 | one job submitted through a follower without other load, p50 | ≤ 10 ms | $(ms lone .results.request_latency.p50_us) ms |
 | submission to result, $(whole .jobs) no-op jobs, workers with 256 slots | ≥ 1 000/s | $(value e2e .results.jobs_per_sec)/s |
 TEXT
-  row "the same, $DEFAULTS_JOBS jobs, workers with one slot per core (the default)" "≥ 500/s" defaults "$(value defaults .results.jobs_per_sec)/s"
   row "jobs accepted with tokens, relative to without: mean and standard error of $TOKENS_ROUNDS rounds" "≥ 98 %" tokens \
     "$(tenths tokens .results.percent) ± $(tenths tokens .results.standard_error) %"
   cat <<TEXT
@@ -307,52 +308,9 @@ sample() {
   printf '%s\n' "$line" >>"$OUT/soak.tsv"
 }
 
-# Memory and disk usage rise and fall with every snapshot, so peaks are compared with peaks. If there were enough
-# samples, the result of the worst node is written to soak.raw.
-soak_table() {
-  sort -n "$OUT/soak.tsv" | awk -F '\t' -v jobs="$JOBS" -v growth="$GROWTH_MAX" \
-    -v keys_max="$KEYS_MAX" -v key_bytes="$KEY_BYTES" -v result="$OUT/soak.raw" '
-    function keys(jobs) { return (jobs < keys_max ? jobs : keys_max) * key_bytes / 1024 }
-    function mib(kib) { return sprintf("%.1f", kib / 1024) }
-    function name(column) { return (column % 2 ? "disk" : "memory") " of node " int(column / 2) }
-    NR == 1 {
-      printf "%9s", "jobs"
-      for (node = 1; node <= (NF - 1) / 2; node++) printf "  %9s %9s", "RSS " node, "disk " node
-      print "   (MiB)"
-    }
-    {
-      printf "%9d", $1
-      for (column = 2; column <= NF; column++) {
-        printf "%s %9s", column % 2 ? "" : " ", mib($column)
-        if ($1 > jobs * 0.2 && $1 <= jobs * 0.4 && $column > early[column]) early[column] = $column
-        if ($1 > jobs * 0.8 && $column > late[column]) late[column] = $column
-      }
-      print ""
-    }
-    END {
-      more_keys = keys(jobs) - keys(jobs * 0.4)
-      printf "MiB by which the keys of removed jobs may grow from the second fifth to the last: %s\n", mib(more_keys)
-      for (column = 2; column <= NF; column++) {
-        if (!early[column] || !late[column]) { print "too few samples of the " name(column); bad = few = 1; continue }
-        percent = ((late[column] - more_keys) / early[column] - 1) * 100
-        verdict = percent > growth ? "GROWS" : "ok"
-        if (percent > growth) bad = 1
-        printf "%-6s %-16s %s MiB at most in the second fifth, %s MiB in the last: %+.0f %% without the keys\n",
-          verdict, name(column), mib(early[column]), mib(late[column]), percent
-        if (column <= 3 || percent > worst[column % 2]) worst[column % 2] = percent
-        if (late[column] > most[column % 2]) most[column % 2] = late[column]
-      }
-      if (NR && !few)
-        printf "{\"results\": {\"jobs\": %d, \"memory_growth_percent\": %.1f, \"disk_growth_percent\": %.1f, \"memory_mib\": %.1f, \"disk_mib\": %.1f}}\n",
-          jobs, worst[0], worst[1], most[0] / 1024, most[1] / 1024 >result
-      exit NR == 0 || bad
-    }'
-}
-
 SAMPLER=
 soak() {
-  local turn bounded=true
-  rm -f "$OUT/soak.raw"
+  local turn
   : >"$OUT/soak.tsv"
   CIRO__JOBS__RETENTION_COUNT=$((JOBS / 5 < KEPT ? JOBS / 5 : KEPT)) fresh
   while sleep "$SAMPLE_SECS"; do sample; done &
@@ -362,22 +320,12 @@ soak() {
     sample || die "a node has ended or does not answer: see $CIRO_DEVNET_DIR/node-*/log"
   done
   kill "$SAMPLER"
-  soak_table || bounded=false
-  if [ -s "$OUT/soak.raw" ]; then
-    jq --arg commit "$COMMIT" '. + {$commit}' "$OUT/soak.raw" >"$OUT/soak.json"
-    # The table comes from a whole run. Without one there is nothing to add the result to.
-    [ ! -s "$OUT/whole.json" ] || write_page
-  fi
-  $bounded || die "memory or disk grew by more than $GROWTH_MAX % after the first fifth of $JOBS jobs, not counting the keys of removed jobs: see above"
+  bench soak growth "$OUT/soak.tsv"
+  # The table comes from a whole run. Without one there is nothing to add the result to.
+  [ ! -s "$OUT/whole.json" ] || write_page
+  jq -e "[.results.memory_growth_percent, .results.disk_growth_percent] | max <= $GROWTH_MAX" "$OUT/soak.json" >/dev/null ||
+    die "memory or disk grew by more than $GROWTH_MAX % after the first fifth of $JOBS jobs, not counting the keys of removed jobs: see above"
   say "$JOBS jobs: memory and disk grew by at most $GROWTH_MAX % after the first fifth, not counting the keys of removed jobs"
-}
-
-# ------------------------------------------------------------------ defaults
-
-# With few slots, each is idle until the leader assigns the next job, so delays of the leader show here.
-defaults() {
-  CIRO_DEVNET_WORKER_FLAGS=--noop fresh
-  try_bench defaults e2e --jobs "$DEFAULTS_JOBS"
 }
 
 # -------------------------------------------------------------------- tokens
@@ -393,15 +341,12 @@ tokens() {
     step "tokens: round $round of $TOKENS_ROUNDS"
     { devnet down && devnet up 3 --workers 0 --kafka none && secure_devnet up 3 --workers 0 --kafka none --secure &&
       "$(bin ciro-coordinator)" --node "$(apis | head -n 1)" cluster feature-level --raise; } >/dev/null || die "no cluster to measure"
-    (tokens_round) >>"$OUT/tokens_rounds.json" && secure_devnet down >/dev/null || die "round $round with tokens failed, see $OUT/tokens.log"
+    (tokens_round) >>"$OUT/tokens.tsv" && secure_devnet down >/dev/null || die "round $round with tokens failed, see $OUT/tokens.log"
   done
-  jq -s --arg commit "$COMMIT" '
-    (add / length) as $percent | (map(pow(. - $percent; 2)) | add / length / (length - 1) | sqrt) as $standard_error
-    | {$commit, results: {$percent, $standard_error, rounds: .}}' "$OUT/tokens_rounds.json" >"$OUT/tokens.json"
-  jq -c . "$OUT/tokens.json"
+  bench tokens ratio "$OUT/tokens.tsv"
 }
 
-# Prints the rate with tokens in percent of that without. Each network and its load have the machine for 50 ms at a time.
+# Prints the rates with and without tokens. Each network and its load have the machine for 50 ms at a time.
 tokens_round() {
   local off on side=0
   local -a nodes=("$(node_pids)" "$(CIRO_DEVNET_DIR=$SECURE_DIR node_pids)") pids
@@ -420,7 +365,7 @@ tokens_round() {
   done 2>/dev/null
   # shellcheck disable=SC2086
   kill -CONT ${pids[0]} ${pids[1]} 2>/dev/null
-  wait "$off" && wait "$on" && jq -se 'map(.results.jobs_per_sec) | 100 * .[1] / .[0]' "$OUT"/tokens_{off,on}.raw
+  wait "$off" && wait "$on" && jq -ser 'map(.results.jobs_per_sec) | @tsv' "$OUT"/tokens_{on,off}.raw
 }
 
 node_pids() { devnet status --json | jq -r '[.nodes[].pid] | join(" ")'; }
@@ -548,7 +493,7 @@ backup() {
 
 need_tools curl jq findmnt:util-linux
 mkdir -p "$OUT"
-trap '[ -z "$SAMPLER" ] || kill "$SAMPLER" 2>/dev/null; disperse; { devnet down; secure_devnet down; } >/dev/null 2>&1' EXIT
+trap '[ -z "$SAMPLER" ] || kill "$SAMPLER" 2>/dev/null; disperse; stop_peers; { devnet down; secure_devnet down; } >/dev/null 2>&1' EXIT
 { devnet down; secure_devnet down; } >/dev/null 2>&1
 export CIRO_DEVNET_WORKER_FLAGS="--noop --max-parallel-jobs 256"
 cd "$ROOT" || exit 1 # the fail-over bench calls scripts/devnet.sh from here
@@ -596,7 +541,7 @@ jq -n --arg commit "$COMMIT" --arg date "$(date -u +%Y-%m-%d)" --arg machine "$(
   --argjson rounds "$ROUNDS" --argjson elections "$ELECTIONS" --argjson refused "$(refused)" \
   --argjson finished "$FINISHED" --argjson memory_mib "$MEMORY" '$ARGS.named' >"$OUT/whole.json"
 for part in "${PARTS[@]}"; do
-  case "$CROWDS $part" in 'no market' | 'no notice' | 'no hostile') ;; *) "$part" ;; esac
+  case "$CROWDS $part" in 'no scale' | 'no market' | 'no notice' | 'no hostile') ;; *) "$part" ;; esac
 done
 write_page
 exit $((UNMEASURED > 0))

@@ -41,8 +41,9 @@ build() {
   need_tools perl
   tools=$(python_tools zig "${ZIG[@]}")
   step "building for glibc $GLIBC (the first time takes some 40 minutes on two cores)"
-  # One codegen unit makes the programs smaller.
-  (cd "$ROOT" && PATH=$tools:$PATH CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CIRO_COMMIT=${CIRO_COMMIT:-$(commit || true)} \
+  # One codegen unit and link-time optimisation make the programs smaller and faster, and the build slower.
+  (cd "$ROOT" && PATH=$tools:$PATH CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_LTO=thin \
+    CIRO_COMMIT=${CIRO_COMMIT:-$(commit || true)} \
     cargo zigbuild --release --locked --bins --features kafka-tls-static --target "$target.$GLIBC") ||
     die "the build failed, see above"
   CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/$target/release

@@ -16,7 +16,7 @@ set -uo pipefail
 . "$(dirname "$0")/test-kubernetes.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts alerts clippy tests ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
+STEPS=(format scripts go alerts clippy tests ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
 LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
@@ -49,6 +49,12 @@ step_scripts() {
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+}
+
+# The load generator for etcd and NATS.
+step_go() {
+  command -v go >/dev/null || skip 'Go is not installed: tests/bench/peers WAS NOT CHECKED' || return
+  ! "$(go env GOROOT)/bin/gofmt" -d tests/bench/peers | grep . && go -C tests/bench/peers vet
 }
 
 # Nodes and workers in network namespaces, over far, slow and lossy links.

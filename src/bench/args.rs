@@ -50,9 +50,54 @@ pub struct EndToEndArgs {
     #[arg(long = "type", value_name = "TYPE", default_value = "noop")]
     pub kind: String,
 
+    /// Each client waits for the end of its jobs before it submits more
+    #[arg(long)]
+    pub one_by_one: bool,
+
+    /// Payload of each job
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub payload: String,
+
+    /// Number of slots of all workers together; reports the share of time in which they ran jobs
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub slots: Option<u32>,
+
     /// Fail if the jobs have not ended after this time, in seconds
     #[arg(long, value_name = "SECS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=36_000))]
     pub timeout_secs: u64,
+}
+
+impl EndToEndArgs {
+    /// The load with which other benches fill a cluster.
+    pub(super) fn of(jobs: u32, kind: &str, timeout_secs: u64) -> Self {
+        let (kind, payload) = (kind.to_owned(), String::new());
+        Self { clients: 4, jobs, batch: 500, kind, one_by_one: false, payload, slots: None, timeout_secs }
+    }
+}
+
+/// Reads the processor time of the processes of a development network.
+#[derive(Clone, Debug, clap::Args)]
+pub struct IdleArgs {
+    /// How long to measure, in seconds
+    #[arg(long, value_name = "SECS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub duration_secs: u64,
+
+    #[command(flatten)]
+    pub devnet: DevnetArgs,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RatioArgs {
+    /// File with a line for each round: a figure, and the figure to compare it with
+    #[arg(value_name = "FILE")]
+    pub samples: PathBuf,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct GrowthArgs {
+    /// File with a line for each sample: the jobs so far, then the memory and the disk of each node in KiB
+    #[arg(value_name = "FILE")]
+    pub samples: PathBuf,
 }
 
 #[derive(Clone, Debug, clap::Args)]

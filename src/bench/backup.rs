@@ -31,7 +31,7 @@ const FILL_SECS: u64 = 300;
 const LIMIT: Duration = Duration::from_secs(300);
 
 pub(super) async fn run(args: &BackupArgs, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Report> {
-    let fill = EndToEndArgs { clients: 4, jobs: args.jobs, batch: 500, kind: KIND.to_owned(), timeout_secs: FILL_SECS };
+    let fill = EndToEndArgs::of(args.jobs, KIND, FILL_SECS);
     let limit = clock::instant() + Duration::from_secs(FILL_SECS);
     e2e::submit_all(&fill, &submission(KIND, &PAYLOAD), cluster, tasks, limit)
         .await

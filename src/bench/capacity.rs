@@ -30,10 +30,8 @@ const ARCHIVED: &str = "ciro_finished_jobs{place=\"archive\"}";
 pub(super) async fn run(args: &MillionArgs, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Report> {
     let load = EndToEndArgs {
         clients: args.clients,
-        jobs: args.jobs,
         batch: args.batch,
-        kind: args.kind.clone(),
-        timeout_secs: args.timeout_secs,
+        ..EndToEndArgs::of(args.jobs, &args.kind, args.timeout_secs)
     };
     let done = e2e::timed(&load, &submission(&args.kind, b""), cluster, tasks).await?;
     let filled = scrape::all(cluster).await?;

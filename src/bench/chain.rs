@@ -285,13 +285,7 @@ async fn throughput(
 
 /// Time from the first submission to the last end of `args.jobs` copies of this job.
 async fn load(args: &ChainArgs, job: &Value, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Duration> {
-    let load = EndToEndArgs {
-        clients: 4,
-        jobs: args.jobs,
-        batch: 500,
-        kind: args.kind.clone(),
-        timeout_secs: args.timeout_secs,
-    };
+    let load = EndToEndArgs::of(args.jobs, &args.kind, args.timeout_secs);
     Ok(e2e::timed(&load, job, cluster, tasks).await?.elapsed)
 }
 

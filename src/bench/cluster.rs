@@ -10,7 +10,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::raw_http::Reader;
+use super::raw_http::Connection;
 
 /// Time limit of a request. Nodes give up earlier by themselves.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ pub(super) struct Status {
     pub jobs: BTreeMap<String, u64>,
     pub workers: BTreeMap<String, u64>,
     pub members: Vec<Value>,
-    jobs_submitted_total: u64,
+    pub jobs_submitted_total: u64,
 }
 
 impl Status {
@@ -124,9 +124,9 @@ impl Cluster {
         Self { http: self.http.clone(), nodes, token: self.token.clone() }
     }
 
-    /// A client that only reads from this node, and shows the same token.
-    pub(super) fn reader(&self, node: &str) -> anyhow::Result<Reader> {
-        Reader::new(node, self.token.as_ref())
+    /// A minimal client for this node, which shows the same token.
+    pub(super) fn connection(&self, node: &str) -> anyhow::Result<Connection> {
+        Connection::new(node, self.token.as_ref())
     }
 
     pub(super) fn nodes(&self) -> &[String] {
@@ -383,7 +383,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let node = format!("http://{}", listener.local_addr().unwrap());
         let cluster = Cluster::new(std::slice::from_ref(&node), Some(HeaderValue::from_static("Bearer t"))).unwrap();
-        let mut reader = cluster.reader(&node).unwrap();
+        let mut reader = cluster.connection(&node).unwrap();
         let (usual, _) = tokio::join!(next_head(&listener), cluster.is_ready(&node));
         let (read, _) = tokio::join!(next_head(&listener), reader.read("/"));
         for head in [usual, read] {

@@ -19,6 +19,7 @@ use time::format_description::well_known::Rfc3339;
 use super::EndToEndArgs;
 use super::closed_loop;
 use super::cluster::{Cluster, Job, Submitted, submission};
+use super::cpu::CpuMeter;
 use super::histogram::Histogram;
 use super::report::Report;
 
@@ -31,14 +32,21 @@ const RETRY: Duration = Duration::from_millis(50);
 const SAMPLE: usize = 500;
 
 pub(super) async fn run(args: &EndToEndArgs, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Report> {
-    let timed = timed(args, &submission(&args.kind, b""), cluster, tasks).await?;
+    let meter = CpuMeter::start(cluster).await?;
+    let timed = timed(args, &submission(&args.kind, args.payload.as_bytes()), cluster, tasks).await?;
     let Timed { ids, retries, submitted, elapsed } = timed;
+    let rate =
+        Report::new("e2e", parameters(args)).rate("jobs_per_sec", closed_loop::per_sec(args.jobs.into(), elapsed));
+    let mut report = meter.add_to(rate, cluster).await?;
     let sample = look_at(remembered(&ids), cluster).await?;
     if sample.completed < sample.jobs {
         bail!("{} of {} sampled jobs did not complete", sample.jobs - sample.completed, sample.jobs);
     }
-    Ok(Report::new("e2e", parameters(args))
-        .rate("jobs_per_sec", closed_loop::per_sec(u64::from(args.jobs), elapsed))
+    if let Some(slots) = args.slots {
+        let busy = mean_run_time(remembered(&ids), cluster).await? * args.jobs;
+        report = report.seconds("slots_busy_percent", 100.0 * busy.div_duration_f64(elapsed * slots));
+    }
+    Ok(report
         .rate("submits_per_sec", closed_loop::per_sec(u64::from(args.jobs), submitted))
         .latency("submit_to_finish", sample.latency.summary())
         .count("jobs", u64::from(args.jobs))
@@ -75,6 +83,7 @@ struct Submitter {
     run: u64,
     jobs: Vec<Value>,
     batches: Vec<usize>,
+    one_by_one: bool,
     next: AtomicU64,
     retries: AtomicU64,
     deadline: Instant,
@@ -94,6 +103,7 @@ pub(super) async fn submit_all(
         run: rand::random(),
         jobs: vec![job.clone(); args.batch.min(args.jobs) as usize],
         batches: batches(args.jobs as usize, args.batch as usize),
+        one_by_one: args.one_by_one,
         next: AtomicU64::new(0),
         retries: AtomicU64::new(0),
         deadline,
@@ -125,6 +135,10 @@ impl Submitter {
             let size = usize::try_from(number).ok().and_then(|number| self.batches.get(number));
             let Some(size) = size else { return Ok(()) };
             let jobs = self.submit(client, number, *size).await?;
+            for job in jobs.iter().filter(|_| self.one_by_one) {
+                let path = format!("/jobs/{}?wait=terminal&timeout_secs=20", job.id);
+                self.cluster.get::<Job>(self.cluster.node(client), &path).await?;
+            }
             let mut ids = self.ids.lock();
             ids.extend(jobs.into_iter().map(|job| job.id));
         }
@@ -185,7 +199,7 @@ pub(super) struct Sample {
 /// Checks an evenly spread sample of the jobs by id.
 pub(super) async fn look_at(ids: &[String], cluster: &Cluster) -> anyhow::Result<Sample> {
     let mut sample = Sample { jobs: 0, completed: 0, repeated: 0, latency: Histogram::new() };
-    for id in ids.iter().step_by(ids.len().div_ceil(SAMPLE).max(1)) {
+    for id in spread(ids) {
         let job = cluster.job(cluster.node(0), id).await?;
         sample.jobs += 1;
         sample.completed += u64::from(job.state == "completed");
@@ -195,6 +209,20 @@ pub(super) async fn look_at(ids: &[String], cluster: &Cluster) -> anyhow::Result
         }
     }
     Ok(sample)
+}
+
+fn spread(ids: &[String]) -> impl ExactSizeIterator<Item = &String> {
+    ids.iter().step_by(ids.len().div_ceil(SAMPLE).max(1))
+}
+
+/// How long the jobs of a sample ran, as their workers have signed it.
+async fn mean_run_time(ids: &[String], cluster: &Cluster) -> anyhow::Result<Duration> {
+    let mut sum = Duration::ZERO;
+    for id in spread(ids) {
+        let result: Value = cluster.get(cluster.node(0), &format!("/jobs/{id}/result")).await?;
+        sum += Duration::from_millis(result["duration_ms"].as_u64().unwrap_or(0));
+    }
+    Ok(sum.div_f64(spread(ids).len().max(1) as f64))
 }
 
 /// Time from submission to end, by the cluster's timestamps.

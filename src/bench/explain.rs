@@ -12,7 +12,7 @@ use ciro_submission::json_format;
 
 use super::cluster::{Cluster, submission};
 use super::histogram::{Histogram, Summary};
-use super::raw_http::Reader;
+use super::raw_http::Connection;
 use super::{EndToEndArgs, MarketArgs, e2e, open_loop};
 
 /// A type that no worker runs.
@@ -37,7 +37,7 @@ pub(super) async fn measure(args: &MarketArgs, cluster: &Cluster, tasks: &Tasks)
 
 /// Submits jobs that no worker will run.
 async fn fill(jobs: u32, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Vec<String>> {
-    let load = EndToEndArgs { clients: 4, jobs, batch: 500, kind: KIND.to_owned(), timeout_secs: FILL_SECS };
+    let load = EndToEndArgs::of(jobs, KIND, FILL_SECS);
     let mut job = submission(KIND, b"");
     job["deadline"] = json_format::time(clock::now().after_ms(GONE_AFTER_MS)).into();
     let limit = clock::instant() + Duration::from_secs(FILL_SECS);
@@ -46,8 +46,8 @@ async fn fill(jobs: u32, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Vec
 
 /// Asks the nodes in turn, each time about the next job.
 async fn ask(ids: &[String], cluster: &Cluster, until: Instant) -> anyhow::Result<Histogram> {
-    let readers = cluster.nodes().iter().map(|node| cluster.reader(node));
-    let mut readers: Vec<Reader> = readers.collect::<anyhow::Result<_>>()?;
+    let readers = cluster.nodes().iter().map(|node| cluster.connection(node));
+    let mut readers: Vec<Connection> = readers.collect::<anyhow::Result<_>>()?;
     let mut took = Histogram::new();
     for (turn, id) in ids.iter().cycle().enumerate() {
         if clock::instant() >= until {

@@ -5,7 +5,7 @@
 //! retried silently. Every report names its setup: nodes, versions, how writes are made durable,
 //! hardware, and the cost of `fdatasync` on this disk, because figures without these mean nothing.
 //!
-//! Deliberately absent: starting a cluster (`scripts/bench.sh` does), and comparing runs.
+//! Deliberately absent: starting a cluster (`scripts/bench.sh` does).
 
 mod args;
 mod backup;
@@ -14,6 +14,7 @@ mod chain;
 mod clearing;
 mod closed_loop;
 mod cluster;
+mod cpu;
 mod devnet;
 mod e2e;
 mod environment;
@@ -35,6 +36,7 @@ mod report;
 mod restore;
 mod rolling;
 mod scrape;
+mod statistics;
 mod submit;
 mod writers;
 
@@ -46,8 +48,9 @@ use reqwest::header::HeaderValue;
 #[cfg(feature = "kafka")]
 pub use self::args::KafkaArgs;
 pub use self::args::{
-    BackupArgs, ChainArgs, ClearingArgs, Consistency, DevnetArgs, EndToEndArgs, FailoverArgs, HandoverArgs,
-    HostileArgs, MarketArgs, MembersArgs, MillionArgs, NoticeArgs, ReadsArgs, RestoreArgs, RollingArgs, SubmitArgs,
+    BackupArgs, ChainArgs, ClearingArgs, Consistency, DevnetArgs, EndToEndArgs, FailoverArgs, GrowthArgs, HandoverArgs,
+    HostileArgs, IdleArgs, MarketArgs, MembersArgs, MillionArgs, NoticeArgs, RatioArgs, ReadsArgs, RestoreArgs,
+    RollingArgs, SubmitArgs,
 };
 use self::cluster::Cluster;
 use self::environment::Setup;
@@ -107,6 +110,12 @@ pub enum Bench {
     Clearing(ClearingArgs),
     /// Restoring a backup of many jobs as a cluster of three nodes; needs no running cluster
     Restore(RestoreArgs),
+    /// Processor time of a leader, a follower and a worker without load
+    Idle(IdleArgs),
+    /// Mean and standard error of a ratio that was measured in rounds; needs no cluster
+    Ratio(RatioArgs),
+    /// Growth of memory and disk in the samples of a long run; needs no cluster
+    Growth(GrowthArgs),
     /// Settlement on chain: calls per second, added latency, and cost for the cluster
     Chain(ChainArgs),
     /// Kafka: jobs read and results written per second
@@ -121,7 +130,11 @@ pub enum Bench {
 pub async fn run(args: Args, token: Option<HeaderValue>) -> anyhow::Result<String> {
     let tasks = Tasks::new();
     let cluster = Cluster::new(&args.node, token)?;
-    let asked = if matches!(args.bench, Bench::Clearing(_) | Bench::Restore(_)) { None } else { Some(&cluster) };
+    let asked = if matches!(args.bench, Bench::Clearing(_) | Bench::Restore(_) | Bench::Ratio(_) | Bench::Growth(_)) {
+        None
+    } else {
+        Some(&cluster)
+    };
     let setup = Setup::of(asked, args.disk_dir.clone(), &tasks).await?;
     let report = measure(&args.bench, &cluster, &tasks).await;
     tasks.cancel();
@@ -144,6 +157,9 @@ async fn measure(bench: &Bench, cluster: &Cluster, tasks: &Tasks) -> anyhow::Res
         Bench::Hostile(args) => hostile::run(args, cluster, tasks).await,
         Bench::Clearing(args) => clearing::run(args),
         Bench::Restore(args) => restore::run(args).await,
+        Bench::Idle(args) => cpu::idle(args, cluster).await,
+        Bench::Ratio(args) => statistics::ratio(args),
+        Bench::Growth(args) => statistics::growth(args),
         Bench::Chain(args) => chain::run(args, cluster, tasks).await,
         #[cfg(feature = "kafka")]
         Bench::Kafka(args) => kafka::run(args, cluster, tasks).await,

@@ -14,6 +14,7 @@ use ciro_base::tasks::Tasks;
 use super::MarketArgs;
 use super::closed_loop::per_sec;
 use super::cluster::Cluster;
+use super::cpu::CpuMeter;
 use super::report::Report;
 use super::scrape::{self, COPIES, DISTINCT, Scrape, growth, observed, whole};
 use super::{explain, open_loop};
@@ -29,11 +30,14 @@ pub(super) async fn run(args: &MarketArgs, cluster: &Cluster, tasks: &Tasks) -> 
     open_loop::drained(cluster, DRAIN_LIMIT).await?;
 
     let before = scrape::all(cluster).await?;
+    let meter = CpuMeter::start(cluster).await?;
     let watch = Watch::start(cluster.clone(), tasks);
     let paced =
         open_loop::submit(cluster, &args.kind, args.jobs_per_sec, Duration::from_secs(args.duration_secs)).await;
     let after = scrape::all(cluster).await?;
     open_loop::drained(cluster, DRAIN_LIMIT).await?;
+    let report = Report::new("market", open_loop::parameters(&args.kind, args.jobs_per_sec, args.duration_secs));
+    let report = meter.add_to(report, cluster).await?;
     let memory = watch.stop().await?;
     let explained = explain::measure(args, cluster, tasks).await?;
 
@@ -45,7 +49,7 @@ pub(super) async fn run(args: &MarketArgs, cluster: &Cluster, tasks: &Tasks) -> 
     let busiest = |name: &str| growth(name, &before, &after).into_iter().fold(0.0, f64::max);
     let per_award = |count: f64| count / wait.count as f64;
     let sum = |name: &str| whole(growth(name, &before, &after).into_iter().sum());
-    let report = Report::new("market", open_loop::parameters(&args.kind, args.jobs_per_sec, args.duration_secs))
+    let report = report
         .rate("awards_per_sec", per_sec(wait.count, paced.elapsed))
         .latency("announce_to_award", wait)
         .latency("round", observed("ciro_auction_seconds", &before, &after))

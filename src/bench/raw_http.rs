@@ -1,6 +1,6 @@
-//! A minimal HTTP client that reads over one connection.
+//! A minimal HTTP client for one connection.
 //!
-//! A node answers such a read in some tens of microseconds. A general HTTP client takes as long
+//! A node answers a read or a submission in some tens of microseconds. A general HTTP client takes as long
 //! again on the same cores, so half of the measured time would be its own. This one supports
 //! neither chunked answers nor redirects.
 
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Most headers of an answer; nodes send about a dozen.
 const HEADERS_MAX: usize = 64;
 
-pub(super) struct Reader {
+pub(super) struct Connection {
     /// Host and port.
     node: String,
     /// The headers of every request, and the empty line after them.
@@ -27,7 +27,7 @@ pub(super) struct Reader {
     answer: Vec<u8>,
 }
 
-impl Reader {
+impl Connection {
     /// `node` as `http://host:port`; `token`: the `Authorization` header.
     pub(super) fn new(node: &str, token: Option<&HeaderValue>) -> anyhow::Result<Self> {
         let uri: Uri = node.parse().with_context(|| format!("{node} is not a URL"))?;
@@ -44,19 +44,29 @@ impl Reader {
 
     /// Reads `path` and discards the answer.
     pub(super) async fn read(&mut self, path: &str) -> Result<(), String> {
-        match tokio::time::timeout(TIMEOUT, self.exchange(path)).await {
+        self.send(format!("GET {path} HTTP/1.1\r\n{}", self.headers)).await
+    }
+
+    /// Submits a job in JSON with an idempotency key, and discards the answer.
+    pub(super) async fn submit(&mut self, key: &str, job: &str) -> Result<(), String> {
+        let (length, headers) = (job.len(), &self.headers);
+        let own = format!("content-type: application/json\r\ncontent-length: {length}\r\nidempotency-key: {key}");
+        self.send(format!("POST /jobs HTTP/1.1\r\n{own}\r\n{headers}{job}")).await
+    }
+
+    async fn send(&mut self, request: String) -> Result<(), String> {
+        match tokio::time::timeout(TIMEOUT, self.exchange(&request)).await {
             Ok(answered) => answered.map_err(|error| format!("{}: {error:#}", self.node)),
             Err(_) => Err(format!("{} did not answer within {TIMEOUT:?}", self.node)),
         }
     }
 
     /// The connection is kept only after a good answer.
-    async fn exchange(&mut self, path: &str) -> anyhow::Result<()> {
+    async fn exchange(&mut self, request: &str) -> anyhow::Result<()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        let request = format!("GET {path} HTTP/1.1\r\n{}", self.headers);
         connection.write_all(request.as_bytes()).await?;
         self.answer.clear();
         let mut whole = None;

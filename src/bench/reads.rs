@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use super::ReadsArgs;
 use super::closed_loop::{self, Answer, LoadProfile, Outcome};
 use super::cluster::{Cluster, Submitted, submission};
-use super::raw_http::Reader;
+use super::raw_http::Connection;
 use super::report::Report;
 
 /// Time limit for the job to reach every node.
@@ -73,8 +73,8 @@ async fn read(
 ) -> anyhow::Result<Outcome> {
     let plan = LoadProfile { clients: args.clients as usize, warmup: Duration::from_millis(args.warmup_ms), duration };
     let path: Arc<str> = format!("/jobs/{id}?consistency={}", args.consistency.as_str()).into();
-    let readers = (0..plan.clients).map(|client| cluster.reader(cluster.node(client)).map(Mutex::new));
-    let readers: Arc<[Mutex<Reader>]> = readers.collect::<anyhow::Result<_>>()?;
+    let readers = (0..plan.clients).map(|client| cluster.connection(cluster.node(client)).map(Mutex::new));
+    let readers: Arc<[Mutex<Connection>]> = readers.collect::<anyhow::Result<_>>()?;
     let outcome = closed_loop::closed_loop(plan, tasks, move |turn| {
         let (readers, path) = (Arc::clone(&readers), Arc::clone(&path));
         async move {

@@ -6,10 +6,13 @@ use std::time::Duration;
 use anyhow::bail;
 use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::SubmitArgs;
 use super::closed_loop::{self, Answer, LoadProfile, RequestSlot};
 use super::cluster::{Cluster, Submitted, submission};
+use super::cpu::CpuMeter;
+use super::raw_http::Connection;
 use super::report::Report;
 
 /// A type that no worker runs, so that only the submit is measured.
@@ -23,6 +26,7 @@ pub(super) async fn run(args: &SubmitArgs, cluster: &Cluster, tasks: &Tasks) -> 
         duration: Duration::from_secs(args.duration_secs),
     };
     let submitter = Arc::new(Submitter::new(args, cluster.clone()));
+    let meter = CpuMeter::start(&cluster).await?;
     let outcome = closed_loop::closed_loop(plan, tasks, move |turn| {
         let submitter = Arc::clone(&submitter);
         async move { submitter.submit(turn).await }
@@ -33,6 +37,7 @@ pub(super) async fn run(args: &SubmitArgs, cluster: &Cluster, tasks: &Tasks) -> 
     }
     let pending = cluster.status(cluster.node(0)).await?.pending();
     let report = Report::new("submit", parameters(args)).outcome("jobs", "jobs_per_sec", &outcome);
+    let report = meter.add_to(report, &cluster).await?;
     Ok(report.count("left_pending", pending).note(format!(
         "{pending} jobs are pending; those of type \"{KIND}\" remain pending, because no worker runs this type"
     )))
@@ -44,18 +49,31 @@ struct Submitter {
     run: u64,
     jobs: Vec<Value>,
     batched: bool,
+    /// For single jobs without TLS: a connection of each client, and the job as text.
+    connections: Vec<Option<Mutex<Connection>>>,
+    text: String,
 }
 
 impl Submitter {
     fn new(args: &SubmitArgs, cluster: Cluster) -> Self {
         let job = submission(KIND, &vec![b'x'; args.payload_bytes as usize]);
+        let (text, batched) = (job.to_string(), args.batch.is_some());
         let jobs = vec![job; args.batch.unwrap_or(1) as usize];
-        Self { cluster, run: rand::random(), jobs, batched: args.batch.is_some() }
+        let connect = |client| cluster.connection(cluster.node(client)).ok().filter(|_| !batched).map(Mutex::new);
+        let connections = (0..args.clients as usize).map(connect).collect();
+        Self { cluster, run: rand::random(), jobs, batched, connections, text }
     }
 
     async fn submit(&self, turn: RequestSlot) -> Answer {
         let node = self.cluster.node(turn.client);
         let key = format!("bench-{:016x}-{}-{}", self.run, turn.client, turn.number);
+        if let Some(connection) = &self.connections[turn.client] {
+            let Err(why) = connection.lock().await.submit(&key, &self.text).await else { return Answer::Done(1) };
+            // The full client repeats a submission that found no room, and so learns the reason.
+            if !why.ends_with("answered 429") {
+                return Answer::Failed(why);
+            }
+        }
         let answer = if self.batched {
             self.cluster.submit_batch(node, &key, &self.jobs).await
         } else {

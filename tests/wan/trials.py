@@ -5,6 +5,7 @@ because they depend on the machine.
 """
 import concurrent.futures
 import contextlib
+import datetime
 import hashlib
 import itertools
 import os
@@ -155,6 +156,26 @@ def throughput():
         assert far in winners[-1]
 
 
+def busy():
+    def run_all(count):
+        answers = world.call(0, '/jobs/batch', [job('script', b'sleep 1')] * count)[1]['results']
+        return [world.wait(0, answer['job']['id'], 120) for answer in answers]
+
+    def ended(done):
+        return datetime.datetime.fromisoformat(done['finished_at']).timestamp()
+
+    with World(2) as world:
+        start_node(world)
+        world.path(0, 1, 300)
+        start_worker(world, 1, [0])
+        # The worker needs 16 runs to know the type's run time.
+        measured = sorted(run_all(64), key=ended)[23:]
+        ran_ms = sum(world.get(0, f'/jobs/{done["id"]}/result')['duration_ms'] for done in measured[1:])
+        assert all(done['state'] == 'completed' for done in measured)
+        share = ran_ms / 1000 / 2 / (ended(measured[-1]) - ended(measured[0]))
+        show('slots busy with jobs of 1 s at 300 ms', f'{share * 100:.0f} %')
+
+
 def download(world, id, digest):
     with contextlib.closing(world.connect(0, 60)) as connection:
         connection.request('GET', f'/jobs/{id}/output')
@@ -247,7 +268,8 @@ def addresses():
 
 
 if __name__ == '__main__':
-    trials = {trial.__name__: trial for trial in [regions, failover, cheapest, throughput, outputs, breaks, addresses]}
+    in_order = [regions, failover, cheapest, throughput, busy, outputs, breaks, addresses]
+    trials = {trial.__name__: trial for trial in in_order}
     if unknown := set(sys.argv[1:]) - set(trials):
         sys.exit(f'unknown trial {unknown.pop()}: expected one of {", ".join(trials)}')
     for name in sys.argv[1:] or trials:

@@ -1,0 +1,170 @@
+# shellcheck shell=bash
+# For bench.sh: the parts `peers`, `slots` and `scale`. All workers have their default settings.
+
+ETCD_VERSION=v3.7.4 NATS_VERSION=v2.15.3
+PEER_ROUNDS=3 PEER_SECS=8 PEER_JOBS=30000 COMMAND_JOBS=3000
+PEERS=$(cache_dir)/peers-etcd-$ETCD_VERSION-nats-$NATS_VERSION
+PEER_DIR=$ROOT/run/bench-peers
+PEER_PIDS=() PORTS=()
+
+build_peers() {
+  command -v go >/dev/null || die 'etcd and NATS are built from their Go modules: install Go 1.26 or newer'
+  mkdir -p "$PEERS" && go -C "$ROOT/tests/bench/peers" build -o "$PEERS/load" . || return
+  [ -x "$PEERS/nats-server" ] || GOBIN=$PEERS go install "github.com/nats-io/nats-server/v2@$NATS_VERSION" || return
+  # `go install` refuses etcd's module, because it has `replace` lines.
+  [ -x "$PEERS/etcd" ] || (
+    source=$(mktemp -d) && trap 'rm -rf "$source"' EXIT && cd "$source" && go mod init peer &&
+      go get "go.etcd.io/etcd/server/v3@$ETCD_VERSION" && go build -mod=mod -o "$PEERS/etcd" go.etcd.io/etcd/server/v3
+  )
+}
+
+stop_peers() {
+  [ ${#PEER_PIDS[@]} = 0 ] || { kill -KILL "${PEER_PIDS[@]}" && wait "${PEER_PIDS[@]}"; } 2>/dev/null
+  PEER_PIDS=()
+  rm -rf "$PEER_DIR"
+}
+
+# Sets PORTS to six free ports: three for clients, then three for the servers among themselves.
+prepare_peers() {
+  local n
+  devnet down >/dev/null && mkdir -p "$PEER_DIR" || die "could not prepare $PEER_DIR"
+  for n in {0..5}; do free_port "PORTS[$n]"; done
+}
+
+# peer_load LOAD AMOUNT: sets RATE, and ends the servers.
+peer_load() {
+  local -a clients=("${PORTS[@]::3}")
+  step "load $*"
+  RATE=$("$PEERS/load" "$@" "${clients[@]/#/127.0.0.1:}") || die "the load on $1 failed"
+  stop_peers
+}
+
+etcd_rate() {
+  local n members=''
+  prepare_peers
+  for n in 0 1 2; do members+="${members:+,}m$n=http://127.0.0.1:${PORTS[n + 3]}"; done
+  for n in 0 1 2; do
+    "$PEERS/etcd" --name "m$n" --data-dir "$PEER_DIR/$n" --initial-cluster "$members" --log-level error \
+      --{listen,advertise}-client-urls="http://127.0.0.1:${PORTS[n]}" \
+      --{listen,initial-advertise}-peer-urls="http://127.0.0.1:${PORTS[n + 3]}" >"$PEER_DIR/$n.log" 2>&1 &
+    PEER_PIDS+=($!)
+  done
+  peer_load etcd "$PEER_SECS"
+}
+
+nats_rate() {
+  local n routes=''
+  prepare_peers
+  for n in 3 4 5; do routes+="${routes:+,}nats://127.0.0.1:${PORTS[n]}"; done
+  for n in 0 1 2; do
+    cat >"$PEER_DIR/$n.conf" <<END
+server_name: n$n
+listen: 127.0.0.1:${PORTS[n]}
+jetstream { store_dir: "$PEER_DIR/$n", sync_interval: always }
+cluster { name: peers, listen: 127.0.0.1:${PORTS[n + 3]}, routes: [$routes] }
+END
+    "$PEERS/nats-server" --config "$PEER_DIR/$n.conf" >"$PEER_DIR/$n.log" 2>&1 &
+    PEER_PIDS+=($!)
+  done
+  peer_load nats "$PEER_JOBS"
+}
+
+# Starts as many `sha256sum` at a time as there are cores.
+xargs_rate() {
+  local began
+  devnet down >/dev/null
+  began=$(now_ms)
+  yes /dev/null | head -n "$COMMAND_JOBS" | xargs -n 1 -P "$(nproc)" sha256sum >/dev/null
+  RATE=$((COMMAND_JOBS * 1000 / ($(now_ms) - began)))
+}
+
+fresh_defaults() { CIRO_DEVNET_WORKER_FLAGS=--noop fresh; }
+
+# beside PEER ARGUMENTS...: one round of the peer, and of our bench with these arguments.
+beside() {
+  local peer=$1
+  shift
+  "${peer}_rate"
+  fresh_defaults
+  bench "beside_$peer" "$@"
+  say "$(value "beside_$peer" .results.jobs_per_sec) $RATE" | tee -a "$OUT/$peer.tsv"
+}
+
+peers() {
+  local round peer
+  build_peers || die 'could not build etcd and NATS'
+  rm -f "$OUT"/{etcd,nats,xargs}.tsv
+  for ((round = 0; round < PEER_ROUNDS; round++)); do
+    beside etcd submit --clients 256 --duration-secs "$PEER_SECS"
+    beside nats e2e --jobs "$PEER_JOBS"
+    beside xargs e2e --type sha256 --jobs "$COMMAND_JOBS"
+  done
+  for peer in etcd nats xargs; do bench "$peer" ratio "$OUT/$peer.tsv"; done
+}
+
+slots() {
+  local slots=$((3 * $(nproc)))
+  fresh_defaults
+  try_bench idle idle
+  try_bench lone_job e2e --jobs 200 --batch 1 --clients 1 --one-by-one
+  try_bench short e2e --type sleep --payload 0.02 --jobs $((slots * 500)) --slots "$slots"
+  # Long jobs take a third of the slots.
+  for ((slots /= 3; slots > 0; slots--)); do
+    "$(bin ciro-coordinator)" --node "$(apis | head -n 1)" job submit --type sleep --payload 10 >/dev/null
+  done
+  try_bench mix e2e --jobs 1000 --batch 1 --clients 4 --one-by-one
+  devnet down >/dev/null
+  far_worker
+}
+
+far_worker() {
+  rm -f "$OUT/far.json"
+  unshare --net true 2>/dev/null || { warn 'a far worker needs network namespaces, and so root'; return; }
+  need_tools python3 ip:iproute2 nft:nftables conntrack
+  python3 -B "$ROOT/tests/wan/trials.py" busy | sed -n 's/.*: \([0-9.]*\) %$/{"results": {"percent": \1}}/p' | tee "$OUT/far.json"
+}
+
+# The same work with more workers, and behind a longer queue.
+scale() {
+  local size
+  for size in $((CROWD / 10)) $((CROWD * 3 / 10)) "$CROWD"; do
+    fresh_market 0
+    crowd "$size"
+    try_bench "workers_$size" market --workers "$size" --duration-secs "$SECS" --join-secs 600
+  done
+  disperse
+  for size in 20000 60000 "$WAITING"; do
+    fresh_defaults
+    try_bench "queue_$size" e2e --jobs "$size" --timeout-secs 900
+  done
+}
+
+relative() { printf '%s times (%s/s; %s/s)' "$(value "$1" '.results.percent | round / 100 | tostring')" "$(value "$1" .results.first_mean)" "$(value "$1" .results.second_mean)"; }
+cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
+share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
+end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
+
+# curve PREFIX SIZE...: the nodes' processor time for a job at each size.
+curve() {
+  local size prefix=$1 text=''
+  shift
+  for size in "$@"; do text+="${text:+, }$(value "${prefix}_$size" .results.nodes_cpu_us_per_job)"; done
+  printf '%s µs' "$text"
+}
+
+peers_table() {
+  head_of 'Beside etcd and NATS, with default settings'
+  row "single durable submits relative to puts of etcd ${ETCD_VERSION#v}, 256 clients" '≥ 2 times' etcd "$(relative etcd)"
+  row "no-op jobs relative to a work queue on NATS JetStream ${NATS_VERSION#v}" '≥ 1.5 times' nats "$(relative nats)"
+  row "jobs of \`sha256sum\` relative to \`xargs -P\`" '' xargs "$(relative xargs)"
+  row 'processor time for a submit: of the nodes; of the machine' '' beside_etcd "$(cpu_per_job beside_etcd)"
+  row 'the same for a no-op job' '' beside_nats "$(cpu_per_job beside_nats)"
+  row 'a lone no-op job, from its submission to its end' '' lone_job "$(end_to_end lone_job)"
+  row 'the same from 4 clients, while jobs of 10 s hold a third of the slots' '' mix "$(end_to_end mix)"
+  row 'slots busy with jobs of 20 ms' '≥ 90 %' short "$(value short .results.slots_busy_percent) %"
+  row 'slots busy with jobs of 1 s, on a worker at 300 ms' '≥ 90 %' far "$(value far .results.percent) %"
+  row 'share of a core without load: leader, follower, worker' '0.5, 0.5, 0.2 %' idle "$(share leader), $(share follower), $(share worker) %"
+  row "nodes' processor time for a job, at 200 jobs/s: $((CROWD / 10)), $((CROWD * 3 / 10)), $CROWD workers" flat "workers_$CROWD" \
+    "$(curve workers $((CROWD / 10)) $((CROWD * 3 / 10)) "$CROWD")"
+  row "the same at full speed: 20000, 60000, $WAITING jobs submitted at once" flat "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
+}
