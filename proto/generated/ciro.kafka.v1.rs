@@ -85,6 +85,9 @@ pub struct Job {
     /// the result is the directory /work/outputs
     #[prost(bool, optional, tag = "27")]
     pub outputs: ::core::option::Option<bool>,
+    /// jobs to wait for: ids, or key:KEY for an earlier record; feature level 3
+    #[prost(string, repeated, tag = "28")]
+    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a job reserves on its worker.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -99,7 +102,7 @@ pub struct Resources {
     #[prost(string, optional, tag = "4")]
     pub gpu_model: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// An uploaded file that a job gets under a name.
+/// An uploaded file, or outputs of earlier jobs, that a job gets under a name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attachment {
     #[prost(string, optional, tag = "1")]
@@ -113,6 +116,12 @@ pub struct Attachment {
     /// the file is a tar archive, and becomes a directory
     #[prost(bool, optional, tag = "4")]
     pub unpack: ::core::option::Option<bool>,
+    /// in place of sha256 and size: the output of this job, named as in after
+    #[prost(string, optional, tag = "5")]
+    pub output_of: ::core::option::Option<::prost::alloc::string::String>,
+    /// or a directory with the outputs of these jobs
+    #[prost(string, repeated, tag = "6")]
+    pub outputs_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An input that the worker fetches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

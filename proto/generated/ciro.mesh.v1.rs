@@ -365,6 +365,9 @@ pub struct Assignment {
     /// Without a free slot the attempt may wait this long, and is then given back as not_ready. 0: it is refused.
     #[prost(uint32, tag = "15")]
     pub wait_ms: u32,
+    /// Outputs of earlier jobs. A name may have one directory in it. An output that is a directory is unpacked.
+    #[prost(message, repeated, tag = "16")]
+    pub parent_outputs: ::prost::alloc::vec::Vec<super::super::job::v1::Attachment>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

@@ -63,6 +63,7 @@ fn writes(limits: &Limits) -> Vec<Route> {
         Code::MayNotSpend,
         Code::NotYourAccount,
         Code::UnknownFile,
+        Code::UnknownParent,
         Code::FilesFull,
         Code::FilesUnavailable,
     ];

@@ -63,6 +63,7 @@ codes! {
     UnknownRoute 404 "unknown_route" "There is no such route" "See /docs for the routes of this node."
     UnknownJob 404 "unknown_job" "There is no such job" "Finished jobs are deleted after some time. If the job is new, this node may lag: use ?consistency=linearizable."
     UnknownFile 404 "unknown_file" "The caller has no such file" "Upload it with PUT /files/{sha256}, as the client that submits the job. Files are removed some days after their last use."
+    UnknownParent 404 "unknown_parent" "The caller has no such job to wait for" "A job can wait only for jobs of the same client that were accepted before it, and are still kept."
     UnknownWorker 404 "unknown_worker" "There is no such worker" "GET /workers?state=all lists the workers that are registered."
     UnknownDeadLetter 404 "unknown_dead_letter" "There is no such dead letter" "GET /kafka/dead-letter-queue lists the entries."
     UnknownMember 404 "unknown_member" "There is no such member" "GET /cluster lists the members."
@@ -280,6 +281,7 @@ impl From<Rejection> for Problem {
         let detail = refusal.to_string();
         let code = match refusal {
             Rejection::UnknownJob(_) => Code::UnknownJob,
+            Rejection::UnknownParent(_) => Code::UnknownParent,
             Rejection::UnknownWorker(_) => Code::UnknownWorker,
             Rejection::Conflict { .. } => Code::IdempotencyConflict,
             Rejection::Finished { job, state } => {

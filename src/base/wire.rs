@@ -13,7 +13,9 @@ pub use convert::{
     capabilities_from_proto, capabilities_to_proto, digest, job_id, location_from_proto, location_to_proto,
     price_from_bytes, price_to_bytes, requirements_to_proto,
 };
-pub use files::{attachment_from_proto, attachment_to_proto, file_from_proto, file_to_proto, variable};
+pub use files::{
+    attachment_from_proto, attachment_to_proto, file_from_proto, file_to_proto, parent_output_from_proto, variable,
+};
 pub use mesh::{
     GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, reach, refused,
     signed_bids, signed_result,

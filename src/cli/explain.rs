@@ -34,6 +34,7 @@ pub(super) fn show(answer: &Value) -> Result<(), Failure> {
     for sentence in sentences(answer) {
         output::line(&sentence)?;
     }
+    table("Waits for", items(answer, "awaited_jobs"), &[("job", "id"), ("type", "type"), ("state", "state")])?;
     table("Attempts", items(answer, "attempts"), ATTEMPTS)?;
     table("Runs of this round", items(answer, "runs"), RUNS)?;
     table("Bids of the last round", items(answer, "last_round.lost"), BIDS)?;

@@ -3,6 +3,7 @@
 
 mod container;
 mod extras;
+mod parents;
 mod sender;
 
 use std::cell::Cell;
@@ -66,6 +67,8 @@ pub struct JobArgs {
     extras: extras::Args,
     #[command(flatten)]
     container: container::Args,
+    #[command(flatten)]
+    parents: parents::Args,
     /// The job type; workers declare which types they run
     #[arg(long = "type", short = 't', value_name = "TYPE")]
     kind: Option<String>,
@@ -169,6 +172,7 @@ impl JobArgs {
         }
         self.extras.add_variables(&mut spec)?;
         self.container.add_to(&mut spec)?;
+        self.parents.add_to(&mut spec)?;
         merge(&mut spec, "retry", [("max_attempts", self.max_attempts.map(Value::from))])?;
         let requirements = [
             ("min_cpu_cores", self.min_cpu_cores.map(Value::from)),
@@ -213,7 +217,9 @@ impl JobArgs {
                 // A module may run without input.
                 (true, false) => return files::sources(&[], Some("")),
                 (false, true) => return Ok(vec![]),
-                (false, false) if self.extras.has_attachments() || spec.contains_key("image") => {
+                (false, false)
+                    if self.extras.has_attachments() || self.parents.is_given() || spec.contains_key("image") =>
+                {
                     return files::sources(&[], Some(""));
                 }
                 (false, false) => {}
@@ -251,6 +257,13 @@ fn merge<const N: usize>(
         };
         object.insert(key.to_owned(), value);
     }
+    Ok(())
+}
+
+/// Appends to the list `name`.
+fn append(spec: &mut Map<String, Value>, name: &str, item: Value) -> Result<(), Failure> {
+    let no_list = || Failure::usage(format!("{name} in the spec is not a list, so no flag can add to it"));
+    spec.entry(name).or_insert(json!([])).as_array_mut().ok_or_else(no_list)?.push(item);
     Ok(())
 }
 

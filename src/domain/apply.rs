@@ -14,6 +14,7 @@
 mod access;
 mod callbacks;
 mod chain;
+mod children;
 mod disconnected_runs;
 mod feature_level;
 mod files;
@@ -267,6 +268,7 @@ impl Applier<'_> {
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
             Command::NotReady { job, attempt, worker } => self.reopen_declined(*job, *attempt, *worker),
             Command::File(command) => self.file(command),
+            Command::Child(command) => self.child(command),
         }
     }
 

@@ -11,6 +11,7 @@ use super::auction::PackedEvidence;
 use super::byte_serde;
 use super::callback::CallbackOutcome;
 use super::chain::ChainCommand;
+use super::dependencies::ChildCommand;
 use super::files::{FileCommand, FileError};
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::job::{JobSpec, JobState, Source};
@@ -167,6 +168,8 @@ pub enum Command {
     },
     /// Changes the list of stored files.
     File(Box<FileCommand>),
+    /// Releases or fails a job that waits for others.
+    Child(ChildCommand),
 }
 
 impl From<FileCommand> for Command {
@@ -333,6 +336,8 @@ pub enum Rejection {
     Access(AccessError),
     #[error(transparent)]
     File(#[from] FileError),
+    #[error("job {0}, which the job would wait for, is not known")]
+    UnknownParent(JobId),
 }
 
 impl Rejection {
@@ -370,6 +375,7 @@ impl Rejection {
             Self::Member(denied) => denied.code(),
             Self::Access(denied) => denied.code(),
             Self::File(denied) => denied.code(),
+            Self::UnknownParent(_) => "unknown_parent",
         }
     }
 }

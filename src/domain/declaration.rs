@@ -76,7 +76,7 @@ impl Command {
             Self::ByClient { command, .. } => (command.level().max(ACCESS), command.part()),
             Self::Access(command) => (access_level(command), Part::Access),
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
-            Self::NotReady { .. } => (EXTENSIONS, Part::Records),
+            Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
             Self::File(_) => (EXTENSIONS, Part::Files),
         }
     }
@@ -121,6 +121,7 @@ impl Command {
             | Self::ByClient { .. }
             | Self::NoteEpochs(_)
             | Self::NotReady { .. }
+            | Self::Child(_)
             | Self::File(_) => return None,
         })
     }

@@ -14,9 +14,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::container::Container;
+use super::dependencies::{OutputsOf, ParentOutput};
 use super::feature_level::{EXTENSIONS, FIRST};
 use super::files::{AcceptedInputs, Attachment, FileRef};
+use super::ids::JobId;
 use super::resources::Resources;
+
+/// The memory for a parent with its index entry, or for an output with its digest.
+const PARENT_BYTES: usize = 64;
 
 pub trait Extension: Sized {
     /// The feature level that added this extension.
@@ -45,6 +50,11 @@ pub enum JobExtension {
     /// Words of the name of the reserved cards.
     GpuModel(Box<str>),
     Container(Box<Container>),
+    /// The job's parents: see [`super::dependencies`].
+    After(Box<[JobId]>),
+    OutputsOf(Box<[OutputsOf]>),
+    /// Added when all parents have completed.
+    Released(Box<[ParentOutput]>),
 }
 
 impl JobExtension {
@@ -53,7 +63,8 @@ impl JobExtension {
         match self {
             Self::Name(_) => "name",
             Self::DisconnectGraceSecs(_) => "disconnect_grace_secs",
-            Self::Attachments(_) => "files",
+            Self::Attachments(_) | Self::OutputsOf(_) => "files",
+            Self::After(_) | Self::Released(_) => "after",
             Self::Env(_) => "env",
             Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
             Self::Resources(_) | Self::GpuModel(_) => "resources",
@@ -64,7 +75,8 @@ impl JobExtension {
     /// Whether two submissions that differ in it are different jobs.
     pub fn is_in_fingerprint(&self) -> bool {
         match self {
-            Self::Name(_) | Self::SecretsFile(_) => false,
+            Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) => false,
+            Self::After(_) | Self::OutputsOf(_) => true,
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => true,
         }
@@ -75,7 +87,9 @@ impl JobExtension {
         let text = |text: &String| text.len() + size_of::<[u64; 3]>();
         match self {
             Self::Name(name) | Self::GpuModel(name) => name.len(),
-            Self::DisconnectGraceSecs(_) | Self::Resources(_) => 0,
+            Self::DisconnectGraceSecs(_) | Self::Resources(_) | Self::Released(_) => 0,
+            Self::After(parents) => parents.len() * PARENT_BYTES,
+            Self::OutputsOf(all) => all.iter().map(|of| of.jobs.len() * (of.name.len() + PARENT_BYTES)).sum(),
             Self::Container(it) => it.args.iter().chain([&it.image, &it.workdir]).map(text).sum(),
             Self::Attachments(all) => all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum(),
             Self::Env(env) => env.keys().chain(env.values()).map(text).sum(),
@@ -91,6 +105,7 @@ impl Extension for JobExtension {
             Self::Name(_) | Self::DisconnectGraceSecs(_) => EXTENSIONS,
             Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => EXTENSIONS,
+            Self::After(_) | Self::OutputsOf(_) | Self::Released(_) => EXTENSIONS,
         }
     }
 }

@@ -70,6 +70,8 @@ pub(super) struct Index {
     pub(super) ballot_bytes: usize,
     /// How often unfinished jobs need each file.
     pub(super) held_files: Map<FileKey, usize>,
+    /// Each parent with each child that follows it.
+    pub(super) children: Set<(JobId, JobId)>,
 }
 
 /// The index entries of one job.
@@ -97,6 +99,7 @@ pub(super) struct IndexEntries {
     bytes: usize,
     ballots: usize,
     files: Vec<FileKey>,
+    parents: Vec<JobId>,
 }
 
 impl IndexEntries {
@@ -127,6 +130,7 @@ impl IndexEntries {
             bytes: weight(job),
             ballots: if is_final { 0 } else { ballots(job) },
             files: if is_final { vec![] } else { job.needed_files().collect() },
+            parents: if job.follows_parents() { job.spec.parents().to_vec() } else { vec![] },
         }
     }
 
@@ -210,6 +214,7 @@ impl Index {
         swap(&mut self.stalled, was.and_then(|f| f.stalled), is.and_then(|f| f.stalled));
         self.hand_over(was, is);
         self.deliver(was, is);
+        self.link(was, is);
         self.hold_files(was.map_or(&[], |f| &f.files), is.map_or(&[], |f| &f.files));
         if let Some(was) = was {
             *self.count(was.state) -= 1;
@@ -310,6 +315,18 @@ impl Index {
         }
         for worker in is.into_iter().filter(|worker| !was.contains(worker)) {
             self.undelivered.add((worker, job));
+        }
+    }
+
+    fn link(&mut self, was: Option<&IndexEntries>, is: Option<&IndexEntries>) {
+        if was.map(|f| &f.parents) == is.map(|f| &f.parents) {
+            return;
+        }
+        for (parent, child) in was.iter().flat_map(|f| f.parents.iter().map(|parent| (*parent, f.id))) {
+            self.children.remove(&(parent, child));
+        }
+        for (parent, child) in is.iter().flat_map(|f| f.parents.iter().map(|parent| (*parent, f.id))) {
+            self.children.add((parent, child));
         }
     }
 

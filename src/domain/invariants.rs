@@ -52,6 +52,7 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     let named = state.index.held.iter().filter(|(_, held)| held.contains(&id)).map(|(worker, _)| *worker);
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
     check_runs(state, job);
+    assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_run()), "{id} runs before its parents");
     assert!(job.failures <= job.failures_max() && job.failures <= job.attempt * job.redundancy() as u32);
     assert_eq!(job.finished_at.is_some(), job.state.is_final());
     assert_eq!(job.outcome.is_some(), job.state == JobState::Completed);

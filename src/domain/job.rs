@@ -70,7 +70,7 @@ impl JobState {
     }
 }
 
-/// What a client asked for. It never changes after submission.
+/// What a client asked for. It never changes after submission, except by the [release](super::dependencies) of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct JobSpec {
@@ -337,7 +337,7 @@ pub struct Job {
     pub outcome: Option<Outcome>,
     pub error: Option<Box<JobError>>,
     pub submitted_at: Timestamp,
-    /// Start of the waiting time that the queue counts: the submission, or the last retry by command.
+    /// Start of the waiting time that the queue counts: the submission, the release, or the last retry by command.
     pub queued_at: Timestamp,
     pub submitted_index: u64,
     pub finished_at: Option<Timestamp>,

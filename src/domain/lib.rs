@@ -19,6 +19,7 @@ pub mod command;
 pub mod container;
 mod cow_map;
 pub mod declaration;
+pub mod dependencies;
 pub mod disconnect_grace;
 pub mod ends;
 pub mod extension;

@@ -141,7 +141,7 @@ pub fn class(spec: &JobSpec) -> Class {
         bytes.extend_from_slice(text.as_bytes());
     }
     // A job without these adds nothing, so it keeps the class that earlier feature levels gave it.
-    bytes.extend(spec.attachments().first().map(|_| b'f'));
+    bytes.extend(spec.has_files().then_some(b'f'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {
         bytes.push(mark);

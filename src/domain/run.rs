@@ -142,6 +142,7 @@ impl Job {
         let disconnected = self.runs.iter().filter(|run| run.is_disconnected()).count();
         let lost = u32::try_from(disconnected).unwrap_or(u32::MAX);
         !self.awaits_chain
+            && !self.spec.awaits_parents()
             && !self.state.is_final()
             && self.runs.len() - disconnected < self.redundancy()
             && self.failures.saturating_add(lost) < self.failures_max()

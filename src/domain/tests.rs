@@ -6,6 +6,7 @@ mod callbacks;
 mod chain;
 mod clearing;
 mod cluster_id;
+mod dependencies;
 mod extensions;
 mod files;
 mod fixture;

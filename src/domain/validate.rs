@@ -13,6 +13,7 @@ use super::auction::{PackedEvidence, SEALED_MAX};
 use super::callback::CallbackOutcome;
 use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, JobStage, StageToPark};
 use super::command::{Command, Complete, Fail, Submit};
+use super::dependencies::{OutputsOf, PARENTS_MAX};
 use super::disconnect_grace::GRACE_MAX_SECS;
 use super::extension::{JobExtension, WorkerExtension};
 use super::files::{ATTACHMENTS_MAX, ENV_BYTES, is_attachment_name, is_variable_name};
@@ -110,6 +111,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Decline { .. }
         | Command::NotReady { .. }
         | Command::File(_)
+        | Command::Child(_)
         | Command::PassDeadline { .. }
         | Command::Retry { .. }
         | Command::RaiseLevel { .. }
@@ -254,6 +256,8 @@ fn spec(spec: &JobSpec) -> CheckResult {
     requirements(&spec.requirements)?;
     extensions(&spec.extensions, job_extension)?;
     ensure(spec.secret_names().is_empty() == spec.secrets_file().is_none(), || "secrets are not stored".to_owned())?;
+    let is_parent = |job| spec.parents().binary_search(&job).is_ok();
+    ensure(spec.output_parents().all(is_parent), || "an output is not that of a parent".to_owned())?;
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
@@ -275,6 +279,13 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) => true,
+        JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),
+        JobExtension::OutputsOf(all) => {
+            let is_valid = |of: &OutputsOf| is_attachment_name(&of.name) && (of.is_directory || of.jobs.len() == 1);
+            all.iter().all(is_valid) && all.iter().map(|of| of.jobs.len().max(1)).sum::<usize>() <= PARENTS_MAX
+        }
+        // Only the leader's release adds it.
+        JobExtension::Released(_) => false,
         JobExtension::Resources(resources) => RESOURCES_MAX.covers(*resources),
         JobExtension::GpuModel(model) => return name("gpu_model", model),
         JobExtension::Container(container) => container.invalid_field().is_none(),

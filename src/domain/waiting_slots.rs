@@ -49,7 +49,7 @@ impl Job {
     pub fn may_wait(&self) -> bool {
         let spec = &self.spec;
         let extended: usize = spec.extensions.iter().map(JobExtension::client_bytes).sum();
-        let needs_files = spec.input.uri.is_some() || !spec.attachments().is_empty() || spec.secrets_file().is_some();
+        let needs_files = spec.input.uri.is_some() || spec.has_files() || spec.secrets_file().is_some();
         spec.deadline.is_none()
             && spec.redundancy <= 1
             && !spec.needs_more_than_a_slot()

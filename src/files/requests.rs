@@ -8,7 +8,7 @@ use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest};
 use ciro_blobs::blob_store::Missing;
 use ciro_domain::files::{File, FileKey, Kind, Place};
-use ciro_domain::{Digest, PeerId, State, WorkerId};
+use ciro_domain::{Digest, JobId, PeerId, State, WorkerId};
 use ciro_mesh::fetch::PART_MAX;
 
 use super::{Error, Files};
@@ -57,24 +57,42 @@ impl Files {
         sha256: Digest,
         range: &FetchRange,
     ) -> Result<Bytes, &'static str> {
-        let file = self.file_of_run(worker, sha256).await?;
-        if range.length == 0 || range.offset.saturating_add(range.length.into()) > file.size {
+        let (size, location) = self.file_of_run(worker, sha256).await?;
+        if range.length == 0 || range.offset.saturating_add(range.length.into()) > size {
             return Err("range");
         }
+        let file = match location {
+            Location::Stored(file) => file,
+            Location::Parent(parent) => return self.read_output(parent, range).await,
+        };
         let read = self.read_part(sha256, file, range.offset, range.length).await;
         read.map_err(|error| if matches!(error, Error::Lost(_)) { GONE } else { FAILED })
+    }
+
+    /// A part of an output that is kept with its job, in memory or in the archive.
+    async fn read_output(&self, job: JobId, range: &FetchRange) -> Result<Bytes, &'static str> {
+        let part = |state: &State| {
+            let rest = state.output(job)?.get(usize::try_from(range.offset).ok()?..)?;
+            rest.get(..range.length as usize).map(Bytes::copy_from_slice)
+        };
+        if let Some(part) = self.0.client.read(part) {
+            return Ok(part);
+        }
+        self.0.client.load_archived(job).await.map_err(|_| FAILED)?.as_ref().and_then(part).ok_or(GONE)
     }
 
     /// An address at which the worker can download the file from the bucket. Empty if there is none.
     async fn link(&self, worker: WorkerId, sha256: Digest) -> String {
         match (&self.0.bucket, self.file_of_run(worker, sha256).await) {
-            (Some(bucket), Ok(File { place: Place::Bucket(object), .. })) => bucket.link(object).unwrap_or_default(),
+            (Some(bucket), Ok((_, Location::Stored(File { place: Place::Bucket(object), .. })))) => {
+                bucket.link(object).unwrap_or_default()
+            }
             _ => String::new(),
         }
     }
 
     /// The assignment may have reached the worker before this node.
-    async fn file_of_run(&self, worker: WorkerId, sha256: Digest) -> Result<File, &'static str> {
+    async fn file_of_run(&self, worker: WorkerId, sha256: Digest) -> Result<(u64, Location), &'static str> {
         let find = || self.0.client.read(|state| file_of_run(state, worker, sha256));
         if let Some(file) = find() {
             return Ok(file);
@@ -87,10 +105,24 @@ impl Files {
     }
 }
 
-fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<File> {
-    let mut jobs = state.jobs_of(worker)?.iter().filter_map(|id| state.job(*id));
-    let job = jobs.find(|job| job.spec.input_files().any(|file| file.sha256 == sha256))?;
-    let file = state.files().get(&FileKey::of(job.source, sha256))?;
+/// Where the bytes of a job's file are.
+enum Location {
+    Stored(File),
+    /// With this job, whose output they are.
+    Parent(JobId),
+}
+
+/// The size and the location of a file that a run of this worker needs.
+fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, Location)> {
     let access = state.access();
-    (access.admits(worker) && (file.kind != Kind::Secrets || access.is_closed())).then_some(file)
+    let mut jobs = state.jobs_of(worker).filter(|_| access.admits(worker))?.iter().filter_map(|id| state.job(*id));
+    jobs.find_map(|job| {
+        if job.spec.input_files().any(|file| file.sha256 == sha256) {
+            let file = state.files().get(&FileKey::of(job.source, sha256))?;
+            return (file.kind != Kind::Secrets || access.is_closed()).then_some((file.size, Location::Stored(file)));
+        }
+        let mut outputs = job.spec.output_parents().zip(job.spec.parent_outputs()?);
+        let (parent, output) = outputs.find(|(_, output)| output.file.sha256 == sha256)?;
+        Some((output.file.size, Location::Parent(parent)))
+    })
 }

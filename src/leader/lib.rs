@@ -7,13 +7,14 @@
 //! deposed leader are refused. What a duty keeps in memory (what it announced or sent a moment ago)
 //! only avoids repetition, so a new leader can do without it.
 //!
-//! A wake-up is a hint: every duty also runs periodically, so a lost wake-up costs one period.
+//! A duty that depends on the state alone waits for the next log entry. The others also run periodically.
 
 mod callbacks;
 #[cfg(feature = "chain")]
 mod chain_error;
 #[cfg(feature = "chain")]
 mod chain_events;
+mod children;
 mod completed_elsewhere;
 mod deadlines;
 mod dispatch;
@@ -144,6 +145,7 @@ impl LeaderTerm {
         info!(term = number, "this node is the leader: starting its duties");
         tasks.spawn_until_stopped("market", market::run(term.clone(), inbox));
         tasks.spawn_until_stopped("dispatch", dispatch::run(term.clone()));
+        tasks.spawn_until_stopped("children", children::run(term.clone(), tasks.clone()));
         drive(&tasks, &term, failure_detector::FailureDetector::default());
         drive(&tasks, &term, leases::Leases::default());
         drive(&tasks, &term, deadlines::Deadlines);

@@ -4,7 +4,7 @@ use ciro_domain::JobSpec;
 use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
 
-use super::{FieldError, Submission, files, integer, invalid, resources, small, unavailable};
+use super::{FieldError, Submission, files, integer, invalid, parents, resources, small, unavailable};
 
 /// The hint for a request that needs a later feature level.
 pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
@@ -17,11 +17,12 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
         let secs = integer("disconnect_grace_secs", Some(secs), 0..=GRACE_MAX_SECS.into(), 0)?;
         Ok(JobExtension::DisconnectGraceSecs(small(secs)))
     });
-    let attachments = submission.files.as_deref().filter(|all| !all.is_empty()).map(files::attachments);
+    let attachments = submission.files.as_deref().and_then(|all| files::attachments(all).transpose());
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
     let simple = [submission.name.as_deref().map(name), grace, attachments, env, secrets].into_iter().flatten();
-    simple.chain(resources::extensions(submission)?.into_iter().map(Ok)).collect()
+    let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
+    simple.chain(others.map(Ok)).collect()
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {

@@ -15,7 +15,7 @@ use super::{FieldError, integer, invalid};
 /// Most variables of a job, and most secrets.
 const VARIABLES_MAX: usize = 64;
 
-/// An uploaded file that the job's command finds in the directory `{files}`.
+/// An uploaded file, or outputs of earlier jobs, that the job's command finds in the directory `{files}`.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = AttachmentIn)]
@@ -23,35 +23,42 @@ pub struct AttachmentDto {
     /// Its name there, without a slash.
     #[schema(min_length = 1, max_length = 255, example = "model.onnx")]
     pub(super) name: String,
+    /// Of an uploaded file.
     #[schema(pattern = "^(0x)?[0-9a-fA-F]{64}$")]
-    pub(super) sha256: String,
-    /// In bytes.
-    #[schema(value_type = u64, minimum = 0, maximum = 1099511627776_u64)]
-    pub(super) size: Int,
-    /// The file is a tar archive without compression, and becomes a directory.
+    pub(super) sha256: Option<String>,
+    /// Of an uploaded file, in bytes.
+    #[schema(value_type = Option<u64>, minimum = 0, maximum = 1099511627776_u64)]
+    pub(super) size: Option<Int>,
+    /// The uploaded file is a tar archive without compression, and becomes a directory.
     #[serde(default)]
     pub(super) unpack: bool,
+    /// In place of an uploaded file: the output of this job, named as in `after`. The job waits for it.
+    pub(super) output_of: Option<String>,
+    /// Or a directory with the outputs of these jobs, under their positions: 0000, 0001 and so on.
+    #[schema(min_items = 1, max_items = 4096)]
+    pub(super) outputs_of: Option<Vec<String>>,
 }
 
-pub(super) fn attachments(files: &[AttachmentDto]) -> Result<JobExtension, FieldError> {
+/// Checks the names of all files. Returns the uploaded ones, if there are any.
+pub(super) fn attachments(files: &[AttachmentDto]) -> Result<Option<JobExtension>, FieldError> {
     if files.len() > ATTACHMENTS_MAX {
         return Err(invalid("files", format!("files must have at most {ATTACHMENTS_MAX} items: pack more into one")));
     }
     let mut names = BTreeSet::new();
+    if !files.iter().all(|file| is_attachment_name(&file.name) && names.insert(&file.name)) {
+        return Err(invalid("files", "files must have different names of 1 to 255 bytes, without a slash".to_owned()));
+    }
     let check = |file: &AttachmentDto| {
-        if !is_attachment_name(&file.name) || !names.insert(file.name.clone()) {
-            return Err(invalid(
-                "files",
-                "files must have different names of 1 to 255 bytes, without a slash".to_owned(),
-            ));
-        }
-        let (sha256, size) =
-            (digest("files.sha256", &file.sha256)?, integer("files.size", Some(file.size), 0..=SIZE_MAX, 0)?);
+        let Some((sha256, size)) = file.sha256.as_ref().zip(file.size) else {
+            return Err(invalid("files", "an uploaded item of files must have sha256 and size".to_owned()));
+        };
+        let (sha256, size) = (digest("files.sha256", sha256)?, integer("files.size", Some(size), 0..=SIZE_MAX, 0)?);
         Ok(Attachment { name: file.name.clone(), file: FileRef { sha256, size }, unpack: file.unpack })
     };
-    let mut all: Box<[Attachment]> = files.iter().map(check).collect::<Result<_, _>>()?;
+    let uploads = files.iter().filter(|file| file.output_of.is_none() && file.outputs_of.is_none());
+    let mut all: Box<[Attachment]> = uploads.map(check).collect::<Result<_, _>>()?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(JobExtension::Attachments(all))
+    Ok((!all.is_empty()).then_some(JobExtension::Attachments(all)))
 }
 
 pub(super) fn env(env: &BTreeMap<String, String>) -> Result<JobExtension, FieldError> {

@@ -15,6 +15,7 @@ mod files;
 mod fingerprint;
 mod input;
 pub mod json_format;
+mod parents;
 pub mod payment;
 mod proto_json;
 mod protobuf;
@@ -129,7 +130,11 @@ pub struct Submission {
     /// minutes, and no time in its first 20 s. Needs feature level 3.
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 86_400)]
     pub disconnect_grace_secs: Option<Int>,
-    /// Uploaded files for the job's command. Needs feature level 3, as `env` and `secrets` do.
+    /// Jobs of the same client that must complete first: their ids, or in a batch `#N` for its earlier item N, counted
+    /// from 0. If one fails or is cancelled, this job fails. Needs feature level 3.
+    #[schema(max_items = 4096)]
+    pub after: Option<Vec<String>>,
+    /// Files for the job's command. Needs feature level 3, as `env` and `secrets` do.
     #[schema(max_items = 64)]
     pub files: Option<Vec<AttachmentDto>>,
     /// Variables for the job's command, 8 KiB in all. Only workers that allow their names get the job.
@@ -268,6 +273,7 @@ impl Submission {
             return Err(invalid("type", format!("type must be {NAME_RULE}")));
         }
         let (input, payload) = given(self.input, payload, limits.inline_bytes)?;
+        parents::check_size(&extensions, payload.as_deref())?;
         let max_price = self.max_price.as_deref().map(|text| price("max_price", text)).transpose()?;
         let asked = Asked { max_price, settlement: settled.asked };
         let spec = JobSpec {

@@ -16,7 +16,7 @@ use super::{
 /// Validates a job by the common rules for submissions.
 pub(super) fn check(job: proto::Job, limits: SubmissionLimits) -> Result<ValidSubmission, FieldError> {
     let (submission, payload) = submission(job);
-    submission.check_with(payload.map(Ok), limits)
+    submission.with_parent_ids(super::parents::id_of_record).check_with(payload.map(Ok), limits)
 }
 
 fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
@@ -40,6 +40,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         settlement: from_fields(job.settlement, job.settlement_confirmation),
         name: job.name,
         disconnect_grace_secs: int(job.disconnect_grace_secs),
+        after: Some(job.after),
         files: Some(job.files.into_iter().map(attachment).collect()),
         env: Some(job.env.into_iter().collect()),
         secrets: None,
@@ -57,8 +58,10 @@ fn input(input: proto::Input) -> InputDto {
 }
 
 fn attachment(file: proto::Attachment) -> AttachmentDto {
-    let (size, unpack) = (Int(file.size().into()), file.unpack());
-    AttachmentDto { name: file.name.unwrap_or_default(), sha256: file.sha256.unwrap_or_default(), size, unpack }
+    let (size, unpack) = (file.sha256.is_some().then(|| Int(file.size().into())), file.unpack());
+    let proto::Attachment { name, sha256, output_of, outputs_of, .. } = file;
+    let outputs_of = Some(outputs_of).filter(|jobs| !jobs.is_empty());
+    AttachmentDto { name: name.unwrap_or_default(), sha256, size, unpack, output_of, outputs_of }
 }
 
 fn escalation(escalation: proto::PriceEscalation) -> EscalationDto {

@@ -17,7 +17,7 @@ use ciro_domain::kafka::Header;
 use prost::Message as _;
 
 use super::rejected::code;
-use super::{Rejected, Submission, SubmissionLimits, ValidSubmission, decode, protobuf, serialized};
+use super::{Rejected, Submission, SubmissionLimits, ValidSubmission, decode, parents, protobuf, serialized};
 
 /// The supported version of the schema and its package.
 const VERSION: &str = "1";
@@ -76,7 +76,7 @@ pub fn from_record(parts: &Parts, limits: impl Into<SubmissionLimits>) -> Result
         }
         Form::Json => {
             let read = Submission::from_json(value).map_err(|error| explained(error.into()));
-            Ok(read?.check(limits)?.without_secrets()?)
+            Ok(read?.with_parent_ids(parents::id_of_record).check(limits)?.without_secrets()?)
         }
     }
 }

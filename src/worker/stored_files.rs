@@ -1,6 +1,6 @@
-//! Downloads the files of a job that the coordinators store: its input, its attachments and its secrets.
+//! Downloads the files of a job that the coordinators store: its input, attachments and secrets, and the outputs of its parents.
 //!
-//! A job can name only files whose bytes its client has delivered. So the cache serves them by digest alone, and a file
+//! A job can name only files whose bytes its client has delivered, or its jobs have written. So the cache serves them by digest alone, and a file
 //! is downloaded once for any number of jobs. Secrets stay in memory.
 //!
 //! A download is limited by its progress, and does not count towards the job's timeout.
@@ -19,7 +19,7 @@ use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, URI};
 use ciro_mesh::Lane;
 use ciro_mesh::fetch::{self, Missed, PART_MAX};
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tracing::{debug, info};
 
@@ -30,6 +30,9 @@ use super::inputs::{Inputs, mismatch, not_found, trouble, unreachable};
 /// How long a download may go without progress, and its pause when no coordinator has delivered.
 const STALL_MAX: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Small files that are downloaded at the same time, since each takes a round trip.
+const SMALL_AT_ONCE: usize = 8;
 
 pub(super) struct StoredFiles {
     inputs: Arc<Inputs>,
@@ -56,8 +59,12 @@ impl StoredFiles {
         if let Some((input, sha256)) = work.input_uri.as_mut().filter(|input| input.uri == URI).zip(work.input_sha256) {
             input.file = Some(Arc::new(self.file(FileRef { sha256, size: input.size }).await?));
         }
-        for (attachment, fetched) in &mut work.extras.attachments {
-            *fetched = Some(Arc::new(self.file(attachment.file).await?));
+        for attachments in [&mut work.extras.attachments, &mut work.extras.parent_outputs] {
+            let files: Vec<FileRef> = attachments.iter().map(|(attachment, _)| attachment.file).collect();
+            let at_once = if files.iter().all(|file| file.size <= PART_MAX.into()) { SMALL_AT_ONCE } else { 1 };
+            let downloads = stream::iter(files).map(|file| self.file(file)).buffered(at_once);
+            let pins: Vec<Pin> = downloads.try_collect().await?;
+            attachments.iter_mut().zip(pins).for_each(|((_, fetched), pin)| *fetched = Some(Arc::new(pin)));
         }
         if let Some(file) = work.extras.secrets_file {
             work.extras.secrets = self.secrets(file).await?;

@@ -124,6 +124,7 @@ mod node_kills;
 mod normal_operation;
 mod operations;
 mod outputs;
+mod parents;
 mod partitions;
 mod paused;
 mod reads;

@@ -279,3 +279,24 @@ async fn the_command_line_shows_replays_and_drops_invalid_records() {
     let next: u64 = status["intake"].as_array().unwrap().iter().filter_map(|of| of["next_offset"].as_u64()).sum();
     assert_eq!(next, 3, "{status}");
 }
+
+#[tokio::test]
+async fn a_record_waits_for_an_earlier_one_that_it_names_by_its_key() {
+    let broker = Broker::start().await;
+    let node = broker.node().await;
+    for (key, after) in [("first", vec![]), ("second", vec!["key:first"]), ("third", vec!["key:never"])] {
+        let file = node.dir().join(key);
+        std::fs::write(&file, json!({"type": "sha256", "payload": "", "name": key, "after": after}).to_string())
+            .unwrap();
+        let produce = ["kafka", "produce", "--bootstrap", &broker.address, "--key", "one partition"];
+        answer(&[&produce[..], &["--idempotency-key", key, file.to_str().unwrap()]].concat()).await;
+    }
+    let letter = until("a letter", async || {
+        node.get("/kafka/dead-letter-queue").await.body["entries"].as_array()?.first().cloned()
+    });
+    assert_eq!(letter.await["code"], "unknown_parent");
+    let jobs = node.get("/jobs?order=oldest").await.body["jobs"].take();
+    let named = |name: &str| jobs.as_array().unwrap().iter().find(|job| job["name"] == name).unwrap();
+    let second = named("second");
+    assert_eq!((&second["after"], &second["reason"]), (&json!([named("first")["id"]]), &json!("awaits_jobs")));
+}

@@ -57,7 +57,7 @@ pub struct JobBody {
     lease_until: Option<String>,
     #[schema(format = DateTime)]
     submitted_at: String,
-    /// Since when the job waits in the queue: its submission, or its last retry by a client.
+    /// Since when the job waits in the queue: its submission, the end of the jobs in `after`, or its last retry.
     #[schema(format = DateTime)]
     queued_at: String,
     #[schema(format = DateTime)]
@@ -79,6 +79,11 @@ pub struct JobBody {
     /// Why the job or its last attempt failed.
     error: Option<ErrorBody>,
     input: InputBody,
+    /// The jobs that must complete first, also those whose outputs the job gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    after: Option<Vec<String>>,
+    /// Uploaded files, and the outputs of earlier jobs once all of those have completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     files: Option<Vec<AttachmentBody>>,
@@ -227,6 +232,8 @@ impl JobBody {
                 size: job.spec.input.size,
                 uri: job.spec.input.uri.as_deref().map(without_query),
             },
+            after: Some(job.spec.parents().iter().map(ToString::to_string).collect())
+                .filter(|ids: &Vec<_>| !ids.is_empty()),
             files: inputs::attachments(&job.spec),
             env: job.spec.env().cloned(),
             secret_names: inputs::secret_names(&job.spec),

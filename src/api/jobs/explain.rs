@@ -14,6 +14,7 @@ mod attempts;
 mod bids;
 mod candidates;
 mod chain;
+mod parents;
 mod reasons;
 mod relaxations;
 mod room;
@@ -55,11 +56,13 @@ pub struct Explanation {
     job_id: String,
     state: &'static str,
     attempt: u32,
-    /// A stable code: awaits_chain, worker_silent, no_workers, waiting_for_retry, no_worker_fits, no_worker_available,
-    /// waiting_for_resources, price_too_low, in_auction, assigned, running, completed, failed, cancelled.
+    /// A stable code: awaits_jobs, awaits_chain, worker_silent, no_workers, waiting_for_retry, no_worker_fits,
+    /// no_worker_available, waiting_for_resources, price_too_low, in_auction, assigned, running, completed, failed, cancelled.
     reason: &'static str,
     /// The reason as text.
     detail: String,
+    /// With the reason awaits_jobs: up to 100 of the jobs that have not completed.
+    awaited_jobs: Vec<parents::ParentBody>,
     /// Number of open jobs that are served before this one; null if the job is not offered to workers now.
     queue_position: Option<usize>,
     /// Whether `queue_position` is exact. If not, it is a lower bound, which counts only jobs of the same client beyond
@@ -144,6 +147,7 @@ struct JobView {
     /// Only for a job that is offered to workers now.
     place: Option<QueuePosition>,
     open: usize,
+    awaited: Option<parents::Awaited>,
     /// Why the job still waits for its registration on chain.
     chain: Option<(&'static str, String)>,
     /// The module that the job names if its payload does not contain it.
@@ -163,11 +167,12 @@ impl JobView {
         let now = now.max(state.now());
         let pending = job.state == JobState::Pending;
         let known = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
-        let on_market = pending && job.next_attempt_at <= now && !job.awaits_chain;
+        let on_market = pending && job.next_attempt_at <= now && !job.awaits_chain && !job.spec.awaits_parents();
         Some(Self {
             workers: if pending || job.needs_run() { state.workers().map(known).collect() } else { vec![] },
             place: on_market.then(|| state.queue_position(&job, now)),
             open: state.open_count(),
+            awaited: parents::awaited(state, &job),
             chain: (pending && job.awaits_chain).then(|| chain::why(state, chain, &job, now)),
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
@@ -194,6 +199,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     };
     let (reason, mut detail) = match (&heard, &glance.chain) {
         _ if !pending => why(job),
+        _ if let Some(awaited) = &glance.awaited => (parents::AWAITS_JOBS, awaited.detail.clone()),
         (_, Some(chain)) => chain.clone(),
         (Some(round), None) if !waits => bids::too_low(job, round, *now).unwrap_or_else(otherwise),
         _ => otherwise(),
@@ -219,6 +225,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         attempt: job.attempt,
         reason,
         detail,
+        awaited_jobs: glance.awaited.iter().flat_map(|awaited| awaited.listed.clone()).collect(),
         queue_position: place.map(|place| place.ahead),
         queue_position_exact: place.is_some_and(|place| place.exact),
         queue_length: glance.open,

@@ -14,14 +14,21 @@ pub struct AttachmentBody {
     /// In bytes.
     size: u64,
     unpack: bool,
+    /// The job whose output it is, unless it was uploaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false, format = "uuid")]
+    output_of: Option<String>,
 }
 
 pub fn attachments(spec: &JobSpec) -> Option<Vec<AttachmentBody>> {
-    let all = spec.attachments().iter().map(|of| AttachmentBody {
-        name: of.name.clone(),
+    let uploads = spec.attachments().iter().map(|upload| (upload.clone(), None));
+    let outputs = spec.output_attachments().zip(spec.output_parents().map(Some));
+    let all = uploads.chain(outputs).map(|(of, parent)| AttachmentBody {
+        name: of.name,
         sha256: of.file.sha256.to_string(),
         size: of.file.size,
         unpack: of.unpack,
+        output_of: parent.map(|parent| parent.to_string()),
     });
     Some(all.collect::<Vec<_>>()).filter(|all| !all.is_empty())
 }

@@ -137,7 +137,7 @@ pub fn issue(state: &State, job: &Job, issuer: &Identity) -> Option<SignedReceip
 impl Receipt {
     fn of(state: &State, job: &Job) -> Option<Self> {
         let outcome = job.outcome.as_ref().filter(|_| job.state.is_final())?;
-        let is_plain = job.spec.attachments().is_empty() && job.spec.env().is_none() && job.spec.container().is_none();
+        let is_plain = !job.spec.has_files() && job.spec.env().is_none() && job.spec.container().is_none();
         Some(Self {
             format: if is_plain { FORMAT - 1 } else { FORMAT },
             job_id: job.id.to_string(),

@@ -126,8 +126,18 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let trace = ClientTrace::of(&request);
     let lines = media_type(&request.headers).is_some_and(|name| name == "application/x-ndjson");
     let bounds = Bounds::of(api.limits());
-    let parse = move |body: &[u8]| if lines { from_lines(body, bounds) } else { from_array(body, bounds) };
-    let items = parsed(&api, request.body.clone(), parse).await?;
+    let (shared, batch_key) = (api.clone(), key.clone());
+    let id = move |index| match &batch_key {
+        Some(key) => id_of_key(&shared, source, "api batch", &format!("{key}#{index}")),
+        None => fresh_id(),
+    };
+    let parse = move |body: &[u8]| {
+        let texts = if lines { from_lines(body, bounds) } else { from_array(body, bounds) }?;
+        let ids: Vec<JobId> = (0..texts.len()).map(id).collect();
+        let items: Vec<Item> = texts.iter().enumerate().map(|(index, text)| bounds.item(text, &ids[..index])).collect();
+        Ok((ids, items))
+    };
+    let (ids, items) = parsed(&api, request.body.clone(), parse).await?;
     let level = level_for(&api, items.iter().flatten()).await?;
     let stored = |checked: ValidSubmission| Ok(check_level(&checked.spec, level).map(|()| checked)?);
     let items: Vec<Item> = items.into_iter().map(|item| item.and_then(stored)).collect();
@@ -141,11 +151,7 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let shared = api.clone();
     let decided = move || {
         let remembers = |id| shared.client().read(|state| state.remembers(id));
-        let id = |index| match &key {
-            Some(key) => id_of_key(&shared, source, "api batch", &format!("{key}#{index}")),
-            None => fresh_id(),
-        };
-        decide(remembers, key.is_some(), id, items, source, &conditions)
+        decide(remembers, key.is_some(), |index| ids[index], items, source, &conditions)
     };
     let Decided { ids, commands, refused } = api.run_blocking(decided).await?;
     let _permit = admit(&api, &request.caller, commands.len())?;
@@ -263,22 +269,24 @@ impl Bounds {
         Self { items: limits.batch_items, item_bytes: limits.body_bytes, submission_limits: limits.submission_limits }
     }
 
-    fn item(self, text: &[u8]) -> Item {
+    /// `earlier`: the ids of the items before this one, which it may wait for.
+    fn item(self, text: &[u8], earlier: &[JobId]) -> Item {
         if text.len() > self.item_bytes {
             let detail = format!("the item has {} bytes, the limit is {}", text.len(), self.item_bytes);
             return Err(Problem::new(Code::BodyTooLarge, detail));
         }
-        Ok(Submission::from_json(text)?.check(self.submission_limits)?.without_secrets()?)
+        let id_of = |name: &str| earlier.get(name.strip_prefix('#')?.parse::<usize>().ok()?).copied();
+        Ok(Submission::from_json(text)?.with_parent_ids(id_of).check(self.submission_limits)?.without_secrets()?)
     }
 }
 
-fn from_array(body: &[u8], bounds: Bounds) -> Result<Vec<Item>, Problem> {
+fn from_array(body: &[u8], bounds: Bounds) -> Result<Vec<&[u8]>, Problem> {
     let items = decode::array(body, bounds.items)?;
     bounded(items.len(), bounds.items)?;
-    Ok(items.into_iter().map(|item| bounds.item(item.get().as_bytes())).collect())
+    Ok(items.into_iter().map(|item| item.get().as_bytes()).collect())
 }
 
-fn from_lines(body: &[u8], bounds: Bounds) -> Result<Vec<Item>, Problem> {
+fn from_lines(body: &[u8], bounds: Bounds) -> Result<Vec<&[u8]>, Problem> {
     let lines: Vec<_> = decode::unmarked(body)
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii)
@@ -286,7 +294,7 @@ fn from_lines(body: &[u8], bounds: Bounds) -> Result<Vec<Item>, Problem> {
         .take(bounds.items + 1)
         .collect();
     bounded(lines.len(), bounds.items)?;
-    Ok(lines.into_iter().map(|line| bounds.item(line)).collect())
+    Ok(lines)
 }
 
 fn bounded(items: usize, most: usize) -> Result<(), Problem> {
@@ -408,13 +416,17 @@ mod tests {
         Bounds { items, item_bytes: 1_000, submission_limits: 16.into() }
     }
 
+    fn checked(texts: Result<Vec<&[u8]>, Problem>) -> Vec<Item> {
+        texts.unwrap().into_iter().map(|text| up_to(10).item(text, &[])).collect()
+    }
+
     #[test]
     fn batch_items_are_checked_separately_and_keep_their_order() {
         let array = format!(r#"[{GOOD},{{"type":"sha256"}},7,{GOOD}]"#);
         let lines = format!("\u{feff}\r\n{GOOD}\r\n{{\"type\":\"sha256\"}}\n\n7\n{GOOD}\n");
         for items in [from_array(array.as_bytes(), up_to(10)), from_lines(lines.as_bytes(), up_to(10))] {
             let codes: Vec<_> =
-                items.unwrap().iter().map(|item| item.as_ref().err().map(|problem| problem.code)).collect();
+                checked(items).iter().map(|item| item.as_ref().err().map(|problem| problem.code)).collect();
             assert_eq!(codes, [None, Some(Code::MissingField), Some(Code::InvalidField), None]);
         }
     }
@@ -422,7 +434,7 @@ mod tests {
     #[test]
     fn an_invalid_line_does_not_affect_the_others() {
         let lines = format!("{GOOD}\n{{\n{GOOD}");
-        let items = from_lines(lines.as_bytes(), up_to(10)).unwrap();
+        let items = checked(from_lines(lines.as_bytes(), up_to(10)));
         assert_eq!(items.iter().filter(|item| item.is_ok()).count(), 2);
         assert_eq!(items[1].as_ref().unwrap_err().code, Code::InvalidJson);
         assert_eq!(from_array(b"[{", up_to(10)).unwrap_err().code, Code::InvalidJson);
@@ -460,7 +472,7 @@ mod tests {
             from_array(format!("[{GOOD},{large}]").as_bytes(), up_to(10)),
             from_lines(format!("{GOOD}\n{large}").as_bytes(), up_to(10)),
         ] {
-            let items = items.unwrap();
+            let items = checked(items);
             assert!(items[0].is_ok());
             assert_eq!(items[1].as_ref().unwrap_err().code, Code::BodyTooLarge);
         }

@@ -100,6 +100,7 @@ const REASONS = {
   no_worker_available: "no worker is available",
   in_auction: "waits for a free worker",
   price_too_low: "the price is too low",
+  awaits_jobs: "waits for other jobs",
   awaits_chain: "waits for its registration on chain",
   worker_silent: "its worker is silent",
 };

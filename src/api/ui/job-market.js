@@ -4,8 +4,21 @@ import { h } from "./dom.js";
 import { count, duration, sentence, several, words } from "./format.js";
 import { bar, card, foreign, note, shortId, state, table } from "./parts.js";
 
+/** @param {Api["AwaitedJob"][]} jobs */
+function awaited(jobs) {
+  /** @type {Column<Api["AwaitedJob"]>[]} */
+  const columns = [
+    { name: "Job", cell: (job) => shortId(job.id, "jobs") },
+    { name: "Type", kind: "text", cell: (job) => foreign(job.type) },
+    { name: "State", cell: (job) => state(job.state) },
+  ];
+  return card("Jobs that it waits for", table(columns, jobs, { key: (job) => job.id, empty: "All have completed." }));
+}
+
 /** @param {Api["Explanation"]} why */
 export function waiting({
+  awaited_jobs,
+  reason,
   workers,
   workers_omitted,
   changes,
@@ -14,6 +27,7 @@ export function waiting({
   queue_position,
   queue_position_exact,
 }) {
+  if (reason === "awaits_jobs") return awaited(awaited_jobs);
   const lack = (/** @type {Api["Misfit"]} */ { requirement, wanted, offered }) =>
     h(
       "div",

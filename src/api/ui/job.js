@@ -23,6 +23,7 @@ import {
 
 const MAY_CHANGE = ["operate", "submit"];
 const PREVIEW_BYTES = 4096;
+const PARENTS_SHOWN = 12;
 
 /** @typedef {{size: number, text: string | null}} Preview */
 
@@ -197,7 +198,7 @@ function output({ id, container, state }, preview) {
 function inputs({ input, files = [], name, finished_at }) {
   const all = [
     ...(input.uri?.startsWith("ciro:") ? [{ ...input, name: name ?? "input", unpack: false }] : []),
-    ...files,
+    ...files.filter((file) => !file.output_of),
   ];
   /** @type {Column<(typeof all)[number]>[]} */
   const columns = [
@@ -253,6 +254,13 @@ function details(job) {
       [
         bytes(job.input.size),
         job.input.uri && !job.input.uri.startsWith("ciro:") && [" from ", foreign(job.input.uri)],
+      ],
+    ],
+    [
+      "After",
+      job.after && [
+        job.after.slice(0, PARENTS_SHOWN).map((id) => [shortId(id, "jobs"), " "]),
+        job.after.length > PARENTS_SHOWN && `and ${count(job.after.length - PARENTS_SHOWN)} more`,
       ],
     ],
     ["Priority", `${job.priority} of 10`],

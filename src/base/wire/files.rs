@@ -24,6 +24,12 @@ pub fn attachment_from_proto(from: proto::Attachment) -> Option<Attachment> {
     is_attachment_name(&from.name).then_some(Attachment { name: from.name, file, unpack: from.unpack })
 }
 
+/// As [`attachment_from_proto`], but the name may have one directory in it.
+pub fn parent_output_from_proto(from: proto::Attachment) -> Option<Attachment> {
+    let file = file_from_proto(from.file.as_ref()?)?;
+    from.name.splitn(2, '/').all(is_attachment_name).then_some(Attachment { name: from.name, file, unpack: false })
+}
+
 pub fn variable((name, value): (&String, &String)) -> proto::Variable {
     proto::Variable { name: name.clone(), value: value.clone() }
 }

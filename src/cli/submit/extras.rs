@@ -56,10 +56,7 @@ impl Args {
             let unpack = path.is_dir();
             let content = if unpack { Content::of_directory(path).await } else { Source::of(path)?.content().await }?;
             let file = json!({"name": name, "sha256": content.id.sha256.to_string(), "size": content.id.size, "unpack": unpack});
-            let files = spec.entry("files").or_insert(json!([])).as_array_mut();
-            files
-                .ok_or_else(|| Failure::usage("files in the spec is not a list, so no flag can add to it"))?
-                .push(file);
+            super::append(spec, "files", file)?;
             contents.push(content);
         }
         Ok(contents)

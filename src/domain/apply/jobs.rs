@@ -48,6 +48,7 @@ impl Applier<'_> {
             None => {}
         }
         self.check_files(submit.source, &submit.spec)?;
+        self.check_parents(submit)?;
         let bytes = submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec);
         self.room_for(submit.source, &submit.spec, bytes)?;
         // Jobs from the chain are already paid for, and later payments are read only after they are accepted.

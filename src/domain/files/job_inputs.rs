@@ -18,6 +18,9 @@ pub const SCHEME: &str = "ciro";
 
 pub const ATTACHMENTS_MAX: usize = 64;
 
+/// The request for a small output takes as long as this many bytes.
+const REQUEST_BYTES: u64 = 1 << 10;
+
 /// Most bytes of the names and values of a job's variables. The same holds for its secrets.
 pub const ENV_BYTES: usize = 8 << 10;
 
@@ -99,13 +102,19 @@ impl JobSpec {
     /// The stored files that a worker needs for the job.
     pub fn input_files(&self) -> impl Iterator<Item = FileRef> {
         let input = self.has_stored_input().then_some(FileRef { sha256: self.input.sha256, size: self.input.size });
-        input.into_iter().chain(self.attachments().iter().map(|attachment| attachment.file)).chain(self.secrets_file())
+        let outputs = self.parent_outputs().into_iter().flatten().filter(|output| output.is_stored);
+        let files =
+            self.attachments().iter().map(|attachment| attachment.file).chain(outputs.map(|output| output.file));
+        input.into_iter().chain(files).chain(self.secrets_file())
     }
 
-    /// The time for the job's image, and for [`Self::input_files`] on the slowest link, in milliseconds.
+    /// The time for the job's image, and for its files on the slowest link, in milliseconds.
     pub fn download_ms(&self) -> u64 {
         let pull_ms = self.container().map_or(0, |_| u64::from(pull_secs(self.timeout_secs)) * 1_000);
-        self.input_files().map(|file| file.size / RATE_MIN).fold(pull_ms, u64::saturating_add)
+        let inline = self.parent_outputs().into_iter().flatten().filter(|output| !output.is_stored);
+        let sizes =
+            self.input_files().map(|file| file.size).chain(inline.map(|output| output.file.size + REQUEST_BYTES));
+        sizes.map(|size| size / RATE_MIN).fold(pull_ms, u64::saturating_add)
     }
 }
 
@@ -138,7 +147,7 @@ impl Capabilities {
         } else if spec.extensions.is_empty() {
             return Vec::new();
         }
-        let files = (!accepted.attachments && !spec.attachments().is_empty())
+        let files = (!accepted.attachments && spec.has_files())
             .then(|| ("files", "a command with {files}".to_owned(), String::new()));
         let env = refused_names("env", spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
         let secrets = refused_names("secrets", spec.secret_names().iter(), &accepted.secrets);

@@ -76,6 +76,7 @@ fn kind(command: &Command) -> &'static str {
         Command::NoteEpochs(_) => "note_epochs",
         Command::NotReady { .. } => "not_ready",
         Command::File(_) => "file",
+        Command::Child(_) => "child",
     }
 }
 

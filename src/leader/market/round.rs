@@ -230,6 +230,8 @@ pub(super) fn able<'a>(state: &'a State, fresh: &BTreeSet<WorkerId>) -> impl Ite
 
 /// A job as announced at `now`: the price that it offers may rise while it waits.
 pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
+    let attached = job.spec.attachments().iter().map(|attachment| attachment.file);
+    let outputs = job.spec.parent_outputs().into_iter().flatten().map(|output| output.file);
     proto::OpenJob {
         id: bytes::Bytes::copy_from_slice(&job.id.0),
         r#type: job.spec.kind.clone(),
@@ -243,7 +245,7 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         client: job.spec.client_address.as_deref().unwrap_or_default().to_owned(),
         input_scheme: job.spec.input.scheme().unwrap_or_default().to_owned(),
         module: bytes::Bytes::new(),
-        attachments_size: job.spec.attachments().iter().map(|attachment| attachment.file.size).sum(),
+        attachments_size: attached.chain(outputs).map(|file| file.size).sum(),
         resources: wire::resources_to_proto(&job.spec),
         image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
     }

@@ -114,8 +114,10 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         return None;
     }
     let attachments = assignment.attachments.into_iter().map(|from| Some((wire::attachment_from_proto(from)?, None)));
+    let outputs = assignment.parent_outputs.into_iter().map(|from| Some((wire::parent_output_from_proto(from)?, None)));
     let extras = Extras {
         attachments: attachments.collect::<Option<_>>()?,
+        parent_outputs: outputs.collect::<Option<_>>()?,
         env: assignment.env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
         secrets_file: assignment.secrets.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         secrets: Default::default(),

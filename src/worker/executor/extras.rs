@@ -28,6 +28,8 @@ const FRAGMENT_MIN: usize = 4;
 pub struct Extras {
     /// Each with its bytes, once they were fetched.
     pub attachments: Vec<(Attachment, Option<Arc<Pin>>)>,
+    /// The same for the outputs of earlier jobs.
+    pub parent_outputs: Vec<(Attachment, Option<Arc<Pin>>)>,
     pub env: BTreeMap<String, String>,
     pub secrets_file: Option<FileRef>,
     /// Set once they were fetched.
@@ -57,30 +59,25 @@ impl Extras {
     /// The leader sends no such job, unless the worker was started with another configuration a moment ago.
     pub(super) fn check(&self, allowed: &ClientVariables, takes_attachments: bool) -> Result<(), Failure> {
         let is_allowed = self.container.is_none()
-            && (takes_attachments || self.attachments.is_empty())
+            && (takes_attachments || (self.attachments.is_empty() && self.parent_outputs.is_empty()))
             && self.env.keys().all(|name| allowed.env.contains_key(name))
             && self.secrets.keys().all(|name| allowed.secrets.contains(name));
         let detail = "this worker does not accept the job's image, files, variables or secrets for its type";
         if is_allowed { Ok(()) } else { Err(Failure::retryable("input_forbidden", detail)) }
     }
 
-    /// Creates `directory` with a copy of each attachment.
+    /// Creates `directory` with a copy of each attachment, and of each output of an earlier job.
     pub(super) async fn lay_out(&self, directory: &Path) -> Result<(), Failure> {
-        let (attachments, directory) = (self.attachments.clone(), directory.to_owned());
+        let (attachments, outputs) = (self.attachments.clone(), self.parent_outputs.clone());
+        let directory = directory.to_owned();
         let lay_out = move || {
             std::fs::create_dir(&directory).map_err(|error| of_disk(&error))?;
-            attachments.iter().try_for_each(|(attachment, pin)| {
-                let from =
-                    pin.as_ref().ok_or_else(|| Failure::retryable("input_unavailable", "not downloaded"))?.path();
-                let to = directory.join(&attachment.name);
-                if !attachment.unpack {
-                    return std::fs::copy(from, to).map(drop).map_err(|error| of_disk(&error));
-                }
-                archive::unpack(&from, &to).map_err(|error| match error.is_of_the_disk() {
-                    true => of_disk(&error),
-                    false => Failure::permanent("input_refused", format!("unpack {}: {error}", attachment.name)),
-                })
-            })
+            for (attachment, pin) in &attachments {
+                copy(pin.as_deref(), &directory, &attachment.name, |_| attachment.unpack)?;
+            }
+            outputs
+                .iter()
+                .try_for_each(|(output, pin)| copy(pin.as_deref(), &directory, &output.name, archive::is_packed))
         };
         Tasks::new().spawn_blocking(lay_out).await.map_err(|error| of_disk(&error))?
     }
@@ -99,6 +96,20 @@ impl Extras {
         }
         text
     }
+}
+
+/// Copies or unpacks a file to `name` in `directory`.
+fn copy(pin: Option<&Pin>, directory: &Path, name: &str, unpacks: impl Fn(&Path) -> bool) -> Result<(), Failure> {
+    let from = pin.ok_or_else(|| Failure::retryable("input_unavailable", "not downloaded"))?.path();
+    let to = directory.join(name);
+    to.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(|error| of_disk(&error))?;
+    if !unpacks(&from) {
+        return std::fs::copy(from, to).map(drop).map_err(|error| of_disk(&error));
+    }
+    archive::unpack(&from, &to).map_err(|error| match error.is_of_the_disk() {
+        true => of_disk(&error),
+        false => Failure::permanent("input_refused", format!("unpack {name}: {error}")),
+    })
 }
 
 fn of_disk(error: &dyn std::fmt::Display) -> Failure {

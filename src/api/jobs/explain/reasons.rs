@@ -8,7 +8,7 @@ use ciro_domain::matching::{Class, class};
 use ciro_domain::{Job, JobState, State, Timestamp};
 
 use super::candidates::{Candidates, RankedWorker, live};
-use super::{ask_leader, bids, room};
+use super::{ask_leader, bids, parents, room};
 use crate::{Context, json_format};
 
 /// Comparisons of a job with a worker for one list. The jobs beyond them get no reason.
@@ -33,6 +33,7 @@ impl<'a> Reasons<'a> {
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
         let is_too_low = |round| bids::too_low(job, &round, self.now).is_some();
         match job.state {
+            JobState::Pending if job.spec.awaits_parents() => Some(parents::AWAITS_JOBS),
             JobState::Pending if job.awaits_chain => Some("awaits_chain"),
             JobState::Pending if silent_worker(job, self.now).is_some() => Some("worker_silent"),
             JobState::Pending if job.next_attempt_at > self.now => Some("waiting_for_retry"),

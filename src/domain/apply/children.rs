@@ -1,0 +1,74 @@
+//! Commands on jobs that wait for others: see [`crate::dependencies`].
+
+use super::Applier;
+use crate::command::{Applied, Rejection, Reply, Submit};
+use crate::dependencies::{ChildCommand, PARENT_FAILED, PARENT_LOST, ParentOutput};
+use crate::extension::JobExtension;
+use crate::files::{FileKey, Kind, Owner};
+use crate::ids::JobId;
+use crate::job::{Cause, JobError, JobState};
+
+impl Applier<'_> {
+    /// Fails unless the cluster has all parents of a new job. The job of another owner counts as unknown.
+    pub(super) fn check_parents(&self, submit: &Submit) -> Result<(), Rejection> {
+        let is_known = |parent: &JobId| match self.state.jobs.get(parent) {
+            Some(parent) => Owner::of(parent.source) == Owner::of(submit.source),
+            None => {
+                self.state.idempotency_keys.get(*parent).is_some_and(|(_, segment)| self.state.archive.keeps(segment))
+            }
+        };
+        let unknown = submit.spec.parents().iter().find(|parent| !is_known(parent));
+        unknown.map_or(Ok(()), |parent| Err(Rejection::UnknownParent(*parent)))
+    }
+
+    pub(super) fn child(&mut self, command: &ChildCommand) -> Reply {
+        let (ChildCommand::Release { job: id, .. } | ChildCommand::Fail { job: id, .. }) = *command;
+        let child = self.job(id)?;
+        if child.state != JobState::Pending || !child.spec.awaits_parents() {
+            return Ok(Applied::Unchanged);
+        }
+        match *command {
+            ChildCommand::Release { ref outputs, .. } => self.release(id, outputs),
+            // The parent was retried after the leader had looked at it.
+            ChildCommand::Fail { parent, state, .. } if self.job(parent).is_ok_and(|it| Some(it.state) != state) => {
+                Ok(Applied::Unchanged)
+            }
+            ChildCommand::Fail { parent, state: Some(state), .. } => {
+                let ended = if state == JobState::Cancelled { "was cancelled" } else { "has failed" };
+                self.fail_child(id, PARENT_FAILED, format!("job {parent}, which this job waited for, {ended}"))
+            }
+            ChildCommand::Fail { parent, state: None, .. } => {
+                self.fail_child(id, PARENT_LOST, format!("job {parent}, which this job waited for, is not known"))
+            }
+        }
+    }
+
+    fn release(&mut self, id: JobId, outputs: &[ParentOutput]) -> Reply {
+        let child = self.job(id)?;
+        let is_open = |parent: &JobId| self.job(*parent).is_ok_and(|parent| parent.state != JobState::Completed);
+        if child.spec.parents().iter().any(is_open) || child.spec.output_parents().count() != outputs.len() {
+            return Err(Rejection::Invalid(format!("the parents of job {id} have not completed with these outputs")));
+        }
+        let is_there = |output: &ParentOutput| {
+            let file = || self.state.files.get(&FileKey::of(child.source, output.file.sha256));
+            !output.is_stored || file().is_some_and(|file| file.size == output.file.size && file.kind != Kind::Secrets)
+        };
+        let lost = child.spec.output_parents().zip(outputs).find(|(_, output)| !is_there(output));
+        if let Some((parent, _)) = lost {
+            let detail =
+                format!("the cluster does not store the output of job {parent}: it did not fit, or was removed");
+            return self.fail_child(id, PARENT_LOST, detail);
+        }
+        let now = self.state.now;
+        self.change(id, |job| {
+            let extensions = std::mem::take(&mut job.spec.extensions).into_iter();
+            job.spec.extensions = extensions.chain([JobExtension::Released(outputs.into())]).collect();
+            (job.queued_at, job.next_attempt_at, job.error) = (now, now, None);
+        })
+    }
+
+    fn fail_child(&mut self, id: JobId, code: &str, detail: String) -> Reply {
+        let error = JobError { code: code.to_owned(), detail };
+        self.finish(id, None, JobState::Failed, Cause::Failed, |job| job.error = Some(error.into()))
+    }
+}

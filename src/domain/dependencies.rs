@@ -1,0 +1,153 @@
+//! Jobs that wait for others.
+//!
+//! A child names its parents when it is submitted. It is not offered to workers until the leader releases it, when all
+//! parents have completed. The release records the digests of the outputs that the child gets as files.
+//!
+//! Parents may have moved to the archive, which `apply` can not read. So the leader looks at them, and `apply` checks
+//! its commands against the parents that are in memory.
+//!
+//! Invariants
+//!
+//! * A parent was accepted before its child, so there are no cycles.
+//! * A parent and its child have the same [`Owner`].
+//! * A child that is not released has no run, and is in no queue.
+
+mod queries;
+
+use serde::{Deserialize, Serialize};
+
+use super::extension::JobExtension;
+use super::files::{Attachment, FileRef, Owner};
+use super::ids::JobId;
+use super::job::{Job, JobSpec, JobState, Outcome};
+
+/// Most parents of a job, and most outputs that it gets.
+pub const PARENTS_MAX: usize = 4_096;
+
+/// The code of a child's error if a parent has failed or was cancelled.
+pub const PARENT_FAILED: &str = "parent_failed";
+
+/// The code of a child's error if the cluster no longer has a parent or its output.
+pub const PARENT_LOST: &str = "parent_lost";
+
+/// Outputs of parents that a job gets under one name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputsOf {
+    pub name: String,
+    pub jobs: Box<[JobId]>,
+    /// A directory has the outputs under their positions, from `0000` on. Otherwise there is one job.
+    pub is_directory: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParentOutput {
+    pub file: FileRef,
+    /// It is a stored file. Otherwise it is kept with the parent.
+    pub is_stored: bool,
+}
+
+impl ParentOutput {
+    pub fn of(outcome: &Outcome) -> Self {
+        Self { file: FileRef { sha256: outcome.output_sha256, size: outcome.output_size }, is_stored: outcome.kept }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChildCommand {
+    /// All parents have completed. `outputs` are in the order of [`JobSpec::output_parents`].
+    Release { job: JobId, outputs: Box<[ParentOutput]> },
+    /// This parent has failed or was cancelled, or (`None`) is not known.
+    Fail { job: JobId, parent: JobId, state: Option<JobState> },
+}
+
+/// What is due for a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Wait,
+    Release,
+    /// See [`ChildCommand::Fail`].
+    Fail(JobId, Option<JobState>),
+    /// The child has failed with a parent, which was retried since.
+    Retry,
+}
+
+impl JobSpec {
+    /// Sorted.
+    pub fn parents(&self) -> &[JobId] {
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::After(parents) => Some(&parents[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    pub fn outputs_of(&self) -> &[OutputsOf] {
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::OutputsOf(all) => Some(&all[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    /// The parent of each output that the job gets.
+    pub fn output_parents(&self) -> impl Iterator<Item = JobId> {
+        self.outputs_of().iter().flat_map(|outputs| outputs.jobs.iter().copied())
+    }
+
+    /// `None` until the job is released.
+    pub fn parent_outputs(&self) -> Option<&[ParentOutput]> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::Released(outputs) => Some(&outputs[..]),
+            _ => None,
+        })
+    }
+
+    /// The outputs that a released job gets, each with its path in the job's files.
+    pub fn output_attachments(&self) -> impl Iterator<Item = Attachment> {
+        let paths = self.outputs_of().iter().flat_map(|OutputsOf { name, jobs, is_directory }| {
+            (0..jobs.len()).map(move |at| if *is_directory { format!("{name}/{at:04}") } else { name.clone() })
+        });
+        let outputs = self.parent_outputs().unwrap_or_default();
+        paths.zip(outputs).map(|(name, output)| Attachment { name, file: output.file, unpack: false })
+    }
+
+    /// Whether the job's command gets a directory of files.
+    pub fn has_files(&self) -> bool {
+        !self.attachments().is_empty() || !self.outputs_of().is_empty()
+    }
+
+    pub fn awaits_parents(&self) -> bool {
+        !self.parents().is_empty() && self.parent_outputs().is_none()
+    }
+}
+
+impl Job {
+    /// Whether a change of a parent can change this job.
+    pub(crate) fn follows_parents(&self) -> bool {
+        let has_failed_with_parent = || self.error.as_ref().is_some_and(|error| error.code == PARENT_FAILED);
+        self.spec.awaits_parents()
+            && (self.state == JobState::Pending || (self.state == JobState::Failed && has_failed_with_parent()))
+    }
+
+    pub fn may_be_child_of(&self, parent: &Self) -> bool {
+        Owner::of(self.source) == Owner::of(parent.source)
+    }
+
+    /// `state_of` gives the state of a parent; `None` if it is not known.
+    pub fn verdict(&self, state_of: impl Fn(JobId) -> Option<JobState>) -> Verdict {
+        if !self.follows_parents() {
+            return Verdict::Wait;
+        }
+        let has_failed = self.state == JobState::Failed;
+        let mut verdict = if has_failed { Verdict::Retry } else { Verdict::Release };
+        for &parent in self.spec.parents() {
+            match state_of(parent) {
+                None | Some(JobState::Failed | JobState::Cancelled) if has_failed => return Verdict::Wait,
+                state @ (None | Some(JobState::Failed | JobState::Cancelled)) => return Verdict::Fail(parent, state),
+                Some(state) if !state.is_final() && !has_failed => verdict = Verdict::Wait,
+                Some(_) => {}
+            }
+        }
+        verdict
+    }
+}
