@@ -5,7 +5,8 @@
 need_podman() {
   local root
   [ "$(id -u)" = 0 ] || skip 'podman needs root here: CONTAINERS WERE NOT CHECKED' || return
-  need_tools podman docker-registry setpriv:util-linux
+  need_tools podman docker-registry setpriv:util-linux python3
+  python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv || return
   { /bin/busybox true && ! ldd /bin/busybox; } >/dev/null 2>&1 || apt_install busybox-static || return
   STORE=$(mktemp -d) IMAGE=localhost/busybox:1 root=$STORE/root
   trap 'command podman rm --all --force >/dev/null; umount "$STORE/images/overlay" 2>/dev/null; rm -rf "$STORE"' EXIT

@@ -16,7 +16,7 @@ set -uo pipefail
 . "$(dirname "$0")/test-kubernetes.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts go alerts clippy tests ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
+STEPS=(format scripts go alerts clippy tests python ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
 LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz ' # only with --all, or by name
 ALL=no
 LOG=$ROOT/run/test.log
@@ -46,7 +46,7 @@ step_scripts() {
   options_as_documented && demo_table_is_short && aliases_share_libraries || return
   tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
-    "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings || return
+    "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
 }
@@ -178,6 +178,12 @@ step_ui() {
   if [ "$ALL" = yes ]; then scripts/ui.sh test; else scripts/ui.sh test main; fi
 }
 
+step_python() {
+  debug_programs && scripts/python.sh check || return
+  [ "$ALL" = yes ] || { scripts/python.sh test -m 'not long'; return; }
+  scripts/python.sh test && scripts/python.sh install
+}
+
 step_s3() {
   command -v micromamba >/dev/null || command -v rclone >/dev/null || skip 'an S3 server needs rclone or micromamba' || return
   scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
@@ -298,7 +304,7 @@ tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' || return
   for guide in jobs files workers kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
-  dashboards_work || return
+  as_documented docs/guides/jobs.md Pipelines && dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }
 }

@@ -27,3 +27,5 @@ nearest=$(jq -rn --slurpfile question question.json '[inputs | {
 }] | max_by(.similarity).name' vectors/*)
 echo "nearest to the question: $nearest"
 [ "$nearest" = vectors/bread ]
+
+[ "$(python_client "$here/client.py")" = texts/bread ]

@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Checks and tests the Python package in sdk/python. Installs the tools for that into the cache.
+#
+#   scripts/python.sh check               ruff on source, tests and examples; mypy --strict on source and examples
+#   scripts/python.sh test [OPTION...]    pytest with these options, against development networks; then the example
+#   scripts/python.sh install             installs the directory, a wheel and a git URL, each into a new environment
+#   scripts/python.sh bench               jobs per second of `map`, beside `bench e2e`
+#
+# CIRO_BIN_DIR names the programs. By default they are built.
+set -euo pipefail
+. "$(dirname "$0")/lib.sh"
+
+SDK=$ROOT/sdk/python
+PACKAGES=(aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1 typing_extensions==4.15.0 pytest==8.4.2 mypy==1.18.2
+  ruff==0.14.0 types-tqdm==4.67.0.20250809)
+
+use_tools() {
+  local tools
+  tools=$(python_tools sdk "${PACKAGES[@]}")
+  export PATH=$tools:$PATH PYTHONPATH=$SDK/src PYTHONDONTWRITEBYTECODE=1
+}
+
+use_programs() {
+  build_programs
+  CIRO_BIN_DIR=$(cd "$(dirname "$(bin ciro-coordinator)")" && pwd)
+  export CIRO_BIN_DIR PATH=$CIRO_BIN_DIR:$PATH
+}
+
+check() {
+  local example
+  local -a examples=("$ROOT"/examples/*/{client,submit}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
+  cd "$SDK"
+  ruff check --no-cache . "${examples[@]}"
+  ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
+  "${mypy[@]}" src
+  for example in "${examples[@]}"; do MYPYPATH=src "${mypy[@]}" "$example"; done
+}
+
+install() {
+  local source
+  WORK=$(mktemp -d) && trap 'rm -rf "$WORK"' EXIT && cd "$WORK"
+  python3 -m venv build && build/bin/pip wheel --quiet --disable-pip-version-check --no-deps "$SDK"
+  for source in "$SDK" ciro_client-*.whl "git+file://$ROOT#subdirectory=sdk/python"; do
+    step "pip install $source"
+    python3 -m venv --clear venv && venv/bin/pip install --quiet --disable-pip-version-check "$source"
+    venv/bin/python -c 'import ciro, importlib.resources as r; ciro.Client(); r.files(ciro).joinpath("py.typed").read_text()'
+  done
+}
+
+bench() {
+  local nodes
+  export CIRO_DEVNET_DIR=$ROOT/run/bench-python CIRO_DEVNET_WORKER_FLAGS=--noop RUST_LOG=warn
+  trap '"$ROOT/scripts/devnet.sh" down >/dev/null' EXIT
+  "$ROOT/scripts/devnet.sh" up 3 --kafka none >/dev/null
+  nodes=$("$ROOT/scripts/devnet.sh" status --json | jq -r '[.nodes[].api] | join(",")')
+  for _ in 1 2 3; do
+    say "$(CIRO_NODE=$nodes python "$ROOT/tests/bench/map.py")" \
+      "$(ciro-coordinator --node "$nodes" --json bench e2e --jobs 10000 | jq .throughput_per_sec)"
+  done >"$CIRO_DEVNET_DIR/rounds"
+  ciro-coordinator bench ratio "$CIRO_DEVNET_DIR/rounds"
+}
+
+shopt -s nullglob
+case ${1:-} in
+  check) use_tools && check ;;
+  test)
+    PROFILE=debug
+    use_tools
+    use_programs
+    (cd "$SDK" && pytest -p no:cacheprovider "${@:2}")
+    "$ROOT/examples/pipeline/run.sh" "$ROOT/run/pipeline"
+    ;;
+  install) install ;;
+  bench) use_tools && use_programs && bench ;;
+  *) sed -n '2,9s/^# \?//p' "$0" ;;
+esac

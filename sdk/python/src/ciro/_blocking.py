@@ -1,0 +1,196 @@
+"""The blocking client. It has no logic of its own: each call runs its twin for asyncio in a background thread.
+
+So it also works where an event loop runs already, as in a notebook, and from several threads.
+"""
+
+import asyncio
+import functools
+import os
+import threading
+import weakref
+from collections.abc import AsyncGenerator, Coroutine, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Literal, TypeVar
+
+from typing_extensions import Self, Unpack
+
+from ._client import AsyncClient
+from ._errors import CiroError
+from ._jobs import AsyncJob, AsyncJobs, JobList
+from ._results import AsyncResult, ResultFields
+from ._submission import Input, JobId, JobOptions
+
+T = TypeVar("T")
+
+
+class _Loop:
+    """An event loop in a thread of its own."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid, self._loop = pid, asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="ciro", daemon=True)
+        self._thread.start()
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        if os.getpid() != self._pid:
+            coroutine.close()
+            raise CiroError("forked", "this client belongs to the parent process", "Make a Client in each process.")
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        try:
+            return future.result()
+        finally:
+            # After Ctrl-C.
+            future.cancel()
+
+    def iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
+        async def following() -> list[T]:
+            async for item in items:
+                return [item]
+            return []
+
+        while found := self.run(following()):
+            yield found[0]
+
+    def close(self, client: AsyncClient) -> None:
+        if os.getpid() == self._pid:
+            closed = asyncio.run_coroutine_threadsafe(client.close(), self._loop)
+            # The garbage collector may call this in any thread.
+            if threading.current_thread() is not self._thread:
+                closed.result()
+
+
+# A forked process has none of its parent's threads.
+_loop_of = functools.cache(_Loop)
+
+
+class Client:
+    """A client of one cluster, with the arguments of `AsyncClient`. It is closed when nothing uses it any more."""
+
+    def __init__(
+        self, nodes: str | Sequence[str] | None = None, *, token: str | None = None, patience: float = 120
+    ) -> None:
+        self._twin, self._loop = AsyncClient(nodes, token=token, patience=patience), _loop_of(os.getpid())
+        self._close = weakref.finalize(self, self._loop.close, self._twin)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the connections. Jobs go on."""
+        self._close()
+
+    def job(self, job_id: str) -> "Job":
+        """A job that was submitted before, by any program."""
+        return Job(self, self._twin.job(job_id))
+
+    def run(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Result":
+        """Submits a job and waits for its result."""
+        return Result(self, self._loop.run(self._twin.run(type, input, key=key, **options)))
+
+    def submit(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Job":
+        """Returns when the cluster has the job on disk. A later call with the same `key` returns the same job."""
+        return Job(self, self._loop.run(self._twin.submit(type, input, key=key, **options)))
+
+    def map(
+        self,
+        type: str,
+        inputs: Iterable[Input],
+        *,
+        key: str | None = None,
+        progress: bool | None = None,
+        **options: Unpack[JobOptions],
+    ) -> "Jobs":
+        """Submits a job for each input, and returns them in that order. See `AsyncClient.map`."""
+        # A generator runs in the caller's thread, where it may use this client.
+        inputs = list(inputs) if isinstance(inputs, Iterator) else inputs
+        return Jobs(self, self._loop.run(self._twin.map(type, inputs, key=key, progress=progress, **options)))
+
+
+class Job(JobId):
+    """A job in the cluster. It goes on without this object, and without the client."""
+
+    def __init__(self, client: Client, twin: AsyncJob) -> None:
+        self.id, self._client, self._twin = twin.id, client, twin
+
+    def info(self) -> dict[str, Any]:
+        """All fields of the job, as in `GET /jobs/{id}`."""
+        return self._client._loop.run(self._twin.info())
+
+    def explain(self) -> dict[str, Any]:
+        """Why the job is in its state, as in `GET /jobs/{id}/explain`. `detail` says it in a sentence."""
+        return self._client._loop.run(self._twin.explain())
+
+    def cancel(self) -> None:
+        """Does nothing if the job has ended."""
+        self._client._loop.run(self._twin.cancel())
+
+    def retry(self) -> None:
+        """Runs a failed job again, and with it the jobs that waited for it."""
+        self._client._loop.run(self._twin.retry())
+
+    def wait(self, timeout: float | None = None) -> str:
+        """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds."""
+        return self._client._loop.run(self._twin.wait(timeout))
+
+    def result(self, timeout: float | None = None) -> "Result":
+        """Waits as `wait` does. Raises JobFailed unless the job has completed."""
+        return Result(self._client, self._client._loop.run(self._twin.result(timeout)))
+
+    def logs(self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None) -> Iterator[str]:
+        """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""
+        yield from self._client._loop.iterate(self._twin.logs(follow=follow, stream=stream))
+
+
+class Jobs(JobList[Job]):
+    """The jobs of a `map`, in the order of their inputs."""
+
+    def __init__(self, client: Client, twin: AsyncJobs) -> None:
+        super().__init__([Job(client, job) for job in twin])
+        self._client, self._twin = client, twin
+
+    def results(self) -> Iterator["Result"]:
+        """The results in the order of the inputs. Raises JobFailed at the first job that did not complete."""
+        return (Result(self._client, result) for result in self._client._loop.iterate(self._twin.results()))
+
+    def as_completed(self) -> Iterator[Job]:
+        """The jobs as they end, however they end."""
+        by_id = {job.id: job for job in self}
+        yield from (by_id[job.id] for job in self._client._loop.iterate(self._twin.as_completed()))
+
+    def wait(self) -> None:
+        """Waits until all have ended."""
+        self._client._loop.run(self._twin.wait())
+
+    def cancel(self) -> None:
+        """Cancels those that have not ended."""
+        self._client._loop.run(self._twin.cancel())
+
+
+class Result(ResultFields):
+    """The result of a completed job, with its worker's signature checked. A large output is downloaded when used."""
+
+    def __init__(self, client: Client, twin: AsyncResult) -> None:
+        self._client, self._twin = client, twin
+        for name in ResultFields.__annotations__:
+            setattr(self, name, getattr(twin, name))
+
+    @functools.cached_property
+    def content(self) -> bytes:
+        """The whole output, in memory."""
+        inline = self._twin._inline
+        return self._client._loop.run(self._twin.read()) if inline is None else inline
+
+    @property
+    def text(self) -> str:
+        return self.content.decode()
+
+    def save(self, path: str | os.PathLike[str]) -> Path:
+        """Writes the output to a file, which is replaced only when all of it is there."""
+        return self._client._loop.run(self._twin.save(path))
+
+    def extract(self, directory: str | os.PathLike[str]) -> Path:
+        """Unpacks an output that is a directory. `directory` must be empty or not exist."""
+        return self._client._loop.run(self._twin.extract(directory))

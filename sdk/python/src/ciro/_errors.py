@@ -1,0 +1,57 @@
+"""The exceptions of the package. Each has a stable `code`, a `detail` and a `hint`."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from typing_extensions import Self
+
+
+class CiroError(Exception):
+    """The base of all errors of this package."""
+
+    def __init__(self, code: str, detail: str, hint: str = "") -> None:
+        super().__init__(code, detail, hint)
+        self.code, self.detail, self.hint = code, detail, hint
+
+    def __str__(self) -> str:
+        return f"{self.detail} ({self.code})" + (f"\n{self.hint}" if self.hint else "")
+
+
+class ApiError(CiroError):
+    """A node has refused a request. `field` names the wrong field, if there is one."""
+
+    status: int
+    field: str | None
+
+    @classmethod
+    def of(cls, status: int, problem: Mapping[str, Any]) -> Self:
+        error = cls(problem["code"], problem.get("detail", ""), problem.get("hint") or "")
+        error.status, error.field = status, problem.get("field")
+        return error
+
+
+class SubmissionRefused(ApiError):
+    """An input of `map` was refused. The jobs in `accepted` exist and go on."""
+
+    index: int
+    accepted: list[str]
+
+
+class Unreachable(CiroError):
+    """No node has answered for too long. A write may have been done; repeat it with the same `key`."""
+
+
+class VerificationError(CiroError):
+    """A digest, a signature or a node's certificate is wrong."""
+
+
+class JobFailed(CiroError):
+    """A job has failed or was cancelled. `log` is the end of its standard error, as far as a worker still has it."""
+
+    job_id: str = ""
+    state: str = ""
+    log: str = ""
+
+    def __str__(self) -> str:
+        log = "" if self.log.strip() in self.detail else f"\n--- end of its log\n{self.log.rstrip()}"
+        return f"job {self.job_id} is {self.state} ({self.code}): {self.detail.rstrip()}{log}\n{self.hint}"

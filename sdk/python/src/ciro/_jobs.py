@@ -1,0 +1,156 @@
+"""Submitted jobs, alone and as the jobs of a `map`."""
+
+import asyncio
+import contextlib
+import uuid
+from collections.abc import AsyncGenerator, Sequence
+from typing import Any, Literal, NoReturn, TypeVar, overload
+
+from tqdm.auto import tqdm
+
+from . import _logs
+from ._ends import End, Ends
+from ._errors import ApiError, JobFailed
+from ._results import AsyncResult
+from ._submission import JobId
+from ._tasks import in_order
+from ._transport import Transport
+
+J = TypeVar("J")
+
+
+class AsyncJob(JobId):
+    """A job in the cluster. It goes on without this object, and without the client."""
+
+    def __init__(self, transport: Transport, ends: Ends, job_id: str, end: "asyncio.Future[End] | None" = None) -> None:
+        self.id = str(uuid.UUID(job_id))
+        self._transport, self._ends, self._end = transport, ends, end
+
+    async def info(self) -> dict[str, Any]:
+        """All fields of the job, as in `GET /jobs/{id}`."""
+        return dict(await self._transport.call("GET", f"/jobs/{self.id}", {"consistency": "linearizable"}))
+
+    async def explain(self) -> dict[str, Any]:
+        """Why the job is in its state, as in `GET /jobs/{id}/explain`. `detail` says it in a sentence."""
+        return dict(await self._transport.call("GET", f"/jobs/{self.id}/explain"))
+
+    async def cancel(self) -> None:
+        """Does nothing if the job has ended."""
+        try:
+            await self._transport.call("DELETE", f"/jobs/{self.id}")
+        except ApiError as error:
+            if error.code != "already_finished":
+                raise
+
+    async def retry(self) -> None:
+        """Runs a failed job again, and with it the jobs that waited for it."""
+        await self._transport.call("POST", f"/jobs/{self.id}/retry")
+
+    async def wait(self, timeout: float | None = None) -> str:
+        """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds."""
+        return (await self._wait(timeout)).state
+
+    async def result(self, timeout: float | None = None) -> AsyncResult:
+        """Waits as `wait` does. Raises JobFailed unless the job has completed."""
+        while True:
+            end = await self._wait(timeout)
+            query = {"min_index": end.log_index}
+            if end.state == "completed":
+                answer = await self._transport.call("GET", f"/jobs/{self.id}/result", query)
+                return AsyncResult(self._transport, self.id, answer)
+            job = await self._transport.call("GET", f"/jobs/{self.id}", query)
+            # Or it was retried meanwhile.
+            if job["state"] in ("failed", "cancelled"):
+                raise await self._failure(job)
+
+    def logs(
+        self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None
+    ) -> AsyncGenerator[str, None]:
+        """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""
+        return _logs.lines(self._transport, self.id, [stream] if stream else ["stdout", "stderr"], follow)
+
+    async def _wait(self, timeout: float | None) -> End:
+        if timeout is None:
+            return await asyncio.shield(await self._expect_end())
+        try:
+            return await asyncio.wait_for(self._wait(None), timeout)
+        except asyncio.TimeoutError:
+            raise TimeoutError(f"job {self.id} has not ended within {timeout} s; it goes on") from None
+
+    async def _expect_end(self) -> "asyncio.Future[End]":
+        end = self._end
+        # A retry can undo a failure.
+        if end is None or (end.done() and (end.exception() or end.result().state == "failed")):
+            end = self._end = await self._ends.of(self.id)
+        return end
+
+    async def _failure(self, job: Any) -> JobFailed:
+        error = job["error"] or {"code": job["state"], "detail": ""}
+        failure = JobFailed(error["code"], error["detail"], f"`ciro-coordinator job explain {self.id}` has more.")
+        failure.job_id, failure.state = self.id, job["state"]
+        failure.log = await _logs.tail(self._transport, self.id) if job["attempt"] else ""
+        return failure
+
+
+class JobList(Sequence[J]):
+    """Jobs in the order of their inputs."""
+
+    def __init__(self, jobs: list[J]) -> None:
+        self._jobs = jobs
+
+    def __len__(self) -> int:
+        return len(self._jobs)
+
+    @overload
+    def __getitem__(self, index: int) -> J: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[J]: ...
+    def __getitem__(self, index: int | slice) -> J | list[J]:
+        return self._jobs[index]
+
+    def __repr__(self) -> str:
+        return f"<{len(self)} jobs>"
+
+
+class AsyncJobs(JobList[AsyncJob]):
+    def __init__(self, jobs: list[AsyncJob], label: str, progress: bool | None) -> None:
+        super().__init__(jobs)
+        self._label, self._progress = label, progress
+
+    async def results(self) -> AsyncGenerator[AsyncResult, None]:
+        """The results in the order of the inputs. Raises JobFailed at the first job that did not complete."""
+        with self._bar() as bar:
+            async with contextlib.aclosing(in_order(job.result() for job in self._jobs)) as results:
+                async for result in results:
+                    bar.update()
+                    yield result
+
+    async def as_completed(self) -> AsyncGenerator[AsyncJob, None]:
+        """The jobs as they end, however they end."""
+        ended: asyncio.Queue[tuple[AsyncJob, asyncio.Future[End]]] = asyncio.Queue()
+
+        async def watch(job: AsyncJob) -> None:
+            (await job._expect_end()).add_done_callback(lambda end: ended.put_nowait((job, end)))
+
+        with self._bar() as bar:
+            async for _ in in_order(map(watch, self._jobs)):
+                pass
+            for _job in self._jobs:
+                job, end = await ended.get()
+                end.result()
+                bar.update()
+                yield job
+
+    async def wait(self) -> None:
+        """Waits until all have ended."""
+        async for _ in self.as_completed():
+            pass
+
+    async def cancel(self) -> None:
+        """Cancels those that have not ended."""
+        async for _ in in_order(job.cancel() for job in self._jobs):
+            pass
+
+    def _bar(self) -> "tqdm[NoReturn]":
+        disable = None if self._progress is None else not self._progress
+        return tqdm(total=len(self), desc=self._label, unit="job", disable=disable)

@@ -1,0 +1,134 @@
+"""The result of a completed job.
+
+Invariants
+
+* A result exists only with its worker's signature of the job, the attempt and the output's digest.
+* An output is returned, or gets its name on disk, only if it has that digest.
+"""
+
+import asyncio
+import base64
+import contextlib
+import hashlib
+import io
+import os
+import shutil
+import tarfile
+import tempfile
+import uuid
+from pathlib import Path, PurePosixPath
+from typing import IO, Any
+
+from ._errors import Unreachable, VerificationError
+from ._identity import has_signed
+from ._transport import BROKEN, Retries, Transport
+
+
+class ResultFields:
+    """The fields that both kinds of results have."""
+
+    job_id: str
+    attempt: int
+    worker_id: str
+    sha256: str
+    size: int
+    duration_ms: int
+
+    def __repr__(self) -> str:
+        return f"<result of job {self.job_id}, {self.size} bytes>"
+
+
+class AsyncResult(ResultFields):
+    def __init__(self, transport: Transport, job_id: str, answer: Any) -> None:
+        self._transport = transport
+        self.job_id, self.attempt, self.worker_id = job_id, answer["attempt"], answer["worker_id"]
+        self.sha256, self.duration_ms = answer["output_sha256"].removeprefix("0x"), answer["duration_ms"]
+        signed = uuid.UUID(job_id).bytes + self.attempt.to_bytes(4, "big") + bytes.fromhex(self.sha256)
+        if not has_signed(self.worker_id, b"ciro-result-v1\0" + signed, base64.b64decode(answer["signature"])):
+            raise VerificationError("wrong_signature", f"the result of job {job_id} is not signed by its worker")
+        self._inline = base64.b64decode(answer["output"]) if "output" in answer else None
+        self.size = answer["output_ref"]["size"] if self._inline is None else len(self._inline)
+        if self._inline is not None:
+            self._check(hashlib.sha256(self._inline).hexdigest())
+
+    async def read(self) -> bytes:
+        """The whole output, in memory."""
+        output = io.BytesIO()
+        await self._write(output)
+        return output.getvalue()
+
+    async def text(self) -> str:
+        return (await self.read()).decode()
+
+    async def save(self, path: str | os.PathLike[str]) -> Path:
+        """Writes the output to a file, which is replaced only when all of it is there."""
+        path = Path(path)
+        draft = path.with_name(f".ciro-{uuid.uuid4().hex}")
+        try:
+            with draft.open("xb") as file:
+                await self._write(file)
+            return draft.replace(path)
+        finally:
+            draft.unlink(missing_ok=True)
+
+    async def extract(self, directory: str | os.PathLike[str]) -> Path:
+        """Unpacks an output that is a directory. `directory` must be empty or not exist."""
+        directory = Path(directory).absolute()
+        if directory.exists() and any(directory.iterdir()):
+            raise FileExistsError(f"{directory} is not empty")
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".ciro-", dir=directory.parent) as drafts:
+            archive = await self.save(Path(drafts, "archive"))
+            await asyncio.to_thread(_unpack, archive, Path(drafts, "tree"))
+            return Path(drafts, "tree").replace(directory)
+
+    def _check(self, sha256: str) -> None:
+        if sha256 != self.sha256:
+            raise VerificationError("wrong_digest", f"the output of job {self.job_id} is not what its worker signed")
+
+    async def _write(self, file: IO[bytes]) -> None:
+        if self._inline is not None:
+            file.write(self._inline)
+            return
+        digest, written, retries = hashlib.sha256(), 0, Retries(self._transport.patience)
+        while written < self.size:
+            headers = {"Range": f"bytes={written}-"} if written else {}
+            async with await self._transport.open(f"/jobs/{self.job_id}/output", headers=headers) as response:
+                # A proxy may ignore the range.
+                skip = written if response.status == 200 else 0
+                with contextlib.suppress(*BROKEN):
+                    while written < self.size and (part := await response.content.readany()):
+                        part, skip = part[skip:], max(0, skip - len(part))
+                        digest.update(part)
+                        written += file.write(part)
+                        if part:
+                            retries.note_progress()
+            if written < self.size:
+                self._transport.leave(response)
+                await retries.pause(Unreachable("unreachable", f"the download broke after {written} bytes"))
+        self._check(digest.hexdigest())
+
+
+def _unpack(archive: Path, directory: Path) -> None:
+    """Writes only regular files and directories, and only below `directory`, which it creates."""
+    directory.mkdir()
+    try:
+        with tarfile.open(archive, "r:") as tar:
+            for entry in tar:
+                _unpack_entry(tar, entry, directory)
+    except tarfile.TarError as error:
+        raise ValueError(f"the output is not a directory: {error}") from None
+
+
+def _unpack_entry(tar: tarfile.TarFile, entry: tarfile.TarInfo, directory: Path) -> None:
+    name = PurePosixPath(entry.name)
+    path = directory.joinpath(*name.parts)
+    is_inside = ".." not in path.parts[len(directory.parts) :] and path.is_relative_to(directory)
+    if not is_inside or not (entry.isdir() or entry.isfile()) or entry.issparse():
+        raise VerificationError("unsafe_archive", f"{entry.name!r} is a link, or leads out of the directory")
+    (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
+    if content := tar.extractfile(entry):
+        with content, path.open("xb") as file:
+            shutil.copyfileobj(content, file)
+        if entry.mode & 0o100:
+            path.chmod(path.stat().st_mode | 0o100)

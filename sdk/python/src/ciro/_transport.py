@@ -1,0 +1,216 @@
+"""Requests to a cluster: fail-over between nodes, retries and the session.
+
+Invariants
+
+* Every request may be repeated: submissions have idempotency keys.
+* A request ends only by a refusal, or when no node has served it for `patience` seconds. Waiting for room in the
+  cluster does not count.
+* No answer is older than a write that was answered before its request.
+"""
+
+import asyncio
+import io
+import json
+import logging
+import os
+import random
+import time
+from collections.abc import Mapping
+from typing import Any
+
+import aiohttp
+
+from ._errors import ApiError, CiroError, Unreachable, VerificationError
+from ._settings import Node
+
+log = logging.getLogger("ciro")
+
+# A connection that broke, or was silent for too long.
+BROKEN = (aiohttp.ClientError, asyncio.TimeoutError)
+
+# Refusals that pass by themselves.
+NO_ROOM = frozenset({"backlog_full", "client_backlog_full", "overloaded", "rate_limited"})
+
+# Nodes send a sign of life at least every 20 seconds.
+_SILENCE_SECS = 45
+_CONNECT_SECS = 15
+
+# The slowest link that is supported, in bytes per second.
+_RATE_MIN = 16_000
+
+# A cluster that has never answered is probably named wrongly.
+_FIRST_PATIENCE_SECS = 2
+
+_CONNECTIONS_MAX = 80
+
+
+class Transport:
+    def __init__(self, nodes: list[Node], patience: float) -> None:
+        self.patience = patience
+        self._nodes, self._current = nodes, 0
+        self._http: aiohttp.ClientSession | None = None
+        self._is_closed = self._has_answered = False
+        self._session, self._session_index = "", -1
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if self._http:
+            await self._http.close()
+
+    async def call(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str | int] | None = None,
+        *,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        patience: float | None = None,
+    ) -> Any:
+        """Returns the answer's JSON."""
+        return await self._repeat(method, path, query, body, headers or {}, patience, is_stream=False)
+
+    async def open(
+        self, path: str, query: Mapping[str, str | int] | None = None, headers: Mapping[str, str] | None = None
+    ) -> aiohttp.ClientResponse:
+        """Returns an answer whose body is still to be read. The caller closes it."""
+        response: aiohttp.ClientResponse = await self._repeat("GET", path, query, None, headers or {}, None, True)
+        return response
+
+    def leave(self, response: aiohttp.ClientResponse) -> None:
+        """Turns to another node, because the body of this answer broke."""
+        if str(response.url).startswith(f"{self._nodes[self._current].url}/"):
+            self._turn_from(self._nodes[self._current])
+
+    def _turn_from(self, node: Node) -> None:
+        if self._nodes[self._current] is node:
+            self._current = (self._current + 1) % len(self._nodes)
+
+    async def _repeat(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str | int] | None,
+        body: bytes | None,
+        headers: Mapping[str, str],
+        patience: float | None,
+        is_stream: bool,
+    ) -> Any:
+        retries = Retries(self.patience if patience is None else patience, len(self._nodes))
+        while True:
+            node, retry_after = self._nodes[self._current], 0.0
+            token = node.token
+            try:
+                response = await self._send(node, method, path, query, body, headers)
+                if response.status < 300 and is_stream:
+                    return response
+                async with response:
+                    answer = _parse(node, response.status, await response.read())
+                if not isinstance(answer, CiroError):
+                    return answer
+                error, seconds = answer, response.headers.get("Retry-After", "")
+                retry_after = float(seconds) if seconds.isdigit() else 0
+            except aiohttp.ClientConnectorCertificateError as wrong:
+                hint = "Name the authority in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
+                raise VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint) from None
+            except BROKEN as broken:
+                error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", "Check CIRO_NODE.")
+            if error.code in NO_ROOM:
+                await retries.wait_for_room(error, retry_after)
+                continue
+            if error.code.startswith("token_"):
+                node.renew_token()
+            if node.token == token:
+                if isinstance(error, ApiError) and error.status < 500:
+                    raise error
+                self._turn_from(node)
+                await retries.pause(error, retry_after, None if self._has_answered else _FIRST_PATIENCE_SECS)
+
+    async def _send(
+        self,
+        node: Node,
+        method: str,
+        path: str,
+        query: Mapping[str, str | int] | None,
+        body: bytes | None,
+        headers: Mapping[str, str],
+    ) -> aiohttp.ClientResponse:
+        if self._is_closed:
+            raise CiroError("closed", "the client is closed")
+        if self._http is None:
+            connector = aiohttp.TCPConnector(limit=_CONNECTIONS_MAX)
+            self._http = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+        headers = {"User-Agent": "ciro-python", **headers}
+        if node.token:
+            headers["Authorization"] = f"Bearer {node.token}"
+        if self._session:
+            headers["X-Ciro-Session"] = self._session
+        # The limit of silence begins only when the body is sent.
+        total = 2 * _SILENCE_SECS + len(body) / _RATE_MIN if body else None
+        response = await self._http.request(
+            method,
+            node.url + path,
+            params=query,
+            data=io.BytesIO(body) if body else None,
+            headers=headers,
+            ssl=node.tls,
+            proxy=os.environ.get("CIRO_PROXY") or None,
+            allow_redirects=False,
+            timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
+        )
+        self._note_session(response.headers)
+        return response
+
+    def _note_session(self, headers: Mapping[str, str]) -> None:
+        """Answers arrive in any order, so the session of the newest state is kept."""
+        index = headers.get("X-Ciro-Applied-Index", "")
+        if index.isdigit():
+            self._has_answered = True
+            if int(index) >= self._session_index:
+                self._session, self._session_index = headers.get("X-Ciro-Session", ""), int(index)
+
+
+def _parse(node: Node, status: int, body: bytes) -> Any:
+    """The JSON of an answer, or its error."""
+    try:
+        answer = json.loads(body)
+    except ValueError:
+        answer = None
+    if isinstance(answer, dict) and status < 300:
+        return answer
+    if isinstance(answer, dict) and "code" in answer:
+        return ApiError.of(status, answer)
+    detail = f"{node.url} answered with status {status}, and not as a node does"
+    return ApiError.of(status, {"code": "unexpected_answer", "detail": detail, "hint": "Check CIRO_NODE and proxies."})
+
+
+class Retries:
+    """The pauses between tries. Each of `nodes` is tried once without a pause."""
+
+    def __init__(self, patience: float, nodes: int = 1) -> None:
+        self._patience, self._nodes = patience, nodes
+        self._failures, self._since = 0, time.monotonic()
+        self._has_warned = False
+
+    def note_progress(self) -> None:
+        self._failures = 0
+
+    async def pause(self, error: CiroError, retry_after: float = 0, patience: float | None = None) -> None:
+        """Raises `error` if there was no progress for too long."""
+        if not self._failures:
+            self._since = time.monotonic()
+        self._failures += 1
+        log.debug("will be tried again: %s", error.detail)
+        rounds, tried = divmod(self._failures, self._nodes)
+        if tried:
+            return
+        if time.monotonic() - self._since >= min(self._patience, patience or self._patience):
+            raise error
+        await asyncio.sleep(max(retry_after, min(0.05 * 2 ** min(rounds, 6), 2) * random.uniform(0.5, 1)))
+
+    async def wait_for_room(self, error: CiroError, retry_after: float) -> None:
+        if error.code.endswith("backlog_full") and not self._has_warned:
+            self._has_warned = True
+            log.warning("waiting for room in the cluster: %s", error.detail)
+        self.note_progress()
+        await asyncio.sleep(max(retry_after, 0.1) * random.uniform(1, 1.5))

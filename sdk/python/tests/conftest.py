@@ -1,0 +1,78 @@
+"""Development networks for the tests, started by scripts/devnet.sh from the programs in CIRO_BIN_DIR."""
+
+import contextlib
+import json
+import os
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from ciro import Client
+
+ROOT = Path(__file__).parents[3]
+
+
+class Devnet:
+    def __init__(self, directory):
+        self.directory = directory
+        self.env = {
+            **os.environ,
+            "CIRO_DEVNET_DIR": str(directory),
+            "CIRO_DEVNET_WORKER_FLAGS": "--noop",
+            "CIRO_WORKER__JOBS__CAT__COMMAND": "cat",
+            "RUST_LOG": "warn",
+        }
+
+    def __call__(self, *arguments):
+        command = [ROOT / "scripts/devnet.sh", *map(str, arguments)]
+        return subprocess.check_output(command, env=self.env, text=True)
+
+    def nodes(self):
+        return json.loads(self("status", "--json"))["nodes"]
+
+    def urls(self):
+        return [node["api"] for node in self.nodes()]
+
+    def cli(self, *arguments, typed="", **env):
+        command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), *arguments]
+        return subprocess.check_output(command, env={**os.environ, **env}, input=typed, text=True)
+
+
+@contextlib.contextmanager
+def running(directory, *options):
+    devnet = Devnet(directory)
+    try:
+        devnet("up", *options, "--kafka", "none")
+        yield devnet
+    finally:
+        devnet("down")
+
+
+@pytest.fixture(scope="session")
+def devnet(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("devnet"), 3) as devnet:
+        yield devnet
+
+
+@pytest.fixture
+def ciro(devnet):
+    with Client(devnet.urls()) as client:
+        yield client
+
+
+@pytest.fixture(autouse=True)
+def no_settings_of_this_user(monkeypatch, tmp_path):
+    for name in ["CIRO_NODE", "CIRO_TOKEN", "CIRO_TOKEN_FILE", "CIRO_PROXY", "CIRO_CLIENT_CERTIFICATE"]:
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.chdir(tmp_path)
+
+
+def until(check):
+    deadline = time.monotonic() + 120
+    while not (found := check()):
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.05)
+    return found

@@ -1,0 +1,68 @@
+"""Tokens, the command line's login, and nodes that are known by their peer ids."""
+
+import json
+from pathlib import Path
+
+import pytest
+from conftest import running
+
+from ciro import ApiError, CiroError, Client, VerificationError
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("secure"), 1, "--secure") as devnet:
+        yield devnet
+
+
+def administer(secure, *arguments):
+    token_file = str(secure.directory / "admin.token")
+    return json.loads(secure.cli("--json", *arguments, CIRO_NODE=secure.urls()[0], CIRO_TOKEN_FILE=token_file))
+
+
+def create_token(secure, name, *options):
+    return administer(secure, "token", "create", "--name", name, "--can", "submit", *options)
+
+
+def test_a_token_with_a_rate_is_slowed_down_and_sees_only_its_own_jobs(secure, monkeypatch):
+    monkeypatch.setenv("CIRO_NODE", secure.urls()[0])
+    with Client() as stranger, pytest.raises(ApiError, match="token_missing"):
+        stranger.map("noop", [b""])
+    monkeypatch.setenv("CIRO_TOKEN", create_token(secure, "slow", "--rate", "5")["secret"])
+    with Client() as slow, Client(token=create_token(secure, "other")["secret"]) as other:
+        jobs = slow.map("cat", map(str, range(20)))
+        assert [result.text for result in jobs.results()] == list(map(str, range(20)))
+        with pytest.raises(ApiError, match="unknown_parent"):
+            other.submit("sum", files={"stolen": jobs[0]})
+
+
+def test_the_file_of_a_rotated_token_is_read_again(secure, monkeypatch):
+    token = create_token(secure, "rotated")
+    Path("token").write_text(f"\ufeff{token['secret']}\r\n")
+    monkeypatch.setenv("CIRO_TOKEN_FILE", "token")
+    with Client(secure.urls()) as ciro:
+        ciro.run("noop")
+        Path("token").write_text(administer(secure, "token", "rotate", token["token"]["id"], "--grace", "0s")["secret"])
+        ciro.run("noop")
+
+
+def test_the_login_names_the_node_by_its_peer_id_and_is_for_that_node_only(secure, devnet):
+    node = secure.nodes()[0]
+    address = node["api"].removeprefix("http://")
+    secure.cli("login", f"https://{node['node_id']}@{address}", typed=create_token(secure, "login")["secret"])
+    with Client() as ciro:
+        assert ciro.run("cat", "secret").text == "secret"
+    for url, error, code in [
+        (f"https://{devnet.nodes()[0]['node_id']}@{address}", VerificationError, "wrong_node"),
+        (f"https://{address}", VerificationError, "untrusted_node"),
+        (f"http://{address}", ApiError, "token_missing"),
+    ]:
+        with Client(url) as ciro, pytest.raises(error, match=code):
+            ciro.run("noop")
+
+
+@pytest.mark.parametrize("url", ["ftp://host", "http://", "host:port", "https://nobody@host", "http://a:secret@host"])
+def test_a_wrong_url_is_refused_at_once(url):
+    with pytest.raises(CiroError, match="invalid_node") as raised:
+        Client(url)
+    assert "secret" not in str(raised.value)
