@@ -31,7 +31,7 @@ WRITTEN = {
     "Submission": ["type", "payload", "input", *ciro.JobOptions.__annotations__],
 }
 # The description has no schema of events. The other names are keys of the package's own dictionaries.
-NOT_DESCRIBED = {"after", "seq", "job_id", "cause", "first_available", "url", "token", "max_price", "files"}
+NOT_DESCRIBED = {"after", "seq", "job_id", "first_available", "url", "token", "max_price", "files"}
 
 
 @pytest.fixture(scope="module")

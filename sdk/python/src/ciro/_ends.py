@@ -30,10 +30,16 @@ class End(NamedTuple):
     log_index: int
 
 
+class _Wait(NamedTuple):
+    end: "asyncio.Future[End]"
+    # The job had not ended at this index of the log. An earlier end was undone by a retry.
+    open_at: int
+
+
 class Ends:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._awaited: dict[str, asyncio.Future[End]] = {}
+        self._awaited: dict[str, _Wait] = {}
         # Ends of jobs that a submission or a read under way may still name.
         self._early: dict[str, End] = {}
         self._listeners = 0
@@ -51,7 +57,7 @@ class Ends:
 
     async def of(self, job_id: str) -> "asyncio.Future[End]":
         if job_id in self._awaited:
-            return self._awaited[job_id]
+            return self._awaited[job_id].end
         while True:
             async with self.listening() as is_unbroken:
                 job = await self._read(job_id)
@@ -79,10 +85,13 @@ class Ends:
 
     def expect(self, job_id: str, state: str, log_index: int) -> "asyncio.Future[End]":
         """The end of a job that had this state at this index of the log."""
-        end = self._awaited.setdefault(job_id, asyncio.get_running_loop().create_future())
-        known = End(state, log_index) if state in FINAL else self._early.get(job_id)
-        if known:
-            self._on_end(job_id, known)
+        end: asyncio.Future[End] = asyncio.get_running_loop().create_future()
+        if state in FINAL:
+            end.set_result(End(state, log_index))
+            return end
+        end = self._awaited.setdefault(job_id, _Wait(end, log_index)).end
+        if early := self._early.get(job_id):
+            self._on_end(job_id, early)
         return end
 
     async def _read(self, job_id: str) -> Any:
@@ -91,8 +100,8 @@ class Ends:
     def _on_end(self, job_id: str, end: End) -> None:
         if self._listeners:
             self._early[job_id] = end
-        if awaited := self._awaited.pop(job_id, None):
-            awaited.set_result(end)
+        if job_id in self._awaited and self._awaited[job_id].open_at < end.log_index:
+            self._awaited.pop(job_id).end.set_result(end)
             self._close_if_unused()
 
     def _close_if_unused(self) -> None:
@@ -112,7 +121,7 @@ class Ends:
         self._stream, self._gaps = None, self._gaps + 1
         self._opened.set()
         awaited, self._awaited = self._awaited, {}
-        for end in awaited.values():
+        for end, _ in awaited.values():
             end.set_exception(error)
             # Nobody may wait for it any more, which asyncio would report.
             end.exception()
@@ -154,8 +163,6 @@ class Ends:
             self._position = event["seq"]
         if name == b"job" and event["state"] in FINAL:
             self._on_end(event["job_id"], End(event["state"], event["index"]))
-        elif name == b"job" and event["cause"] == "reopened":
-            self._early.pop(event["job_id"], None)
 
     async def _on_gap(self, position: int) -> None:
         self._gaps += 1

@@ -121,7 +121,7 @@ class Transport:
             if error.code.startswith("token_"):
                 node.renew_token()
             if node.token == token:
-                if isinstance(error, ApiError) and error.status < 500:
+                if isinstance(error, ApiError) and (error.status < 500 or error.code == "log_unreachable"):
                     raise error
                 self._turn_from(node)
                 await retries.pause(error, retry_after, None if self._has_answered else _FIRST_PATIENCE_SECS)
