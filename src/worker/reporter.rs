@@ -28,10 +28,15 @@ const UNKNOWN_WORKER: &str = "unknown_worker";
 /// Longest wait for a registration before the next try.
 const REGISTER_LIMIT: Duration = Duration::from_secs(5);
 
+/// Longest wait for more reports: less than half of the work that waits on a busy worker.
+const GATHER: Duration = Duration::from_millis(40);
+
 pub(super) struct Reporter {
     pub coordinator_client: CoordinatorClient,
     pub outbox: Outbox,
     pub registration: watch::Sender<Registration>,
+    /// The number of attempts that wait for a slot.
+    pub waiting: watch::Receiver<u32>,
 }
 
 impl Reporter {
@@ -39,18 +44,20 @@ impl Reporter {
         coordinator_client: CoordinatorClient,
         outbox: Outbox,
         registration: watch::Sender<Registration>,
+        waiting: watch::Receiver<u32>,
     ) -> Self {
-        Self { coordinator_client, outbox, registration }
+        Self { coordinator_client, outbox, registration, waiting }
     }
 
     /// Delivers reports until the task is cancelled.
-    pub async fn run(self) {
+    pub async fn run(mut self) {
         let mut backoff = backoff();
         let mut size = Size(BATCH_REPORTS);
         loop {
             let batch = self.outbox.pick(size.0, BATCH_BYTES);
             if batch.is_empty() {
                 self.outbox.changed().await;
+                gather(&mut self.waiting).await;
                 continue;
             }
             match self.deliver(&batch).await {
@@ -58,6 +65,9 @@ impl Reporter {
                     size.grow();
                     if settled {
                         backoff.reset();
+                        if batch.len() < BATCH_REPORTS / 4 {
+                            gather(&mut self.waiting).await;
+                        }
                     } else {
                         self.await_registration().await;
                         backoff.pause().await;
@@ -100,6 +110,13 @@ impl Reporter {
     }
 }
 
+/// Waits until half of the waiting attempts have started, so not at all if there are none. Each request costs the cluster
+/// a log entry, an auction and another entry, however few reports it has.
+async fn gather(waiting: &mut watch::Receiver<u32>) {
+    let half = *waiting.borrow() / 2;
+    let _ = tokio::time::timeout(GATHER, waiting.wait_for(|count| *count <= half)).await;
+}
+
 /// Most reports in the next request. It grows no faster than it shrinks: deferred reports are still in the queue and
 /// would be refused again at once.
 struct Size(usize);
@@ -135,7 +152,23 @@ fn keys(batch: &[Report]) -> Vec<Key> {
 mod tests {
     use std::collections::VecDeque;
 
+    use futures::FutureExt as _;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_gather_only_while_enough_attempts_wait() {
+        let (count, mut waiting) = watch::channel(0);
+        assert!(gather(&mut waiting).now_or_never().is_some());
+        count.send_replace(8);
+        let mut gathering = Box::pin(gather(&mut waiting));
+        for (left, has_ended) in [(8, false), (5, false), (4, true)] {
+            count.send_replace(left);
+            assert_eq!((&mut gathering).now_or_never().is_some(), has_ended, "{left} wait");
+        }
+        drop(gathering);
+        assert!(tokio::time::timeout(GATHER * 2, gather(&mut waiting)).await.is_ok());
+    }
 
     #[test]
     fn one_report_that_is_always_refused_wastes_at_most_half_of_the_requests() {

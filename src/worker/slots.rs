@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::running_attempts::Key;
@@ -23,6 +23,23 @@ pub(super) struct Slots {
     /// When each running attempt stops counting as short.
     short_until: Mutex<BTreeMap<Key, Instant>>,
     give_back: Notify,
+    waiting: watch::Sender<u32>,
+}
+
+/// Counts an attempt as waiting until it is dropped.
+struct Counted<'a>(&'a watch::Sender<u32>);
+
+impl<'a> Counted<'a> {
+    fn new(waiting: &'a watch::Sender<u32>) -> Self {
+        waiting.send_modify(|count| *count += 1);
+        Self(waiting)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
 }
 
 /// An attempt's place in the line for a slot.
@@ -43,7 +60,12 @@ pub(super) struct Slot<'a> {
 impl Slots {
     pub fn new(count: u32) -> Self {
         let permits = Arc::new(Semaphore::new(count as usize));
-        Self { count, permits, short_until: Mutex::default(), give_back: Notify::new() }
+        Self { count, permits, short_until: Mutex::default(), give_back: Notify::new(), waiting: watch::Sender::new(0) }
+    }
+
+    /// The number of attempts that wait for a slot.
+    pub fn waiting(&self) -> watch::Receiver<u32> {
+        self.waiting.subscribe()
     }
 
     /// Without `wait` the attempt runs at once in any case: its slot may be held by one that it replaces.
@@ -54,11 +76,14 @@ impl Slots {
     /// `None` if the attempt must be given back.
     pub async fn enter(&self, key: Key, claim: Claim) -> Option<Slot<'_>> {
         let permit = match (claim.permit, claim.wait) {
-            (None, Some(wait)) => tokio::select! {
-                biased;
-                () = self.give_back.notified() => return None,
-                permit = timeout(wait, Arc::clone(&self.permits).acquire_owned()) => Some(permit.ok()?.ok()?),
-            },
+            (None, Some(wait)) => {
+                let _counted = Counted::new(&self.waiting);
+                tokio::select! {
+                    biased;
+                    () = self.give_back.notified() => return None,
+                    permit = timeout(wait, Arc::clone(&self.permits).acquire_owned()) => Some(permit.ok()?.ok()?),
+                }
+            }
             (permit, _) => permit,
         };
         self.short_until.lock().insert(key, clock::instant() + claim.short_for);
@@ -120,6 +145,7 @@ mod tests {
         let slots = Slots::new(1);
         let first = enter(&slots, 1, HOUR, HOUR).await;
         assert!(enter(&slots, 2, Duration::from_millis(1), HOUR).await.is_none());
+        assert_eq!(*slots.waiting().borrow(), 0);
         let [mut next, mut last] = [3, 4].map(|job| Box::pin(enter(&slots, job, HOUR, HOUR)));
         assert!(poll!(&mut next).is_pending() && poll!(&mut last).is_pending());
         drop(first);

@@ -278,7 +278,8 @@ impl Resources {
             tasks: tasks.clone(),
         };
         tasks.spawn_until_stopped("registrar", registrar.run());
-        let reporter = Reporter::new(coordinator_client.clone(), outbox.clone(), registration.clone());
+        let slots = Slots::new(settings.capabilities.max_parallel_jobs);
+        let reporter = Reporter::new(coordinator_client.clone(), outbox.clone(), registration.clone(), slots.waiting());
         tasks.spawn_until_stopped("reporter", reporter.run());
 
         let (done, ended) = mpsc::channel(DONE_MAX);
@@ -290,7 +291,7 @@ impl Resources {
         let stop = CancellationToken::new();
         let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());
         let attempt_runner = Arc::new(AttemptRunner {
-            slots: Slots::new(settings.capabilities.max_parallel_jobs),
+            slots,
             executor,
             inputs,
             stored_files,
