@@ -24,6 +24,10 @@ class Proxy:
             shut(one)
             one.close()
 
+    def break_all(self):
+        for one in self.sockets[1:]:
+            shut(one)
+
     def accept(self):
         with contextlib.suppress(OSError):
             while True:

@@ -69,8 +69,7 @@ def test_many_waits_share_one_stream_that_continues_after_breaks(devnet):
         gate = ciro.submit("sleep", "600")
         jobs = ciro.map("noop", [b""] * 200, after=gate)
         assert sum(b"GET /events" in data for data in requests) == 1
-        for one in proxy.sockets[1:]:
-            one.shutdown(socket.SHUT_RDWR)
+        proxy.break_all()
         gate.cancel()
         jobs.wait()
     assert b"GET /events?after=" in b"".join(requests) and b"/status" not in b"".join(requests)

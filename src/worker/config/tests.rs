@@ -26,7 +26,7 @@ fn flags_win_over_the_environment_over_the_file_over_defaults() {
 fn without_a_file_the_example_is_used() {
     let layered = Layered::read(None, [], vec![]).unwrap();
     let kinds: Vec<&str> = layered.file.jobs.keys().map(String::as_str).collect();
-    assert_eq!(kinds, ["compress", "custom", "sha256", "sleep", "wordcount"]);
+    assert_eq!(kinds, ["compress", "custom", "sha256", "sleep", "sum", "wordcount"]);
 }
 
 #[test]
