@@ -13,6 +13,11 @@
 // * Who did a job, what of its payment is due and where that goes, coordinators
 //   say and nobody else: a price below the payment was agreed off chain, so a
 //   worker that could complete or distribute by itself would take all of it.
+// * A job's payer is its client, and nobody else. A coordinator charges another
+//   account only within the limit that this account has set.
+// * A job's fee is the one at its submission, and at most FEE_BPS_MAX.
+// * A new admin must accept. That ends all appointments of coordinators, so the
+//   former admin keeps no power, under its own address or another one.
 // * Every call of a coordinator may come again. With the same arguments it
 //   changes nothing and says nothing; with others it reverts and says which.
 // * State is written before any token is called.
@@ -67,6 +72,7 @@ mod JobManager {
     // Felts of a stored spec. Beyond this a submission is refused.
     const SPEC_MAX: usize = 256;
     const BPS: u128 = 10000;
+    const FEE_BPS_MAX: u16 = 2000;
 
     // What holds for all steps of one call.
     #[derive(Copy, Drop)]
@@ -98,6 +104,9 @@ mod JobManager {
     #[storage]
     struct Storage {
         admin: ContractAddress,
+        pending_admin: ContractAddress,
+        // Counts the admins from 1.
+        admin_term: u64,
         token: ContractAddress,
         fee_recipient: ContractAddress,
         fee_bps: u16,
@@ -105,7 +114,8 @@ mod JobManager {
         paused: bool,
         escrow: u256,
         last_counted_id: u128,
-        coordinators: LegacyMap<ContractAddress, bool>,
+        // The admin's term in which a coordinator was appointed; 0: none.
+        appointed_in: LegacyMap<ContractAddress, u64>,
         epochs: LegacyMap<ContractAddress, u64>,
         charge_limits: LegacyMap<ContractAddress, u256>,
         models: LegacyMap<felt252, felt252>,
@@ -247,7 +257,8 @@ mod JobManager {
         assert_address(admin);
         assert_address(token);
         self.admin.write(admin);
-        self.coordinators.write(admin, true);
+        self.admin_term.write(1);
+        self.appointed_in.write(admin, 1);
         self.token.write(token);
         self.fee_recipient.write(fee_recipient);
         self.fee_bps.write(fee_bps);
@@ -316,7 +327,7 @@ mod JobManager {
             let mut shares = ArrayTrait::new();
             shares.append(Share { worker, amount: slots.deal().payment });
             let mut bill = open_bill(@self);
-            pay(ref self, ref bill, rules(@self), job_id, slots, shares);
+            pay(ref self, ref bill, phase.fee_bps, job_id, slots, shares);
             close(ref self, bill);
         }
 
@@ -362,6 +373,8 @@ mod JobManager {
             if config_key == 'fee_bps' {
                 self.fee_bps.write(config_value.try_into().expect('BAD_CONFIG'));
             } else if config_key == 'fee_recipient' {
+                // Also without a fee: open jobs may have one.
+                assert(config_value != 0, 'BAD_CONFIG');
                 self.fee_recipient.write(config_value.try_into().expect('BAD_CONFIG'));
             } else {
                 assert(config_key == 'min_payment', 'BAD_CONFIG');
@@ -476,14 +489,27 @@ mod JobManager {
         ) {
             assert_admin(@self);
             assert_address(coordinator);
-            self.coordinators.write(coordinator, allowed);
+            let term = if allowed {
+                self.admin_term.read()
+            } else {
+                0
+            };
+            self.appointed_in.write(coordinator, term);
             self.emit(CoordinatorSet { coordinator, allowed });
         }
 
         fn set_admin(ref self: ContractState, admin: ContractAddress) {
             assert_admin(@self);
             assert_address(admin);
+            self.pending_admin.write(admin);
+        }
+
+        fn accept_admin(ref self: ContractState) {
+            let admin = get_caller_address();
+            assert(admin == self.pending_admin.read(), 'NOT_PENDING_ADMIN');
+            self.pending_admin.write(starknet::contract_address_const::<0>());
             self.admin.write(admin);
+            self.admin_term.write(self.admin_term.read() + 1);
             self.emit(AdminSet { admin });
         }
 
@@ -552,8 +578,12 @@ mod JobManager {
             self.admin.read()
         }
 
+        fn get_pending_admin(self: @ContractState) -> ContractAddress {
+            self.pending_admin.read()
+        }
+
         fn is_coordinator(self: @ContractState, address: ContractAddress) -> bool {
-            self.coordinators.read(address)
+            is_appointed(self, address)
         }
 
         fn get_worker_address(self: @ContractState, worker_id: WorkerId) -> ContractAddress {
@@ -572,7 +602,11 @@ mod JobManager {
     }
 
     fn assert_coordinator(self: @ContractState) {
-        assert(self.coordinators.read(get_caller_address()), 'NOT_COORDINATOR');
+        assert(is_appointed(self, get_caller_address()), 'NOT_COORDINATOR');
+    }
+
+    fn is_appointed(self: @ContractState, address: ContractAddress) -> bool {
+        self.appointed_in.read(address) == self.admin_term.read()
     }
 
     #[derive(Copy, Drop)]
@@ -583,7 +617,7 @@ mod JobManager {
 
     fn who_calls(self: @ContractState) -> Caller {
         let address = get_caller_address();
-        Caller { address, coordinates: self.coordinators.read(address) }
+        Caller { address, coordinates: is_appointed(self, address) }
     }
 
     fn rules(self: @ContractState) -> Rules {
@@ -608,7 +642,7 @@ mod JobManager {
 
     fn assert_fee(self: @ContractState) {
         let bps = self.fee_bps.read();
-        assert(bps <= 10000, 'BAD_CONFIG');
+        assert(bps <= FEE_BPS_MAX, 'BAD_CONFIG');
         assert(bps == 0 || !is_zero(self.fee_recipient.read()), 'BAD_CONFIG');
     }
 
@@ -665,7 +699,7 @@ mod JobManager {
         assert(shares.len() <= SHARES_MAX, 'TOO_MANY_SHARES');
         let (slots, phase) = known_job(job_id);
         complete(ref self, rules, slots, phase, @result, shares.span());
-        pay(ref self, ref bill, rules, job_id, slots, shares);
+        pay(ref self, ref bill, phase.fee_bps, job_id, slots, shares);
     }
 
     // Makes known where a worker is paid.
@@ -681,8 +715,8 @@ mod JobManager {
 
     fn cancel(ref self: ContractState, ref bill: Bill, caller: Caller, job_id: JobId) {
         let (slots, phase) = known_job(job_id);
-        let Terms{deal, client, fingerprint: _ } = slots.terms();
-        let theirs = caller.address == client || caller.address == deal.payer;
+        let deal = slots.deal();
+        let theirs = caller.address == deal.payer;
         assert(theirs || caller.coordinates, 'NOT_COORDINATOR');
         if phase.state == JobState::Cancelled {
             return;
@@ -764,35 +798,30 @@ mod JobManager {
             assert(client == caller.address, 'NOT_CLIENT');
             keep_spec(ref self, id, @spec);
         }
-        let payer = charge(ref self, caller, client, payment);
+        if client != caller.address {
+            charge(ref self, client, payment);
+        }
         let slots = job_slots(id);
-        slots.set_phase(first_phase(@spec, rules.now));
-        slots.set_terms(Terms { deal: Deal { payer, payment }, client, fingerprint });
+        slots.set_phase(first_phase(@spec, rules));
+        slots.set_terms(Terms { deal: Deal { payer: client, payment }, fingerprint });
         bill.escrow += payment;
-        add(ref bill.due, payer, payment);
+        add(ref bill.due, client, payment);
         self.emit(JobSubmitted { job_id: job_id_of(id).value, client, payment });
     }
 
-    // Who pays: the client as far as it allowed that, else who submits.
-    fn charge(
-        ref self: ContractState, caller: Caller, client: ContractAddress, payment: u256
-    ) -> ContractAddress {
-        if !caller.coordinates || client == caller.address {
-            return caller.address;
-        }
+    // Takes a payment off what the client allows coordinators to charge.
+    fn charge(ref self: ContractState, client: ContractAddress, payment: u256) {
         let limit = self.charge_limits.read(client);
-        if payment > limit {
-            return caller.address;
-        }
+        assert(payment <= limit, 'LIMIT_TOO_LOW');
         self.charge_limits.write(client, limit - payment);
-        client
     }
 
-    fn first_phase(spec: @JobSpec, now: u64) -> Phase {
+    fn first_phase(spec: @JobSpec, rules: Rules) -> Phase {
         Phase {
             state: JobState::Queued,
             job_type: *spec.job_type,
-            created_at: now,
+            fee_bps: rules.fee_bps,
+            created_at: rules.now,
             assigned_at: 0,
             completed_at: 0,
             deadline: *spec.sla_deadline,
@@ -896,7 +925,7 @@ mod JobManager {
     fn pay(
         ref self: ContractState,
         ref bill: Bill,
-        rules: Rules,
+        fee_bps: u16,
         job_id: JobId,
         slots: JobSlots,
         shares: Array<Share>
@@ -910,7 +939,7 @@ mod JobManager {
         let rest = rest_of(payment, shares.span());
         slots.set_payout(Payout { shares: fingerprint, paid: payment - rest });
         bill.escrow -= payment;
-        credit(ref self, ref bill, rules, job_id, shares.span());
+        credit(ref self, ref bill, fee_bps, job_id, shares.span());
         add(ref bill.owed, payer, rest);
     }
 
@@ -933,12 +962,12 @@ mod JobManager {
 
     // Books every share.
     fn credit(
-        ref self: ContractState, ref bill: Bill, rules: Rules, job_id: JobId, mut shares: Span<Share>
+        ref self: ContractState, ref bill: Bill, fee_bps: u16, job_id: JobId, mut shares: Span<Share>
     ) {
         loop {
             match shares.pop_front() {
                 Option::Some(share) => {
-                    let fee = fee_of(*share.amount, rules.fee_bps);
+                    let fee = fee_of(*share.amount, fee_bps);
                     bill.fees += fee;
                     credit_one(
                         ref self, ref bill, job_id, *share.worker.value, *share.amount - fee
@@ -1105,11 +1134,11 @@ mod JobManager {
     }
 
     fn details_of(job_id: JobId, slots: JobSlots, phase: Phase) -> JobDetails {
-        let Terms{deal, client, fingerprint: _ } = slots.terms();
+        let deal = slots.deal();
         JobDetails {
             job_id,
             job_type: phase.job_type,
-            client,
+            client: deal.payer,
             worker: worker_slots(slots.worker()).address(),
             state: phase.state,
             payment_amount: deal.payment,

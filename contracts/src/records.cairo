@@ -14,6 +14,7 @@ use ciro_contracts::interfaces::job_manager::{
 };
 
 const TWO_8: u128 = 0x100;
+const TWO_16: u128 = 0x10000;
 const TWO_32: u128 = 0x100000000;
 const TWO_48: u128 = 0x1000000000000;
 const TWO_64: u128 = 0x10000000000000000;
@@ -27,6 +28,7 @@ const TIME_END: u64 = 0x1000000000000;
 struct Phase {
     state: JobState,
     job_type: JobType,
+    fee_bps: u16, // as at the submission
     created_at: u64,
     assigned_at: u64,
     completed_at: u64,
@@ -37,7 +39,6 @@ struct Phase {
 #[derive(Copy, Drop, starknet::Store)]
 struct Terms {
     deal: Deal,
-    client: ContractAddress,
     fingerprint: felt252,
 }
 
@@ -70,11 +71,12 @@ struct WorkerRecord {
 
 // Packing multiplies field elements, which costs a step each; integers cost fifty.
 impl PhasePacking of StorePacking<Phase, felt252> {
-    // high: deadline 64 | created 48; low: assigned 48 | completed 48 | 16 | type 8 | state 8
+    // high: deadline 64 | created 48; low: assigned 48 | completed 48 | fee 16 | type 8 | state 8
     fn pack(value: Phase) -> felt252 {
         let high = value.deadline.into() * TWO_48.into() + time(value.created_at);
         let low = time(value.assigned_at) * TWO_80.into()
             + time(value.completed_at) * TWO_32.into()
+            + value.fee_bps.into() * TWO_16.into()
             + job_type_index(value.job_type) * TWO_8.into()
             + state_index(value.state);
         high * TWO_128 + low
@@ -84,11 +86,14 @@ impl PhasePacking of StorePacking<Phase, felt252> {
         let halves: u256 = value.into();
         let (deadline, created_at) = split(halves.high, TWO_48);
         let (assigned_at, rest) = split(halves.low, TWO_80);
-        let (completed_at, kinds) = split(rest, TWO_32);
+        let (completed_at, rest) = split(rest, TWO_32);
+        let (fee_bps, kinds) = split(rest, TWO_16);
+        let fee_bps: felt252 = fee_bps.into();
         let (job_type, state) = split(kinds, TWO_8);
         Phase {
             state: state_at(state),
             job_type: job_type_at(job_type),
+            fee_bps: fee_bps.try_into().unwrap(),
             created_at: narrow(created_at),
             assigned_at: narrow(assigned_at),
             completed_at: narrow(completed_at),

@@ -3,7 +3,7 @@
 // All of it lies side by side behind one hash of the id. A map for each field
 // would take that hash for each of them, and again for each reading and writing.
 //
-// A job: phase 0, worker 1, terms 2 to 6, what was made 7 and 8, payout 9 to 11.
+// A job: phase 0, worker 1, terms 2 to 5, what was made 6 and 7, payout 8 to 10.
 // A worker: address 0, record 1, earnings 2 and 3.
 
 use hash::LegacyHash;
@@ -15,8 +15,8 @@ use ciro_contracts::records::{Deal, Made, Payout, Phase, PhasePacking, Terms, Wo
 const PHASE: u8 = 0;
 const WORKER: u8 = 1;
 const TERMS: u8 = 2;
-const MADE: u8 = 7;
-const PAYOUT: u8 = 9;
+const MADE: u8 = 6;
+const PAYOUT: u8 = 8;
 
 const ADDRESS: u8 = 0;
 const RECORD: u8 = 1;

@@ -1,14 +1,15 @@
 // A plain ERC-20 for development networks: what the Job Manager is paid in there.
 //
 // Invariants: the balances add up to the total supply; only the owner, who is
-// the first recipient, mints.
+// the first recipient, mints and pauses, as on public networks a token's owner can.
 //
 // Deliberately absent: camelCase entry points, burning, permits, upgrades. On a
 // public network the Job Manager is given a token that exists there.
 
 #[starknet::interface]
-trait IMint<TContractState> {
+trait IOwned<TContractState> {
     fn mint(ref self: TContractState, recipient: starknet::ContractAddress, amount: u256);
+    fn set_paused(ref self: TContractState, paused: bool);
     fn owner(self: @TContractState) -> starknet::ContractAddress;
 }
 
@@ -24,6 +25,7 @@ mod Token {
         symbol: felt252,
         decimals: u8,
         owner: ContractAddress,
+        paused: bool,
         total_supply: u256,
         balances: LegacyMap<ContractAddress, u256>,
         allowances: LegacyMap<(ContractAddress, ContractAddress), u256>,
@@ -126,10 +128,15 @@ mod Token {
     }
 
     #[external(v0)]
-    impl Mint of super::IMint<ContractState> {
+    impl Owned of super::IOwned<ContractState> {
         fn mint(ref self: ContractState, recipient: ContractAddress, amount: u256) {
             assert(get_caller_address() == self.owner.read(), 'NOT_OWNER');
             create(ref self, recipient, amount);
+        }
+
+        fn set_paused(ref self: ContractState, paused: bool) {
+            assert(get_caller_address() == self.owner.read(), 'NOT_OWNER');
+            self.paused.write(paused);
         }
 
         fn owner(self: @ContractState) -> ContractAddress {
@@ -148,6 +155,7 @@ mod Token {
     fn move_balance(
         ref self: ContractState, from: ContractAddress, to: ContractAddress, amount: u256
     ) {
+        assert(!self.paused.read(), 'Pausable: paused');
         assert(to.into() != 0, 'BAD_ADDRESS');
         let balance = self.balances.read(from);
         assert(amount <= balance, 'BALANCE_TOO_LOW');

@@ -160,6 +160,7 @@ class Chain:
         self.url = url
         self.client = FullNodeClient(node_url=url)
         self.event_names, self.addresses, self.declared = {}, set(), set()
+        self.declarations = {}  # hashes of transactions, by class
 
     async def open(self):
         self.id = int(await self.rpc("starknet_chainId"), 16)
@@ -196,6 +197,7 @@ class Chain:
         )
         try:
             answer = await self.client.declare(signed)
+            self.declarations[name] = answer.transaction_hash
             assert answer.class_hash == class_hash, f"{name} is {hex(answer.class_hash)} to the node"
         except ClientError as error:
             if error.code != ALREADY_DECLARED:

@@ -27,11 +27,14 @@ class Costs(Story):
         await self.measure("`settle_job` of one share, never assigned", OUR_ID + 1000, self.settled)
         await self.measure("any of them again, e.g. `settle_job`", OUR_ID + 1000, self.settled)
         await self.client.does(self.manager.set_charge_limit(2**128))
-        await self.measure("`submit_ai_job`, charged to the client", OUR_ID + 2000, self.order)
+        await self.measure("`submit_ai_job`, charged to the client", OUR_ID + 2000, self.charged)
         await self.measure("`cancel_job`", OUR_ID + 2000, self.cancel)
         await self.measure("`register_worker`", WORKERS, self.known)
         await self.measure("`submit_ai_job`, to share", OUR_ID + 3000, self.order)
         await self.measure("`settle_job` of five shares", OUR_ID + 3000, self.shared, TOGETHER // SHARES)
+        declared = await self.chain.client.get_transaction_receipt(self.chain.declarations["job_manager"])
+        gas = declared.execution_resources.l2_gas
+        print(f"| declaring the class, once | {gas:,} | | |")
 
     async def asyncTearDown(self):
         """Not the books: what was paid lies with payees that are none of the people."""
@@ -43,6 +46,9 @@ class Costs(Story):
         print(f"| {name} | {alone.l2_gas:,} | {many.l2_gas // together:,} | {many.l1_data_gas // together:,} |")
 
     def order(self, ident):
+        return self.manager.submit_ai_job(spec(ident), 10 * UNIT, self.coordinator.address)
+
+    def charged(self, ident):
         return self.manager.submit_ai_job(spec(ident), 10 * UNIT, self.client.address)
 
     def known(self, worker):

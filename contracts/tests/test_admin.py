@@ -20,12 +20,38 @@ class Roles(Story):
         await self.admin.does(self.manager.set_coordinator(self.deputy.address, False))
         await self.refuses("NOT_COORDINATOR", self.deputy.does(self.assign()))
 
-    async def test_the_admin_hands_over(self):
-        receipt = await self.admin.does(self.manager.set_admin(self.deputy.address))
-        self.assertEqual(receipt.events(), [("AdminSet", [self.deputy.address], [])])
+    async def test_a_new_admin_must_accept(self):
+        await self.refuses("BAD_ADDRESS", self.admin.does(self.manager.set_admin(0)))
+        await self.admin.does(self.manager.set_admin(self.stranger.address))
+        self.says_nothing(await self.admin.does(self.manager.set_admin(self.deputy.address)))
+        self.assertEqual(await self.manager.read("get_pending_admin"), self.deputy.address)
+        await self.refuses("NOT_ADMIN", self.deputy.does(self.manager.pause()))
+        await self.refuses("NOT_PENDING_ADMIN", self.stranger.does(self.manager.accept_admin()))
+        receipt = await self.deputy.does(self.manager.accept_admin(), self.manager.pause())
+        self.assertEqual(receipt.events("AdminSet"), [("AdminSet", [self.deputy.address], [])])
+        await self.refuses("NOT_PENDING_ADMIN", self.deputy.does(self.manager.accept_admin()))
+
+    async def test_the_former_admin_keeps_no_power_under_any_address(self):
+        await self.submits()
+        await self.admin.does(
+            self.manager.set_coordinator(self.spare.address, True), self.manager.set_admin(self.deputy.address)
+        )
+        await self.deputy.does(
+            self.manager.accept_admin(), self.manager.set_coordinator(self.coordinator.address, True)
+        )
         await self.refuses("NOT_ADMIN", self.admin.does(self.manager.pause()))
-        await self.deputy.does(self.manager.pause())
-        await self.refuses("BAD_ADDRESS", self.deputy.does(self.manager.set_admin(0)))
+        for person in (self.admin, self.spare, self.deputy):
+            await self.refuses("NOT_COORDINATOR", person.does(self.register(person=person)))
+        await self.coordinator.does(self.assign())
+
+    async def test_a_coordinator_can_take_any_escrow(self):
+        """The pages say so, and this keeps them true."""
+        ident = await self.orders(payment=10 * UNIT)
+        await self.remember_balances()
+        await self.admin.does(
+            self.register(person=self.admin), self.settle(ident, shares=[share(WORKER_ONE, 10 * UNIT)])
+        )
+        await self.moves(admin=10 * UNIT * 9750 // 10000, client=0)
 
     async def test_nobody_else_does_what_the_admin_does(self):
         manager, someone = self.manager, self.stranger.address
@@ -65,7 +91,7 @@ class Settings(Story):
 
     async def test_settings_change(self):
         for key, value in (
-            ("fee_bps", 10000), ("fee_recipient", self.spare.address), ("min_payment", 2 * UNIT),
+            ("fee_bps", 2000), ("fee_recipient", self.spare.address), ("min_payment", 2 * UNIT),
         ):
             receipt = await self.admin.does(self.manager.update_config(text(key), value))
             self.assertEqual(receipt.events(), [("ConfigSet", [text(key)], [value])])
@@ -73,11 +99,22 @@ class Settings(Story):
         await self.at_work(payment=2 * UNIT)
         before = await self.balance(self.spare)
         await self.coordinator.does(self.complete(), self.distribute())
-        self.assertEqual(await self.balance(self.spare) - before, 2 * UNIT)
+        self.assertEqual(await self.balance(self.spare) - before, 2 * UNIT // 5)
+
+    async def test_a_jobs_fee_is_the_one_at_its_submission(self):
+        await self.at_work(OUR_ID)
+        await self.at_work(OUR_ID + 1)
+        await self.admin.does(self.manager.update_config(text("fee_bps"), 2000))
+        await self.remember_balances()
+        await self.coordinator.does(self.settle(OUR_ID, shares=[share(WORKER_ONE, 10 * UNIT)]))
+        await self.admin.does(self.manager.update_config(text("fee_bps"), 0))
+        await self.refuses("BAD_CONFIG", self.admin.does(self.manager.update_config(text("fee_recipient"), 0)))
+        await self.coordinator.does(self.complete(OUR_ID + 1), self.distribute(OUR_ID + 1))
+        await self.moves(treasury=2 * 10 * UNIT * 250 // 10000)
 
     async def test_what_no_setting_may_be(self):
         for key, value in (
-            ("fee_bps", 10001), ("fee_bps", 2**16), ("fee_recipient", 0),
+            ("fee_bps", 2001), ("fee_bps", 2**16), ("fee_recipient", 0),
             ("fee_recipient", 2**251), ("token", self.stranger.address), ("", 1),
         ):
             key = text(key) if key else 0
@@ -88,7 +125,7 @@ class Settings(Story):
         for reason, calldata in (
             ("BAD_ADDRESS", (0, token, fees, 250, 0, 0)),
             ("BAD_ADDRESS", (admin, 0, fees, 250, 0, 0)),
-            ("BAD_CONFIG", (admin, token, fees, 10001, 0, 0)),
+            ("BAD_CONFIG", (admin, token, fees, 2001, 0, 0)),
             ("BAD_CONFIG", (admin, token, 0, 250, 0, 0)),
         ):
             await self.refuses(reason, self.chain.deploy("job_manager", *calldata))

@@ -169,7 +169,7 @@ class Results(Story):
     async def test_a_whole_life_fits_one_transaction(self):
         receipt = await self.coordinator.does(
             self.manager.assert_epoch(1),
-            self.manager.submit_ai_job(self.terms(), 10 * UNIT, self.client.address),
+            self.manager.submit_ai_job(self.terms(), 10 * UNIT, self.coordinator.address),
             self.register(), self.assign(), self.complete(), self.distribute(),
         )
         said = [name for name, _, _ in receipt.events() if name not in ("Transfer", "Approval")]

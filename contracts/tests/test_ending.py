@@ -27,11 +27,12 @@ class Cancellation(Story):
         await self.moves(client=10 * UNIT)
         self.says_nothing(await self.client.does(self.cancel(ident)))
 
-    async def test_a_client_cancels_a_job_that_a_coordinator_paid(self):
-        await self.submits()
+    async def test_a_client_cancels_a_job_that_it_was_charged_for(self):
+        await self.client.does(self.manager.set_charge_limit(10 * UNIT))
+        await self.submits(client=self.client)
         await self.remember_balances()
         await self.client.does(self.cancel())
-        await self.moves(client=0, coordinator=10 * UNIT)
+        await self.moves(client=10 * UNIT, coordinator=0)
 
     async def test_a_payer_cancels_though_it_is_no_coordinator_any_more(self):
         await self.submits(OUR_ID)
@@ -53,7 +54,8 @@ class Cancellation(Story):
 
     async def test_what_ended_otherwise_stays(self):
         await self.refuses("NO_SUCH_JOB", self.coordinator.does(self.cancel()))
-        await self.at_work()
+        await self.client.does(self.manager.set_charge_limit(10 * UNIT))
+        await self.at_work(client=self.client)
         await self.coordinator.does(self.complete())
         await self.refuses("JOB_ENDED", self.coordinator.does(self.cancel()))
         await self.refuses("JOB_ENDED", self.client.does(self.cancel()))
@@ -152,7 +154,7 @@ class HostileToken(Story):
         self.assertEqual(await self.trusting.read("total_escrow"), 0)
 
     def order(self):
-        return self.trusting.submit_ai_job(spec(OUR_ID), 10 * UNIT, self.client.address)
+        return self.trusting.submit_ai_job(spec(OUR_ID), 10 * UNIT, self.coordinator.address)
 
 
 if __name__ == "__main__":

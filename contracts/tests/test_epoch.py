@@ -17,7 +17,7 @@ class Epoch(Story):
     async def test_a_stale_epoch_takes_the_whole_transaction_with_it(self):
         await self.coordinator.does(self.manager.assert_epoch(9))
         await self.remember_balances()
-        job = self.manager.submit_ai_job(spec(OUR_ID), UNIT, self.client.address)
+        job = self.manager.submit_ai_job(spec(OUR_ID), UNIT, self.coordinator.address)
         late = self.coordinator.does(self.manager.assert_epoch(8), job)
         await self.refuses("STALE_EPOCH", late)
         await self.refuses("NO_SUCH_JOB", self.manager.read("get_job_state", job_id(OUR_ID)))

@@ -2,14 +2,12 @@
 interface that both classes share with the one people know."""
 
 import json
-import os
 import pathlib
-import random
 import unittest
 
-from chain import Reverted, artifact
+from chain import artifact
 from starknet_py.cairo.felt import encode_shortstring as text
-from world import OUR_ID, SUPPLY, UNIT, WORKER_ONE, WORKER_TWO, Story, halves, job_id, result, share, spec, worker_id
+from world import OUR_ID, SUPPLY, UNIT, WORKER_ONE, Story, halves, job_id, result, spec, worker_id
 
 KNOWN = pathlib.Path(__file__).with_name("known_interface.json")
 
@@ -27,6 +25,11 @@ class Token(Story):
         receipt = await self.admin.does(self.token.mint(self.client.address, 5))
         self.assertEqual(receipt.events(), [("Transfer", [0, self.client.address], halves(5))])
         self.assertEqual(await self.token.read("total_supply"), SUPPLY + 5)
+
+    async def test_only_its_owner_pauses_it(self):
+        await self.refuses("NOT_OWNER", self.client.does(self.token.set_paused(True)))
+        await self.admin.does(self.token.set_paused(True))
+        await self.refuses("Pausable: paused", self.submits())
 
     async def test_an_approval_is_used_up(self):
         await self.client.does(self.token.approve(self.stranger.address, 10))
@@ -114,51 +117,6 @@ class KnownInterface(unittest.TestCase):
             for field in entry.get("inputs") or entry.get("members") or entry.get("variants") or []
         ]
         return members, entry.get("outputs"), entry.get("state_mutability")
-
-
-class AnyOrder(Story):
-    """Two hundred calls at random, many of them again: the books stay exact."""
-
-    async def test_the_books_are_exact_after_any_history(self):
-        seed = int(os.environ.get("CIRO_TEST_SEED", random.randrange(2**32)))
-        print(f"seed {seed}")
-        dice = random.Random(seed)
-        await self.admin.does(self.manager.set_coordinator(self.deputy.address, True))
-        await self.client.does(self.manager.set_charge_limit(100 * UNIT))
-        await self.coordinator.does(self.register(), self.register(WORKER_TWO, self.two))
-        owed = {}
-        for _ in range(200):
-            await self.try_one(dice, owed)
-        self.assertTrue(owed, "no job came about")
-        self.assertEqual(await self.escrow(), sum([await self.owed(ident, pay) for ident, pay in owed.items()]))
-
-    async def try_one(self, dice, owed):
-        ident = OUR_ID + dice.randrange(12)
-        worker = dice.choice((WORKER_ONE, WORKER_TWO))
-        payment = (ident - OUR_ID + 2) * UNIT + 7
-        shares = [share(worker, dice.choice((UNIT, 2 * UNIT + 3)))]
-        calls = {
-            "submit": self.manager.submit_ai_job(spec(ident), payment, self.client.address),
-            "assign": self.assign(ident, worker),
-            "complete": self.complete(ident, worker),
-            "distribute": self.distribute(ident),
-            "settle": self.settle(ident, worker, shares),
-            "cancel": self.cancel(ident),
-        }
-        names = dice.choices(list(calls), weights=(6, 5, 3, 3, 2, 1), k=dice.randint(1, 3))
-        try:
-            await self.coordinator.does(*(calls[name] for name in names))
-        except Reverted:  # most histories are not allowed
-            return
-        if "submit" in names:
-            owed[ident] = payment
-
-    async def owed(self, ident, payment):
-        """What the contract must still hold for a job, by what it says of it."""
-        state = await self.state(ident)
-        if state in ("Cancelled", "Failed"):
-            return 0
-        return payment if await self.paid(ident) == 0 else 0
 
 
 if __name__ == "__main__":

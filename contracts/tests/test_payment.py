@@ -182,7 +182,7 @@ class Settlement(Story):
 
 
 class LargeSums(Story):
-    FEE_BPS = 9999
+    FEE_BPS = 1999
 
     async def test_a_payment_beyond_128_bits_is_exact(self):
         payment = 2**199 + 12345
@@ -192,7 +192,7 @@ class LargeSums(Story):
         await self.remember_balances()
         shares = [share(WORKER_ONE, 2**198 + 1)]
         await self.coordinator.does(self.settle(shares=shares))
-        fee = (2**198 + 1) * 9999 // 10000
+        fee = (2**198 + 1) * 1999 // 10000
         await self.moves(one=2**198 + 1 - fee, treasury=fee, coordinator=payment - 2**198 - 1)
         self.assertEqual(await self.token.read("total_supply"), SUPPLY + payment)
 

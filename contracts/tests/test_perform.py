@@ -9,7 +9,7 @@ JOBS = range(OUR_ID, OUR_ID + 5)
 
 class Perform(Story):
     def order(self, ident, client=None):
-        return self.manager.submit_ai_job(spec(ident), 10 * UNIT, (client or self.client).address)
+        return self.manager.submit_ai_job(spec(ident), 10 * UNIT, (client or self.coordinator).address)
 
     def whole_lives(self):
         """Five jobs from submission to payment, in turn by two workers."""
@@ -60,7 +60,9 @@ class Perform(Story):
     async def test_clients_pay_for_theirs_and_get_it_back(self):
         await self.client.does(self.manager.set_charge_limit(15 * UNIT))
         await self.remember_balances()
-        await self.coordinator.does(perform(self.order(OUR_ID), self.order(OUR_ID + 1)))
+        charged = self.order(OUR_ID, self.client)
+        await self.refuses("LIMIT_TOO_LOW", self.coordinator.does(perform(charged, self.order(OUR_ID + 1, self.client))))
+        await self.coordinator.does(perform(charged, self.order(OUR_ID + 1)))
         await self.moves(client=-10 * UNIT, coordinator=-10 * UNIT)
         await self.coordinator.does(perform(self.cancel(OUR_ID), self.cancel(OUR_ID + 1)))
         await self.moves(client=0, coordinator=0)

@@ -43,7 +43,7 @@ class Reader(Story):
         self.assertEqual(len(report["jobs"]), 120)
 
     def order(self, number):
-        return self.manager.submit_ai_job(spec(OUR_ID + number), UNIT, self.client.address)
+        return self.manager.submit_ai_job(spec(OUR_ID + number), UNIT, self.coordinator.address)
 
     async def read_jobs(self, ids):
         process = await asyncio.create_subprocess_exec(

@@ -14,14 +14,14 @@ class OurJobs(Story):
         receipt = await self.submits(payment=3 * UNIT + 1)
         (event,) = [e for e in receipt.raw.events if e.from_address == self.manager.address]
         self.assertEqual(
-            event.keys, [get_selector_from_name("JobSubmitted"), *halves(OUR_ID), self.client.address]
+            event.keys, [get_selector_from_name("JobSubmitted"), *halves(OUR_ID), self.coordinator.address]
         )
         self.assertEqual(event.data, halves(3 * UNIT + 1))
         details = await self.details(OUR_ID)
         self.assertEqual(details["job_id"]["value"], OUR_ID)
         self.assertEqual(details["job_type"].variant, "AIInference")
         self.assertEqual(details["state"].variant, "Queued")
-        self.assertEqual(details["client"], self.client.address)
+        self.assertEqual(details["client"], self.coordinator.address)
         self.assertEqual(details["payment_amount"], 3 * UNIT + 1)
         await self.is_now(details["created_at"])
         rest = [details[field] for field in ("worker", "assigned_at", "completed_at", "result_hash")]
@@ -53,7 +53,7 @@ class OurJobs(Story):
         await self.admin.does(self.manager.set_coordinator(self.deputy.address, True))
         await self.submits()
         self.says_nothing(await self.deputy.does(
-            self.manager.submit_ai_job(spec(OUR_ID), 10 * UNIT, self.client.address)
+            self.manager.submit_ai_job(spec(OUR_ID), 10 * UNIT, self.coordinator.address)
         ))
 
     async def test_an_id_never_means_two_jobs(self):
@@ -162,7 +162,7 @@ class OthersJobs(Story):
         self.assertEqual(kept["max_reward"], 2 * UNIT)
 
     async def test_a_proof_has_a_counted_id_and_a_price_whoever_orders_it(self):
-        order = self.manager.submit_prove_job(self.proof(), UNIT, self.client.address)
+        order = self.manager.submit_prove_job(self.proof(), UNIT, self.coordinator.address)
         ((_, keys, _),) = (await self.coordinator.does(order)).events("JobSubmitted")
         self.assertEqual(keys[:2], [1, 0])
         cheap = self.manager.submit_prove_job(self.proof(), UNIT - 1, self.client.address)
@@ -183,42 +183,38 @@ class WhoPays(Story):
         await self.submits()
         await self.moves(coordinator=-10 * UNIT, client=0)
 
-    async def test_a_client_that_allowed_it_pays(self):
-        await self.client.does(self.manager.set_charge_limit(25 * UNIT))
+    async def test_a_client_pays_up_to_its_limit_and_nobody_pays_beyond(self):
         await self.remember_balances()
-        await self.submits(OUR_ID)
-        await self.submits(OUR_ID + 1)
+        await self.refuses("LIMIT_TOO_LOW", self.charges())
+        await self.client.does(self.manager.set_charge_limit(25 * UNIT))
+        await self.charges(OUR_ID)
+        await self.charges(OUR_ID + 1)
+        await self.refuses("LIMIT_TOO_LOW", self.charges(OUR_ID + 2))
         await self.moves(client=-20 * UNIT, coordinator=0)
         self.assertEqual(await self.limit(), 5 * UNIT)
-        await self.submits(OUR_ID + 2)
-        await self.moves(client=-20 * UNIT, coordinator=-10 * UNIT)
-        self.assertEqual(await self.limit(), 5 * UNIT)
-        await self.submits(OUR_ID + 3, payment=5 * UNIT)
-        await self.moves(client=-25 * UNIT)
+        await self.charges(OUR_ID + 3, payment=5 * UNIT)
+        await self.moves(client=-25 * UNIT, coordinator=0)
         self.assertEqual(await self.limit(), 0)
 
     async def test_the_same_job_again_is_charged_once(self):
-        await self.client.does(self.manager.set_charge_limit(25 * UNIT))
-        await self.submits()
-        await self.submits()
-        self.assertEqual(await self.limit(), 15 * UNIT)
+        await self.client.does(self.manager.set_charge_limit(15 * UNIT))
+        await self.charges()
+        self.says_nothing(await self.charges())
+        self.assertEqual(await self.limit(), 5 * UNIT)
 
     async def test_a_limit_is_no_approval(self):
         await self.client.does(
             self.manager.set_charge_limit(25 * UNIT), self.token.approve(self.manager.address, 0)
         )
-        await self.refuses("ALLOWANCE_TOO_LOW", self.submits())
+        await self.refuses("ALLOWANCE_TOO_LOW", self.charges())
         self.assertEqual(await self.limit(), 25 * UNIT)
 
     async def test_a_refund_goes_to_who_paid_and_leaves_the_limit(self):
         await self.client.does(self.manager.set_charge_limit(10 * UNIT))
-        await self.submits(OUR_ID)
-        await self.submits(OUR_ID + 1)
+        await self.charges(OUR_ID)
         await self.remember_balances()
         await self.coordinator.does(self.cancel(OUR_ID))
         await self.moves(client=10 * UNIT, coordinator=0)
-        await self.coordinator.does(self.cancel(OUR_ID + 1))
-        await self.moves(client=10 * UNIT, coordinator=10 * UNIT)
         self.assertEqual(await self.limit(), 0)
 
     async def test_a_limit_lets_nobody_else_charge(self):
@@ -230,9 +226,10 @@ class WhoPays(Story):
     async def test_a_limit_can_be_withdrawn(self):
         await self.client.does(self.manager.set_charge_limit(25 * UNIT))
         await self.client.does(self.manager.set_charge_limit(0))
-        await self.remember_balances()
-        await self.submits()
-        await self.moves(client=0, coordinator=-10 * UNIT)
+        await self.refuses("LIMIT_TOO_LOW", self.charges())
+
+    async def charges(self, ident=OUR_ID, **terms):
+        return await self.submits(ident, client=self.client, **terms)
 
     async def limit(self):
         return await self.manager.read("get_charge_limit", self.client.address)

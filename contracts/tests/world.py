@@ -178,8 +178,8 @@ class Story(unittest.IsolatedAsyncioTestCase):
     # ----------------------------------------------------------------- doing
 
     async def submits(self, ident=OUR_ID, payment=10 * UNIT, client=None, **changes):
-        """The coordinator registers a job of its own."""
-        client = client or self.client
+        """The coordinator registers a job, which it pays for itself unless `client` is given."""
+        client = client or self.coordinator
         return await self.coordinator.does(
             self.manager.submit_ai_job(spec(ident, **changes), payment, client.address)
         )

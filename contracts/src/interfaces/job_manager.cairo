@@ -140,7 +140,7 @@ enum Step {
     Cancel: JobId,
 }
 
-// fee_bps: hundredths of a percent of what is paid out, to fee_recipient.
+// fee_bps: hundredths of a percent of what is paid out, to fee_recipient; for new jobs.
 #[derive(Copy, Drop, Serde)]
 struct Settings {
     token: ContractAddress,
@@ -192,6 +192,7 @@ trait ICoordination<TContractState> {
     fn set_charge_limit(ref self: TContractState, limit: u256);
     fn set_coordinator(ref self: TContractState, coordinator: ContractAddress, allowed: bool);
     fn set_admin(ref self: TContractState, admin: ContractAddress);
+    fn accept_admin(ref self: TContractState);
     fn get_epoch(self: @TContractState, coordinator: ContractAddress) -> u64;
     fn get_charge_limit(self: @TContractState, client: ContractAddress) -> u256;
     fn get_job_details_many(self: @TContractState, job_ids: Array<JobId>) -> Array<JobDetails>;
@@ -200,6 +201,7 @@ trait ICoordination<TContractState> {
     fn get_generation(self: @TContractState) -> felt252;
     fn get_settings(self: @TContractState) -> Settings;
     fn get_admin(self: @TContractState) -> ContractAddress;
+    fn get_pending_admin(self: @TContractState) -> ContractAddress;
     fn is_coordinator(self: @TContractState, address: ContractAddress) -> bool;
     fn get_worker_address(self: @TContractState, worker_id: WorkerId) -> ContractAddress;
     fn total_escrow(self: @TContractState) -> u256;
