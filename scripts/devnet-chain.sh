@@ -52,7 +52,7 @@ chain_settings() {
   printf 'CIRO__BLOCKCHAIN__%s\n' ENABLED=true RPC_URL="$(chain_part rpc_url)" CHAIN_ID="$(chain_part chain_id)" \
     JOB_MANAGER_ADDRESS="$(chain_part contract)" ACCOUNT_ADDRESS="$(chain_part account)" FOLLOW_FROM_BLOCK="$(chain_part block)" \
     KEYSTORE="$RUN/chain.keystore" KEYSTORE_PASSWORD_FILE="$RUN/chain.password" \
-    DEFAULT_MAX_PRICE="$DEFAULT_MAX_PRICE" SETTLEMENT=settle_later
+    DEFAULT_MAX_PRICE="$DEFAULT_MAX_PRICE" SETTLEMENT=settle_later IDLE_POLL_SECS=1
 }
 
 # The settings of worker N: price and payout address. The address has no key, because receiving tokens needs none.

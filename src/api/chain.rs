@@ -1,11 +1,12 @@
 //! The chain over REST: status, metrics, transactions, jobs, the contract's events, and dead letters.
 //!
 //! Every node shows its own connection and the replicated state, see [`summary`]. Writes go through the log, so they
-//! work on any node, also on one that is not connected to the chain. Only [`events`] sends requests to the chain; the
-//! other routes answer from memory.
+//! work on any node, also on one that is not connected to the chain. [`events`] sends requests to the chain, and
+//! [`status`] has an old view renewed; the other routes answer from memory.
 
 mod admin;
 mod alarms;
+mod contract_jobs;
 mod dead_letters;
 mod events;
 mod gauges;

@@ -100,6 +100,13 @@ pub fn payment(call: &Call) -> Option<(u128, Felt)> {
     Some((low.to_u128()?, client[0]))
 }
 
+/// Names another client in a call of [`submit_ai_job`].
+pub fn set_client(call: &mut Call, client: Felt) {
+    if let Some(last) = call.calldata.last_mut() {
+        *last = client;
+    }
+}
+
 /// Reserves a job by assigning it to a placeholder. Before that its client can take the payment back, even while a
 /// worker runs the job.
 pub fn reserve_job(contract: Felt, job: U256) -> Call {

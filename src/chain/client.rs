@@ -73,7 +73,7 @@ impl Handle {
         let transport = Transport::new(&options, tasks.token().clone())?;
         let client = Client { provider: Provider::new(transport.clone()), transport, key, made: Mutex::default() };
         let (view, alarms) = (RwLock::new(View::new(State::Connecting)), Alarms::new("chain"));
-        Ok(Self(Arc::new(Shared { options, view, alarms, client })))
+        Ok(Self(Arc::new(Shared { options, view, alarms, activity: Default::default(), client })))
     }
 
     /// The chain, contract and account that settlement uses; `None` before an endpoint has reported its chain id.

@@ -51,6 +51,8 @@ pub struct Contract {
     pub epoch: Option<u64>,
     /// Whether this account is a coordinator of the contract.
     pub coordinator: Option<bool>,
+    /// Whether a job above its client's charge limit is refused, and not charged to this account.
+    pub enforces_charge_limit: Option<bool>,
 }
 
 /// This account's balance of the payment token.

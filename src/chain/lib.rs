@@ -1,6 +1,6 @@
 //! The Starknet client. What is sent and when is decided in `leader`.
 //!
-//! A [`Handle`] is a node's access to the Job Manager contract. It checks the chain every few seconds, on leader and
+//! A [`Handle`] is a node's access to the Job Manager contract. It checks the chain at intervals, on leader and
 //! followers alike, and provides the result as a [`View`]. The leader's duties use it to sign, send and look up
 //! transactions, and to read the contract and its events. The encoding of calls ([`calls`]) and the calculation of fees
 //! ([`fees`]) are pure.
@@ -19,6 +19,7 @@
 //! Deliberately absent: the choice of calls and nonces, the time of sending, and retries. The leader decides them, and
 //! they are replicated. Without the feature `chain`, only the descriptive types remain.
 
+mod activity;
 pub mod calls;
 mod connection;
 #[cfg_attr(not(feature = "chain"), allow(dead_code, reason = "without a client nothing is asked"))]
@@ -65,6 +66,7 @@ struct Shared {
     /// The result of the last check, without alarms.
     view: RwLock<View>,
     alarms: Alarms,
+    activity: activity::Activity,
     #[cfg(feature = "chain")]
     client: client::Client,
 }

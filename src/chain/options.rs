@@ -62,15 +62,17 @@ pub enum Password {
 /// Intervals and time limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval between checks of the chain.
+    /// Interval between checks of the chain while there is something to settle.
     pub probe: Duration,
+    /// Interval between reads of the contract's events while there is nothing to settle. Other checks are rarer.
+    pub idle: Duration,
     /// Limit for one request to one endpoint.
     pub request: Duration,
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { probe: Duration::from_secs(2), request: Duration::from_secs(10) }
+        Self { probe: Duration::from_secs(2), idle: Duration::from_secs(30), request: Duration::from_secs(10) }
     }
 }
 
@@ -93,6 +95,10 @@ pub struct Options {
     pub max_escrow: Option<u128>,
     /// Whether jobs may name a client that is charged for them, up to its limit.
     pub charge_clients: bool,
+    /// Whether jobs that others submit to the contract are run.
+    pub accept_contract_jobs: bool,
+    /// The least payment of such a job, in the payment token's smallest unit.
+    pub min_contract_job_payment: Option<u128>,
     /// The maximum number of calls in one transaction.
     pub batch_calls: usize,
     /// The longest time that calls wait for others to share a transaction.

@@ -2,7 +2,7 @@
 
 use super::Environment;
 use super::defaults::rpc_url;
-use super::key::{Const, Default, EMPTY, Key, OFF, always, flag, hidden, integer, list, word};
+use super::key::{Const, Default, EMPTY, Key, OFF, ON, always, flag, hidden, integer, list, word};
 use super::rule;
 
 const JOB_MANAGER: &str = "0x00bf025663b8a7c7e43393f082b10afe66bd9ddb06fb5e521e3adbcf693094bd";
@@ -122,6 +122,21 @@ pub(super) const CHARGE_CLIENTS: Key = flag(
      tokens are required, the token must list the account; otherwise everybody can spend that limit.",
 );
 
+pub(super) const ACCEPT_CONTRACT_JOBS: Key = flag(
+    "blockchain.accept_contract_jobs",
+    ON,
+    "Run jobs that others submit to the contract. They need no token, and this cluster's account pays the gas to \
+     reserve and settle them.",
+);
+
+pub(super) const MIN_CONTRACT_JOB_PAYMENT: Key = word(
+    "blockchain.min_contract_job_payment",
+    rule::amount,
+    EMPTY,
+    "Least payment of a job that others submit to the contract, in the payment token's smallest unit. Jobs with \
+     less are left to their clients. Empty: the contract's own minimum.",
+);
+
 pub(super) const BATCH_CALLS: Key =
     integer("blockchain.batch_calls", 1, 500, 250, "Maximum number of calls in one transaction.");
 
@@ -169,6 +184,15 @@ pub(super) const FOLLOW_FROM_BLOCK: Key = word(
     EMPTY,
     "First block whose events are read, such as the one with the contract's deployment. Empty: the newest \
          block at the first start.",
+);
+
+pub(super) const IDLE_POLL_SECS: Key = integer(
+    "blockchain.idle_poll_secs",
+    1,
+    3_600,
+    30,
+    "How often the leader looks for jobs in the contract while there is nothing to settle. All other requests of \
+     idle nodes follow this pace.",
 );
 
 pub(super) const REQUEST_TIMEOUT_MS: Key =

@@ -38,6 +38,9 @@ pub struct Blockchain {
     #[serde(deserialize_with = "optional")]
     pub max_escrow: Option<u128>,
     pub charge_clients: bool,
+    pub accept_contract_jobs: bool,
+    #[serde(deserialize_with = "optional")]
+    pub min_contract_job_payment: Option<u128>,
     pub batch_calls: usize,
     pub batch_wait_ms: u64,
     #[serde(deserialize_with = "optional")]
@@ -49,6 +52,7 @@ pub struct Blockchain {
     pub watch_blocks: u64,
     #[serde(deserialize_with = "optional")]
     pub follow_from_block: Option<u64>,
+    pub idle_poll_secs: u64,
     pub request_timeout_ms: u64,
 }
 
@@ -188,6 +192,10 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     if chain.max_fee.is_none() && !config.environment.is_local() {
         warnings.push("blockchain.max_fee is empty: the fee of a transaction is not limited".to_owned());
     }
+    if chain.max_spend_per_hour.is_none() && !config.environment.is_local() {
+        let who = if chain.accept_contract_jobs { "anybody who submits to the contract" } else { "every client" };
+        warnings.push(format!("blockchain.max_spend_per_hour is empty: {who} can spend the account's STRK on gas"));
+    }
     let plain = |url: &&&Secret| url.expose().starts_with("http://") && url.expose().contains('@');
     if chain.endpoints().iter().any(|url| plain(&url)) {
         warnings.push("blockchain.rpc_url has credentials but no TLS: they are sent unencrypted".to_owned());
@@ -302,11 +310,12 @@ mod tests {
     }
 
     #[test]
-    fn the_default_fee_limit_is_enough_for_a_full_transaction() {
-        let max_fee = Config::defaults(Environment::Production).blockchain.max_fee.unwrap();
-        // Bounds allow twice the price of an estimate. The network's lowest price is 8 gfri.
-        let full = u128::from(ciro_chain::gas::TRANSACTION_MAX) * 2 * 8_000_000_000;
-        assert!(max_fee > full, "{max_fee} for {full}");
+    fn production_warns_without_a_limit_on_spending() {
+        let mut config = Config::defaults(Environment::Production);
+        config.blockchain.enabled = true;
+        assert!(warnings(&config).concat().contains("max_spend_per_hour is empty: anybody who submits"));
+        config.blockchain.max_spend_per_hour = Some(1);
+        assert_eq!(warnings(&config), [""; 0]);
     }
 
     #[test]

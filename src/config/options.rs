@@ -305,6 +305,8 @@ impl Config {
             default_max_price: told.default_max_price,
             max_escrow: told.max_escrow,
             charge_clients: told.charge_clients,
+            accept_contract_jobs: told.accept_contract_jobs,
+            min_contract_job_payment: told.min_contract_job_payment,
             batch_calls: told.batch_calls,
             batch_wait: Duration::from_millis(told.batch_wait_ms),
             max_fee: told.max_fee,
@@ -314,6 +316,7 @@ impl Config {
             watch_blocks: told.watch_blocks,
             follow_from: told.follow_from_block,
             timing: chain::Timing {
+                idle: Duration::from_secs(told.idle_poll_secs),
                 request: Duration::from_millis(told.request_timeout_ms),
                 ..chain::Timing::default()
             },

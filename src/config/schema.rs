@@ -231,6 +231,8 @@ const KEYS: &[Key] = &[
     blockchain_keys::DEFAULT_MAX_PRICE,
     blockchain_keys::MAX_ESCROW,
     blockchain_keys::CHARGE_CLIENTS,
+    blockchain_keys::ACCEPT_CONTRACT_JOBS,
+    blockchain_keys::MIN_CONTRACT_JOB_PAYMENT,
     blockchain_keys::BATCH_CALLS,
     blockchain_keys::BATCH_WAIT_MS,
     blockchain_keys::MAX_FEE,
@@ -239,6 +241,7 @@ const KEYS: &[Key] = &[
     blockchain_keys::REPLACE_AFTER_SECS,
     blockchain_keys::WATCH_BLOCKS,
     blockchain_keys::FOLLOW_FROM_BLOCK,
+    blockchain_keys::IDLE_POLL_SECS,
     blockchain_keys::REQUEST_TIMEOUT_MS,
     // kafka
     flag("kafka.enabled", OFF, "The leader reads jobs from Kafka and publishes results there. On all nodes or none."),

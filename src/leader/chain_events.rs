@@ -29,8 +29,8 @@ use tracing::{debug, info, warn};
 use super::chain_error::Error;
 use super::{RETRY_DELAY, TermContext};
 
-/// How often the chain is polled. The first interval applies until the log has the first block: settlement waits for
-/// it.
+/// How often the chain is polled while settlement has work. The first interval applies until the log has the first
+/// block: settlement waits for it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -86,8 +86,7 @@ impl ChainEvents {
                     if more {
                         tokio::task::yield_now().await;
                     } else {
-                        let begun = self.chain_state(|chain| chain.next_block().is_some());
-                        tokio::time::sleep(if begun { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
+                        self.pause().await;
                     }
                 }
                 Err(Error::Chain(chain::Error::Stopping)) => return,
@@ -96,6 +95,18 @@ impl ChainEvents {
                     backoff.pause().await;
                 }
             }
+        }
+    }
+
+    async fn pause(&self) {
+        let is_ours = self.chain_state(|chain| chain.target().cloned()) == self.chain.target();
+        if self.chain_state(|chain| chain.next_block().is_none()) {
+            tokio::time::sleep(FIRST_POLL_INTERVAL).await;
+        } else if is_ours && self.chain.view().generation().is_some() {
+            self.chain.pause(POLL_INTERVAL, self.chain.options().timing.idle).await;
+        } else {
+            // Such a turn asks nothing.
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -290,6 +301,7 @@ impl ChainEvents {
         }
         self.missing = None;
         self.last = None;
+        self.chain.note_work();
         let to = self.first_block_to_reread(head).await?;
         if self.chain_state(ChainState::next_block).is_some_and(|next| to < next) {
             warn!(block = last.number, to, "the chain was reorganised: reading its events again");

@@ -25,7 +25,8 @@
 //!    has its calls, its stages are planned again ([`vanished`]).
 //! 2. Send what is due, in the order of nonces ([`sender`]).
 //! 3. Choose the items of the next transaction ([`plan`], [`stage_calls`]).
-//! 4. Estimate its cost. If a call reverts, its item is parked and the others continue ([`bisect`], [`dead_letters`]).
+//! 4. Check its clients' limits ([`charge_check`]), and estimate its cost. If a call reverts, its item is parked and
+//!    the others continue ([`bisect`], [`dead_letters`]).
 //! 5. Log the transaction. The next turn sends it.
 //!
 //! Acceptance on L1 takes hours and is checked rarely ([`l1_finality`]). `chain_events` reads the contract's events,
@@ -38,6 +39,7 @@
 
 mod alarms;
 mod bisect;
+mod charge_check;
 mod confirmations;
 mod dead_letters;
 mod environment;
@@ -47,6 +49,7 @@ mod fee_budget;
 mod gas_estimates;
 mod l1_finality;
 mod nonce_decision;
+mod pace;
 mod payout_check;
 mod plan;
 mod send_history;
@@ -240,6 +243,7 @@ impl<E: Environment> Settler<E> {
         if self.is_other_target() {
             return self.idle_step().await;
         }
+        self.note_work();
         // Errors of the chain are returned later: entries are skipped, and alarms raised, even if it does not answer.
         let sent = match self.check_transactions().await {
             Ok(pending) => self.send_due(pending).await,
@@ -314,10 +318,11 @@ impl<E: Environment> Settler<E> {
 
     fn limits(&self) -> TransactionLimits {
         let most = self.options.batch_calls.max(1);
+        let affordable = self.options.max_fee.zip(self.env.view().gas_prices);
         TransactionLimits {
             calls: self.call_limit.unwrap_or(most).min(most),
             felts: FELTS,
-            gas: gas::CALLS_MAX,
+            gas: affordable.map_or(gas::CALLS_MAX, |(most, prices)| gas::calls_within(most, prices, self.options.tip)),
             escrow: self.funds.map_or(u128::MAX, |funds| funds.left()),
         }
     }

@@ -95,7 +95,9 @@ impl Settings {
         let bid_rule = terms::bid_rule(layered)?;
         // A bid hook is told only of free slots.
         let waiting = waiting_slots(&capabilities, if bid_rule.is_some() { 0 } else { file.worker.waiting_slots });
-        let warnings = commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).collect();
+        let unpayable = withhold_unpayable(&mut capabilities);
+        let warnings =
+            commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).chain(unpayable).collect();
         Ok(Self {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,
@@ -243,6 +245,15 @@ fn payout_address(layered: &Layered) -> Result<Option<Felt>, config::Error> {
     }
 }
 
+/// Removes a payout address at which all pay would be lost, and returns a warning. The worker still runs other jobs.
+fn withhold_unpayable(capabilities: &mut Capabilities) -> Option<String> {
+    let address = capabilities.payout_address.take_if(|address| !address.is_payable())?;
+    Some(format!(
+        "worker.payout_address {address} is too short for an account on Starknet, and is not used: pay would be lost \
+         there. Is it an address on Ethereum?"
+    ))
+}
+
 fn location(layered: &Layered) -> Result<Location, config::Error> {
     let from = &layered.file.location;
     check_text(layered, "location.region", &from.region)?;
@@ -384,6 +395,13 @@ mod tests {
         assert_eq!(less.capabilities.ram_mb, 64);
         let error = check(vec![("capabilities.cpu_cores", Value::Integer(100_000))]).unwrap_err();
         assert!(error.starts_with("--flag: capabilities.cpu_cores: 100000 is not between 0 and "), "{error}");
+    }
+
+    #[test]
+    fn an_address_on_ethereum_is_not_offered_for_pay() {
+        let with = |digits| check(vec![("worker.payout_address", text(&format!("0x{}", "a".repeat(digits))))]).unwrap();
+        assert_eq!(with(40).capabilities.payout_address, None);
+        assert!(with(40).warnings.concat().contains("Ethereum") && with(62).capabilities.payout_address.is_some());
     }
 
     #[test]

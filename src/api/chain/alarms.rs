@@ -50,7 +50,7 @@ fn down(summary: &Summary) -> Option<String> {
         |at| format!("it last answered at {}", json_format::time(at)),
     );
     Some(format!(
-        "the chain can not be used{why}; {seen}. The node retries every few seconds. Jobs with settle_later continue; \
+        "the chain can not be used{why}; {seen}. The node keeps trying. Jobs with settle_later continue; \
          {} events and {} transactions wait",
         summary.unsettled, summary.waiting
     ))

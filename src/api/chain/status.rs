@@ -1,6 +1,7 @@
 //! `GET /blockchain/status`: this node's connection to the chain, and the replicated state of settlement.
 
-use ciro_chain as chain;
+use ciro_chain::{self as chain, gas};
+use ciro_domain::State;
 use ciro_domain::access::Right;
 use ciro_domain::chain::SettlementTarget;
 use ciro_domain::state::LIMITS;
@@ -10,6 +11,7 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::alarms::Alarm;
+use super::contract_jobs::ContractJobs;
 use super::summary::{LocalView, Summary};
 use super::{amount, chain_name};
 use crate::problem::Problem;
@@ -56,6 +58,7 @@ pub struct BlockchainStatus {
     payment_allowance: Option<String>,
     gas_prices: Option<GasPricesBody>,
     fees: FeesBody,
+    contract_jobs: ContractJobs,
     /// Settlement of jobs that do not choose one; null while settlement is disabled.
     settlement: Option<SettlementDefaults>,
     /// The contract, account and chain with which the cluster settles; null before the first settlement.
@@ -114,6 +117,8 @@ struct ContractBody {
     epoch: Option<u64>,
     /// Whether the cluster's account is a coordinator of the contract.
     coordinator: Option<bool>,
+    /// False for the class of earlier releases, which takes a payment above a client's limit from the cluster.
+    enforces_charge_limit: Option<bool>,
 }
 
 /// Gas prices of the newest block, in the fee token's smallest unit.
@@ -137,6 +142,10 @@ struct FeesBody {
     tip: Option<u64>,
     /// All fees that were paid so far.
     total: String,
+    /// What a job costs from submission to payment at the current gas prices, in a transaction with many others.
+    per_job: Option<String>,
+    /// Number of such jobs in one transaction that `max_fee` allows at these prices.
+    jobs_per_transaction: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -182,6 +191,7 @@ impl ContractBody {
             escrow: contract.escrow.map(amount),
             epoch: contract.epoch,
             coordinator: contract.coordinator,
+            enforces_charge_limit: contract.enforces_charge_limit,
         }
     }
 }
@@ -190,12 +200,18 @@ impl FeesBody {
     fn of(summary: &Summary) -> Self {
         let options = summary.own.as_ref().map(|own| &own.options);
         let bound = |of: fn(&chain::Options) -> Option<u128>| options.and_then(of).map(|most| most.to_string());
+        let priced = summary.own.as_ref().and_then(|own| Some((own.view.gas_prices?, &own.options)));
+        let jobs = |(prices, options): (_, &chain::Options)| {
+            gas::jobs_in(gas::calls_within(options.max_fee.unwrap_or(u128::MAX), prices, options.tip))
+        };
         Self {
             max_fee: bound(|options| options.max_fee),
             max_spend_per_hour: bound(|options| options.max_spend_per_hour),
             spent_this_hour: summary.spent_this_hour.to_string(),
             tip: options.map(|options| options.tip),
             total: summary.totals.fees.to_string(),
+            per_job: priced.map(|(prices, options)| gas::job_cost(prices, options.tip).to_string()),
+            jobs_per_transaction: priced.map(jobs),
         }
     }
 }
@@ -214,10 +230,13 @@ impl SettlementDefaults {
 }
 
 async fn status(api: Api, _request: Request) -> Result<Response, Problem> {
-    respond::json(&status_of(&Summary::of(&api.context)))
+    if let Some(chain) = &api.context.chain {
+        chain.refresh().await;
+    }
+    respond::json(&status_of(&Summary::of(&api.context), &api.client().view()))
 }
 
-pub fn status_of(summary: &Summary) -> BlockchainStatus {
+pub fn status_of(summary: &Summary, state: &State) -> BlockchainStatus {
     let own = summary.own.as_ref();
     let view = own.map(|own| &own.view);
     let account = view.and_then(|view| view.account.as_ref());
@@ -243,6 +262,7 @@ pub fn status_of(summary: &Summary) -> BlockchainStatus {
             l1_data: prices.l1_data.to_string(),
         }),
         fees: FeesBody::of(summary),
+        contract_jobs: ContractJobs::of(own.map(|own| &own.options), state),
         settlement: own.map(SettlementDefaults::of),
         recorded: summary.target.as_ref().map(TargetBody::of),
         epoch: summary.epoch,

@@ -117,6 +117,8 @@ fn options() -> Options {
         default_max_price: Some(Price(40)),
         max_escrow: None,
         charge_clients: false,
+        accept_contract_jobs: true,
+        min_contract_job_payment: None,
         batch_calls: 150,
         batch_wait: Duration::from_millis(500),
         max_fee: Some(1_000),
@@ -147,6 +149,7 @@ pub(crate) fn own() -> LocalView {
         escrow: Some(small(120)),
         epoch: Some(1),
         coordinator: Some(true),
+        enforces_charge_limit: Some(true),
     };
     let payment = Some(chain::Token { balance: small(5_000), allowance: small(4_000) });
     let account = chain::Account {
@@ -185,7 +188,7 @@ fn list(state: &State, query: Vec<(&'static str, String)>) -> Value {
 
 #[test]
 fn a_status_joins_the_ledger_with_what_this_node_sees() {
-    let status = json!(status_of(&summary(Some(own()), &state())));
+    let status = json!(status_of(&summary(Some(own()), &state()), &state()));
     for (field, value) in [
         ("state", json!("connected")),
         ("chain_id", json!("SN_SEPOLIA")),
@@ -222,13 +225,13 @@ fn a_status_joins_the_ledger_with_what_this_node_sees() {
 
 #[test]
 fn a_node_without_the_chain_still_tells_what_is_replicated_and_makes_nothing_up() {
-    let status = json!(status_of(&summary(None, &state())));
+    let status = json!(status_of(&summary(None, &state()), &state()));
     assert_eq!((&status["state"], &status["pending_transactions"]), (&json!("disabled"), &json!(1)));
     for field in ["rpc_url", "chain_id", "block_number", "balance", "nonce", "account_address", "settlement"] {
         assert!(status[field].is_null(), "{field}: {}", status[field]);
     }
     assert_eq!(status["recorded"]["chain_id"], "SN_SEPOLIA");
-    let empty = json!(status_of(&summary(None, &State::default())));
+    let empty = json!(status_of(&summary(None, &State::default()), &State::default()));
     assert_eq!((&empty["journal_cursor"], &empty["unsettled"]), (&Value::Null, &json!(0)));
     assert_eq!((&empty["alarms"], &empty["recorded"]), (&json!([]), &Value::Null));
 }

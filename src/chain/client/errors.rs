@@ -93,7 +93,10 @@ pub(super) fn refused(said: &StarknetError) -> RejectedTransaction {
             RejectionKind::InsufficientBounds
         }
         StarknetError::ReplacementTransactionUnderpriced => RejectionKind::Underpriced,
-        StarknetError::ValidationFailure(text) => not_valid(text).unwrap_or(RejectionKind::Other),
+        // Nodes pass on as unexpected what the gateway says with a code that they do not know.
+        StarknetError::ValidationFailure(text) | StarknetError::UnexpectedError(text) => {
+            not_valid(text).unwrap_or(RejectionKind::Other)
+        }
         StarknetError::TransactionExecutionError(_) if is_about_nonce(&text) => RejectionKind::NonceUsed,
         StarknetError::TransactionExecutionError(_) if is_about_signature(&text) => RejectionKind::BadSignature,
         StarknetError::TransactionExecutionError(_) | StarknetError::ContractError(_) => {
@@ -128,8 +131,14 @@ fn not_valid(text: &str) -> Option<RejectionKind> {
         Some(RejectionKind::NonceUsed)
     } else if has(&["exceed balance", "exceeds balance", "exceedbalance", "exceedsbalance"]) {
         Some(RejectionKind::InsufficientBalance)
-    } else if has(&["resource bounds", "gas price", "gaspricetoolow", "gas amount", "gasamounttoolow"])
-        || revert_code(text) == "out_of_gas"
+    } else if has(&[
+        "resource bounds",
+        "gas price",
+        "gas_price_too_low",
+        "gaspricetoolow",
+        "gas amount",
+        "gasamounttoolow",
+    ]) || revert_code(text) == "out_of_gas"
     {
         Some(RejectionKind::InsufficientBounds)
     } else if has(&["signature", "invalid_sig", "invalid-owner-sig"]) {

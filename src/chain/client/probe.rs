@@ -1,7 +1,7 @@
-//! Checks the chain every few seconds, on every node.
+//! Checks the chain on every node: every few seconds while there is work, else [rarely](crate::activity).
 //!
 //! Only the probe determines whether the chain is reachable, which contract is there, and what the account owns.
-//! Nothing waits for the probe, and it decides nothing.
+//! Settlement does not wait for the probe, and the probe decides nothing.
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,15 @@ use super::convert::{from_starknet, to_starknet};
 use super::errors;
 use crate::{Account, Contract, ContractVersion, Error, GasPrices, Handle, State, View};
 
-/// The minimum interval between checks of contract and account. They are also skipped while there is no new block.
+/// The minimum interval between checks of contract and account by a busy node. They are skipped without a new block.
 const DETAILS_EVERY: Duration = Duration::from_secs(2);
 
 /// After this time they are checked even without a new block.
 const DETAILS_WITHIN: Duration = Duration::from_secs(15);
+
+/// Intervals of an idle node, in units of [`crate::Timing::idle`]: for the newest block, and for contract and account.
+const IDLE_HEAD: u32 = 2;
+const IDLE_DETAILS: u32 = 10;
 
 /// The functions of this project's contract that coordinators use.
 const ALL: &[&str] = &[
@@ -45,9 +49,17 @@ struct Probe {
     handle: Handle,
     /// When contract and account were last checked, and at which block.
     looked: Option<(Instant, Block)>,
-    /// The version that was determined for a class. Determined again when the class changes.
-    known: Option<(Felt, ContractVersion)>,
+    /// Determined again when the class changes.
+    class: Option<Class>,
     key_fits: Option<bool>,
+}
+
+/// What a class of the contract can do.
+#[derive(Clone, Copy)]
+struct Class {
+    hash: Felt,
+    version: ContractVersion,
+    enforces_charge_limit: Option<bool>,
 }
 
 /// The result of checking contract and account.
@@ -57,12 +69,28 @@ struct Details {
 }
 
 pub(super) async fn run(handle: Handle) {
-    let pause = handle.options().timing.probe;
-    let mut probe = Probe { handle, looked: None, known: None, key_fits: None };
+    let timing = handle.options().timing.clone();
+    let shortest = timing.probe.min(timing.idle);
+    let mut probe = Probe { handle: handle.clone(), looked: None, class: None, key_fits: None };
+    let mut idle = Duration::ZERO;
     loop {
+        let looked = probe.looked;
         let seen = probe.query().await;
         probe.tell(seen);
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.8..1.2))).await;
+        if probe.looked != looked {
+            handle.0.activity.checked_at.send_replace(probe.looked.map(|(at, _)| at));
+        }
+        idle = match handle.view().state {
+            State::Connected => timing.idle * IDLE_HEAD,
+            // Most trouble is over soon, so the pauses begin short.
+            _ if idle > timing.idle => shortest,
+            _ => (idle + idle / 4).max(shortest).min(timing.idle),
+        };
+        let jitter = rand::random_range(0.8..1.2);
+        tokio::select! {
+            () = handle.pause(shortest.mul_f64(jitter), idle.mul_f64(jitter)) => {}
+            () = handle.0.activity.refresh.notified() => probe.looked = None,
+        }
     }
 }
 
@@ -77,10 +105,11 @@ impl Probe {
             as_of: Some(clock::now()),
             ..before
         };
-        if view.gas_prices.is_none() || before.block != Some(head) {
+        let is_due = self.is_due(head);
+        if view.gas_prices.is_none() || is_due || self.handle.is_busy() && before.block != Some(head) {
             view.gas_prices = self.handle.gas_prices(head).await?.or(view.gas_prices);
         }
-        if self.is_due(head) {
+        if is_due {
             let found = self.details().await;
             self.looked = Some((clock::instant(), head));
             let trouble = match found {
@@ -105,6 +134,9 @@ impl Probe {
         }
         self.looked.is_none_or(|(at, block)| {
             let since = at.elapsed();
+            if !self.handle.is_busy() {
+                return since >= self.handle.options().timing.idle * IDLE_DETAILS;
+            }
             since >= DETAILS_WITHIN || block != head && since >= DETAILS_EVERY
         })
     }
@@ -127,14 +159,28 @@ impl Probe {
         }
     }
 
-    async fn contract(&mut self) -> Result<Contract, Error> {
-        let handle = &self.handle;
-        let class_hash = handle.class_hash().await?;
-        let found = match self.known {
-            Some((class, generation)) if class == class_hash => generation,
-            _ => handle.find_generation().await?,
+    async fn class(&mut self) -> Result<Class, Error> {
+        let hash = self.handle.class_hash().await?;
+        if let Some(class) = self.class.filter(|class| class.hash == hash) {
+            return Ok(class);
+        }
+        let version = self.handle.find_generation().await?;
+        let enforces_charge_limit = match version {
+            ContractVersion::Full => Some(self.handle.enforces_charge_limit().await?),
+            _ => None,
         };
-        self.known = Some((class_hash, found));
+        if enforces_charge_limit == Some(false) && self.handle.options().charge_clients {
+            warn!(
+                "this contract charges the cluster's account if a client lowers its charge limit while its job is \
+                 being registered: move to a new contract (docs/guides/settlement.md)"
+            );
+        }
+        Ok(*self.class.insert(Class { hash, version, enforces_charge_limit }))
+    }
+
+    async fn contract(&mut self) -> Result<Contract, Error> {
+        let Class { hash: class_hash, version: found, enforces_charge_limit } = self.class().await?;
+        let handle = &self.handle;
         let generation = match handle.options().generation {
             ContractVersion::SubmissionOnly => ContractVersion::SubmissionOnly,
             ContractVersion::Auto | ContractVersion::Full => found,
@@ -152,6 +198,7 @@ impl Probe {
             escrow: None,
             epoch: None,
             coordinator: None,
+            enforces_charge_limit,
         };
         if found == ContractVersion::Full {
             let settings = handle.settings().await?;
@@ -250,7 +297,12 @@ impl Handle {
         Ok(Account { address, nonce, balance, payment, key_fits })
     }
 
-    async fn gas_prices(&self, head: Block) -> Result<Option<GasPrices>, Error> {
+    /// The gas prices of a block; `None` if the chain does not have it any more.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Down`] and the like.
+    pub async fn gas_prices(&self, head: Block) -> Result<Option<GasPrices>, Error> {
         use starknet_core::types::MaybePreConfirmedBlockWithTxHashes as Found;
         match self.provider().get_block_with_tx_hashes(BlockId::Number(head.number)).await {
             Ok(Found::Block(block)) => Ok(Some(GasPrices {

@@ -170,6 +170,16 @@ impl Handle {
         }
     }
 
+    /// Whether the contract refuses a job above its client's charge limit. The class of earlier releases has the same
+    /// generation, and charges the coordinator. It is known by a function that it lacks.
+    pub(super) async fn enforces_charge_limit(&self) -> Result<bool, Error> {
+        match self.call(self.options().contract, selectors::GET_PENDING_ADMIN, &[]).await {
+            Ok(_) => Ok(true),
+            Err(Refusal::NoFunction) => Ok(false),
+            Err(other) => Err(other.into_error(self.options().contract)),
+        }
+    }
+
     /// Whether the account accepts a signature of the configured key. `None` without a key.
     pub(super) async fn key_fits(&self) -> Result<Option<bool>, Error> {
         if self.0.client.key.is_none() {

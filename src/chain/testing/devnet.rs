@@ -88,7 +88,11 @@ impl Devnet {
             contract: Felt::ZERO,
             account: *address,
             signer: Signer::Plain(Secret::new(key.clone())),
-            timing: Timing { probe: Duration::from_millis(100), request: Duration::from_secs(20) },
+            timing: Timing {
+                probe: Duration::from_millis(100),
+                idle: Duration::from_millis(100),
+                request: Duration::from_secs(20),
+            },
             ..endpoint::options(&[])
         }
     }

@@ -30,6 +30,8 @@ pub fn options(endpoints: &[&Endpoint]) -> Options {
         default_max_price: None,
         max_escrow: None,
         charge_clients: false,
+        accept_contract_jobs: true,
+        min_contract_job_payment: None,
         batch_calls: 150,
         batch_wait: Duration::ZERO,
         max_fee: None,
@@ -38,7 +40,11 @@ pub fn options(endpoints: &[&Endpoint]) -> Options {
         replace_after: Duration::from_secs(60),
         watch_blocks: 10,
         follow_from: None,
-        timing: Timing { probe: Duration::from_millis(50), request: Duration::from_secs(5) },
+        timing: Timing {
+            probe: Duration::from_millis(50),
+            idle: Duration::from_millis(50),
+            request: Duration::from_secs(5),
+        },
     }
 }
 

@@ -18,11 +18,15 @@ pub struct Network {
     /// The price of L1 data gas according to the newest block, and according to the gateway.
     pub price: u128,
     pub gateway_price: u128,
+    /// The least price of L2 gas that the gateway accepts. Blocks say 8.
+    pub gateway_l2_price: u128,
     /// The account's balance in the fee token and the payment token, according to nodes and to the gateway.
     pub balance: u128,
     pub gateway_balance: u128,
     /// Transfers of the payment token above this amount fail.
     pub transfer_limit: u128,
+    /// What the payment token answers to every transfer while it is paused.
+    pub token_paused: Option<&'static str>,
     /// The account's next nonce.
     pub nonce: u64,
     /// Hashes of accepted transactions, and the blocks that contain them.
@@ -49,6 +53,8 @@ impl Gateway {
             blocks: (100..110).collect(),
             price: 1_000,
             gateway_price: 1_000,
+            gateway_l2_price: 8,
+            token_paused: None,
             balance: 10_u128.pow(20),
             gateway_balance: 10_u128.pow(20),
             transfer_limit: u128::MAX,
@@ -134,7 +140,7 @@ impl Network {
             vec![text(b"VALID")]
         } else if is(selectors::IS_COORDINATOR) {
             vec![one()]
-        } else if is(selectors::GET_EPOCH) {
+        } else if is(selectors::GET_EPOCH) || is(selectors::GET_PENDING_ADMIN) {
             vec![zero()]
         } else if is(selectors::BALANCE_OF) || is(selectors::ALLOWANCE) {
             vec![hex(self.balance), zero()]
@@ -158,8 +164,11 @@ impl Network {
         let transfer = selectors::TRANSFER.felt().to_string();
         let sent =
             calldata.iter().position(|felt| felt.as_str() == Some(&transfer)).map(|at| number(&calldata[at + 3]));
-        if sent.is_some_and(|amount| amount >= self.transfer_limit) {
-            let why = "Execution failed. Failure reason: 0x5573 ('Use initiate_large_transfer').";
+        let perform = selectors::PERFORM.felt().to_string();
+        let moves_tokens = sent.is_some() || calldata.iter().any(|felt| felt.as_str() == Some(&perform));
+        let large = sent.is_some_and(|amount| amount >= self.transfer_limit).then_some("Use initiate_large_transfer");
+        if let Some(word) = self.token_paused.filter(|_| moves_tokens).or(large) {
+            let why = format!("Execution failed. Failure reason: 0x5573 ('{word}').");
             return Answer::Error(41, json!({ "transaction_index": 0, "execution_error": why }));
         }
         Answer::Result(json!([{
@@ -174,7 +183,7 @@ impl Network {
         }]))
     }
 
-    /// Accepts a transaction into a new block, or refuses it with the one error code that the gateway has.
+    /// Accepts a transaction into a new block, or refuses it as a node does for the gateway.
     fn add(&mut self, transaction: &Value, hash: Felt) -> Answer {
         let bounds = &transaction["resource_bounds"];
         let of = |gas: &str, what: &str| number(&bounds[gas][what]);
@@ -186,6 +195,11 @@ impl Network {
         if offered < asked {
             let why = format!("Max L1DataGas price ({offered}) is lower than the actual gas price: {asked}.");
             return self.refuse(format!("Resource bounds were not satisfied: {why}"));
+        }
+        if of("l2_gas", "max_price_per_unit") < self.gateway_l2_price {
+            let why = "StarknetErrorCode.GAS_PRICE_TOO_LOW".to_owned();
+            self.refused.push(why.clone());
+            return Answer::Error(63, json!(why));
         }
         if most > self.gateway_balance {
             return self.refuse(format!("Resources bounds ({bounds}) exceed balance ({}).", self.gateway_balance));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ciro_chain::keys::{self, ACCOUNT_CLASS, Key};
-use ciro_chain::{Error, Handle};
+use ciro_chain::{Error, Handle, gas};
 use ciro_domain::chain::{Felt, U256};
 use serde_json::{Map, Value, json};
 
@@ -58,17 +58,50 @@ async fn fund_hint(args: &Show, remote: &Remote) -> Result<(), Failure> {
     let (session, about) = of_keystore(args)?;
     let address = felt(&about["account_address"]);
     let mut hint = Map::from_iter([("account_address".to_owned(), json!(address))]);
+    let mut costs = None;
     if !args.offline {
         let handle = session.watching(address)?;
         hint.extend(seen(&handle, address).await.map_err(|error| failed(&error))?);
+        costs = current_costs(&handle).await.map_err(|error| failed(&error))?;
+    }
+    if let Some(Costs { deployment, job }) = costs {
+        hint.insert("needed_to_deploy".to_owned(), json!(deployment.to_string()));
+        hint.insert("cost_per_job".to_owned(), json!(job.to_string()));
     }
     let url = session.options.rpc.first().map(|rpc| rpc.shown.clone()).unwrap_or_default();
-    hint.insert("how".to_owned(), json!(how(hint.get("chain_id").and_then(Value::as_str), &url, address)));
+    hint.insert("how".to_owned(), json!(how(hint.get("chain_id").and_then(Value::as_str), &url, address, costs)));
     print(hint, remote)
 }
 
+/// At the gas prices of the newest block, in the fee token's smallest unit.
+#[derive(Clone, Copy)]
+struct Costs {
+    /// The balance that a deployment needs.
+    deployment: u128,
+    job: u128,
+}
+
+async fn current_costs(handle: &Handle) -> Result<Option<Costs>, Error> {
+    let (prices, tip) = (handle.gas_prices(handle.head().await?).await?, handle.options().tip);
+    Ok(prices.map(|prices| Costs { deployment: gas::deployment_bound(prices, tip), job: gas::job_cost(prices, tip) }))
+}
+
+/// How much STRK to send.
+fn how_much(costs: Option<Costs>) -> String {
+    let strk = |fri: u128| fri.div_ceil(10_u128.pow(18));
+    let Some(Costs { deployment, job }) = costs else {
+        return "How much depends on the gas price, which this command reads without --offline".to_owned();
+    };
+    format!(
+        "At the current gas price the account must have {} STRK to deploy the contract, of which a third is paid; a \
+         thousand jobs in full transactions cost {} STRK",
+        strk(deployment),
+        strk(job.saturating_mul(1_000))
+    )
+}
+
 /// How to get STRK for this account on this chain.
-fn how(chain: Option<&str>, url: &str, address: Felt) -> String {
+fn how(chain: Option<&str>, url: &str, address: Felt, costs: Option<Costs>) -> String {
     let local = ["//127.0.0.1", "//localhost", "//[::1]"].iter().any(|host| url.contains(host));
     match chain {
         _ if local => format!(
@@ -76,13 +109,11 @@ fn how(chain: Option<&str>, url: &str, address: Felt) -> String {
              \"method\":\"devnet_mint\",\"params\":{{\"address\":\"{address}\",\"amount\":1000000000000000000000,\
              \"unit\":\"FRI\"}}}}'"
         ),
-        Some("SN_SEPOLIA") => {
-            format!("send test STRK to {address}, for example from https://starknet-faucet.vercel.app; then deploy")
-        }
-        _ => format!(
-            "send STRK to {address}: at the lowest gas price 100 STRK are enough to deploy the contract and for a \
-             thousand jobs"
+        Some("SN_SEPOLIA") => format!(
+            "send test STRK to {address}, for example from https://starknet-faucet.vercel.app. {}",
+            how_much(costs)
         ),
+        _ => format!("send STRK to {address}. {}", how_much(costs)),
     }
 }
 
@@ -179,9 +210,12 @@ mod tests {
     #[test]
     fn a_hint_fits_the_chain() {
         let address = Felt::from(0xabcu64);
-        assert!(how(Some("SN_SEPOLIA"), "http://127.0.0.1:5050", address).contains("devnet_mint"));
-        assert!(how(Some("SN_SEPOLIA"), "https://rpc.example", address).contains("faucet"));
-        assert!(how(Some("SN_MAIN"), "https://rpc.example", address).contains("STRK to 0xabc"));
+        assert!(how(Some("SN_SEPOLIA"), "http://127.0.0.1:5050", address, None).contains("devnet_mint"));
+        assert!(how(Some("SN_SEPOLIA"), "https://rpc.example", address, None).contains("faucet"));
+        assert!(how(Some("SN_MAIN"), "https://rpc.example", address, None).contains("STRK to 0xabc"));
+        let costs = Costs { deployment: 207 * 10_u128.pow(18), job: 244 * 10_u128.pow(15) };
+        let hint = how(Some("SN_MAIN"), "https://rpc.example", address, Some(costs));
+        assert!(hint.contains("have 207 STRK") && hint.contains("cost 244 STRK"), "{hint}");
         assert_eq!(amount(U256 { high: 0, low: 7 }), "7");
     }
 }

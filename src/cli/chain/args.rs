@@ -50,7 +50,7 @@ pub struct Origin {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The account becomes the contract's admin and its first coordinator. Before you use real money, \
-    make another account the admin (`set_admin`). After a failure, run the same command again: \
+    make another account the admin (`set_admin`, `accept_admin`). After a failure, run the same command again: \
     it skips the steps that are done."
 )]
 pub struct Deploy {
@@ -63,8 +63,8 @@ pub struct Deploy {
     /// Account that receives the contract's fee; by default the deploying account
     #[arg(long, value_name = "ADDRESS")]
     pub fee_recipient: Option<Felt>,
-    /// The contract's fee, in hundredths of a percent of each payment
-    #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=10_000))]
+    /// The contract's fee, in hundredths of a percent of each payment; at most 2000
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=2_000))]
     pub fee_bps: u16,
     /// Smallest payment for a job, in the token's smallest unit
     #[arg(long, value_name = "AMOUNT", default_value_t = 1)]

@@ -16,6 +16,11 @@ pub async fn run(args: args::Deploy, remote: &Remote) -> Result<(), Failure> {
     if session.config.blockchain.account_address.is_none() {
         return Err(Failure::usage("the account is missing").hint("set --account or --config"));
     }
+    if let Some(recipient) = args.fee_recipient.filter(|recipient| args.fee_bps > 0 && !recipient.is_payable()) {
+        let failure =
+            Failure::usage(format!("--fee-recipient {recipient} is no account on Starknet: fees would be lost"));
+        return Err(failure.hint("an address on Starknet has about 63 hex digits, one on Ethereum 40"));
+    }
     if args.token.is_none() {
         // On a devnet the warning is needless, but neither its id nor its address shows that it is one.
         say("warning: jobs will be paid in a new, worthless token, and this can not be changed later. To use another \

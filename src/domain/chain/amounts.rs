@@ -56,6 +56,12 @@ impl Felt {
         *self != Self::ZERO && self.0 < ADDRESS_END
     }
 
+    /// Whether somebody can own tokens that are sent here. Addresses on Starknet are hashes of 251 bits, so a number
+    /// below 2^160 is a mistake, usually an address on Ethereum.
+    pub fn is_payable(&self) -> bool {
+        self.is_address() && self.0.iter().take(12).any(|byte| *byte != 0)
+    }
+
     /// Cairo's short string: up to 31 bytes as one big-endian number. `None` if there are more.
     pub fn short(text: &[u8]) -> Option<Self> {
         let mut bytes = [0; 32];
@@ -192,6 +198,12 @@ mod tests {
         for (text, is_address) in [("0x0", false), ("0x1", true), (&last, true), (&beyond, false)] {
             assert_eq!(text.parse::<Felt>().unwrap().is_address(), is_address, "{text}");
         }
+    }
+
+    #[test]
+    fn an_address_on_ethereum_is_not_payable() {
+        let payable = |digits: String| format!("0x{digits}").parse::<Felt>().unwrap().is_payable();
+        assert!(!payable("f".repeat(40)) && payable(format!("1{}", "0".repeat(40))));
     }
 
     #[test]

@@ -171,6 +171,11 @@ impl ChainState {
         self.arrived.get(&job).copied()
     }
 
+    /// The jobs in memory whose id the contract assigned.
+    pub fn arrivals(&self) -> impl Iterator<Item = JobId> {
+        self.arrived.iter().map(|(_, job)| *job)
+    }
+
     /// The payout address that the contract has for a worker, as far as this cluster set it.
     pub fn payee(&self, worker: WorkerId) -> Option<Felt> {
         self.payees.get(&worker).copied()

@@ -1,8 +1,9 @@
 //! Turns jobs that others submitted to the contract into jobs of this cluster.
 //!
 //! The metadata names the job type, the input's URI and its digest. The payment in escrow is the maximum price. These
-//! jobs are validated like all submissions, without further conditions. A job that cannot be run is counted and left to
-//! its client, who gets the escrow back by cancelling it or when it expires.
+//! jobs are validated like all submissions. Our account pays their gas, so the operator may demand a least payment, or
+//! accept none. A job that is not run is counted and left to its client, who gets the escrow back by cancelling it or
+//! when it expires.
 //!
 //! Invariants
 //!
@@ -48,7 +49,8 @@ pub(super) async fn new_jobs(
         let mut questions = Vec::with_capacity(jobs.len());
         for (job, details) in jobs.iter().zip(details) {
             let ours = restored || term.context.client.read(|state| is_reserved(state, job.id));
-            questions.push(spec(chain.clone(), job.id, is_open(details.state, ours)));
+            let is_wanted = is_open(details.state, ours) && is_accepted(chain.options(), job.payment);
+            questions.push(spec(chain.clone(), job.id, is_wanted));
         }
         let RealTime { now, clock_skew_ms } = term.context.client.real_time();
         for (job, spec) in jobs.iter().zip(try_join_all(questions).await?) {
@@ -92,6 +94,11 @@ fn unknown(term: &TermContext, contract: Felt, events: &[Event]) -> Vec<JobEvent
     })
 }
 
+/// Whether the operator accepts a job from the contract with this payment.
+fn is_accepted(options: &chain::Options, payment: U256) -> bool {
+    options.accept_contract_jobs && payment >= U256 { high: 0, low: options.min_contract_job_payment.unwrap_or(0) }
+}
+
 /// Whether a new job may be run. `ours`: this cluster has reserved it, so nobody else will run it, and its client can
 /// not take the payment back. That happens after a restore from a backup: the previous cluster may have reserved jobs
 /// since.
@@ -106,9 +113,9 @@ fn is_reserved(state: &State, id: U256) -> bool {
     before.is_some_and(|known| known.links.iter().any(|link| link.stage == Stage::Register))
 }
 
-/// The job's specification; `None` if the contract has none, or the job is not `open`.
-async fn spec(chain: Handle, job: U256, open: bool) -> Result<Option<Spec>, chain::Error> {
-    if !open {
+/// The job's specification; `None` if the contract has none, or the job is not wanted.
+async fn spec(chain: Handle, job: U256, is_wanted: bool) -> Result<Option<Spec>, chain::Error> {
+    if !is_wanted {
         return Ok(None);
     }
     match chain.spec_of(job).await {

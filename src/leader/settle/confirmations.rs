@@ -22,11 +22,12 @@ use super::alarms::AlarmKind;
 use super::nonce_decision::{ChainAnswers, Decision, Rules};
 use super::{Environment, Error, Settler};
 
-/// How often landed transactions are checked: those in no closed block yet, those in closed blocks, and the oldest one
-/// for acceptance on L1.
+/// How often landed transactions are checked: those in no closed block yet, and those in closed blocks.
 const RECENT_EVERY: Duration = Duration::from_millis(500);
 const BLOCKS_EVERY: Duration = Duration::from_secs(2);
-const L1_EVERY: Duration = Duration::from_secs(10);
+
+/// The oldest one is checked for acceptance on L1 once in so many checks of the closed blocks.
+const L1_INTERVALS: u32 = 5;
 
 /// The defaults.
 pub(super) const RULES: Rules = Rules {
@@ -291,10 +292,11 @@ impl<E: Environment> Settler<E> {
             due.extend(recent);
         }
         let contradicted = closed.iter().any(|(nonce, _)| self.send_history.status(*nonce, now).contradicted.is_some());
-        if elapsed(&mut self.watched.blocks, BLOCKS_EVERY, now) && (contradicted || !self.is_unchanged(&closed).await?)
-        {
+        let interval = self.paced(BLOCKS_EVERY);
+        if elapsed(&mut self.watched.blocks, interval, now) && (contradicted || !self.is_unchanged(&closed).await?) {
+            self.env.note_work();
             due.extend(closed);
-        } else if elapsed(&mut self.watched.l1, L1_EVERY, self.env.now()) {
+        } else if elapsed(&mut self.watched.l1, interval * L1_INTERVALS, self.env.now()) {
             // The oldest one, which is the first to be accepted on L1.
             due.extend(closed.into_iter().take(1));
         }

@@ -20,7 +20,7 @@ use super::alarms::AlarmKind;
 use super::escrow_budget::payment;
 use super::plan::Plan;
 use super::stage_calls::{NO_PAYOUT_ADDRESS, can_be_paid};
-use super::{BLOCKED_PAUSE, Environment, Error, Settler};
+use super::{BLOCKED_PAUSE, Environment, Error, Pause, Settler};
 
 /// Parked items that are read under one lock of the state.
 const SCAN_BATCH: usize = 256;
@@ -35,6 +35,8 @@ pub(super) struct ParkingState {
     pub reverts: BTreeMap<u64, u32>,
     /// Since when the chain's answers contradict what the replicated state knows of the contract.
     pub doubtful_since: Option<Instant>,
+    /// Whether registrations waited for funds at the last scan.
+    pub awaits_funds: bool,
     unparked_at: Option<Instant>,
 }
 
@@ -57,6 +59,23 @@ impl<E: Environment> Settler<E> {
                 Ok(true)
             }
         }
+    }
+
+    /// Ends a plan before an item that must not be sent. If it is the first one, parks it and returns the pause.
+    pub(super) async fn cut_or_park(
+        &mut self,
+        plan: &mut Plan,
+        index: usize,
+        code: &str,
+        reason: String,
+    ) -> Result<Option<Pause>, Error> {
+        let Some(item) = plan.items.first().filter(|_| index == 0).cloned() else {
+            plan.keep(index);
+            return Ok(None);
+        };
+        let through = if plan.is_retry { plan.through } else { item.seq };
+        let parked = self.park(&Plan::parking(item.parking(code, reason), vec![], through)).await?;
+        Ok(Some(if parked { Pause::None } else { Pause::Fixed(BLOCKED_PAUSE) }))
     }
 
     /// Evicts parked items to make room for those of a plan. Returns whether there were any to evict.
@@ -109,6 +128,7 @@ impl<E: Environment> Settler<E> {
         while self.env.read(|state| scan.read_next(state)) {
             tokio::task::yield_now().await;
         }
+        self.parking.awaits_funds = scan.short > 0;
         let text = self.funds.filter(|_| scan.short > 0).map(|funds| funds.alarm(scan.short, scan.cheapest));
         self.alarms.note(AlarmKind::EscrowLow, text);
         if scan.due.len() >= RETRIED {

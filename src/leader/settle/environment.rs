@@ -9,7 +9,7 @@ use ciro_chain::{Error, Estimate, EstimateError, Handle, SendError, Token, View}
 use ciro_consensus as consensus;
 use ciro_domain::chain::{Block, Call, ChainCommand, Felt, JobStage, Landed, SettlementTarget, Transaction, U256};
 use ciro_domain::command::Reply;
-use ciro_domain::{Command, State, Timestamp};
+use ciro_domain::{Command, JobId, State, Timestamp};
 
 use crate::TermContext;
 
@@ -31,6 +31,8 @@ pub(super) trait Environment: Send + Sync + 'static {
 
     fn target(&self) -> Option<SettlementTarget>;
     fn view(&self) -> View;
+    fn note_work(&self);
+    fn is_busy(&self) -> bool;
 
     fn nonce(&self) -> impl Future<Output = Result<u64, Error>> + Send;
     fn epoch(&self) -> impl Future<Output = Result<u64, Error>> + Send;
@@ -39,6 +41,9 @@ pub(super) trait Environment: Send + Sync + 'static {
     fn accepted_on_l1(&self) -> impl Future<Output = Result<Option<Block>, Error>> + Send;
     fn payment_token(&self, token: Felt) -> impl Future<Output = Result<Token, Error>> + Send;
     fn charge_limit(&self, client: Felt) -> impl Future<Output = Result<U256, Error>> + Send;
+
+    /// Whether the contract has this job of ours.
+    fn is_registered(&self, job: JobId) -> impl Future<Output = Result<bool, Error>> + Send;
 
     fn estimate(
         &self,
@@ -84,6 +89,14 @@ impl Environment for Live {
         self.chain.view()
     }
 
+    fn note_work(&self) {
+        self.chain.note_work();
+    }
+
+    fn is_busy(&self) -> bool {
+        self.chain.is_busy()
+    }
+
     async fn nonce(&self) -> Result<u64, Error> {
         self.chain.nonce().await
     }
@@ -110,6 +123,10 @@ impl Environment for Live {
 
     async fn charge_limit(&self, client: Felt) -> Result<U256, Error> {
         self.chain.charge_limit(client).await
+    }
+
+    async fn is_registered(&self, job: JobId) -> Result<bool, Error> {
+        Ok(self.chain.details(&[U256::of(job)]).await?.iter().any(|details| details.created_at > 0))
     }
 
     async fn estimate(&self, nonce: u64, lead: &[Call], items: &[JobStage]) -> Result<Estimate, EstimateError> {

@@ -11,7 +11,7 @@
 //! If jobs are paid in the token of the fees, the fees of the pending transactions and of one more are reserved.
 //! Without them no job could be paid or refunded.
 //!
-//! Deliberately absent: whether a client is charged for its job. The contract decides that, and estimates show it.
+//! Deliberately absent: jobs that are charged to a client, see [`super::charge_check`].
 
 use std::time::{Duration, Instant};
 
@@ -47,10 +47,6 @@ impl EscrowBudget {
         self.escrow_limit().saturating_sub(self.reserved)
     }
 
-    fn is_fresh(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.at) < BALANCE_MAX_AGE
-    }
-
     /// Text of the alarm while registrations wait. `cheapest`: the least escrow that one of them needs.
     pub fn alarm(&self, waiting: usize, cheapest: u128) -> String {
         let kept = self.fees.map(|fees| format!(" ({fees} of it are reserved for fees)")).unwrap_or_default();
@@ -64,7 +60,7 @@ impl EscrowBudget {
     }
 }
 
-fn number(number: U256) -> u128 {
+pub(super) fn number(number: U256) -> u128 {
     if number.high == 0 { number.low } else { u128::MAX }
 }
 
@@ -105,7 +101,10 @@ pub(super) fn escrow_low_reason(escrow: u128) -> String {
 impl<E: Environment> Settler<E> {
     /// Asks the chain for our balance, if it is needed and the last answer is old.
     pub(super) async fn refresh_funds(&mut self) -> Result<(), Error> {
-        if self.funds.is_some_and(|funds| funds.is_fresh(self.env.now())) || !self.has_work() {
+        let is_parked = self.read_chain(|chain| chain.parked_len() > 0);
+        let is_needed = self.has_unplanned() || is_parked && (self.funds.is_none() || self.parking.awaits_funds);
+        let is_fresh = self.funds.is_some_and(|funds| self.env.elapsed(funds.at) < self.paced(BALANCE_MAX_AGE));
+        if is_fresh || !is_needed || self.env.view().state != Connection::Connected {
             return Ok(());
         }
         self.fetch_funds().await.map(drop)
@@ -150,26 +149,8 @@ impl<E: Environment> Settler<E> {
 
     /// Whether a payment reverts because of our account, and not because of the client's.
     pub(super) async fn is_ours_to_pay(&mut self, item: &JobStage) -> Result<bool, Error> {
-        let Some((amount, client)) = payment(item) else { return Ok(false) };
-        let Some(funds) = self.fetch_funds().await? else { return Ok(false) };
-        if client != self.options.account {
-            let limit = self.env.charge_limit(client).await?;
-            if limit >= (U256 { high: 0, low: amount }) {
-                return Ok(false);
-            }
-        }
-        Ok(amount > funds.escrow_limit())
-    }
-
-    fn has_work(&self) -> bool {
-        if self.env.view().state != Connection::Connected {
-            return false;
-        }
-        let seen = self.planned().max(self.skipped.through);
-        self.env.read(|state| {
-            let chain = state.chain();
-            state.journal().last_seq() > seen || chain.retries_len() > 0 || chain.parked_len() > 0
-        })
+        let escrow = self.context().escrow(item);
+        Ok(escrow > 0 && self.fetch_funds().await?.is_some_and(|funds| escrow > funds.escrow_limit()))
     }
 }
 

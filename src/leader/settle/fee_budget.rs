@@ -129,7 +129,7 @@ pub(super) enum Blame {
     Payment,
     /// A later leader or another cluster uses the account.
     Epoch,
-    /// The contract accepts nothing from us now.
+    /// The contract or its token accepts nothing from us now.
     Shut,
 }
 
@@ -138,7 +138,9 @@ pub(super) fn blame(code: &str) -> Blame {
     let has = |part: &str| code.contains(part);
     match code.as_str() {
         "stale_epoch" => Blame::Epoch,
-        "paused" | "not_coordinator" => Blame::Shut,
+        "not_coordinator" => Blame::Shut,
+        // The contract's own word, and those of tokens.
+        _ if has("pause") => Blame::Shut,
         "allowance_too_low" | "balance_too_low" | "token_refused" => Blame::Payment,
         // Other tokens may answer with a sentence, in which `_` replaces all characters but letters.
         _ if has("allowance") || has("insufficient_balance") || has("u256_sub_overflow") => Blame::Payment,

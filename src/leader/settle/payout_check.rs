@@ -4,24 +4,29 @@
 //! token of the CIRO network refuses 10 000 tokens and more. Such an escrow could neither be paid nor refunded. So
 //! before a job needs more escrow than any job before, an estimate tests whether the token would transfer that sum.
 
+use std::time::{Duration, Instant};
+
 use ciro_chain::{EstimateError, calls};
 use ciro_domain::chain::{JobStage, U256};
 
 use super::escrow_budget::payment;
 use super::fee_budget::{Blame, blame};
 use super::plan::Plan;
-use super::{BLOCKED_PAUSE, Environment, Error, Pause, Settler};
+use super::{Environment, Error, Pause, Settler};
 
 /// Code of a parked registration whose escrow could not be paid out.
 const PAYOUT_REFUSED: &str = "payout_refused";
+
+/// How long a refusal is remembered. The token's rules may change.
+const REFUSAL_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// What the estimates have shown.
 #[derive(Debug, Default)]
 pub(super) struct Payouts {
     /// The largest sum that the token would transfer.
     sent: u128,
-    /// The smallest sum that it refused, and its reason.
-    refused: Option<(u128, String)>,
+    /// The smallest sum that it refused, its reason, and when.
+    refused: Option<(u128, String, Instant)>,
 }
 
 fn escrow(item: &JobStage) -> u128 {
@@ -44,13 +49,7 @@ impl<E: Environment> Settler<E> {
         }
         for (index, item) in plan.items.clone().into_iter().enumerate() {
             let Some(why) = self.refuses_payout(escrow(&item), nonce).await? else { continue };
-            if index > 0 {
-                plan.keep(index);
-                return Ok(None);
-            }
-            let through = if plan.is_retry { plan.through } else { item.seq };
-            let parked = self.park(&Plan::parking(item.parking(PAYOUT_REFUSED, why), vec![], through)).await?;
-            return Ok(Some(if parked { Pause::None } else { Pause::Fixed(BLOCKED_PAUSE) }));
+            return self.cut_or_park(plan, index, PAYOUT_REFUSED, why).await;
         }
         Ok(None)
     }
@@ -62,7 +61,10 @@ impl<E: Environment> Settler<E> {
             return Ok(None);
         }
         let refusal = |code: &str| format!("the token accepts {amount} into escrow, but refuses to pay it out: {code}");
-        if let Some((_, code)) = self.payouts.refused.as_ref().filter(|(refused, _)| amount >= *refused) {
+        if let Some((refused, code, at)) = &self.payouts.refused
+            && amount >= *refused
+            && self.env.elapsed(*at) < REFUSAL_MAX_AGE
+        {
             return Ok(Some(refusal(code)));
         }
         let call = calls::transfer(token, self.options.contract, U256 { high: 0, low: amount });
@@ -70,7 +72,7 @@ impl<E: Environment> Settler<E> {
             Ok(_) => self.payouts.sent = amount,
             Err(EstimateError::Reverted { code, .. }) if blame(&code) == Blame::Item => {
                 let why = refusal(&code);
-                self.payouts.refused = Some((amount, code));
+                self.payouts.refused = Some((amount, code, self.env.now()));
                 return Ok(Some(why));
             }
             Err(EstimateError::Failed(error)) => return Err(error.into()),

@@ -361,6 +361,13 @@ fn is_stranded(chain: &ChainState, job: &Job) -> bool {
     is_unsuccessful(job) && !chain.retries().any(|retry| refund(retry))
 }
 
+/// Whether entries after this one may have something to settle.
+pub(super) fn may_have_items(state: &State, after: u64) -> bool {
+    let entries = state.journal().after(after, READ_BATCH);
+    let is_settled = |entry| stage_request(state, entry).is_some_and(|request| request.job.spec.settlement.is_some());
+    entries.len() == READ_BATCH || entries.iter().any(is_settled)
+}
+
 fn stage_request<'a>(state: &'a State, entry: &Entry) -> Option<StageRequest<'a>> {
     let (job, stage) = Stage::of(&entry.event)?;
     let Event::Job { worker, .. } = entry.event else { return None };

@@ -66,6 +66,9 @@ impl<E: Environment> Settler<E> {
             return Ok(pause);
         }
         let Some(nonce) = self.next_nonce(pending).await? else { return Ok(Pause::Fixed(POLL)) };
+        if let Some(pause) = self.check_charges(&mut plan, context).await? {
+            return Ok(pause);
+        }
         if let Some(pause) = self.check_payouts(&mut plan, nonce).await? {
             return Ok(pause);
         }
@@ -176,14 +179,14 @@ impl<E: Environment> Settler<E> {
         Ok(Cost::Deferred(if parked { Pause::None } else { Pause::Fixed(BLOCKED_PAUSE) }))
     }
 
-    /// The contract refuses even a transaction without items.
+    /// The contract refuses even a transaction without items, or its token is paused.
     fn refuses(&mut self, code: &str, reason: &str) -> Pause {
         if blame(code) == Blame::Epoch {
             self.superseded();
             return Pause::None;
         }
         debug!(code, reason, "the contract refuses all calls");
-        let text = format!("nothing is sent: the contract refuses all calls ({code})");
+        let text = format!("nothing is sent: the contract refuses all calls, or its token all transfers ({code})");
         self.alarms.note(AlarmKind::TransactionRefused, Some(text));
         Pause::Fixed(BLOCKED_PAUSE)
     }
@@ -203,6 +206,8 @@ impl<E: Environment> Settler<E> {
             self.call_limit = Some((plan.calls() / 2).max(1));
             return Some(Pause::None);
         }
+        // Predicted bounds keep the prices of the last estimate, so only a new one shows that gas is cheaper.
+        self.gas_estimates = None;
         self.alarms.only(&FEE_ALARMS, Some(short.alarm()));
         Some(Pause::Fixed(BLOCKED_PAUSE))
     }

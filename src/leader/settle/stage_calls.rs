@@ -163,8 +163,8 @@ impl SettlementContext {
             None => StageResult::Item(item),
             Some((worker, _)) => {
                 let reason = format!(
-                    "worker {worker} has no payout address: set worker.payout_address in its configuration, or drop \
-                     this stage"
+                    "worker {worker} has no payout address on Starknet: set worker.payout_address in its \
+                     configuration, or drop this stage"
                 );
                 StageResult::Unfit { item, code: NO_PAYOUT_ADDRESS, reason }
             }
@@ -190,9 +190,9 @@ enum Payout {
 }
 
 fn payout(state: &State, worker: WorkerId) -> Payout {
-    let known = state.chain().payee(worker);
+    let known = state.chain().payee(worker).filter(Felt::is_payable);
     let declared = state.worker(worker).and_then(|worker| worker.capabilities.payout_address);
-    match declared.filter(|declared| *declared != UNKNOWN_ADDRESS) {
+    match declared.filter(Felt::is_payable) {
         Some(declared) if known != Some(declared) => Payout::New(declared),
         None if known.is_none() => Payout::Unknown,
         _ => Payout::Registered,

@@ -72,7 +72,7 @@ impl SimWorker {
             ram_mb: 8_192,
             job_types: kinds.iter().map(|kind| (*kind).to_owned()).collect(),
             max_parallel_jobs,
-            payout_address: Some(Felt::from(0xadd_0000 + u64::from(n))),
+            payout_address: Felt::short(format!("the account of worker {n}").as_bytes()),
             ..Capabilities::default()
         };
         if has_cards {

@@ -104,3 +104,13 @@ fn numbers_out_of_range_are_clamped() {
     let submit = to_submit(Felt::ZERO, &told, &spec_with(b"sha256", b"https://x.example/", u64::MAX), NOW).unwrap();
     assert_eq!((submit.spec.max_price, submit.spec.deadline), (Some(Price(u128::MAX)), None));
 }
+
+#[test]
+fn the_operator_can_demand_a_least_payment_or_accept_no_job() {
+    let usual = ciro_chain::testing::endpoint::options(&[]);
+    let accepts = |accept_contract_jobs, min_contract_job_payment| {
+        is_accepted(&chain::Options { accept_contract_jobs, min_contract_job_payment, ..usual.clone() }, told().payment)
+    };
+    assert!(accepts(true, None) && accepts(true, Some(900)));
+    assert!(!accepts(true, Some(901)) && !accepts(false, None));
+}

@@ -89,6 +89,8 @@ fn whom_a_word_blames() {
         ("stale_epoch", Blame::Epoch),
         ("STALE_EPOCH", Blame::Epoch),
         ("paused", Blame::Shut),
+        ("contract_is_paused", Blame::Shut),
+        ("pausable__paused", Blame::Shut),
         ("not_coordinator", Blame::Shut),
         ("balance_too_low", Blame::Payment),
         ("allowance_too_low", Blame::Payment),
@@ -126,6 +128,7 @@ fn view() -> View {
         escrow: None,
         epoch: Some(1),
         coordinator: Some(true),
+        enforces_charge_limit: Some(true),
     };
     let account = Account {
         address: Felt::from(3u64),

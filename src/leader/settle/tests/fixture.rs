@@ -141,7 +141,7 @@ pub fn worker(n: u8) -> WorkerId {
 
 /// The payout address of worker `n`.
 pub fn address(n: u8) -> Felt {
-    Felt::from(0xadd_0000 + u64::from(n))
+    Felt::short(&[n; 31]).unwrap()
 }
 
 pub fn terms(policy: Policy) -> Option<SettlementTerms> {

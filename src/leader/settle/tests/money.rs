@@ -2,12 +2,13 @@
 //! `CIRO_TEST_DEVNET=PATH cargo unit ciro-leader settle:: -- --ignored`
 
 use ciro_chain::calls;
-use ciro_domain::chain::{Call, ChainCommand, ESCROW_LOW, Felt, ParkedStage, Policy, U256};
+use ciro_chain::testing::devnet::item;
+use ciro_domain::chain::{Call, ChainCommand, ESCROW_LOW, Felt, ParkedStage, Policy, Stage, U256};
 use ciro_domain::job::Source;
-use ciro_domain::{Command, JobId, Price};
+use ciro_domain::{Command, JobId, JobSpec, Price};
 
 use super::bench::Bench;
-use super::fixture::{address, assign, complete, job, life, register, spec, submit_as, submit_for, terms};
+use super::fixture::{address, assign, complete, job, life, register, spec, submit, submit_as, submit_for, terms};
 use super::stories::PRICE;
 
 /// Selector of `set_charge_limit`.
@@ -134,4 +135,43 @@ async fn clients_that_set_a_limit_and_do_not_pay_are_parked_and_cost_nobody_else
     bench.run_until_settled().await;
     assert_eq!(balances().await, [theirs - PRICE, ours, paid + PRICE - PRICE / 100]);
     assert_eq!(bench.parked().len(), parked.len());
+}
+
+fn charged_to(client: Felt, n: u64) -> Command {
+    let spec = JobSpec { client_address: Some(client.to_string().into()), ..spec(terms(Policy::SettleLater)) };
+    submit_as(n, spec, Source::Api)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs starknet-devnet"]
+async fn a_registration_that_used_up_the_limit_can_be_repeated() {
+    let bench = Bench::new().await;
+    let (contract, client) = (bench.chain.options().contract, bench.client().await);
+    let limit = vec![Felt::from(100u64), Felt::ZERO];
+    client.send(vec![Call { to: contract, selector: SET_CHARGE_LIMIT.parse().unwrap(), calldata: limit }]).await;
+    bench.submit(vec![charged_to(client.address, 1), charged_to(client.address, 2)]).await;
+    // As the cluster did whose backup this one was restored from.
+    let first = bench.read(|state| calls::submit_ai_job(contract, state.job(job(1)).unwrap(), 100, client.address));
+    bench.send(None, vec![first]).await;
+    bench.run_until_settled().await;
+    assert_eq!(bench.parked(), [(job(2), "limit_too_low".to_owned())]);
+    assert_eq!(bench.balance(client.address).await, 9_900);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs starknet-devnet"]
+async fn a_job_that_was_planned_for_the_former_account_is_paid_by_the_present_one() {
+    let bench = Bench::new().await;
+    let (contract, account) = (bench.chain.options().contract, bench.chain.options().account);
+    bench.chain.head().await.unwrap();
+    bench.act(ChainCommand::RaiseEpoch { target: bench.chain.target().unwrap(), least: 1 }).await;
+    bench.submit(vec![submit(1)]).await;
+    let seq = bench.read(|state| state.journal().last_seq());
+    let call = bench.read(|state| calls::submit_ai_job(contract, state.job(job(1)).unwrap(), 100, address(9)));
+    let parked = vec![item(seq, job(1), Stage::Register, vec![call]).parking(ESCROW_LOW, "no funds")];
+    bench.act(ChainCommand::Park { parked, through: seq }).await;
+    let before = bench.balance(account).await;
+    let is_over = async || bench.is_settled() && bench.parked().iter().all(|(_, code)| code != ESCROW_LOW);
+    bench.run_until("its registration", is_over).await;
+    assert_eq!((bench.parked().len(), bench.balance(account).await), (0, before - 100));
 }

@@ -8,11 +8,11 @@ use ciro_chain::Handle;
 use ciro_chain::testing::gateway::Gateway;
 use ciro_consensus::Raft;
 use ciro_domain::Command;
-use ciro_domain::chain::{Block, ChainCommand, ChainState, Policy, TAIL_MAX};
+use ciro_domain::chain::{Block, ChainCommand, ChainState, Felt, Policy, TAIL_MAX};
 use ciro_domain::journal::Sink;
 
 use super::bench::until;
-use super::fixture::{address, job, life, register, submit, submit_for};
+use super::fixture::{address, job, life, register, submit, submit_for, worker};
 use crate::settle::run;
 use crate::{TermContext, test_leader};
 
@@ -72,6 +72,46 @@ async fn what_is_refused_for_its_price_is_sent_with_a_higher_one() {
     let landed = world.gateway.network().landed.len();
     assert_eq!(world.read_chain(|chain| (chain.totals().succeeded, chain.totals().abandoned)), (landed as u64, 0));
     assert!(!alarms::text(&world.chain.view().alarms).contains("signature"));
+    world.tasks.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_refused_for_its_l2_price_is_replaced_and_not_given_up() {
+    let world = World::new().await;
+    world.gateway.network().gateway_l2_price = 20;
+    world.submit(std::iter::once(register(1, Some(address(1)))).chain(life(1, 1))).await;
+    let abandoned = || world.read_chain(|chain| chain.totals().abandoned);
+    world.run_until("settlement", async || world.is_settled() || abandoned() > 0).await;
+    assert!(abandoned() == 0 && !world.gateway.network().refused.is_empty());
+    world.tasks.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_token_parks_nothing_and_payments_go_on_afterwards() {
+    for word in ["Contract is paused", "Pausable: paused"] {
+        let world = World::new().await;
+        world.gateway.network().token_paused = Some(word);
+        world.submit(std::iter::once(register(1, Some(address(1)))).chain(life(1, 1))).await;
+        let parked = || world.read_chain(ChainState::parked_len);
+        let alarmed = || alarms::text(&world.chain.view().alarms).contains("its token all transfers");
+        world.run_until("an alarm", async || alarmed() || parked() > 0).await;
+        world.gateway.network().token_paused = None;
+        world.run_until("settlement", async || world.is_settled()).await;
+        assert!(parked() == 0 && !world.gateway.network().landed.is_empty(), "{word}");
+        world.tasks.cancel();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pay_for_an_address_on_ethereum_waits_until_the_worker_names_another() {
+    let world = World::new().await;
+    world.submit(std::iter::once(register(1, Felt::short(&[0xee; 20]))).chain(life(1, 1))).await;
+    world.run_until("settlement", async || world.is_settled()).await;
+    let parked = || world.read_chain(|chain| chain.parked_after(None).next().map(|parked| parked.code.to_string()));
+    assert_eq!(parked().as_deref(), Some("no_payout_address"));
+    world.submit([register(1, Some(address(1)))]).await;
+    world.run_until("payment", async || parked().is_none() && world.is_settled()).await;
+    assert_eq!(world.read_chain(|chain| chain.payee(worker(1))), Some(address(1)));
     world.tasks.cancel();
 }
 

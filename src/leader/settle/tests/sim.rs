@@ -164,6 +164,13 @@ impl Environment for Simulated {
         View { state: Connection::Connected, block, ..View::disabled() }
     }
 
+    fn note_work(&self) {}
+
+    /// Simulated histories are too short to become idle.
+    fn is_busy(&self) -> bool {
+        true
+    }
+
     async fn nonce(&self) -> Result<u64, Error> {
         self.ask(|chain| chain.nonce)
     }
@@ -190,6 +197,10 @@ impl Environment for Simulated {
     }
 
     async fn charge_limit(&self, _: Felt) -> Result<U256, Error> {
+        unreachable!("the contract takes no token")
+    }
+
+    async fn is_registered(&self, _: JobId) -> Result<bool, Error> {
         unreachable!("the contract takes no token")
     }
 
