@@ -43,18 +43,23 @@ impl AccountClient {
 
     /// Declares the class of `contracts/artifacts/NAME.sierra.json` if needed, and returns its hash.
     pub async fn declare(&self, name: &str) -> Felt {
+        self.declare_from("artifacts", name).await
+    }
+
+    /// The same from another directory of `contracts`.
+    pub async fn declare_from(&self, dir: &str, name: &str) -> Felt {
         let _alone = DECLARING.lock().await;
-        let classes: Value = serde_json::from_slice(&artifact("classes.json")).unwrap();
+        let classes: Value = serde_json::from_slice(&artifact(dir, "classes.json")).unwrap();
         let class = felt(&classes[name]["class_hash"]);
         if self.account.provider().get_class(self.account.block_id(), class).await.is_ok() {
             return class;
         }
-        let sierra: SierraClass = serde_json::from_slice(&artifact(&format!("{name}.sierra.json"))).unwrap();
+        let sierra: SierraClass = serde_json::from_slice(&artifact(dir, &format!("{name}.sierra.json"))).unwrap();
         let compiled = felt(&classes[name]["compiled_class_hash"]);
         let declared = self.account.declare_v3(Arc::new(sierra.flatten().unwrap()), compiled).tip(0).send().await;
         let declared = declared.unwrap_or_else(|error| panic!("declare {name}: {error}"));
         self.landed(declared.transaction_hash, name).await;
-        assert_eq!(declared.class_hash, class, "the class hash of {name} is not what contracts/artifacts say");
+        assert_eq!(declared.class_hash, class, "the class hash of {name} is not what contracts/{dir} says");
         class
     }
 
@@ -127,7 +132,7 @@ pub fn u256(number: u128) -> [Felt; 2] {
     [Felt::from(number), Felt::ZERO]
 }
 
-fn artifact(file: &str) -> Vec<u8> {
-    let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("contracts/artifacts").join(file);
+fn artifact(dir: &str, file: &str) -> Vec<u8> {
+    let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("contracts").join(dir).join(file);
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

@@ -46,15 +46,20 @@ pub struct Fixture<'a> {
 impl<'a> Fixture<'a> {
     /// Deploys a token and a Job Manager, and funds a coordinator.
     pub async fn open(devnet: &'a Devnet, tasks: &Tasks) -> Self {
-        Self::open_class(devnet, "job_manager", tasks).await
+        Self::open_class(devnet, "artifacts", "job_manager", tasks).await
     }
 
     /// Like [`Self::open`], with the published contract class, which accepts submissions and nothing else.
     pub async fn open_known(devnet: &'a Devnet, tasks: &Tasks) -> Self {
-        Self::open_class(devnet, "job_manager_v1", tasks).await
+        Self::open_class(devnet, "artifacts", "job_manager_v1", tasks).await
     }
 
-    async fn open_class(devnet: &'a Devnet, class: &str, tasks: &Tasks) -> Self {
+    /// Like [`Self::open`], with the class that earlier releases deploy.
+    pub async fn open_released(devnet: &'a Devnet, tasks: &Tasks) -> Self {
+        Self::open_class(devnet, "released", "job_manager", tasks).await
+    }
+
+    async fn open_class(devnet: &'a Devnet, dir: &str, class: &str, tasks: &Tasks) -> Self {
         let first_block = devnet.head().await;
         let coordinator = devnet.account();
         let admin = AccountClient::of(devnet, &devnet.account()).await;
@@ -62,7 +67,7 @@ impl<'a> Fixture<'a> {
         let token = deploy_token(&admin).await;
         let contract = match class {
             "job_manager" => {
-                let class = admin.declare(class).await;
+                let class = admin.declare_from(dir, class).await;
                 let mut arguments = vec![admin.address, token, fee_recipient, Felt::from(FEE_BPS)];
                 arguments.extend(u256(PAYMENT_MIN));
                 let contract = admin.deploy(class, arguments).await;
@@ -102,6 +107,7 @@ impl<'a> Fixture<'a> {
             ("SETTLEMENT", "settle_later".to_owned()),
             ("CONFIRMATION", "accepted_l2".to_owned()),
             ("BATCH_WAIT_MS", "200".to_owned()),
+            ("IDLE_POLL_SECS", "1".to_owned()),
             ("REQUEST_TIMEOUT_MS", "3000".to_owned()),
             ("FOLLOW_FROM_BLOCK", self.first_block.to_string()),
         ];
@@ -121,6 +127,11 @@ impl<'a> Fixture<'a> {
             settings.retain(|(known, _)| *known != name);
             settings.push((name, (*value).to_owned()));
         }
+        self.cluster_of(settings).await
+    }
+
+    /// Like [`Self::cluster`], with only these settings.
+    pub async fn cluster_of(&self, settings: Vec<(String, String)>) -> Cluster {
         let network = format!("ciro-chain-{:016x}", rand::random::<u64>());
         let mut cluster = Cluster::start_as(3, 0, &network, settings).await;
         cluster.add_paid_noop_worker(PRICE, &hex(payout(1)));
@@ -184,7 +195,7 @@ pub fn settle_job(contract: Felt, job: u128, worker: Felt) -> starknet_core::typ
 
 /// The payout address of worker `number`. It has no key: receiving tokens needs none.
 pub fn payout(number: u64) -> Felt {
-    Felt::from_hex("0x7061796f75740000").unwrap() + Felt::from(number)
+    cairo_short_string_to_felt("the account of a worker").unwrap() + Felt::from(number)
 }
 
 /// An amount from a u256 that a view returned, which must be below 2^128.

@@ -1,9 +1,10 @@
-//! The account can not pay fees, fees are above their limit, or the escrow needs more tokens than there are. Settlement
-//! waits and reports the reason.
+//! The account can not pay fees, fees are above their limit, the token is paused, or the escrow needs more tokens than
+//! there are. Settlement waits and reports the reason.
 
 use ciro_base::tasks::Tasks;
 use serde_json::{Value, json};
 
+use crate::chain_account::call;
 use crate::chain_devnet::{Devnet, Kind};
 use crate::chain_fixture::{FUNDS, Fixture, Jobs, transfer};
 use crate::cluster::Cluster;
@@ -37,6 +38,13 @@ async fn chain_settlement_waits_while_funds_are_missing_or_fees_too_high() {
     price(&devnet, USUAL * 10_000).await;
     waits(&fixture, &mut cluster, &mut jobs, &json!({}), "max_fee").await;
     price(&devnet, USUAL).await;
+    settle(&fixture, &mut cluster, &mut jobs).await;
+
+    println!("the payment token is paused");
+    let pause = |paused: bool| vec![call(fixture.token, "set_paused", vec![paused.into()])];
+    fixture.admin.invoke(pause(true)).await;
+    waits(&fixture, &mut cluster, &mut jobs, &json!({}), "pausable__paused").await;
+    fixture.admin.invoke(pause(false)).await;
     settle(&fixture, &mut cluster, &mut jobs).await;
 
     println!("two jobs need more escrow than there is, and delay no other job");

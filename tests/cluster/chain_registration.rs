@@ -104,6 +104,14 @@ async fn chain_submissions_of_others_become_jobs() {
     );
     assert_eq!((fixture.escrow().await, fixture.balance(fixture.coordinator.address).await), (0, FUNDS));
 
+    until(secs(40), "the status shows what the job cost and earned", async || {
+        let status = cluster.client.get(2, "/blockchain/status").await?.body;
+        let (theirs, fees) = (&status["contract_jobs"], &status["fees"]);
+        let is_earned = theirs["jobs"] == 1 && theirs["fees_earned"] == chain_checks::fee(PRICE).to_string();
+        (is_earned && theirs["gas_paid"] == fees["total"] && fees["per_job"].is_string()).then_some(())
+    })
+    .await;
+
     // Another job is submitted while no node runs. The next leader must continue from the block in the log, because the
     // setting would begin far beyond the job.
     (0..3).for_each(|node| cluster.kill(node));
@@ -116,6 +124,29 @@ async fn chain_submissions_of_others_become_jobs() {
     assert_eq!(fixture.balance(client.address).await, FUNDS - 2 * PRICE, "the client did not pay once for each job");
     assert_eq!((fixture.escrow().await, fixture.balance(fixture.coordinator.address).await), (0, FUNDS));
     cluster.finish().await;
+    tasks.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs starknet-devnet"]
+async fn chain_submissions_that_the_operator_does_not_want_cost_no_gas() {
+    let tasks = Tasks::new();
+    let least = (PRICE_MAX + 1).to_string();
+    for setting in [("ACCEPT_CONTRACT_JOBS", "false"), ("MIN_CONTRACT_JOB_PAYMENT", &least)] {
+        let fixture = Fixture::open(Devnet::shared().await, &tasks).await;
+        let cluster = fixture.cluster_with(&[setting]).await;
+        let client = AccountClient::of(fixture.devnet, &fixture.devnet.account()).await;
+        fixture.admin.invoke(vec![transfer(fixture.token, client.address, FUNDS)]).await;
+        let approve = call(fixture.token, "approve", [vec![fixture.contract], u256(FUNDS).to_vec()].concat());
+        let order = submission("noop", &format!("file://{}", cluster.file("input", b"x")), b"x", client.address);
+        client.invoke(vec![approve, call(fixture.contract, "submit_ai_job", order)]).await;
+        until(secs(40), "the job is refused", async || {
+            (cluster.client.get(0, "/blockchain/metrics").await?.body["jobs_refused"] == 1).then_some(())
+        })
+        .await;
+        client.invoke(vec![call(fixture.contract, "cancel_job", u256(1).to_vec())]).await;
+        assert_eq!((fixture.nonce().await, fixture.balance(client.address).await), (fixture.first_nonce, FUNDS));
+    }
     tasks.cancel();
 }
 

@@ -39,6 +39,8 @@ mod callbacks;
 #[cfg(feature = "chain")]
 mod chain_account;
 #[cfg(feature = "chain")]
+mod chain_charges;
+#[cfg(feature = "chain")]
 mod chain_checks;
 #[cfg(feature = "chain")]
 mod chain_cli;
@@ -54,6 +56,8 @@ mod chain_fixture;
 mod chain_funds;
 #[cfg(feature = "chain")]
 mod chain_harness_tests;
+#[cfg(feature = "chain")]
+mod chain_idle;
 #[cfg(feature = "chain")]
 mod chain_leader_kills;
 #[cfg(feature = "chain")]
