@@ -486,18 +486,8 @@ fn amounts_and_names_are_told_in_full() {
     assert_eq!(amount(small(u128::MAX)), u128::MAX.to_string());
     let most = U256 { high: u128::MAX, low: u128::MAX };
     assert_eq!(amount(most), "115792089237316195423570985008687907853269984665640564039457584007913129639935");
-    assert_eq!(amount(U256 { high: 1 << 100, low: 0 }), (1..=228).fold("1".to_owned(), |digits, _| doubled(&digits)));
+    let power = U256 { high: 1 << 100, low: 0 };
+    assert_eq!(amount(power), "431359146674410236714672241392314090778194310760649159697657763987456");
     assert_eq!(chain_name(target().chain_id), "SN_SEPOLIA");
     assert_eq!((chain_name(Felt::ZERO), chain_name(felt(7))), ("0x0".to_owned(), "0x7".to_owned()));
-}
-
-/// Twice a number in decimal digits, as it is done by hand.
-fn doubled(digits: &str) -> String {
-    let (mut carry, mut out) = (0, String::new());
-    for digit in digits.bytes().rev() {
-        let twice = u32::from(digit - b'0') * 2 + carry;
-        out.insert(0, char::from_digit(twice % 10, 10).unwrap());
-        carry = twice / 10;
-    }
-    if carry > 0 { format!("{carry}{out}") } else { out }
 }
