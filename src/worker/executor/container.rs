@@ -16,7 +16,6 @@ mod info;
 mod options;
 mod usage;
 
-use std::future::pending;
 use std::io;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
@@ -306,19 +305,7 @@ impl Attached {
         tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| RunEnd::Exited(status, taken))
     }
 
-    /// Reads the outputs into the log during `step`, so that a container that prints while it ends is not blocked.
     async fn draining(&mut self, work: &Attempt, step: impl Future<Output = ()>) {
-        let (log, state) = (&work.log, &PipeState::default());
-        let read = async {
-            tokio::join!(
-                pipes::drain(Watched { source: &mut self.stdout, state, log, stream: Stream::Stdout }),
-                pipes::drain(Watched { source: &mut self.stderr, state, log, stream: Stream::Stderr })
-            );
-            pending().await
-        };
-        tokio::select! {
-            () = read => {}
-            () = step => {}
-        }
+        pipes::drain_during(&mut self.stdout, &mut self.stderr, &work.log, step).await;
     }
 }

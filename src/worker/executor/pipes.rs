@@ -1,16 +1,21 @@
 //! Bounded reading and writing of a command's pipes.
 
+use std::future::pending;
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
-use tokio::process::ChildStdin;
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
 use tokio_util::sync::CancellationToken;
 
 use crate::job_logs::{AttemptLog, Stream};
+
+/// The largest pipe that a process without privileges can ask for, by default.
+const PIPE_BYTES_MAX: usize = 1 << 20;
 
 /// How far an output of the command has been read.
 #[derive(Default)]
@@ -80,4 +85,60 @@ pub(super) async fn read_bounded(source: impl AsyncRead + Unpin, limit: u64) -> 
 /// Reads to the end, for the log only.
 pub(super) async fn drain(mut source: Watched<'_, impl AsyncRead + Unpin>) {
     let _ = tokio::io::copy(&mut source, &mut tokio::io::sink()).await;
+}
+
+/// Reads both outputs into the log during `step`, so that a process that prints while it ends is not blocked. Then
+/// reads what is left in them.
+pub(super) async fn drain_during(
+    stdout: &mut ChildStdout,
+    stderr: &mut ChildStderr,
+    log: &AttemptLog,
+    step: impl Future<Output = ()>,
+) {
+    let state = &PipeState::default();
+    let read = async {
+        tokio::join!(
+            drain(Watched { source: &mut *stdout, state, log, stream: Stream::Stdout }),
+            drain(Watched { source: &mut *stderr, state, log, stream: Stream::Stderr })
+        );
+        pending().await
+    };
+    tokio::select! {
+        () = read => {}
+        () = step => {}
+    }
+    read_rest(stdout, log, Stream::Stdout);
+    read_rest(stderr, log, Stream::Stderr);
+}
+
+/// Reads what a pipe holds now. It asks the kernel, because the runtime may not have noticed the last bytes. It does
+/// not wait for the pipe's end, because a process that could not be killed may keep it open.
+fn read_rest(pipe: &impl AsFd, log: &AttemptLog, stream: Stream) {
+    let mut buffer = [0; 8 << 10];
+    for _ in 0..PIPE_BYTES_MAX / buffer.len() {
+        let Ok(size @ 1..) = nix::unistd::read(pipe, &mut buffer) else { return };
+        log.append(stream, &buffer[..size]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_a_command_printed_just_before_it_exited_is_in_the_log() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo result; seq 5000 >&2"]).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let mut stdout = ChildStdout::from_std(child.stdout.take().unwrap()).unwrap();
+        let mut stderr = ChildStderr::from_std(child.stderr.take().unwrap()).unwrap();
+        // This blocks, so the runtime does not learn that the pipes are readable.
+        child.wait().unwrap();
+        let log = AttemptLog::default();
+        drain_during(&mut stdout, &mut stderr, &log, async {}).await;
+        assert_eq!(log.last_text(Stream::Stdout), "result");
+        assert!(log.last_text(Stream::Stderr).ends_with("\n4999\n5000"));
+    }
 }

@@ -283,18 +283,7 @@ impl Running {
 
     /// Ends what still runs.
     async fn end(mut self, program: &Program, log: &AttemptLog) {
-        let state = &PipeState::default();
-        let read = async {
-            tokio::join!(
-                pipes::drain(Watched { source: self.stdout, state, log, stream: Stream::Stdout }),
-                pipes::drain(Watched { source: self.stderr, state, log, stream: Stream::Stderr })
-            );
-            pending().await
-        };
-        tokio::select! {
-            () = read => {}
-            () = self.processes.end_all(program.stop_grace) => {}
-        }
+        pipes::drain_during(&mut self.stdout, &mut self.stderr, log, self.processes.end_all(program.stop_grace)).await;
         // Reaps the command. If it has survived SIGKILL, the runtime does that later.
         let _ = self.child.try_wait();
     }
