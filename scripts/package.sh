@@ -17,7 +17,7 @@ git_here() { [ -e "$ROOT/.git" ] && git -C "$ROOT" "$@" 2>/dev/null; }
 
 commit() { git_here describe --always --dirty --abbrev=12 --exclude '*'; }
 
-# The version of Cargo.toml at its tag, such as v0.1.0. Other commits sort before the tag (~) or after it (+).
+# The version of Cargo.toml at its tag, such as v0.2.0. Other commits sort before the tag (~) or after it (+).
 version() {
   local version tag count
   version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$ROOT/Cargo.toml")
