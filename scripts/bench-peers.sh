@@ -138,33 +138,3 @@ scale() {
     try_bench "queue_$size" e2e --jobs "$size" --timeout-secs 900
   done
 }
-
-relative() { printf '%s times (%s/s; %s/s)' "$(value "$1" '.results.percent | round / 100 | tostring')" "$(value "$1" .results.first_mean)" "$(value "$1" .results.second_mean)"; }
-cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
-share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
-end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
-
-# curve PREFIX SIZE...: the nodes' processor time for a job at each size.
-curve() {
-  local size prefix=$1 text=''
-  shift
-  for size in "$@"; do text+="${text:+, }$(value "${prefix}_$size" .results.nodes_cpu_us_per_job)"; done
-  printf '%s µs' "$text"
-}
-
-peers_table() {
-  head_of 'Beside etcd and NATS, with default settings'
-  row "single durable submits relative to puts of etcd ${ETCD_VERSION#v}, 256 clients" '≥ 2 times' etcd "$(relative etcd)"
-  row "no-op jobs relative to a work queue on NATS JetStream ${NATS_VERSION#v}" '≥ 1.5 times' nats "$(relative nats)"
-  row "jobs of \`sha256sum\` relative to \`xargs -P\`" '' xargs "$(relative xargs)"
-  row 'processor time for a submit: of the nodes; of the machine' '' beside_etcd "$(cpu_per_job beside_etcd)"
-  row 'the same for a no-op job' '' beside_nats "$(cpu_per_job beside_nats)"
-  row 'a lone no-op job, from its submission to its end' '' lone_job "$(end_to_end lone_job)"
-  row 'the same from 4 clients, while jobs of 10 s hold a third of the slots' '' mix "$(end_to_end mix)"
-  row 'slots busy with jobs of 20 ms' '≥ 90 %' short "$(value short .results.slots_busy_percent) %"
-  row 'slots busy with jobs of 1 s, on a worker at 300 ms' '≥ 90 %' far "$(value far .results.percent) %"
-  row 'share of a core without load: leader, follower, worker' '0.5, 0.5, 0.2 %' idle "$(share leader), $(share follower), $(share worker) %"
-  row "nodes' processor time for a job, at 200 jobs/s: $((CROWD / 10)), $((CROWD * 3 / 10)), $CROWD workers" flat "workers_$CROWD" \
-    "$(curve workers $((CROWD / 10)) $((CROWD * 3 / 10)) "$CROWD")"
-  row "the same at full speed: 20000, 60000, $WAITING jobs submitted at once" flat "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
-}
