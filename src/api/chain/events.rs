@@ -129,6 +129,7 @@ impl EventBody {
 /// # Errors
 ///
 /// The last block is before the first, or there are too many blocks.
+#[cfg_attr(all(not(feature = "chain"), not(test)), expect(dead_code, reason = "without a client nothing is read"))]
 pub fn range(request: &Request, head: u64) -> Result<(u64, u64), Problem> {
     let refuse = |field: &'static str, detail: String| Err(Problem::new(Code::InvalidParameter, detail).field(field));
     let to = request.integer("to").unwrap_or_else(|| match request.integer("from") {
@@ -147,12 +148,11 @@ pub fn range(request: &Request, head: u64) -> Result<(u64, u64), Problem> {
 
 async fn events(api: Api, request: Request) -> Result<Response, Problem> {
     let Some(chain) = api.context.chain.clone() else { return Err(disabled("it can not read the contract's events")) };
-    chain.refresh().await;
-    let head = chain.view().block.map(|block| block.number);
-    let (from, to) =
-        range(&request, head.ok_or_else(|| unreachable("this node has not connected to the chain yet".to_owned()))?)?;
+    if chain.view().block.is_none() {
+        return Err(unreachable("this node has not connected to the chain yet".to_owned()));
+    }
     let _permit = api.chain_reads.take(request.caller.holder())?;
-    read(&api, &chain, from, to, head).await
+    read(&api, &chain, &request).await
 }
 
 fn unreachable(why: String) -> Problem {
@@ -160,23 +160,20 @@ fn unreachable(why: String) -> Problem {
 }
 
 #[cfg(not(feature = "chain"))]
-async fn read(_: &Api, _: &ciro_chain::Handle, _: u64, _: u64, _: Option<u64>) -> Result<Response, Problem> {
+async fn read(_: &Api, _: &ciro_chain::Handle, _: &Request) -> Result<Response, Problem> {
     Err(disabled("it can not read the contract's events"))
 }
 
 #[cfg(feature = "chain")]
-async fn read(
-    api: &Api,
-    chain: &ciro_chain::Handle,
-    from: u64,
-    to: u64,
-    block_number: Option<u64>,
-) -> Result<Response, Problem> {
+async fn read(api: &Api, chain: &ciro_chain::Handle, request: &Request) -> Result<Response, Problem> {
+    // The block in the node's view may be a minute old.
+    let head = chain.head().await.map_err(problem)?.number;
+    let (from, to) = range(request, head)?;
     let read = chain.events(from, to).await.map_err(problem)?;
     let view = api.client().view();
     let names = Names::of(&view);
     let events = read.iter().map(|event| EventBody::of(event, &names)).collect();
-    crate::respond::json(&EventList { from, to, block_number, events })
+    crate::respond::json(&EventList { from, to, block_number: Some(head), events })
 }
 
 #[cfg(feature = "chain")]
