@@ -43,6 +43,8 @@ mod results;
 mod runs;
 #[path = "integration/sessions.rs"]
 mod sessions;
+#[path = "integration/stored_data.rs"]
+mod stored_data;
 #[path = "integration/streams.rs"]
 mod streams;
 #[path = "integration/tour.rs"]

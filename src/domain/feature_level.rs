@@ -21,11 +21,12 @@ pub const FIRST: u32 = 1;
 pub const ACCESS: u32 = 2;
 
 /// Adds [extensions](super::extension) of jobs and workers, [stored files](super::files), reserved
-/// [resources](super::resources), timeouts of more than a day, jobs that a worker returns while it is not ready, and
-/// [shares](super::fair_queueing) by the token's client.
+/// [resources](super::resources), timeouts of more than a day, jobs that a worker returns while it is not ready,
+/// [shares](super::fair_queueing) by the token's client, jobs that [wait for others](super::dependencies), and
+/// [waiting slots](super::waiting_slots).
 pub const EXTENSIONS: u32 = 3;
 
-/// The newest level that this build knows.
+/// The newest level that this build knows. It is released: a further change of a format needs the next one.
 pub const NEWEST: u32 = EXTENSIONS;
 
 /// The error for a command of a later level than the cluster's. It is part of the state's hash, so it never changes.

@@ -56,7 +56,11 @@ impl Node {
     }
 
     pub async fn start_with(variables: &[(&str, &str)]) -> Self {
-        let dir = tempfile::Builder::new().prefix("ciro-integration-").tempdir().unwrap();
+        Self::start_in(tempfile::Builder::new().prefix("ciro-integration-").tempdir().unwrap(), variables).await
+    }
+
+    /// Starts on `node.key` and `data` in this directory, if they are there.
+    pub async fn start_in(dir: tempfile::TempDir, variables: &[(&str, &str)]) -> Self {
         let config = dir.path().join("node.toml");
         run(Command::new(COORDINATOR).args(["generate-config", "test"]).arg(&config));
         let key = dir.path().join("node.key");
@@ -160,7 +164,7 @@ impl Drop for Node {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn run(command: &mut Command) -> String {
+pub fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

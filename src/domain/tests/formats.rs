@@ -1,9 +1,11 @@
 //! Tests that the formats of all feature levels stay readable.
 //!
 //! `src/domain/formats/level1.txt` has one command per line, encoded and as text; `level1.state` is a state,
-//! `level1.segment` a segment of the archive. `level2.txt` and `level2.state` have what level 2 added.
+//! `level1.segment` a segment of the archive. The files of later levels have what each of them added.
 //! `UPDATE_GOLDENFILES=1 cargo unit ciro-domain formats` writes missing files. Existing ones stay: a change of a format
 //! needs a new level, see [`crate::feature_level`].
+
+mod level3;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,8 +77,8 @@ fn kind(command: &Command) -> &'static str {
         Command::Access(act) => access_kind(act),
         Command::NoteEpochs(_) => "note_epochs",
         Command::NotReady { .. } => "not_ready",
-        Command::File(_) => "file",
-        Command::Child(_) => "child",
+        Command::File(act) => level3::file_kind(act),
+        Command::Child(act) => level3::child_kind(act),
     }
 }
 
@@ -276,6 +278,8 @@ fn update() {
     write("level1.segment", &largest.bytes);
     write("level2.txt", lines(of_level2().iter()).as_bytes());
     write("level2.state", &bytes(&state_of_level2()));
+    write("level3.txt", lines(level3::commands().iter()).as_bytes());
+    write("level3.state", &bytes(&level3::state()));
 }
 
 fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {
@@ -301,7 +305,8 @@ fn kinds_in(file: &str, level: u32) -> usize {
         let stored = hex::decode(stored).unwrap();
         let command = decode(&stored);
         assert_eq!(shown(&command), said, "the bytes are decoded differently now");
-        assert_eq!(command.level(), if kind(&command) == "seek_intake" { FIRST } else { level }, "{said}");
+        let is_older = level > FIRST && ["seek_intake", "assign", "complete"].contains(&kind(&command));
+        assert_eq!(command.level(), if is_older { FIRST } else { level }, "{said}");
         assert_eq!(hex::encode(encode(&command)), hex::encode(&stored), "{said} is encoded differently now");
         kinds.insert(kind(&command));
     }

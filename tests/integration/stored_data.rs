@@ -1,0 +1,176 @@
+//! What a node and a worker of version 0.2.0 have stored opens in this build, and so does their backup.
+//!
+//! `stored_data/0.2.0.tar.gz` has both data directories, the backup, and in `answers.json` what that node answered. Its
+//! store has a snapshot with a log behind it, an archive and files. `UPDATE_GOLDENFILES=1 cargo t --test integration
+//! stored_data` writes the sample of the current version if it is missing. A released one is never written again.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use ciro_domain::Digest;
+use serde_json::{Map, Value, json};
+use tempfile::TempDir;
+
+use crate::node::{Node, run};
+use crate::results::Worker;
+
+const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
+const RELEASES: [&str; 1] = ["0.2.0"];
+
+/// So that a few jobs make segments and snapshots.
+const SETTINGS: [(&str, &str); 2] = [("CIRO__JOBS__HOT", "100"), ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100")];
+
+const COPY: &str = "[jobs.copy]\ncommand = ['sh', '-c', 'echo copying >&2; cat']\n";
+const JOIN: &str = "[jobs.join]\ncommand = ['sh', '-c', 'cat - $0/first; echo $WORD', '{files}']\n\
+                    client_env = { WORD = '' }\n";
+
+fn sample(version: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/integration/stored_data/{version}.tar.gz"))
+}
+
+/// Too large to be a payload.
+fn large() -> String {
+    "a line\n".repeat(50_000)
+}
+
+/// Keys are not part of a sample, so they are made of constants.
+fn write_key(path: &Path, byte: u8) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path).unwrap();
+    file.write_all(hex::encode([byte; 32]).as_bytes()).unwrap();
+}
+
+fn directory_with_keys() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    write_key(&dir.path().join("node.key"), 1);
+    write_key(&dir.path().join("worker/worker.key"), 2);
+    dir
+}
+
+/// The files of a release, and what its node answered, by path.
+fn unpack(version: &str) -> (TempDir, Value) {
+    let dir = directory_with_keys();
+    // With --touch, the worker's logs are not too old to be kept.
+    run(Command::new("tar").args(["--touch", "--no-same-owner", "-xzf"]).arg(sample(version)).current_dir(&dir));
+    let answers = serde_json::from_slice(&fs::read(dir.path().join("answers.json")).unwrap()).unwrap();
+    (dir, answers)
+}
+
+fn worker(node: &Node, job_type: &str) -> Worker {
+    let config = node.dir().join("worker.toml");
+    fs::write(&config, job_type).unwrap();
+    Worker::with(node, &["--config", config.to_str().unwrap()], &[])
+}
+
+/// Runs the command line in the node's directory. Arguments are separated by spaces.
+fn cli(node: &Node, line: &str) -> String {
+    let mut command = Command::new(COORDINATOR);
+    command.current_dir(node.dir()).env("XDG_STATE_HOME", node.dir()).args(["--node", &node.api]);
+    run(command.args(line.split(' '))).trim_end().to_owned()
+}
+
+fn submit_parent(node: &Node) -> String {
+    fs::write(node.dir().join("large"), large()).unwrap();
+    cli(node, "job submit --type copy --idempotency-key parent large")
+}
+
+async fn write_sample(path: &Path) {
+    let mut node = Node::start_in(directory_with_keys(), &SETTINGS).await;
+    let copier = worker(&node, COPY);
+    let mut jobs = vec![];
+    for _ in 0..400 {
+        let made = node.post("/jobs", &json!({"type": "copy", "payload": "eA==", "tags": ["small"]})).await;
+        jobs.push(made.body["id"].as_str().unwrap().to_owned());
+    }
+    cli(&node, "job wait --tag small");
+    let parent = submit_parent(&node);
+    cli(&node, &format!("job wait {parent}"));
+    let child =
+        cli(&node, &format!("job submit --type join --tag child --env WORD=end --output-of first={parent} large"));
+    let image = cli(&node, "job submit --image alpine:3 --cpus 2 --gpus 1 --name reserved -- true");
+    cli(&node, "--local=data token create --name shop --can submit --expires never");
+    let mut answers = Map::new();
+    let results = [&jobs[0], &jobs[399], &parent].map(|id| format!("/jobs/{id}/result"));
+    for path in [&jobs[0], &parent, &child, &image].map(|id| format!("/jobs/{id}")).into_iter().chain(results) {
+        let answer = node.get(&path).await;
+        assert_eq!(answer.status, 200, "{path}");
+        answers.insert(path, answer.body);
+    }
+    fs::write(node.dir().join("answers.json"), Value::Object(answers).to_string()).unwrap();
+    cli(&node, "cluster backup backup");
+    drop(copier);
+    assert!(node.stop(Duration::from_secs(60)).await);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let left_out = ["*.key", "tls.crt", "node.json", "ballast"].map(|name| format!("--exclude={name}"));
+    let mut tar = Command::new("tar");
+    tar.current_dir(node.dir()).args(left_out).args(["--numeric-owner", "--sparse", "-czf"]).arg(path);
+    run(tar.args(["data", "worker", "backup", "answers.json"]));
+}
+
+/// Later versions may add fields, and nothing else.
+fn assert_contains(now: &Value, then: &Value, place: &str) {
+    match then {
+        Value::Object(fields) => {
+            fields.iter().for_each(|(name, value)| assert_contains(&now[name], value, &format!("{place}.{name}")));
+        }
+        Value::Array(items) => {
+            assert_eq!(now.as_array().map(Vec::len), Some(items.len()), "{place}");
+            items.iter().enumerate().for_each(|(at, item)| assert_contains(&now[at], item, &format!("{place}[{at}]")));
+        }
+        _ => assert_eq!(now, then, "{place}"),
+    }
+}
+
+/// The node answers as the release did, knows its idempotency keys and tokens, and has a waiting job run on its files.
+async fn assert_goes_on(node: &Node, answers: &Value) -> Worker {
+    for (path, then) in answers.as_object().unwrap() {
+        assert_contains(&node.get(path).await.body, then, path);
+    }
+    assert!(answers.get(format!("/jobs/{}", submit_parent(node))).is_some(), "a repeated submission is another job");
+    assert!(cli(node, "--local=data token list").contains("shop"));
+    let joiner = worker(node, JOIN);
+    cli(node, "job wait --timeout 120 --tag child");
+    cli(node, "job result --tag child --output-dir outputs");
+    let output = fs::read(node.dir().join("outputs/large")).unwrap();
+    assert_eq!(Digest::of(&output), Digest::of(format!("{0}{0}end\n", large()).as_bytes()));
+    joiner
+}
+
+#[tokio::test]
+async fn the_data_directories_of_every_release_open_whole() {
+    let current = sample(env!("CARGO_PKG_VERSION"));
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !current.exists() {
+        write_sample(&current).await;
+    }
+    for version in RELEASES {
+        let (dir, answers) = unpack(version);
+        let node = Node::start_in(dir, &SETTINGS).await;
+        let _worker = assert_goes_on(&node, &answers).await;
+        assert_eq!(cli(&node, &format!("job logs --stream stderr {}", submit_parent(&node))), "copying");
+    }
+}
+
+#[tokio::test]
+async fn the_backup_of_every_release_is_restored_whole() {
+    for version in RELEASES {
+        let (dir, mut answers) = unpack(version);
+        // A restore leaves a gap in the attempt numbers of unfinished jobs.
+        for job in answers.as_object_mut().unwrap().values_mut().filter(|job| job["state"] == "pending") {
+            job.as_object_mut().unwrap().remove("attempt");
+        }
+        let path = |name| dir.path().join(name);
+        fs::rename(path("data"), path("old")).unwrap();
+        write_key(&path("node.key"), 3);
+        let id = run(Command::new(COORDINATOR).args(["identity", "--key-file"]).arg(path("node.key")));
+        let members = format!("/ip4/127.0.0.1/tcp/1/p2p/{}", id.trim());
+        let mut restore = Command::new(COORDINATOR);
+        restore.current_dir(&dir).env("CIRO__NODE__KEY_FILE", "node.key").env("CIRO__NETWORK__NAME", "ciro-test");
+        run(restore.args(["cluster", "restore", "backup", "--data-dir", "data", "--members", &members]));
+        fs::rename(path("old/files"), path("data/files")).unwrap();
+        assert_goes_on(&Node::start_in(dir, &SETTINGS).await, &answers).await;
+    }
+}
