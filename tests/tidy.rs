@@ -48,6 +48,14 @@ fn the_source_is_tidy() {
 }
 
 #[test]
+fn the_chart_and_the_python_package_have_the_version_of_the_programs() {
+    let version = env!("CARGO_PKG_VERSION");
+    let chart = include_str!("../deploy/helm/ciro-coordinator/Chart.yaml");
+    assert!(chart.contains(&format!("\nversion: {version}\nappVersion: {version}\n")));
+    assert!(include_str!("../sdk/python/pyproject.toml").contains(&format!("\nversion = \"{version}\"\n")));
+}
+
+#[test]
 fn the_files_of_a_crate_import_each_other_in_one_direction() {
     let project = Path::new(env!("CARGO_MANIFEST_DIR"));
     let roots: Vec<_> =
