@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the history of jobs (release build, one PostgreSQL on this machine), and prints each figure with its target.
+# Measures the history of jobs (release build, one PostgreSQL on this machine), and prints the figures.
 #
 #   scripts/bench-history.sh [--jobs N] [--rows N] [--rounds N] [--seconds S] [PART...]
 #
@@ -32,7 +32,7 @@ devnet() { "$ROOT/scripts/devnet.sh" "$@"; }
 postgres() { "$ROOT/scripts/postgres.sh" "$1" --dir "$CIRO_DEVNET_DIR/postgres" "${@:2}"; }
 sql() { postgres psql -qAt -v ON_ERROR_STOP=1 "$@" || die 'a statement failed, see above'; }
 ciro() { "$(bin ciro-coordinator)" --node "$NODES" --json "$@"; }
-row() { printf '| %s | %s | %s |\n' "$@"; }
+row() { printf '| %s | %s |\n' "$@"; }
 
 fresh() { # ARGUMENT...: of devnet.sh up
   devnet down >/dev/null && devnet up --kafka none "$@" >/dev/null || die 'no cluster to measure'
@@ -58,12 +58,12 @@ outage() {
   begun=$(now_ms) left=$(shows /history/status .unwritten)
   until_true shows /history/status '.lag_ms == 0'
   took=$(($(now_ms) - begun))
-  row "database down for $JOBS jobs: batches refused" 0 "$refused"
-  row 'memory of the node after each tenth of them, MiB' flat "${memory# }"
-  row 'rows afterwards, and jobs that differ in `history check`' "$((JOBS + 1)), 0" \
+  row "database down for $JOBS jobs: batches refused" "$refused"
+  row 'memory of the node after each tenth of them, MiB' "${memory# }"
+  row "rows for $((JOBS + 1)) jobs afterwards, and jobs that differ in \`history check\`" \
     "$(sql -c 'select count(*) from ciro.jobs'), $(ciro history check | jq '.differing | length')"
-  row 'rows written while the database catches up' '≥ 20 000/s' "$((left * 1000 / took))/s"
-  row 'disk for a row, with indexes' '' \
+  row 'rows written while the database catches up' "$((left * 1000 / took))/s"
+  row 'disk for a row, with indexes' \
     "$(sql -c "select sum(pg_total_relation_size(relid))::bigint / $JOBS from pg_partition_tree('ciro.job_ends')") bytes"
 }
 
@@ -78,7 +78,7 @@ submits() {
     without=$((without + one)) with=$((with + other))
     say "round $round of $ROUNDS: $one/s without, $other/s with" >&2
   done
-  row "jobs accepted with a history, relative to without, $ROUNDS rounds of $SECS s" '≥ 97 %' "$((with * 100 / without)) %"
+  row "jobs accepted with a history, relative to without, $ROUNDS rounds of $SECS s" "$((with * 100 / without)) %"
 }
 
 # ---------------------------------------------------------------- reads
@@ -114,7 +114,7 @@ timed_row() {
     slowest=$(($(now_ms) - begun > slowest ? $(now_ms) - begun : slowest))
     jq -e "$3" "$answer" >/dev/null || die "the answer to $2 does not meet $3"
   done
-  row "$1" '≤ 1 s' "$slowest ms"
+  row "$1" "$slowest ms"
 }
 
 reads() {

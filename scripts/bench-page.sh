@@ -1,22 +1,20 @@
 # shellcheck shell=bash
 # For bench.sh: turns the results in $OUT into the tables of the page.
 
-# whole EXPRESSION: a figure of the whole run, for example `whole .commit`.
+# whole EXPRESSION: a figure of the whole run, for example `whole .date`.
 whole() { jq -r "$1 // \"not measured\"" "$OUT/whole.json" 2>/dev/null || printf 'not measured'; }
 
-# row LABEL TARGET BENCH TEXT: a row of the table, or "not measured".
+# row LABEL BENCH TEXT: a row of the table, or "not measured".
 row() {
-  local text=$4 commit
-  [ -s "$OUT/$3.json" ] || text='not measured'
-  commit=$(jq -r '.commit // empty' "$OUT/$3.json" 2>/dev/null)
-  [ -z "$commit" ] || [ "$commit" = "$(whole .commit)" ] || text+=" (at \`$commit\`)"
-  printf '| %s | %s | %s |\n' "$1" "$2" "$text"
+  local text=$3
+  [ -s "$OUT/$2.json" ] || text='not measured'
+  printf '| %s | %s |\n' "$1" "$text"
 }
 
 table() {
   cat <<TEXT
-Measured by \`scripts/bench.sh\` on $(whole .date) with a release build of commit \`$(whole .commit)\`, unless a
-row names another. Unless a row says otherwise, 3 nodes and 3 workers run on one machine.
+Measured by \`scripts/bench.sh\` on $(whole .date) with a release build of version $(whole .version). Unless a row says
+otherwise, 3 nodes, 3 workers and the clients share one machine.
 
 * Machine: $(whole .machine)
 * One check of an ed25519 signature takes $(value lone .setup.signature_check.p50_us) µs there, one \`fdatasync\` $(ms lone .setup.disk_fdatasync.p50_us) ms.
@@ -30,90 +28,89 @@ TEXT
   size_table
 }
 
-head_of() { printf '\n## %s\n\n| measure | target | measured |\n|---|---|---|\n' "$1"; }
+# head_of TITLE [SENTENCE]
+head_of() { printf '\n## %s\n\n%s| measure | result |\n|---|---|\n' "$1" "${2:+$2$'\n\n'}"; }
 
 load_table() {
-  head_of 'Throughput and latency'
+  head_of 'Throughput and latency' 'Here and in the next table, each worker has 256 slots.'
   cat <<TEXT
-| jobs accepted, one per request, 256 clients | ≥ 3 000/s | $(value submit .results.jobs_per_sec)/s (p50 $(ms submit .results.request_latency.p50_us) ms, p99 $(ms submit .results.request_latency.p99_us) ms) |
-| jobs accepted, in batches of 500 | ≥ 15 000/s | $(value batch .results.jobs_per_sec)/s |
-| one job submitted through a follower without other load, p50 | ≤ 10 ms | $(ms lone .results.request_latency.p50_us) ms |
-| submission to result, $(whole .jobs) no-op jobs, workers with 256 slots | ≥ 1 000/s | $(value e2e .results.jobs_per_sec)/s |
+| jobs accepted, one per request, 256 clients | $(value submit .results.jobs_per_sec)/s (p50 $(ms submit .results.request_latency.p50_us) ms, p99 $(ms submit .results.request_latency.p99_us) ms) |
+| jobs accepted, in batches of 500 | $(value batch .results.jobs_per_sec)/s |
+| one job submitted through a follower without other load, p50 | $(ms lone .results.request_latency.p50_us) ms |
+| submission to result, $(whole .jobs) no-op jobs | $(value e2e .results.jobs_per_sec)/s |
 TEXT
-  row "jobs accepted with tokens, relative to without: mean and standard error of $TOKENS_ROUNDS rounds" "≥ 98 %" tokens \
+  row "jobs accepted with tokens, relative to without: mean and standard error of $TOKENS_ROUNDS rounds" tokens \
     "$(tenths tokens .results.percent) ± $(tenths tokens .results.standard_error) %"
   cat <<TEXT
-| linearizable reads, 64 clients | | $(value reads .results.reads_per_sec)/s (p50 $(ms reads .results.request_latency.p50_us) ms) |
+| linearizable reads, 64 clients | $(value reads .results.reads_per_sec)/s (p50 $(ms reads .results.request_latency.p50_us) ms) |
 TEXT
-  row "p99 of linearizable reads, follower relative to leader" "≤ 3 times" reads_sides "$(tenths reads_sides .results.p99_times) times ($(ms reads_sides .results.follower_latency.p99_us) ms, $(ms reads_sides .results.leader_latency.p99_us) ms)"
-  row "stale reads, 3 nodes together, 64 clients" "≥ 20 000/s" reads_stale "$(value reads_stale .results.reads_per_sec)/s"
+  row "p99 of linearizable reads, follower relative to leader" reads_sides "$(tenths reads_sides .results.p99_times) times ($(ms reads_sides .results.follower_latency.p99_us) ms, $(ms reads_sides .results.leader_latency.p99_us) ms)"
+  row "stale reads, 3 nodes together, 64 clients" reads_stale "$(value reads_stale .results.reads_per_sec)/s"
   cat <<TEXT
-| elections during these loads | 0 | $(whole .elections) |
-| requests refused or lost during these loads | 0 | $(whole .refused) |
+| elections during these loads | $(whole .elections) |
+| requests refused or lost during these loads | $(whole .refused) |
 TEXT
 }
 
 life_table() {
   head_of 'Fail-over, changes of the cluster, backup'
   cat <<TEXT
-| SIGKILL of the leader to the first accepted write, $(whole .rounds) times | p50 ≤ 600 ms, max ≤ 2 s | p50 $(ms failover .results.first_write_accepted_latency.p50_us) ms, max $(ms failover .results.first_write_accepted_latency.max_us) ms |
+| SIGKILL of the leader to the first accepted write, $(whole .rounds) times | p50 $(ms failover .results.first_write_accepted_latency.p50_us) ms, max $(ms failover .results.first_write_accepted_latency.max_us) ms |
 TEXT
-  row "the same under load, $LIFE_ROUNDS times" "p50 ≤ 500 ms, p99 ≤ 1.2 s" failover_load "p50 $(ms failover_load .results.first_write_accepted_latency.p50_us) ms, p99 $(ms failover_load .results.first_write_accepted_latency.p99_us) ms"
+  row "the same under load, $LIFE_ROUNDS times" failover_load "p50 $(ms failover_load .results.first_write_accepted_latency.p50_us) ms, p99 $(ms failover_load .results.first_write_accepted_latency.p99_us) ms"
   cat <<TEXT
-| running jobs restarted by the $(whole .rounds) fail-overs without load | 0 | $(value failover .results.running_jobs_restarted) of $(value failover .results.running_jobs) |
+| running jobs restarted by the $(whole .rounds) fail-overs without load | $(value failover .results.running_jobs_restarted) of $(value failover .results.running_jobs) |
 TEXT
-  row "leadership transfer under load, pause in writes, $LIFE_ROUNDS times" "p99 ≤ 100 ms" handover "p50 $(ms handover .results.write_gap_latency.p50_us) ms, p99 $(ms handover .results.write_gap_latency.p99_us) ms (without a transfer p99 $(ms handover .results.usual_gap_latency.p99_us) ms)"
-  row "rolling restart of all nodes under load: writes failed after retry" "0" rolling "$(value rolling .results.writes_failed) of $(value rolling .results.writes)"
-  row "longest pause in writes during it" "≤ 1 s" rolling "$(ms rolling .results.write_gap_latency.max_us) ms"
-  row "3 → 5 → 3 members under load, $MEMBERS_TURNS times: writes failed after retry" "0" members "$(value members .results.writes_failed) of $(value members .results.writes)"
-  row "longest pause in writes during it" "≤ 1 s" members "$(ms members .results.write_gap_latency.max_us) ms"
-  row "writes during a backup, p99" "" backup "$(ms backup .results.write_during_backup_latency.p99_us) ms (without a backup $(ms backup .results.write_without_latency.p99_us) ms)"
-  row "longest pause in writes during a backup" "" backup "$(ms backup .results.write_gap_latency.max_us) ms (without a backup $(ms backup .results.usual_gap_latency.max_us) ms)"
-  row "restore of 100 000 jobs on 3 nodes, until all have the same state" "≤ 15 s" restore "$(tenths restore .results.restore_secs) s"
+  row "leadership transfer under load, pause in writes, $LIFE_ROUNDS times" handover "p50 $(ms handover .results.write_gap_latency.p50_us) ms, p99 $(ms handover .results.write_gap_latency.p99_us) ms (without a transfer p99 $(ms handover .results.usual_gap_latency.p99_us) ms)"
+  row "rolling restart of all nodes under load: writes failed after retry" rolling "$(value rolling .results.writes_failed) of $(value rolling .results.writes)"
+  row "longest pause in writes during it" rolling "$(ms rolling .results.write_gap_latency.max_us) ms"
+  row "3 → 5 → 3 members under load, $MEMBERS_TURNS times: writes failed after retry" members "$(value members .results.writes_failed) of $(value members .results.writes)"
+  row "longest pause in writes during it" members "$(ms members .results.write_gap_latency.max_us) ms"
+  row "writes during a backup, p99" backup "$(ms backup .results.write_during_backup_latency.p99_us) ms (without a backup $(ms backup .results.write_without_latency.p99_us) ms)"
+  row "restore of 100 000 jobs on 3 nodes, until all have the same state" restore "$(tenths restore .results.restore_secs) s"
 }
 
 market_table() {
   head_of 'Scheduling'
-  row "announcement to award, 100 workers, 200 jobs/s" "p99 ≤ 300 ms" market100 "p50 $(ms market100 .results.announce_to_award_latency.p50_us) ms, p99 $(ms market100 .results.announce_to_award_latency.p99_us) ms"
-  row "the same with $CROWD simulated workers" "p99 ≤ 600 ms" market "p50 $(ms market .results.announce_to_award_latency.p50_us) ms, p99 $(ms market .results.announce_to_award_latency.p99_us) ms"
-  row "memory of the largest node during it" "≤ 600 MiB" market "$(value market .results.largest_node_mib) MiB"
-  row "gossip messages per award and node during it, with all copies" "≤ 12" market "$(tenths market .results.gossip_messages_per_award)"
-  row "\`explain\` with $WAITING waiting jobs and $CROWD workers" "p99 ≤ 100 ms" market "p50 $(ms market .results.explain_latency.p50_us) ms, p99 $(ms market .results.explain_latency.p99_us) ms"
-  row "killed worker marked offline, 100 workers, $KILLS kills" "p99 ≤ 6 s" notice "p99 $(ms notice .results.sigkill_to_offline_latency.p99_us) ms"
-  row "the same if the leader is killed with it" "p99 ≤ 6 s" notice "p99 $(ms notice .results.sigkill_to_offline_with_the_leader_latency.p99_us) ms"
-  row "running workers that were marked offline" "0" notice "$(value notice .results.false_verdicts)"
-  row "cost of the chosen assignments above the optimum, random rounds" "≤ 5 %" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
-  row "assigning 512 jobs to 1 000 workers, 64 bids per job, p99" "" clearing "$(ms clearing .results.clear_512_jobs_1000_workers_64_bids_each_latency.p99_us) ms"
-  row "p99 of honest jobs with 20 dishonest among 100 workers, relative to none" "< 2 times" hostile "$(tenths hostile .results.p99_times) times"
-  row "nodes restarted, and growth of their memory during it" "0, < 64 MiB" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
+  row "announcement to award, 100 workers, 200 jobs/s" market100 "p99 at most $(ms market100 .results.announce_to_award_latency.p99_us) ms"
+  row "the same with $CROWD simulated workers" market "p99 at most $(ms market .results.announce_to_award_latency.p99_us) ms"
+  row "memory of the largest node during it" market "$(value market .results.largest_node_mib) MiB"
+  row "gossip messages per award and node during it, with all copies" market "$(tenths market .results.gossip_messages_per_award)"
+  row "\`explain\` with $WAITING waiting jobs and $CROWD workers" market "p50 $(ms market .results.explain_latency.p50_us) ms, p99 $(ms market .results.explain_latency.p99_us) ms"
+  row "killed worker marked offline, 100 workers, $KILLS kills" notice "p99 $(ms notice .results.sigkill_to_offline_latency.p99_us) ms"
+  row "the same if the leader is killed with it" notice "p99 $(ms notice .results.sigkill_to_offline_with_the_leader_latency.p99_us) ms"
+  row "running workers that were marked offline" notice "$(value notice .results.false_verdicts)"
+  row "cost of the chosen assignments above the optimum, random rounds" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
+  row "assigning 512 jobs to 1 000 workers, 64 bids per job, p99" clearing "$(ms clearing .results.clear_512_jobs_1000_workers_64_bids_each_latency.p99_us) ms"
+  row "p99 of honest jobs with 20 dishonest among 100 workers, relative to none" hostile "$(tenths hostile .results.p99_times) times"
+  row "nodes restarted, and growth of their memory during it" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
 }
 
 sinks_table() {
   head_of 'Kafka and Starknet'
-  row "jobs read from one Apache Kafka, $KAFKA_JOBS jobs, no worker" "≥ 5 000/s" kafka "$(value kafka .results.intake_jobs_per_sec)/s"
-  row "results written to it with \`exactly_once\`, as many" "≥ 10 000/s" kafka "$(value kafka .results.delivery_records_per_sec)/s"
-  row "calls settled on one starknet-devnet, as steps of \`perform\`, $CHAIN_JOBS jobs" "≥ 500/s" chain "$(value chain .results.calls_per_sec)/s"
-  row "jobs per transaction during it" "≥ 50" chain "$(tenths chain .results.jobs_per_transaction)"
-  row "time that \`register_before_distribution\` adds, p50" "" chain "$(tenths chain .results.registration_adds_p50_ms) ms"
-  row "throughput with \`settle_later\` relative to no settlement, Starknet node limited to a tenth of a core" "≥ 95 %" chain "$(value chain .results.settle_later_chain_dozing_percent_of_chain_off) %"
-  row "the same, Starknet node without that limit" "" chain "$(value chain .results.settle_later_percent_of_chain_off) %"
+  row "jobs read from one Apache Kafka, $KAFKA_JOBS jobs, no worker" kafka "$(value kafka .results.intake_jobs_per_sec)/s"
+  row "results written to it with \`exactly_once\`, as many" kafka "$(value kafka .results.delivery_records_per_sec)/s"
+  row "calls settled on one starknet-devnet, as steps of \`perform\`, $CHAIN_JOBS jobs" chain "$(value chain .results.calls_per_sec)/s"
+  row "jobs with at least one stage in a transaction, during it" chain "$(tenths chain .results.jobs_per_transaction)"
+  row "time that \`register_before_distribution\` adds, p50" chain "$(tenths chain .results.registration_adds_p50_ms) ms"
+  row "throughput with \`settle_later\` relative to no settlement, Starknet node limited to a tenth of a core" chain "$(value chain .results.settle_later_chain_dozing_percent_of_chain_off) %"
+  row "the same, Starknet node without that limit" chain "$(value chain .results.settle_later_percent_of_chain_off) %"
 }
 
 size_table() {
   head_of 'Size and correctness'
   cat <<TEXT
-| memory of the largest node with $(whole .finished) finished jobs | ≤ 300 MiB | $(whole .memory_mib) MiB |
+| memory of the largest node with $(whole .finished) finished jobs | $(whole .memory_mib) MiB |
 TEXT
-  row "the same with 1 000 000 finished jobs" "≤ 600 MiB" million "$(value million .results.largest_node_mib) MiB ($(value million .results.largest_node_after_restart_mib) MiB after a restart)"
-  row "its restart, until it answers for the oldest job" "≤ 20 s" million "$(tenths million .results.slowest_restart_secs) s"
-  row "longest pause in applying the log because of a checkpoint" "≤ 50 ms" million "$(value million .results.longest_pause_by_a_checkpoint_us) µs"
-  row "slowest log record during a checkpoint" "" million "$(tenths million '.results.slowest_record_beside_a_checkpoint_secs * 1000') ms (without one $(tenths million '.results.slowest_record_without_secs * 1000') ms)"
+  row "the same with 1 000 000 finished jobs" million "$(value million .results.largest_node_mib) MiB ($(value million .results.largest_node_after_restart_mib) MiB after a restart)"
+  row "its restart, until it answers for the oldest job" million "$(tenths million .results.slowest_restart_secs) s"
+  row "longest pause in applying the log because of a snapshot" million "$(value million .results.longest_pause_by_a_checkpoint_us) µs"
   # Not part of a whole run, because it takes long.
   if [ -s "$OUT/soak.json" ]; then
-    row "growth from the second to the last fifth of $(value soak .results.jobs) jobs, without the keys of removed jobs: memory" "≤ $GROWTH_MAX %" soak "$(tenths soak .results.memory_growth_percent) % (at most $(value soak .results.memory_mib) MiB)"
-    row "the same: disk" "≤ $GROWTH_MAX %" soak "$(tenths soak .results.disk_growth_percent) % (at most $(value soak .results.disk_mib) MiB)"
+    row "growth from the second to the last fifth of $(value soak .results.jobs) jobs, without the keys of removed jobs: memory" soak "$(tenths soak .results.memory_growth_percent) % (at most $(value soak .results.memory_mib) MiB)"
+    row "the same: disk" soak "$(tenths soak .results.disk_growth_percent) % (at most $(value soak .results.disk_mib) MiB)"
   fi
-  row "lost jobs, results accepted twice, and other violations in checked histories and simulations" "0" proof "$(proof_told)"
+  row "lost jobs, results accepted twice, and other violations in checked histories and simulations" proof "$(proof_told)"
 }
 
 write_page() {
@@ -143,18 +140,19 @@ curve() {
 }
 
 peers_table() {
-  head_of 'Beside etcd and NATS, with default settings'
-  row "single durable submits relative to puts of etcd ${ETCD_VERSION#v}, 256 clients" '≥ 2 times' etcd "$(relative etcd)"
-  row "no-op jobs relative to a work queue on NATS JetStream ${NATS_VERSION#v}" '≥ 1.5 times' nats "$(relative nats)"
-  row "jobs of \`sha256sum\` relative to \`xargs -P\`" '' xargs "$(relative xargs)"
-  row 'processor time for a submit: of the nodes; of the machine' '' beside_etcd "$(cpu_per_job beside_etcd)"
-  row 'the same for a no-op job' '' beside_nats "$(cpu_per_job beside_nats)"
-  row 'a lone no-op job, from its submission to its end' '' lone_job "$(end_to_end lone_job)"
-  row 'the same from 4 clients, while jobs of 10 s hold a third of the slots' '' mix "$(end_to_end mix)"
-  row 'slots busy with jobs of 20 ms' '≥ 90 %' short "$(value short .results.slots_busy_percent) %"
-  row 'slots busy with jobs of 1 s, on a worker at 300 ms' '≥ 90 %' far "$(value far .results.percent) %"
-  row 'share of a core without load: leader, follower, worker' '0.5, 0.5, 0.2 %' idle "$(share leader), $(share follower), $(share worker) %"
-  row "nodes' processor time for a job, at 200 jobs/s: $((CROWD / 10)), $((CROWD * 3 / 10)), $CROWD workers" flat "workers_$CROWD" \
+  head_of 'With default settings, beside etcd and NATS' \
+    "Each system has three replicas, and syncs every write. They run in turns, $PEER_ROUNDS rounds."
+  row "single durable submits relative to puts of etcd ${ETCD_VERSION#v}, 256 clients" etcd "$(relative etcd)"
+  row "no-op jobs relative to a work queue on NATS JetStream ${NATS_VERSION#v}" nats "$(relative nats)"
+  row "jobs of \`sha256sum\` relative to \`xargs -P\`" xargs "$(relative xargs)"
+  row 'processor time for a submit: of the nodes; of the machine' beside_etcd "$(cpu_per_job beside_etcd)"
+  row 'the same for a no-op job' beside_nats "$(cpu_per_job beside_nats)"
+  row 'a lone no-op job, from its submission to its end' lone_job "$(end_to_end lone_job)"
+  row 'the same from 4 clients, while jobs of 10 s hold a third of the slots' mix "$(end_to_end mix)"
+  row 'slots busy with jobs of 20 ms' short "$(value short .results.slots_busy_percent) %"
+  row 'slots busy with jobs of 1 s, on a worker at 300 ms' far "$(value far .results.percent) %"
+  row 'share of a core without load: leader, follower, worker' idle "$(share leader), $(share follower), $(share worker) %"
+  row "nodes' processor time for a job, at 200 jobs/s: $((CROWD / 10)), $((CROWD * 3 / 10)), $CROWD workers" "workers_$CROWD" \
     "$(curve workers $((CROWD / 10)) $((CROWD * 3 / 10)) "$CROWD")"
-  row "the same at full speed: 20000, 60000, $WAITING jobs submitted at once" flat "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
+  row "the same at full speed: 20000, 60000, $WAITING jobs submitted at once" "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
 }

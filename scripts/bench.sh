@@ -6,8 +6,7 @@
 #   scripts/bench.sh --only PART[,PART...] [--seconds S] [--crowd N] [--kills N] [--no-page]
 #   scripts/bench.sh --soak [--jobs N] [--no-page]
 #
-# --only measures single parts again. The rows of the other parts keep their last figures; a row that was
-# measured at another commit than the whole run names that commit. The parts:
+# --only measures single parts again. The rows of the other parts keep their last figures. The parts:
 #
 #   peers      submits beside etcd, short jobs beside a work queue on NATS and beside xargs; needs Go
 #   slots      lone jobs, jobs of 20 ms, a far worker, and the cost of a cluster without load
@@ -410,7 +409,8 @@ count_elections
 fresh
 bench batch submit --clients 8 --batch 500 --duration-secs "$SECS"
 count_elections
-jq -n --arg commit "$COMMIT" --arg date "$(date -u +%Y-%m-%d)" --arg machine "$(machine)" --argjson jobs "$JOBS" \
+jq -n --arg commit "$COMMIT" --arg version "$("$(bin ciro-coordinator)" -V | cut -d ' ' -f 2)" \
+  --arg date "$(date -u +%Y-%m-%d)" --arg machine "$(machine)" --argjson jobs "$JOBS" \
   --argjson rounds "$ROUNDS" --argjson elections "$ELECTIONS" --argjson refused "$(refused)" \
   --argjson finished "$FINISHED" --argjson memory_mib "$MEMORY" '$ARGS.named' >"$OUT/whole.json"
 for part in "${PARTS[@]}"; do
