@@ -55,7 +55,7 @@ make_packages() {
 
 step_packages() {
   open_network && need_tools systemd-nspawn:systemd-container pgrep:procps && make_packages || return
-  one_machine && three_machines && oldest_build && package_upgrade && return
+  one_machine && three_machines && older_build "$OLDEST" && package_upgrade && return
   for machine in "$SITE"/machines/*/; do
     say "--- $machine"
     journalctl --directory "$machine/var/log/journal" --unit 'ciro-*' --lines 25 --no-pager

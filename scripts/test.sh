@@ -26,7 +26,8 @@ SCHEMATHESIS_VERSION=4.32.5
 RUFF_VERSION=0.14.0
 MYPY_VERSION=1.18.2
 FUZZ_SECS=100
-OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the first commit whose programs can be replaced by today's
+OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the release with feature level 1
+LEVEL2=3571be68a3af25bfc11caae9ca3c6621cdaff7b9 # the release with feature level 2
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
@@ -191,23 +192,25 @@ step_s3() {
 
 step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuzz; }
 
-# Nodes and workers of the oldest build are replaced by ours, one after the other, while jobs come and run.
+# Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
-  oldest_build && CIRO_TEST_OLDER_BUILD=$BUILD some_tests --test cluster -- --ignored upgrade::
+  local first
+  older_build "$OLDEST" && first=$BUILD && older_build "$LEVEL2" || return
+  CIRO_TEST_LEVEL1_BUILD=$first CIRO_TEST_LEVEL2_BUILD=$BUILD some_tests --test cluster -- --ignored upgrade::
 }
 
-# Sets BUILD to the directory of the oldest programs, which are built once a machine. With today's profile and flags for C,
+# older_build COMMIT: sets BUILD to the directory of its programs, built once a machine. With today's profile and flags for C,
 # cargo takes the libraries that did not change from those of our own build, and leaves them as they are.
-oldest_build() {
-  local source libraries=${CARGO_TARGET_DIR:-$ROOT/target} status=0
-  BUILD=$(cache_dir)/build-${OLDEST::12}
+older_build() {
+  local commit=$1 source libraries=${CARGO_TARGET_DIR:-$ROOT/target} status=0
+  BUILD=$(cache_dir)/build-${commit::12}
   [ ! -d "$BUILD" ] || return 0
-  git cat-file -e "$OLDEST^{tree}" 2>/dev/null ||
-    skip "the history here does not go back to ${OLDEST::12}: NO UPGRADE WAS CHECKED (git fetch --unshallow)" || return
+  git cat-file -e "$commit^{tree}" 2>/dev/null ||
+    skip "the history here does not go back to ${commit::12}: NO UPGRADE WAS CHECKED (git fetch --unshallow)" || return
   need_openssl && source=$(mktemp -d) || return
-  say "building the programs of ${OLDEST::12} (some minutes, once)"
-  git archive "$OLDEST" | tar -x -C "$source" && cp -r .cargo "$source" &&
-    git show "$OLDEST:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
+  say "building the programs of ${commit::12} (some minutes, once)"
+  git archive "$commit" | tar -x -C "$source" && cp -r .cargo "$source" &&
+    git show "$commit:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
     awk '/^\[/ { here = /^\[profile\.dev/ } here' Cargo.toml >"$source/profile.toml" &&
     (cd "$source" && CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
       cargo build --locked --bins --test tidy "${FEATURES[@]}" --config profile.toml --config profile.dev.debug=false) &&

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use ciro_domain::{Digest, feature_level};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::client::Mark;
 use crate::cluster::Cluster;
 use crate::load::Counted;
-use crate::programs::{clean, run};
+use crate::programs::{clean, coordinator, run};
 use crate::{secs, until};
 
 /// The newest feature level that the build supports: 1 stands for the previous build, 2 for the next one.
@@ -57,17 +58,32 @@ async fn a_cluster_can_be_downgraded_until_its_feature_level_is_raised() {
     cluster.finish().await;
 }
 
-/// The documented upgrade, from the oldest build that supports it. Nodes and workers keep their directories, command
-/// lines and configuration files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_oldest_build_is_replaced_under_load_and_nothing_is_lost() {
-    let older = PathBuf::from(std::env::var_os("CIRO_TEST_OLDER_BUILD").expect("a directory with its programs"));
+async fn the_release_with_level_1_is_replaced_under_load_and_nothing_is_lost() {
+    replace_release("CIRO_TEST_LEVEL1_BUILD", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
+async fn the_release_with_level_2_is_replaced_under_load_and_nothing_is_lost() {
+    replace_release("CIRO_TEST_LEVEL2_BUILD", 2).await;
+}
+
+/// The documented upgrade, from the release whose directory is in `variable`. Nodes and workers keep their directories,
+/// command lines and configuration files. The level is raised while all workers are old.
+async fn replace_release(variable: &str, first_level: u32) {
+    let older = PathBuf::from(std::env::var_os(variable).expect("a directory with its programs"));
     let mut cluster = Cluster::start_older(&older, 3, 2).await;
+    if first_level > 1 {
+        raise_to(&cluster, first_level).await;
+    }
     let jobs = Counted::start(&cluster, 2);
-    let long = Mark { timeout_secs: 300, ..cluster.client.mark(200.0) };
+    let long = Mark { timeout_secs: 600, ..cluster.client.mark(500.0) };
     let long = cluster.client.submit(0, &long).await;
     cluster.client.in_state(0, &long.id, "running", secs(20)).await;
+    let mut script = OldScript { program: older.join("ciro-coordinator"), submitted: vec![] };
+    script.run(&cluster);
 
     cluster.take_this_build();
     let mut old = vec![0, 1, 2];
@@ -75,21 +91,26 @@ async fn the_oldest_build_is_replaced_under_load_and_nothing_is_lost() {
         let leader = cluster.leader().await;
         let follower = old.iter().position(|node| *node != leader);
         let next = old.remove(follower.unwrap_or(0));
-        rebuild(&mut cluster, &[next], "2").await;
+        rebuild(&mut cluster, &[next], &feature_level::NEWEST.to_string()).await;
+        script.run(&cluster);
     }
+    for level in first_level + 1..=feature_level::NEWEST {
+        raise_to(&cluster, level).await;
+        script.run(&cluster);
+    }
+    // Today's command line gives the job a name, which the first submission lacks.
+    assert_eq!(submit_file(&coordinator(), &cluster, 0), script.submitted[0]);
     let job = cluster.client.in_state(0, &long.id, "running", secs(20)).await;
     assert_eq!((&job["attempt"], cluster.executions(&long.name)), (&json!(1), 1), "{job}");
-    older_programs_go_on(&mut cluster, &older).await;
 
-    for worker in 0..2 {
-        let mut process = cluster.workers[worker].process.take().expect("the worker runs");
-        process.signal(Signal::SIGTERM);
-        assert!(process.wait(secs(30)).await.success());
-        cluster.launch_worker(worker);
-        cluster.workers_online(2).await;
-    }
+    // Workers need no token.
+    cluster.log_in().await;
+    cluster.cli(0, &["access", "require"]);
+    let job = cluster.client.submit(1, &cluster.client.mark(0.1)).await;
+    assert_eq!(cluster.client.ended(1, &job.id, secs(40)).await["state"], "completed");
+
+    replace_workers(&mut cluster).await;
     assert_eq!(cluster.client.ended(0, &long.id, secs(40)).await["state"], "completed");
-
     let accepted = jobs.stop().await;
     println!("{accepted} jobs accepted meanwhile");
     assert!(accepted > 50, "hardly a job was accepted: {accepted}");
@@ -100,16 +121,54 @@ async fn the_oldest_build_is_replaced_under_load_and_nothing_is_lost() {
     cluster.finish().await;
 }
 
-/// Raises the level while all workers are old, and then requires tokens. Until then the old command line needs none,
-/// and workers never do.
-async fn older_programs_go_on(cluster: &mut Cluster, older: &Path) {
-    assert_eq!(raise(cluster, 0), json!({"feature_level": 2, "raised": true}));
-    run(clean(older.join("ciro-coordinator")).args(["--node", &cluster.api(1), "job", "list"]));
-    cluster.log_in().await;
-    cluster.cli(0, &["access", "require"]);
+/// A user's script on the command line of an older release.
+struct OldScript {
+    program: PathBuf,
+    submitted: Vec<String>,
+}
+
+impl OldScript {
+    /// Repeats all earlier submissions, which stay one job each, and takes a new job to its output.
+    fn run(&mut self, cluster: &Cluster) {
+        for (number, id) in self.submitted.iter().enumerate() {
+            assert_eq!(&submit_file(&self.program, cluster, number), id);
+        }
+        let number = self.submitted.len();
+        let id = submit_file(&self.program, cluster, number);
+        let job = |args: &[&str]| job_command(&self.program, cluster, number, args);
+        job(&["wait", "--timeout", "120", &id]);
+        assert!(job(&["result", &id]).starts_with(&hex::encode(Digest::of(b"input").0)));
+        job(&["list"]);
+        self.submitted.push(id);
+    }
+}
+
+/// Submits a file with the idempotency key of this number, and returns the job's id.
+fn submit_file(program: &Path, cluster: &Cluster, number: usize) -> String {
+    let (file, key) = (cluster.file("input", b"input"), format!("script-{number}"));
+    let args = ["submit", "--type", "sha256", "--priority", "10", "--idempotency-key", &key, &file];
+    job_command(program, cluster, number, &args).trim().to_owned()
+}
+
+fn job_command(program: &Path, cluster: &Cluster, turn: usize, args: &[&str]) -> String {
+    run(clean(program.to_owned()).args(["--node", &cluster.api(turn % 3), "job"]).args(args))
+}
+
+async fn replace_workers(cluster: &mut Cluster) {
+    for worker in 0..2 {
+        let mut process = cluster.workers[worker].process.take().expect("the worker runs");
+        process.signal(Signal::SIGTERM);
+        assert!(process.wait(secs(30)).await.success());
+        cluster.launch_worker(worker);
+        cluster.workers_online(2).await;
+    }
+}
+
+async fn raise_to(cluster: &Cluster, wanted: u32) {
+    assert_eq!(raise(cluster, 0)["feature_level"], wanted);
     for node in 0..3 {
-        let job = cluster.client.submit(node, &cluster.client.mark(0.1)).await;
-        assert_eq!(cluster.client.ended(node, &job.id, secs(40)).await["state"], "completed");
+        let is_raised = async || (level(cluster, node).await == u64::from(wanted)).then_some(());
+        until(secs(20), "the level is raised everywhere", is_raised).await;
     }
 }
 
