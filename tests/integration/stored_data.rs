@@ -1,4 +1,4 @@
-//! What a node and a worker of version 0.2.0 have stored opens in this build, and so does their backup.
+//! This build opens the data directories and the backup that a node and a worker of version 0.2.0 have stored.
 //!
 //! `stored_data/0.2.0.tar.gz` has both data directories, the backup, and in `answers.json` what that node answered. Its
 //! store has a snapshot with a log behind it, an archive and files. `UPDATE_GOLDENFILES=1 cargo t --test integration
