@@ -107,12 +107,14 @@ struct Entry {
     size: u64,
     since: Timestamp,
     pins: u32,
+    /// The file counts as absent, and is removed with its last pin.
+    is_damaged: bool,
 }
 
 impl Index {
     fn insert(&mut self, digest: Digest, size: u64, since: Timestamp) {
         let pins = self.remove(&digest).map_or(0, |known| known.pins);
-        self.files.insert(digest, Entry { size, since, pins });
+        self.files.insert(digest, Entry { size, since, pins, is_damaged: false });
         self.by_age.insert((since, digest));
         self.used += footprint(size);
     }
@@ -196,12 +198,12 @@ impl BlobStore {
 
     /// Protects a file from removal as long as the pin exists. `None` if there is no such file.
     pub fn pin(&self, digest: &Digest) -> Option<Pin> {
-        self.lock().files.get_mut(digest)?.pins += 1;
+        self.lock().files.get_mut(digest).filter(|entry| !entry.is_damaged)?.pins += 1;
         Some(Pin { blobs: self.clone(), digest: *digest })
     }
 
     pub fn size(&self, digest: &Digest) -> Option<u64> {
-        self.lock().files.get(digest).map(|entry| entry.size)
+        self.lock().files.get(digest).filter(|entry| !entry.is_damaged).map(|entry| entry.size)
     }
 
     /// When the newest file was stored.
@@ -233,6 +235,12 @@ impl BlobStore {
             index.remove(digest);
             self.unlink(&index, &[*digest]);
         }
+    }
+
+    /// Removes a file even if it is pinned: it counts as absent at once, and its bytes go with the last pin.
+    pub fn discard_damaged(&self, digest: &Digest) {
+        let Some(_pin) = self.pin(digest) else { return };
+        self.lock().files.entry(*digest).and_modify(|entry| entry.is_damaged = true);
     }
 
     /// Reads `length` bytes at `offset`, and checks every block that they touch.
@@ -457,8 +465,12 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        if let Some(entry) = self.blobs.lock().files.get_mut(&self.digest) {
-            entry.pins -= 1;
+        let mut index = self.blobs.lock();
+        let Some(entry) = index.files.get_mut(&self.digest) else { return };
+        entry.pins -= 1;
+        if entry.is_damaged && entry.pins == 0 {
+            index.remove(&self.digest);
+            self.blobs.unlink(&index, &[self.digest]);
         }
     }
 }

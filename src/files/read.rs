@@ -71,7 +71,7 @@ impl Files {
         match &read {
             Err(Missing::Damaged) => {
                 tracing::warn!(%sha256, "this node's copy of a file is damaged: it is copied again");
-                self.0.disk.blobs.discard(&sha256);
+                self.0.disk.blobs.discard_damaged(&sha256);
                 self.0.repair.wake();
             }
             Err(Missing::File(error)) => tracing::error!(%sha256, %error, "can not read a file"),

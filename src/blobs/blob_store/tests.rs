@@ -59,6 +59,26 @@ async fn damaged_blocks_are_not_returned() {
 }
 
 #[tokio::test]
+async fn a_damaged_file_is_gone_at_once_even_while_another_reader_has_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();
+    let digest = put(&blobs, b"bytes").await.unwrap();
+    let reader = blobs.pin(&digest).unwrap();
+    blobs.discard_damaged(&digest);
+    assert_eq!(blobs.size(&digest), None);
+    assert!(matches!(blobs.read(&digest, 0, 5).await, Err(Missing::Gone)));
+    drop(reader);
+    assert_eq!((blobs.lock().used, files(directory.path())), (0, 0));
+
+    put(&blobs, b"bytes").await.unwrap();
+    let reader = blobs.pin(&digest).unwrap();
+    blobs.discard_damaged(&digest);
+    put(&blobs, b"bytes").await.unwrap();
+    drop(reader);
+    assert_eq!(blobs.read(&digest, 0, 5).await.unwrap(), b"bytes"[..], "the new copy outlasts the old reader");
+}
+
+#[tokio::test]
 async fn at_the_size_limit_the_oldest_unpinned_files_are_removed() {
     let directory = tempfile::tempdir().unwrap();
     let blobs = BlobStore::open(directory.path(), 120_000, LONG).unwrap();
