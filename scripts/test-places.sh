@@ -66,7 +66,7 @@ as_user() {
   local home status=0
   local -a user=(env)
   home=$(mktemp -d) || return
-  mkdir "$home/src" "$home/bin" && cp -r scripts config "$home" && cp -r src/leader "$home/src" &&
+  mkdir "$home/src" "$home/bin" && cp -r scripts config docs "$home" && cp -r src/leader "$home/src" &&
     cp "$PROGRAMS/ciro-coordinator" "$PROGRAMS/ciro-worker" "$home/bin" || return
   if [ "$(id -u)" = 0 ]; then
     chown -R "$NOBODY:$NOBODY" "$home"
