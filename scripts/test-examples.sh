@@ -5,15 +5,19 @@
 need_podman() {
   local root
   [ "$(id -u)" = 0 ] || skip 'podman needs root here: CONTAINERS WERE NOT CHECKED' || return
-  need_tools podman docker-registry setpriv:util-linux python3
+  (need_tools podman runc) || skip 'podman could not be installed: CONTAINERS WERE NOT CHECKED' || return
+  need_tools docker-registry setpriv:util-linux python3
   python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv || return
   { /bin/busybox true && ! ldd /bin/busybox; } >/dev/null 2>&1 || apt_install busybox-static || return
   STORE=$(mktemp -d) IMAGE=localhost/busybox:1 root=$STORE/root
   trap 'command podman rm --all --force >/dev/null; umount "$STORE/images/overlay" 2>/dev/null; rm -rf "$STORE"' EXIT
   export CONTAINERS_STORAGE_CONF=$STORE/storage.conf
   printf '[storage]\ndriver = "overlay"\ngraphroot = "%s/images"\nrunroot = "%s/run"\n' "$STORE" "$STORE" >"$CONTAINERS_STORAGE_CONF"
-  # Version 1 allows it to keep the containers below this process's control group.
-  [ ! -d /sys/fs/cgroup/memory ] || export CIRO_WORKER__CONTAINERS__OPTIONS=--cgroup-parent=ciro-test
+  # With cgroups v1 the containers can stay below this process's control group. crun refuses a machine with both versions.
+  if [ -d /sys/fs/cgroup/memory ]; then
+    export CIRO_WORKER__CONTAINERS__OPTIONS=--cgroup-parent=ciro-test CONTAINERS_CONF=$STORE/containers.conf
+    printf '[engine]\nruntime = "runc"\n' >"$CONTAINERS_CONF"
+  fi
   mkdir -p "$root/bin" && cp /bin/busybox "$root/bin" && chroot "$root" /bin/busybox --install -s /bin || return
   # shellcheck disable=SC2086 # no word or one
   tar -C "$root" -c . | command podman import --quiet - "$IMAGE" >/dev/null &&

@@ -258,7 +258,7 @@ async fn a_worker_whose_engine_ignores_limits_takes_no_images() {
     std::os::unix::fs::chown(&home, Some(65_534), None).unwrap();
     let at = home.path().display();
     let engine = format!(
-        "setpriv --reuid=65534 --regid=65534 --clear-groups env -u CONTAINERS_STORAGE_CONF -C / HOME={at} XDG_RUNTIME_DIR={at} podman"
+        "setpriv --reuid=65534 --regid=65534 --clear-groups env -u CONTAINERS_STORAGE_CONF -u CONTAINERS_CONF -C / HOME={at} XDG_RUNTIME_DIR={at} podman"
     );
     let mut cluster = Cluster::start(1, 0).await;
     cluster.add_worker_with(&podman.worker(&engine.split(' ').map(str::to_owned).collect::<Vec<_>>(), ""));
