@@ -3,7 +3,8 @@
 //! A lease is much longer than an election and is renewed when a third of it is gone, so a change
 //! of leader restarts nothing. The old leader may have died between renewing a lease and telling
 //! the worker. So a new leader tells every worker how long its leases last, and expires none before
-//! its term is as old as a lease (for a run that has not started: as its shorter first lease).
+//! its term is as old as a lease (for a run that has not started: as its shorter first lease). If the lease of such a run
+//! has passed meanwhile and its worker is online, it is renewed: the assignment may never have been sent.
 //!
 //! A lease ends in four cases:
 //!
@@ -196,6 +197,10 @@ impl Leases {
         if lapsed {
             return Need::Expire;
         }
+        // An assignment is sent only while its lease lasts.
+        if award.started_at.is_none() && award.lease_until <= now {
+            return Need::Renew;
+        }
         if self.was_lost(key, award, report) { Need::FailLost } else { Need::Nothing }
     }
 
@@ -359,5 +364,16 @@ mod tests {
         };
         assert!(judge(Duration::ZERO).is_empty() && judge(LEASE / 3).is_empty(), "its result may be on its way");
         assert_eq!(judge(LEASE / 2), [Command::Expire { job: JOB, attempt: 1 }]);
+    }
+
+    #[test]
+    fn an_assignment_whose_lease_passed_without_a_leader_gets_a_new_one() {
+        let (state, start, mut leases) = (state(LEASE / 3, vec![]), clock::instant(), Leases::default());
+        let at = Timestamp(millis(LEASE) * 10);
+        let reports = BTreeMap::from([(WORKER, ReportedRuns { at, seq: 1, running: BTreeSet::new() })]);
+        let mut judge =
+            |passed| leases.judge(&held(&state), &reports, LeaseInput { at, instant: start + passed, lease: LEASE });
+        assert_eq!(judge(Duration::ZERO), [Command::Renew { job: JOB, attempt: 1, lease_ms: millis(LEASE) }]);
+        assert_eq!(judge(LEASE / 2), [Command::Expire { job: JOB, attempt: 1 }], "this term has had time to send it");
     }
 }
