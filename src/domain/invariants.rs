@@ -255,8 +255,8 @@ pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply])
         }
     }
     let quiet = replies.iter().all(|reply| matches!(reply, Err(_) | Ok(Applied::Unchanged)));
-    // Reputations decay once an hour without a command.
-    if quiet && is.drawn_at == was.drawn_at {
+    // Without a command, reputations decay once an hour, and an entry seals the segments that the one before has left.
+    if quiet && is.drawn_at == was.drawn_at && was.batch().is_none() {
         assert!(
             is.jobs == was.jobs && is.workers == was.workers && is.payloads == was.payloads,
             "a refusal had effects"
