@@ -1,8 +1,8 @@
 //! Checks the tracked transactions, and logs their outcome.
 //!
 //! The chain is asked for every pending transaction, each turn and by the hashes of all its versions. For transactions
-//! that have landed, one question is usually enough: if the newest block that contains one still has the same hash, all
-//! earlier blocks are unchanged. If that hash differs, blocks were reorganised, and the chain is asked for each landed
+//! that have landed, one question is usually enough: if the block with the highest nonce still has the same hash, the
+//! chain has all lower nonces too. If it differs, blocks were reorganised, and the chain is asked for each landed
 //! transaction. The oldest one is also asked for now and then, to learn that it was accepted on L1.
 //!
 //! The account's nonce is read before the hashes. Otherwise a transaction that lands in between would look as if
@@ -303,11 +303,10 @@ impl<E: Environment> Settler<E> {
         Ok(due)
     }
 
-    /// Whether the newest closed block with a transaction of ours is still the same.
+    /// Whether the block with our highest nonce is still the same. That need not be the newest one: after a
+    /// reorganisation a lower nonce may have landed again, while the log still has the removed block for a higher one.
     async fn is_unchanged(&self, closed: &Nonces) -> Result<bool, Error> {
-        let newest =
-            closed.iter().filter_map(|(_, tracked_nonce)| in_block(tracked_nonce)).max_by_key(|block| block.number);
-        match newest {
+        match closed.last().and_then(|(_, tracked_nonce)| in_block(tracked_nonce)) {
             Some(block) => Ok(self.env.block_hash(block.number).await? == Some(block.hash)),
             None => Ok(true),
         }

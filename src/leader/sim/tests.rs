@@ -63,6 +63,15 @@ fn hold(first: u64, count: u64) {
     println!("{took:.1} s, {:.1} seeds/s", count as f64 / took);
 }
 
+/// 342: an entry leaves segments for the next one to seal. 752: the leader changes between two transactions that one
+/// reorganisation removed.
+#[test]
+fn rare_histories_hold() {
+    for seed in [342, 752] {
+        assert!(play(seed, None, false).broken.is_none(), "{}", tell(seed, None));
+    }
+}
+
 #[test]
 fn the_same_seed_is_the_same_history() {
     for seed in [1, 2, 3] {
