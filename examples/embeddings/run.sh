@@ -16,9 +16,13 @@ echo 'The goalkeeper saved a penalty in the last minute of the final.' >texts/fo
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
 CIRO_WORKER__JOBS__EMBED__HTTP__URL=http://127.0.0.1:$port/embed start_cluster "$here/worker.toml"
 venv/bin/python "$here/server.py" "$port" 2>server.log &
+until (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do
+  kill -0 $! 2>/dev/null || { cat server.log >&2; exit 1; }
+  sleep 0.5
+done
 
-# All that a client types. The jobs wait until the model is loaded.
-ciro job submit --type embed texts --tag texts --wait --wait-timeout 900 || { cat server.log >&2; exit 1; }
+# All that a client types.
+ciro job submit --type embed texts --tag texts --wait --wait-timeout 300
 ciro job result --tag texts --output-dir vectors
 ciro job run --type embed --payload 'How do I bake a loaf?' --output question.json
 

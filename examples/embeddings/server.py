@@ -13,14 +13,15 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import numpy as np
 from huggingface_hub import hf_hub_download
 from onnxruntime import InferenceSession
-from tokenizers import Tokenizer
+from tokenizers import Tokenizer, Truncation
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 TOKENS_MAX = 256
 
-tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-tokenizer.no_padding()
-tokenizer.enable_truncation(TOKENS_MAX)
+settings = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+settings.padding = None
+settings.truncation = Truncation(max_length=TOKENS_MAX)
+tokenizer = settings.compile()
 session = InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"))
 
 
