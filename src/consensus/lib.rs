@@ -191,7 +191,7 @@ pub struct Status {
     /// The voters' states differ, and no majority agrees.
     pub states_differ: bool,
     /// A leader is known, and this node has applied what was committed when it started and, on a leader, before its
-    /// term.
+    /// term. In a new cluster that requires tokens, it has also applied the entry that says so.
     pub ready: bool,
     /// Time since a leader was last heard, even if this node has not caught up with it; `None`: never.
     pub silence: Option<Duration>,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ciro_domain::command::Applied;
+use ciro_domain::feature_level::NEWEST;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, PeerId, State};
 use ciro_mesh::Lane;
@@ -12,7 +13,7 @@ use crate::messages::Submit;
 use crate::proposal::Scope;
 use crate::proposal_queue::CommandBatch;
 use crate::testing::cluster::{Cluster, LIMIT, has, job, steady, submission, submission_of, wait_until};
-use crate::{Error, Leadership, Role};
+use crate::{Error, Leadership, Options, Role};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_accepts_writes() {
@@ -52,6 +53,19 @@ async fn a_single_node_is_ready_at_once() {
     assert_eq!((status.role, status.leader, status.staleness_ms), (Role::Leader, Some(id), Some(0)));
     assert_eq!(client.storage().min_free_bytes, 0);
     assert!(client.storage().free_bytes > 0);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_that_requires_tokens_is_ready_only_after_its_first_entry() {
+    let mut cluster =
+        Cluster::stopped(1, Options { newest_level: NEWEST, new_cluster_requires_tokens: true, ..steady() });
+    let id = cluster.ids[0];
+    cluster.hub.slow(id, Duration::from_millis(500));
+    cluster.start(id).await.unwrap();
+    let client = cluster.client(id);
+    wait_until("ready", || client.status().ready).await;
+    assert!(client.read(State::requires_tokens) && !client.is_token_rule_unknown(), "it would refuse every request");
     cluster.shutdown().await;
 }
 
