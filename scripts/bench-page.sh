@@ -82,7 +82,7 @@ market_table() {
   row "running workers that were marked offline" notice "$(value notice .results.false_verdicts)"
   row "cost of the chosen assignments above the optimum, random rounds" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
   row "assigning 512 jobs to 1 000 workers, 64 bids per job, p99" clearing "$(ms clearing .results.clear_512_jobs_1000_workers_64_bids_each_latency.p99_us) ms"
-  row "p99 of honest jobs with 20 dishonest among 100 workers, relative to none" hostile "$(tenths hostile .results.p99_times) times"
+  row "p99 of honest jobs with 20 dishonest among 100 workers" hostile "$(ms hostile .results.honest_jobs_among_liars_latency.p99_us) ms (without them $(ms hostile .results.honest_jobs_latency.p99_us) ms)"
   row "nodes restarted, and growth of their memory during it" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
 }
 
@@ -93,8 +93,8 @@ sinks_table() {
   row "calls settled on one starknet-devnet, as steps of \`perform\`, $CHAIN_JOBS jobs" chain "$(value chain .results.calls_per_sec)/s"
   row "jobs with at least one stage in a transaction, during it" chain "$(tenths chain .results.jobs_per_transaction)"
   row "time that \`register_before_distribution\` adds, p50" chain "$(tenths chain .results.registration_adds_p50_ms) ms"
-  row "throughput with \`settle_later\` relative to no settlement, Starknet node limited to a tenth of a core" chain "$(value chain .results.settle_later_chain_dozing_percent_of_chain_off) %"
-  row "the same, Starknet node without that limit" chain "$(value chain .results.settle_later_percent_of_chain_off) %"
+  row "jobs with \`settle_later\`, Starknet node limited to a tenth of a core" chain "$(value chain .results.e2e_settle_later_chain_dozing_jobs_per_sec)/s (without settlement $(value chain .results.e2e_chain_off_jobs_per_sec)/s)"
+  row "the same, Starknet node without that limit" chain "$(value chain .results.e2e_settle_later_jobs_per_sec)/s"
 }
 
 size_table() {
@@ -126,7 +126,11 @@ write_page() {
   say "updated $PAGE"
 }
 
-relative() { printf '%s times (%s/s; %s/s)' "$(value "$1" '.results.percent | round / 100 | tostring')" "$(value "$1" .results.first_mean)" "$(value "$1" .results.second_mean)"; }
+factor() { value "$1" ".results.$2 | round / 100 | tostring"; }
+relative() {
+  printf '%s ± %s times (%s/s; %s/s)' "$(factor "$1" percent)" "$(factor "$1" standard_error)" \
+    "$(value "$1" .results.first_mean)" "$(value "$1" .results.second_mean)"
+}
 cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
 share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
 end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
@@ -141,7 +145,7 @@ curve() {
 
 peers_table() {
   head_of 'With default settings, beside etcd and NATS' \
-    "Each system has three replicas, and syncs every write. They run in turns, $PEER_ROUNDS rounds."
+    "Each system has three replicas, and syncs every write. They run in turns: mean and standard error of $PEER_ROUNDS rounds."
   row "single durable submits relative to puts of etcd ${ETCD_VERSION#v}, 256 clients" etcd "$(relative etcd)"
   row "no-op jobs relative to a work queue on NATS JetStream ${NATS_VERSION#v}" nats "$(relative nats)"
   row "jobs of \`sha256sum\` relative to \`xargs -P\`" xargs "$(relative xargs)"
