@@ -72,13 +72,14 @@ outage() {
 submit_rate() { ciro bench submit --clients 256 --duration-secs "$SECS" | jq -e '.results.jobs_per_sec | round' || die 'no submits'; }
 
 submits() {
-  local round without=0 with=0 one other
+  local round without with rates=''
   for ((round = 1; round <= ROUNDS; round++)); do
-    fresh 3 && one=$(submit_rate) && fresh 3 --postgres && other=$(submit_rate) || exit 1
-    without=$((without + one)) with=$((with + other))
-    say "round $round of $ROUNDS: $one/s without, $other/s with" >&2
+    fresh 3 && without=$(submit_rate) && fresh 3 --postgres && with=$(submit_rate) || exit 1
+    rates+="$with $without"$'\n'
+    say "round $round of $ROUNDS: $without/s without, $with/s with" >&2
   done
-  row "jobs accepted with a history, relative to without, $ROUNDS rounds of $SECS s" "$((with * 100 / without)) %"
+  row "jobs accepted with a history, relative to without: mean and standard error of $ROUNDS rounds of $SECS s" \
+    "$(ciro bench ratio <(printf %s "$rates") | jq -r '.results | "\(.percent | round) ± \(.standard_error | round? // "?") %"')"
 }
 
 # ---------------------------------------------------------------- reads

@@ -70,6 +70,9 @@ TEXT
   row "restore of 100 000 jobs on 3 nodes, until all have the same state" restore "$(tenths restore .results.restore_secs) s"
 }
 
+# The sample is too small for a p99: one slow round decides it.
+honest_jobs() { printf 'p50 %s ms, p90 %s ms' "$(ms hostile ".results.$1_latency.p50_us")" "$(ms hostile ".results.$1_latency.p90_us")"; }
+
 market_table() {
   head_of 'Scheduling'
   row "announcement to award, 100 workers, 200 jobs/s" market100 "p99 at most $(ms market100 .results.announce_to_award_latency.p99_us) ms"
@@ -82,7 +85,7 @@ market_table() {
   row "running workers that were marked offline" notice "$(value notice .results.false_verdicts)"
   row "cost of the chosen assignments above the optimum, random rounds" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
   row "assigning 512 jobs to 1 000 workers, 64 bids per job, p99" clearing "$(ms clearing .results.clear_512_jobs_1000_workers_64_bids_each_latency.p99_us) ms"
-  row "p99 of honest jobs with 20 dishonest among 100 workers" hostile "$(ms hostile .results.honest_jobs_among_liars_latency.p99_us) ms (without them $(ms hostile .results.honest_jobs_latency.p99_us) ms)"
+  row "submission to result with 20 dishonest among 100 workers" hostile "$(honest_jobs honest_jobs_among_liars) (without them $(honest_jobs honest_jobs))"
   row "nodes restarted, and growth of their memory during it" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
 }
 
