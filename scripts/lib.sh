@@ -223,7 +223,7 @@ port_free() {
 }
 
 # Prints the next port from 20000 to 31999, which is below the range of the kernel's own choice. A port looks free until
-# its server starts, and while that is stopped, so all scripts and tests (tests/cluster/ports.rs) share one counter.
+# its server starts, and while that is stopped, so all scripts and tests (tests/cluster/harness/ports.rs) share one counter.
 next_port() {
   local counter port=$((20000 + RANDOM % 12000))
   counter=$(cache_dir)/next-port

@@ -167,7 +167,7 @@ scenarios() {
 step_stories() {
   local status=0
   at_a_time 2
-  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain_ --skip upgrade:: --skip files_bucket:: --skip images:: --skip shares::measure || status=1
+  scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain:: --skip upgrade:: --skip files_bucket:: --skip images:: --skip shares::measure || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib sim::tests::seeds -- --exact || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib no_file_is_lost || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1
@@ -285,8 +285,8 @@ step_chain() {
   local status=0
   need_node && contracts/python.sh --version || return
   at_a_time 2
-  [ "$ALL" = yes ] || { some_tests --test cluster -- --ignored chain_crash::; return; }
-  scenarios --ignored chain_ || status=1
+  [ "$ALL" = yes ] || { some_tests --test cluster -- --ignored chain::crash::; return; }
+  scenarios --ignored chain:: || status=1
   contracts/test.sh || status=1
   client_on_a_node || status=1
   need_tools kcat
@@ -618,7 +618,7 @@ steps_to_run() {
   done
 }
 
-# Scenarios write their times to CIRO_TEST_TIMES (tests/cluster/parallelism.rs).
+# Scenarios write their times to CIRO_TEST_TIMES (tests/cluster/harness/parallelism.rs).
 say_slowest() {
   [ -s "$CIRO_TEST_TIMES" ] || return 0
   say 'the slowest scenarios:'

@@ -33,7 +33,7 @@ mod kafka;
 mod members;
 #[path = "integration/node.rs"]
 mod node;
-#[path = "cluster/ports.rs"]
+#[path = "cluster/harness/ports.rs"]
 mod ports;
 #[path = "integration/raw.rs"]
 mod raw;

@@ -9,11 +9,11 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 
-use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUTS, WITH_TOKENS};
-use crate::load::Counted;
+use crate::harness::client::{Answer, Client};
+use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS, WITH_TOKENS};
+use crate::harness::load::Counted;
+use crate::harness::programs::run;
 use crate::outputs::large_result;
-use crate::programs::run;
 use crate::{secs, until};
 
 /// Size of an output that does not fit into the buffers between a node and a client.

@@ -8,7 +8,7 @@ use ciro_base::clock;
 use ciro_submission::json_format;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 fn path(path: &Path) -> &str {

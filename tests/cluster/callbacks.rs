@@ -8,8 +8,8 @@ use hmac::{Hmac, Mac as _};
 use serde_json::{Value, json};
 use sha2::Sha256;
 
-use crate::cluster::{Cluster, NETWORK};
-use crate::receiver::{Callback, Receiver};
+use crate::harness::cluster::{Cluster, NETWORK};
+use crate::harness::receiver::{Callback, Receiver};
 use crate::{secs, until};
 
 const SECRET: &str = "shared secret of the test";

@@ -1,8 +1,8 @@
 //! Random faults while clients record every request; afterwards the history is checked.
 //!
 //! [`load`] has the clients, [`schedule`] decides which faults come when, [`nemesis`] causes them, and [`recorder`]
-//! records requests for [`crate::history`]. After the last fault everything is repaired and every job is read once more
-//! with a linearizable read. Then the final [`crate::checks`] run on all nodes, and the history is checked.
+//! records requests for [`crate::harness::history`]. After the last fault everything is repaired and every job is read once more
+//! with a linearizable read. Then the final [`crate::harness::checks`] run on all nodes, and the history is checked.
 //!
 //! Lease reads are enabled, and checked like linearizable ones. They depend on monotonic clocks that run at the same
 //! speed. No fault here changes that: only wall clocks jump, and monotonic time continues while a process is stopped.
@@ -28,9 +28,9 @@ use nemesis::{FOUNDERS, Nemesis};
 use recorder::{Recorder, Session};
 use schedule::Schedule;
 
-use crate::cluster::Cluster;
-use crate::history::model::Call;
-use crate::history::{Consistency, History, Request, Verdict, check_all};
+use crate::harness::cluster::Cluster;
+use crate::harness::history::model::Call;
+use crate::harness::history::{Consistency, History, Request, Verdict, check_all};
 use crate::secs;
 
 /// Up to half of them may wait for a node that is paused or disconnected.
@@ -155,7 +155,7 @@ async fn cause_faults(cluster: &mut Cluster, load: &Load, length: &Length, seed:
 }
 
 /// Submits a job every 0.4 seconds whose executions are counted by the final checks.
-async fn marks(client: crate::client::Client, load: Load) {
+async fn marks(client: crate::harness::client::Client, load: Load) {
     let mut turn = 0;
     while !load.stopped() {
         client.submit(turn % FOUNDERS, &client.mark(0.05)).await;

@@ -8,8 +8,8 @@ use ciro_domain::Timestamp;
 use ciro_submission::json_format;
 use serde_json::json;
 
-use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
-use crate::receiver::Receiver;
+use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
+use crate::harness::receiver::Receiver;
 use crate::{secs, until};
 
 const HOUR_MS: i64 = 3_600_000;

@@ -8,8 +8,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::programs::{clean, coordinator};
+use crate::harness::cluster::Cluster;
+use crate::harness::programs::{clean, coordinator};
 use crate::{secs, until};
 
 /// Appends the command line of `command` to another command.
@@ -130,7 +130,7 @@ async fn a_worker_as_process_1_reaps_zombies_of_its_jobs() {
     }
     let unshare = cluster.workers[0].process.as_ref().unwrap().pid();
     until(secs(10), "all zombie processes are reaped", async || {
-        let descendants = crate::process::descendants(unshare);
+        let descendants = crate::harness::process::descendants(unshare);
         let dead = |id: &u32| fs::read_to_string(format!("/proc/{id}/stat")).is_ok_and(|stat| stat.contains(") Z "));
         (descendants.len() >= 2 && !descendants.iter().any(dead)).then_some(())
     })

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
+use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
 use crate::{secs, until};
 
 fn log_of(cluster: &Cluster, node: usize) -> PathBuf {

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::links::Links;
-use crate::links::Party::{Node, Worker};
+use crate::harness::cluster::Cluster;
+use crate::harness::links::Links;
+use crate::harness::links::Party::{Node, Worker};
 use crate::outputs::large_result;
 use crate::{secs, until};
 

@@ -4,7 +4,7 @@ use futures::StreamExt as _;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::secs;
 
 /// Reads the events of `node` after number `last`, until the job `id` is completed.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 /// Asks `node` until it gives this reason.

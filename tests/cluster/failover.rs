@@ -6,8 +6,8 @@ use std::time::Duration;
 use ciro_base::clock;
 use serde_json::json;
 
-use crate::client::Ticket;
-use crate::cluster::{Cluster, ELECTION};
+use crate::harness::client::Ticket;
+use crate::harness::cluster::{Cluster, ELECTION};
 use crate::{secs, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,9 +8,9 @@ use rand::RngCore as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::client::{Answer, Client, answer};
-use crate::cluster::{Cluster, WITH_TOKENS};
-use crate::programs::{clean, coordinator, run};
+use crate::harness::client::{Answer, Client, answer};
+use crate::harness::cluster::{Cluster, WITH_TOKENS};
+use crate::harness::programs::{clean, coordinator, run};
 use crate::{secs, until};
 
 pub const SHORT_GRACE: (&str, &str) = ("CIRO__FILES__DELETE_AFTER_SECS", "8");

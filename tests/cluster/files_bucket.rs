@@ -4,10 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::Cluster;
 use crate::files::{SHORT_GRACE, TYPES, get, name, put, random, until_health};
-use crate::process::Process;
-use crate::{ports, secs, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::ports;
+use crate::harness::process::Process;
+use crate::{secs, until};
 
 async fn serve(directory: &Path, port: u16) -> Process {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/s3.sh"));

@@ -6,10 +6,10 @@ use std::time::Duration;
 use rand::Rng as _;
 use serde_json::json;
 
-use crate::cluster::Cluster;
 use crate::files::{SHORT_GRACE, TYPES, copy_on, get, job_on, name, put, put_as, random, until_health};
-use crate::links::Links;
-use crate::links::Party::{Node, Worker};
+use crate::harness::cluster::Cluster;
+use crate::harness::links::Links;
+use crate::harness::links::Party::{Node, Worker};
 use crate::{secs, until};
 
 async fn until_copied(cluster: &Cluster, node: usize, bytes: &[u8]) {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::programs::{clean, coordinator};
+use crate::harness::cluster::Cluster;
+use crate::harness::programs::{clean, coordinator};
 use crate::{files, secs, until};
 
 const SECRET: &str = "the secret of the cluster in this test";

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::cluster::Cluster;
-use crate::programs::run;
+use crate::harness::cluster::Cluster;
+use crate::harness::programs::run;
 use crate::secs;
 
 /// A small file system for a node's data, unmounted at the end. Needs the right to mount.

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::programs::run;
+use crate::harness::cluster::Cluster;
+use crate::harness::programs::run;
 use crate::{secs, until};
 
 /// Holds the lock of each visible card for as long as the payload says. Fails if one is taken.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use ciro_base::clock;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
-use crate::load::Load;
+use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
+use crate::harness::load::Load;
 use crate::{secs, until};
 
 /// The longest time without accepted writes during a planned transfer, also on a busy machine with a debug build.

@@ -15,9 +15,9 @@ use ciro_mesh::{Lane, Topic};
 use rand::{Rng as _, RngCore as _};
 use serde_json::Value;
 
-use crate::client::Mark;
-use crate::cluster::{Cluster, NETWORK};
-use crate::intruder::{Intruder, signed};
+use crate::harness::client::Mark;
+use crate::harness::cluster::{Cluster, NETWORK};
+use crate::harness::intruder::{Intruder, signed};
 use crate::{secs, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

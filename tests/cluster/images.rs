@@ -7,9 +7,9 @@ use ciro_base::clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::podman::{Podman, has_cgroups_v1};
-use crate::programs::{clean, coordinator, run};
+use crate::harness::cluster::Cluster;
+use crate::harness::podman::{Podman, has_cgroups_v1};
+use crate::harness::programs::{clean, coordinator, run};
 use crate::{files, gpus, secs, until};
 
 const SMALL: [&str; 4] = ["--cpus", "0.4", "--memory", "128m"];

@@ -7,8 +7,8 @@ use ciro_base::clock;
 use ciro_submission::json_format;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, WITH_TOKENS};
-use crate::postgres::{Postgres, SHORT_RETENTION};
+use crate::harness::cluster::{Cluster, WITH_TOKENS};
+use crate::harness::postgres::{Postgres, SHORT_RETENTION};
 use crate::secs;
 
 const JOBS: &str = "select count(*) from ciro.jobs";

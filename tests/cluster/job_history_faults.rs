@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::postgres::{Postgres, SHORT_RETENTION};
+use crate::harness::postgres::{Postgres, SHORT_RETENTION};
 use crate::secs;
 
 const JOBS: &str = "select count(*) from ciro.jobs";
@@ -219,7 +219,7 @@ async fn a_certificate_of_version_1_and_pgpassword_work_as_with_psql() {
     let postgres = Postgres::start(&["--tls"]);
     // OpenSSL 3.0 makes version 1 without extensions.
     let sign = "openssl req -new -key localhost.key -subj /CN=localhost | openssl x509 -req -CA root.pem -CAkey root.key >localhost.pem";
-    crate::programs::run(std::process::Command::new("sh").args(["-ec", sign]).current_dir(&postgres.dir));
+    crate::harness::programs::run(std::process::Command::new("sh").args(["-ec", sign]).current_dir(&postgres.dir));
     let password = std::fs::read_to_string(postgres.dir.join("password")).unwrap();
     let url =
         postgres.url.replace(&format!(":{}", password.trim()), "") + "?sslmode=require&target_session_attrs=primary";

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::cluster::Cluster;
-use crate::links::Party::Node;
+use crate::harness::cluster::Cluster;
+use crate::harness::links::Party::Node;
 use crate::{secs, until};
 
 /// A job that fails at the first attempt and succeeds at the second.

@@ -1,8 +1,8 @@
 //! Tests of whole clusters, with real processes and real faults.
 //!
 //! Each test starts its own nodes and workers on free ports in a temporary directory, causes a fault, and ends with
-//! [`cluster::Cluster::finish`]. That ends all faults, and the [`checks`] then verify that no acknowledged job was lost
-//! or done twice. An [`observer`] watches all nodes during the test.
+//! [`harness::cluster::Cluster::finish`]. That ends all faults, and the [`harness::checks`] then verify that no
+//! acknowledged job was lost or done twice. An [`harness::observer`] watches all nodes during the test.
 //!
 //! Three tests run at a time, except those that need the machine for themselves. Random choices come from a seed that
 //! is printed; `CIRO_TEST_SEED` repeats one.
@@ -14,71 +14,16 @@
     reason = "a failed expectation is the message of a test"
 )]
 
-mod checks;
-mod client;
-mod clocks;
-mod cluster;
-mod history;
-mod intruder;
-mod links;
-mod load;
-mod machine;
-mod observer;
-mod parallelism;
-mod podman;
-mod ports;
-mod postgres;
-mod process;
-mod programs;
-mod receiver;
+mod harness;
 
 mod access;
 mod archive;
 mod backup;
 mod callbacks;
 #[cfg(feature = "chain")]
-mod chain_account;
-#[cfg(feature = "chain")]
-mod chain_charges;
-#[cfg(feature = "chain")]
-mod chain_checks;
-#[cfg(feature = "chain")]
-mod chain_cli;
-#[cfg(feature = "chain")]
-mod chain_crash;
-#[cfg(feature = "chain")]
-mod chain_devnet;
-#[cfg(feature = "chain")]
-mod chain_fees;
-#[cfg(feature = "chain")]
-mod chain_fixture;
-#[cfg(feature = "chain")]
-mod chain_funds;
-#[cfg(feature = "chain")]
-mod chain_harness_tests;
-#[cfg(feature = "chain")]
-mod chain_idle;
-#[cfg(feature = "chain")]
-mod chain_leader_kills;
-#[cfg(feature = "chain")]
-mod chain_misconfigured;
-#[cfg(feature = "chain")]
-mod chain_outage;
-#[cfg(feature = "chain")]
-mod chain_outputs;
-#[cfg(feature = "chain")]
-mod chain_proxy;
-#[cfg(feature = "chain")]
-mod chain_registration;
-#[cfg(feature = "chain")]
-mod chain_reorg;
-#[cfg(feature = "chain")]
-mod chain_restore;
-#[cfg(feature = "chain")]
-mod chain_reverted_calls;
-#[cfg(feature = "chain")]
-mod chain_submission_only;
+mod chain;
 mod chaos;
+mod clocks;
 mod containers;
 mod disk_faults;
 mod distances;
@@ -98,29 +43,7 @@ mod images;
 mod job_history;
 mod job_history_faults;
 #[cfg(feature = "kafka")]
-mod kafka_broker;
-#[cfg(feature = "kafka")]
-mod kafka_checks;
-#[cfg(feature = "kafka")]
-mod kafka_crash;
-#[cfg(feature = "kafka")]
-mod kafka_dev_broker;
-#[cfg(feature = "kafka")]
-mod kafka_fenced;
-#[cfg(feature = "kafka")]
-mod kafka_fixture;
-#[cfg(feature = "kafka")]
-mod kafka_intake;
-#[cfg(feature = "kafka")]
-mod kafka_leader_kills;
-#[cfg(feature = "kafka")]
-mod kafka_outage;
-#[cfg(feature = "kafka")]
-mod kafka_records;
-#[cfg(feature = "kafka")]
-mod kafka_restore;
-#[cfg(feature = "kafka")]
-mod kafka_sasl;
+mod kafka;
 mod known_bugs;
 mod members;
 mod minority;

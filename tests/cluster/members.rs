@@ -8,8 +8,9 @@ use std::time::Duration;
 use ciro_base::clock;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Node};
-use crate::{ports, secs, until};
+use crate::harness::cluster::{Cluster, Node};
+use crate::harness::ports;
+use crate::{secs, until};
 
 impl Cluster {
     /// Creates an invitation on `node`, and returns its token.

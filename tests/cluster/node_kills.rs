@@ -2,8 +2,8 @@
 
 use rand::Rng as _;
 
-use crate::cluster::Cluster;
-use crate::load::Counted;
+use crate::harness::cluster::Cluster;
+use crate::harness::load::Counted;
 use crate::secs;
 
 const KILLS: usize = 20;

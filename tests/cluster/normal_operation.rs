@@ -7,7 +7,7 @@ use ciro_base::clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

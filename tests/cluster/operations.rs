@@ -6,8 +6,8 @@
 use std::fs;
 use std::process::Command;
 
-use crate::cluster::Cluster;
-use crate::programs;
+use crate::harness::cluster::Cluster;
+use crate::harness::programs;
 
 /// The pages, in the order in which their commands are run.
 const PAGES: [&str; 6] = [

@@ -5,7 +5,7 @@ use std::path::Path;
 use ciro_domain::Digest;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 const MIB: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use ciro_base::clock;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 const WORKER: &str = r#"

@@ -8,9 +8,9 @@ use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::client::Mark;
-use crate::cluster::{Cluster, ELECTION, LONG_ELECTION_TIMEOUTS};
-use crate::links::Party::{Node, Worker};
+use crate::harness::client::Mark;
+use crate::harness::cluster::{Cluster, ELECTION, LONG_ELECTION_TIMEOUTS};
+use crate::harness::links::Party::{Node, Worker};
 use crate::{secs, until};
 
 /// A cluster in which cut links can cause an election, but a busy machine does not.

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::secs;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,8 +3,8 @@
 use ciro_base::clock;
 use futures::future::join_all;
 
-use crate::client::{Answer, Client};
-use crate::cluster::Cluster;
+use crate::harness::client::{Answer, Client};
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 const SESSION: &str = "X-Ciro-Session";

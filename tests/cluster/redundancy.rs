@@ -4,8 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::client::Mark;
-use crate::cluster::Cluster;
+use crate::harness::client::Mark;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 /// A job that three workers run. Honest ones need `seconds`.

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::cluster::Cluster;
-use crate::programs::{clean, coordinator};
+use crate::harness::cluster::Cluster;
+use crate::harness::programs::{clean, coordinator};
 use crate::{secs, until};
 
 fn submit(cluster: &Cluster, kind: &str, count: usize) -> Vec<String> {

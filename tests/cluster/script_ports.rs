@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::ports;
-use crate::programs::run;
+use crate::harness::ports;
+use crate::harness::programs::run;
 
 const EACH: usize = 50;
 

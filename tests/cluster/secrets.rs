@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::kafka_dev_broker::DevBroker;
-use crate::programs::{clean, coordinator, run};
+use crate::harness::cluster::Cluster;
+use crate::harness::programs::{clean, coordinator, run};
+use crate::kafka::dev_broker::DevBroker;
 use crate::{secs, until};
 
 /// Secret values. Each contains a unique text by which it can be found.

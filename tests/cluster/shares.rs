@@ -9,8 +9,8 @@ use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Client, answer};
-use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUTS, WITH_TOKENS};
+use crate::harness::client::{Client, answer};
+use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS, WITH_TOKENS};
 use crate::{secs, until};
 
 fn void() -> Value {

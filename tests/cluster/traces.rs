@@ -4,9 +4,9 @@ use ciro_base::tasks::Tasks;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::client::answer;
-use crate::cluster::{Cluster, NETWORK};
-use crate::receiver::Receiver;
+use crate::harness::client::answer;
+use crate::harness::cluster::{Cluster, NETWORK};
+use crate::harness::receiver::Receiver;
 use crate::{secs, until};
 
 const CLIENT_TRACE: &str = "0af7651916cd43dd8448eb211c80319c";

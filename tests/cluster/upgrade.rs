@@ -6,10 +6,10 @@ use ciro_domain::{Digest, feature_level};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::client::Mark;
-use crate::cluster::Cluster;
-use crate::load::Counted;
-use crate::programs::{clean, coordinator, run};
+use crate::harness::client::Mark;
+use crate::harness::cluster::Cluster;
+use crate::harness::load::Counted;
+use crate::harness::programs::{clean, coordinator, run};
 use crate::{secs, until};
 
 /// The newest feature level that the build supports: 1 stands for the previous build, 2 for the next one.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 /// One slot. `noop` is short. `sleep` takes as long as its payload says.

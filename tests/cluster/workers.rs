@@ -7,9 +7,9 @@ use ciro_base::clock;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::client::{Ticket, answer};
-use crate::cluster::Cluster;
-use crate::process::runs_job;
+use crate::harness::client::{Ticket, answer};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::runs_job;
 use crate::{secs, until};
 
 /// The longest time until a silent worker is noticed, also when the leader dies with it.

@@ -18,9 +18,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::CLIENTS;
 use super::recorder::{Ask, PartialOp, Recorder, Session, certain, observed};
-use crate::client::Answer as Reply;
-use crate::history::model::{Answer, Call, Observed, Phase};
-use crate::history::{Consistency, phase};
+use crate::harness::client::Answer as Reply;
+use crate::harness::history::model::{Answer, Call, Observed, Phase};
+use crate::harness::history::{Consistency, phase};
 
 /// The number of jobs in a batch.
 const BATCH: usize = 8;

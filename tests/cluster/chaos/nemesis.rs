@@ -6,8 +6,8 @@ use ciro_base::clock;
 use reqwest::Method;
 
 use super::schedule::{Event, Fault, Round, Target};
-use crate::cluster::Cluster;
-use crate::links::Party;
+use crate::harness::cluster::Cluster;
+use crate::harness::links::Party;
 use crate::{secs, until};
 
 /// The nodes that clients ask. They are never removed from the cluster.

@@ -9,10 +9,10 @@ use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
-use crate::client::{Answer as Reply, Client, answer};
-use crate::history::model::{Answer, Call, Observed};
-use crate::history::{Consistency, History, Micros, NEVER, Op, Request, phase};
-use crate::observer::Observer;
+use crate::harness::client::{Answer as Reply, Client, answer};
+use crate::harness::history::model::{Answer, Call, Observed};
+use crate::harness::history::{Consistency, History, Micros, NEVER, Op, Request, phase};
+use crate::harness::observer::Observer;
 
 /// The header with a session's token, in answers and requests.
 const SESSION: &str = "X-Ciro-Session";

@@ -1,0 +1,43 @@
+//! Clusters that begin with the programs of an older build.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::Cluster;
+use crate::harness::programs::{self, clean, run};
+
+impl Cluster {
+    /// Like [`Self::start`], with the programs in `build` and the configuration files that they write.
+    pub async fn start_older(build: &Path, nodes: usize, workers: usize) -> Self {
+        let mut cluster = Self::prepare(nodes, nodes, None, vec![]).await;
+        cluster.older_build = Some(build.to_owned());
+        cluster.write_configuration(programs::coordinator(), &["generate-config", "test"], "node.toml");
+        let stories = fs::read_to_string(cluster.dir.path().join("worker.toml")).unwrap();
+        let (_, job_types) = stories.split_at(stories.find("[jobs.").expect("workers of stories have job types"));
+        cluster.write_configuration(programs::worker(), &["generate-config"], "worker.toml");
+        let file = cluster.dir.path().join("worker.toml");
+        let text = fs::read_to_string(&file).unwrap().replace("max_parallel_jobs = 0", "max_parallel_jobs = 8");
+        fs::write(file, format!("{text}\n{job_types}")).unwrap();
+        cluster.begin(workers).await;
+        cluster
+    }
+
+    /// What is started from now on is of this build.
+    pub fn take_this_build(&mut self) {
+        self.older_build = None;
+    }
+
+    /// `ours`, or the program of that name of the older build.
+    pub(super) fn program(&self, ours: PathBuf) -> PathBuf {
+        match &self.older_build {
+            Some(build) => build.join(ours.file_name().expect("a program has a name")),
+            None => ours,
+        }
+    }
+
+    fn write_configuration(&self, program: PathBuf, args: &[&str], name: &str) {
+        let file = self.dir.path().join(name);
+        fs::remove_file(&file).unwrap();
+        run(clean(self.program(program)).args(args).arg(file));
+    }
+}
