@@ -34,8 +34,8 @@
 # --no-page only prints the tables. The raw results are in run/bench/*.json, the samples in run/bench/soak.tsv.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/bench-peers.sh"
-. "$(dirname "$0")/bench-page.sh"
+. "$(dirname "$0")/bench/peers.sh"
+. "$(dirname "$0")/bench/page.sh"
 
 ROUNDS=30 SECS=20 JOBS='' WRITE=yes SOAK=no CROWDS=yes CROWD=1000 KILLS=30
 PAGE=docs/internals/benchmarks.md

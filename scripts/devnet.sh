@@ -5,10 +5,10 @@
 # processes that it started, which it identifies by pid and start time.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/devnet-kafka.sh"
-. "$(dirname "$0")/devnet-chain.sh"
-. "$(dirname "$0")/devnet-observe.sh"
-. "$(dirname "$0")/demo.sh"
+. "$(dirname "$0")/devnet/kafka.sh"
+. "$(dirname "$0")/devnet/chain.sh"
+. "$(dirname "$0")/devnet/observe.sh"
+. "$(dirname "$0")/devnet/demo.sh"
 
 RUN=${CIRO_DEVNET_DIR:-$ROOT/run/devnet}
 PROFILE=debug

@@ -10,10 +10,10 @@
 # advisory database needs the network), is said in the summary, not passed over.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/test-places.sh"
-. "$(dirname "$0")/test-deploy.sh"
-. "$(dirname "$0")/test-examples.sh"
-. "$(dirname "$0")/test-kubernetes.sh"
+. "$(dirname "$0")/test/places.sh"
+. "$(dirname "$0")/test/deploy.sh"
+. "$(dirname "$0")/test/examples.sh"
+. "$(dirname "$0")/test/kubernetes.sh"
 cd "$ROOT" || exit 1
 
 STEPS=(format scripts go alerts clippy tests python ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
@@ -49,7 +49,7 @@ step_scripts() {
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
-  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
 }
 
 # The load generator for etcd and NATS.
@@ -96,7 +96,7 @@ libraries() { cargo tree --locked "${FEATURES[@]}" --prefix none --format '{p} {
 demo_table_is_short() {
   local shown
   shown=$(
-    . scripts/demo.sh
+    . scripts/devnet/demo.sh
     demo_rows() {
       printf 'ok\tfile-%s\tjob\tworker\t1\t1\t5\tdigest\n' {1..30}
       printf 'WRONG\tfile-31\tjob\tworker\t1\t1\t5\tdigest\n'

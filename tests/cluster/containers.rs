@@ -145,7 +145,7 @@ struct MemoryGroup(PathBuf);
 impl MemoryGroup {
     /// `None` if none can be made here.
     fn new(mebibytes: u64) -> Option<Self> {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/test-places.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/test/places.sh");
         let make = ". \"$0\" && group=$(memory_group)/ciro-test-$$ && mkdir \"$group\" && printf %s \"$group\"";
         let made = Command::new("bash").args(["-c", make]).arg(script).output().unwrap();
         let group = made.status.success().then(|| Self(String::from_utf8(made.stdout).unwrap().into()))?;

@@ -4,7 +4,7 @@
 # Packages are installed on machines with a real systemd, and the image runs in podman. Both have the programs of
 # scripts/package.sh, or those in CIRO_BIN_DIR. No Kubernetes runs: its pods are replayed from the chart.
 
-. "$(dirname "${BASH_SOURCE[0]}")/test-hosts.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
 
 CHART=deploy/helm/ciro-coordinator
 HELM=helm.sh/helm/v3/cmd/helm@v3.22.2

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# For test-deploy.sh: hosts in network namespaces, with a name server and a client. Needs root.
+# For deploy.sh: hosts in network namespaces, with a name server and a client. Needs root.
 #
 # The bridge, the name server and the client are in a namespace of their own, so this machine's network is not touched.
 
