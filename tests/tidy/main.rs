@@ -11,9 +11,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-#[path = "tidy/circles.rs"]
 mod circles;
-#[path = "tidy/tokens.rs"]
 mod tokens;
 use tokens::{Token, text, tokens};
 
@@ -50,9 +48,9 @@ fn the_source_is_tidy() {
 #[test]
 fn the_chart_and_the_python_package_have_the_version_of_the_programs() {
     let version = env!("CARGO_PKG_VERSION");
-    let chart = include_str!("../deploy/helm/ciro-coordinator/Chart.yaml");
+    let chart = include_str!("../../deploy/helm/ciro-coordinator/Chart.yaml");
     assert!(chart.contains(&format!("\nversion: {version}\nappVersion: {version}\n")));
-    assert!(include_str!("../sdk/python/pyproject.toml").contains(&format!("\nversion = \"{version}\"\n")));
+    assert!(include_str!("../../sdk/python/pyproject.toml").contains(&format!("\nversion = \"{version}\"\n")));
 }
 
 #[test]

@@ -1,0 +1,34 @@
+//! Every route of the REST API, with valid and invalid input, on a single node that runs as a real process on free
+//! ports.
+//!
+//! Every answer is also compared with the node's own `/openapi.json`: an undocumented status or media type fails the
+//! test.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed test is the message")]
+#![allow(clippy::print_stdout, reason = "a failed test shows the log of its node")]
+
+mod access;
+mod blockchain;
+mod callbacks;
+mod certificates;
+mod commands;
+mod contract;
+mod explain;
+mod faults;
+mod first_minutes;
+mod jobs;
+mod kafka;
+mod members;
+mod node;
+#[path = "../cluster/harness/ports.rs"]
+mod ports;
+mod raw;
+mod results;
+mod runs;
+mod sessions;
+mod stored_data;
+mod streams;
+mod tour;
+mod views;
+mod wasm;
+mod workers;
