@@ -12,5 +12,7 @@ pub mod secret;
 pub mod soft_state;
 pub mod tasks;
 pub mod telemetry;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_http;
 pub mod text_input;
 pub mod wire;

@@ -1,11 +1,11 @@
 //! Tests the command line against small HTTP servers that the tests start.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Listener, Request, response};
 use clap::{CommandFactory, Parser};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -25,31 +25,48 @@ struct Asked {
     body: Value,
 }
 
+impl From<Request> for Asked {
+    fn from(request: Request) -> Self {
+        Self {
+            line: format!("{} {}", request.method, request.path),
+            key: request.header("idempotency-key").map(str::to_owned),
+            token: request.header("authorization").map(str::to_owned),
+            body: request.json(),
+        }
+    }
+}
+
 /// A server whose answer is a function of the number of earlier requests.
 struct Server {
     url: String,
     asked: Arc<Mutex<Vec<Asked>>>,
+    /// The commands under test start runtimes of their own.
+    _runtime: tokio::runtime::Runtime,
 }
 
 impl Server {
-    fn new(answer: impl Fn(usize, &Asked) -> Reply + Send + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
+    fn new(answer: impl Fn(usize, &Asked) -> Reply + Send + Sync + 'static) -> Self {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let listener = runtime.block_on(Listener::bind());
+        let url = format!("http://{}", listener.address());
         let asked: Arc<Mutex<Vec<Asked>>> = Arc::default();
         let log = Arc::clone(&asked);
-        Tasks::thread("test-server", move || {
-            for stream in listener.incoming().map_while(Result::ok) {
-                let Some(request) = read_request(&stream) else { continue };
-                let before = {
-                    let mut log = log.lock();
-                    log.push(request.clone());
-                    log.len() - 1
-                };
-                reply(stream, answer(before, &request));
+        let reply = Arc::new(move |request: Request| {
+            let mut log = log.lock();
+            log.push(request.into());
+            answer(log.len() - 1, &log[log.len() - 1])
+        });
+        let entered = runtime.enter();
+        listener.serve(&Tasks::new(), move |mut connection| {
+            let reply = Arc::clone(&reply);
+            async move {
+                let Reply::Json(status, body) = reply(connection.request().await?) else { return Ok(()) };
+                let headers = ["content-type: application/json", "connection: close"];
+                connection.finish(response(status, &headers, body.to_string())).await
             }
-        })
-        .unwrap();
-        Self { url, asked }
+        });
+        drop(entered);
+        Self { url, asked, _runtime: runtime }
     }
 
     fn asked(&self) -> Vec<Asked> {
@@ -61,39 +78,6 @@ enum Reply {
     Json(u16, Value),
     /// Reads the request and closes the connection.
     Nothing,
-}
-
-fn read_request(stream: &TcpStream) -> Option<Asked> {
-    let mut reader = BufReader::new(stream);
-    let mut line = String::new();
-    reader.read_line(&mut line).ok()?;
-    let (mut length, mut key, mut token) = (0, None, None);
-    loop {
-        let mut header = String::new();
-        reader.read_line(&mut header).ok()?;
-        let Some((name, value)) = header.trim().split_once(": ") else { break };
-        match name.to_lowercase().as_str() {
-            "content-length" => length = value.parse().ok()?,
-            "idempotency-key" => key = Some(value.to_owned()),
-            "authorization" => token = Some(value.to_owned()),
-            _ => {}
-        }
-    }
-    let mut body = vec![0; length];
-    reader.read_exact(&mut body).ok()?;
-    let line = line.trim().trim_end_matches(" HTTP/1.1").to_owned();
-    Some(Asked { line, key, token, body: serde_json::from_slice(&body).unwrap_or(Value::Null) })
-}
-
-fn reply(mut stream: TcpStream, reply: Reply) {
-    if let Reply::Json(status, body) = reply {
-        let body = body.to_string();
-        let _ = write!(
-            stream,
-            "HTTP/1.1 {status} X\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
-            body.len()
-        );
-    }
 }
 
 fn problem(status: u16, code: &str) -> Reply {

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Listener, response};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::programs::{clean, coordinator};
@@ -83,16 +82,13 @@ async fn a_broken_worker_beside_a_busy_one_costs_no_job_and_pauses_itself() {
 
 /// A model server that answers 503 to everything until it is loaded. Returns its address.
 async fn model_server(is_loaded: Arc<AtomicBool>, tasks: &Tasks) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tasks.spawn_until_stopped("model server", async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let status = if is_loaded.load(Ordering::SeqCst) { 200 } else { 503 };
-            let answer = format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok");
-            stream.read_u8().await.ok();
-            stream.write_all(answer.as_bytes()).await.ok();
-            // The request is read to its end, since closing with unread bytes resets the connection.
-            stream.read_to_end(&mut Vec::new()).await.ok();
+    let listener = Listener::bind().await;
+    let address = listener.address();
+    listener.serve(tasks, move |mut connection| {
+        let status = if is_loaded.load(Ordering::SeqCst) { 200 } else { 503 };
+        async move {
+            connection.request().await?;
+            connection.finish(response(status, &["connection: close"], "ok")).await
         }
     });
     format!("http://{address}")

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use ciro_base::clock;
+use ciro_base::test_http::{Listener, Request, response};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 
 use crate::node::Node;
 
@@ -18,8 +17,8 @@ fn job(url: &str) -> Value {
 #[tokio::test]
 async fn a_job_shows_the_state_of_its_callback_but_not_the_url() {
     let node = Node::start().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/hook?token=hunter2", listener.local_addr().unwrap());
+    let listener = Listener::bind().await;
+    let url = format!("http://{}/hook?token=hunter2", listener.address());
     let made = node.post("/jobs", &job(&url)).await;
     assert_eq!((made.status, &made.body["callback"]["state"]), (201, &json!("not_due")), "{}", made.text);
     assert!(!made.text.contains("hunter2"), "the answer contains the URL's secret: {}", made.text);
@@ -27,20 +26,10 @@ async fn a_job_shows_the_state_of_its_callback_but_not_the_url() {
 
     let ended = node.ask("DELETE", &format!("/jobs/{id}")).send().await;
     assert_eq!(ended.body["callback"]["state"], "waiting", "{}", ended.text);
-    let (mut stream, _) = tokio::time::timeout(LIMIT, listener.accept()).await.unwrap().unwrap();
-    let mut text = String::new();
-    while !text.ends_with('}') {
-        let mut bytes = [0; 4_096];
-        let read = stream.read(&mut bytes).await.unwrap();
-        assert!(read > 0, "{text}");
-        text += std::str::from_utf8(&bytes[..read]).unwrap();
-    }
-    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    assert!(head.starts_with("POST /hook?token=hunter2 HTTP/1.1\r\n"), "{head}");
-    let head = head.to_ascii_lowercase();
-    assert!(head.contains("\r\nx-ciro-event: job.cancelled\r\n") && !head.contains("x-ciro-signature"), "{head}");
-    let callback_body: Value = serde_json::from_str(body).unwrap();
+    let request = answer_one(&listener, 200, "server: test").await;
+    assert_eq!((request.method.as_str(), request.path.as_str()), ("POST", "/hook?token=hunter2"));
+    assert_eq!((request.header("x-ciro-event"), request.header("x-ciro-signature")), (Some("job.cancelled"), None));
+    let callback_body = request.json();
     assert_eq!((&callback_body["job"]["id"], &callback_body["job"]["state"]), (&json!(id), &json!("cancelled")));
 
     let begun = clock::instant();
@@ -61,16 +50,12 @@ async fn a_job_shows_the_state_of_its_callback_but_not_the_url() {
     assert_eq!(plain.body["callback"], Value::Null);
 }
 
-/// Accepts one request, answers it with `status` and the header line `header`, and returns its path.
-async fn answer_one(listener: &TcpListener, status: &str, header: &str) -> String {
-    let (mut stream, _) = tokio::time::timeout(LIMIT, listener.accept()).await.unwrap().unwrap();
-    let mut request = Vec::new();
-    while !request.ends_with(b"}") {
-        assert!(stream.read_buf(&mut request).await.unwrap() > 0, "the request ended early");
-    }
-    let answer = format!("HTTP/1.1 {status}\r\n{header}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
-    stream.write_all(answer.as_bytes()).await.unwrap();
-    String::from_utf8(request).unwrap().split(' ').nth(1).unwrap().to_owned()
+/// Accepts one request, and answers it with `status` and the header line `header`.
+async fn answer_one(listener: &Listener, status: u16, header: &str) -> Request {
+    let mut connection = tokio::time::timeout(LIMIT, listener.accept()).await.unwrap();
+    let request = connection.request().await.unwrap();
+    connection.send(response(status, &[header, "connection: close"], "")).await.unwrap();
+    request
 }
 
 /// The job's callback, as soon as `found` holds for it.
@@ -90,19 +75,19 @@ async fn callback_when(node: &Node, id: &str, found: impl Fn(&Value) -> bool) ->
 async fn a_waiting_callback_shows_its_tries_and_that_it_was_redirected() {
     // The second request waits for its answer until the job has been read.
     let node = Node::start_with(&[("CIRO__CALLBACKS__TIMEOUT_SECS", "30")]).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let made = node.post("/jobs", &job(&format!("http://{}/old", listener.local_addr().unwrap()))).await;
+    let listener = Listener::bind().await;
+    let made = node.post("/jobs", &job(&format!("http://{}/old", listener.address()))).await;
     let id = made.body["id"].as_str().unwrap();
     assert_eq!(made.body["callback"]["tries"], Value::Null, "{}", made.text);
     node.ask("DELETE", &format!("/jobs/{id}")).send().await;
 
-    assert_eq!(answer_one(&listener, "308 Permanent Redirect", "location: /new").await, "/old");
+    assert_eq!(answer_one(&listener, 308, "location: /new").await.path, "/old");
     let waiting = callback_when(&node, id, |callback| callback["error"] != Value::Null).await;
     assert_eq!(
         (&waiting["state"], &waiting["tries"], &waiting["error"]),
         (&json!("waiting"), &json!(1), &json!("http_308"))
     );
-    assert_eq!(answer_one(&listener, "200 OK", "server: test").await, "/old", "redirects are not followed");
+    assert_eq!(answer_one(&listener, 200, "server: test").await.path, "/old", "redirects are not followed");
     let delivered = callback_when(&node, id, |callback| callback["state"] != "waiting").await;
     assert_eq!(
         (&delivered["state"], &delivered["tries"], &delivered["error"]),

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
@@ -14,9 +12,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::tasks::Tasks;
-
-/// Largest request of a test, in bytes.
-const REQUEST_MAX: usize = 64 << 10;
+use crate::test_http::{Connection, Listener, response};
 
 /// An authority that nobody knows.
 pub struct Authority {
@@ -79,28 +75,19 @@ impl Https {
     /// A server with this certificate, which is its own authority.
     pub async fn with(certificate: &Certificate, key: &KeyPair, body: &'static [u8]) -> Self {
         let acceptor = TlsAcceptor::from(Arc::new(config(certificate, key)));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let listener = Listener::bind().await;
+        let port = listener.address().port();
         let (tasks, answered) = (Tasks::new(), Arc::<AtomicUsize>::default());
-        let (group, count) = (tasks.clone(), Arc::clone(&answered));
-        tasks.spawn_until_stopped("https", async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, count) = (acceptor.clone(), Arc::clone(&count));
-                group.spawn_until_stopped("https connection", async move {
-                    // A client that does not trust the certificate disconnects during the handshake.
-                    let Ok(mut stream) = acceptor.accept(stream).await else { return };
-                    let mut request = vec![];
-                    while !is_whole(&request) && request.len() < REQUEST_MAX {
-                        if stream.read_buf(&mut request).await.unwrap_or(0) == 0 {
-                            return;
-                        }
-                    }
-                    count.fetch_add(1, Ordering::SeqCst);
-                    let head =
-                        format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-                    let _ = stream.write_all(&[head.as_bytes(), body].concat()).await;
-                    let _ = stream.shutdown().await;
-                });
+        let count = Arc::clone(&answered);
+        listener.serve(&tasks, move |connection| {
+            let handshake = acceptor.accept(connection.into_stream());
+            let count = Arc::clone(&count);
+            async move {
+                // A client that does not trust the certificate disconnects during the handshake.
+                let mut connection = Connection::new(handshake.await?);
+                connection.request().await?;
+                count.fetch_add(1, Ordering::SeqCst);
+                connection.finish(response(200, &["connection: close"], body)).await
             }
         });
         Self { port, authority: certificate.pem(), answered, tasks }
@@ -128,12 +115,4 @@ fn config(certificate: &Certificate, key: &KeyPair) -> ServerConfig {
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], key)
         .unwrap()
-}
-
-/// Whether head and body of a request are complete.
-fn is_whole(request: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(request).to_ascii_lowercase();
-    let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-    body.len() >= length.unwrap_or(0)
 }

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Connection, Listener, response};
 use ciro_domain::chain::{Confirmation, Felt};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::{ContractVersion, Options, Rpc, Secret, Signer, Timing};
 
@@ -54,7 +53,7 @@ pub enum Answer {
     Result(Value),
     /// An error code and its data.
     Error(i64, Value),
-    Status(u16, &'static str),
+    Status(u16, &'static [&'static str]),
     /// Closes the connection after reading the request.
     Drop,
     Hang,
@@ -89,19 +88,13 @@ impl Endpoint {
             "starknet_specVersion" => Answer::Result(json!(version)),
             method => answer(method, params),
         };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://user:hunter2@{}/rpc/0123456789abcdef", listener.local_addr().unwrap());
+        let listener = Listener::bind().await;
+        let url = format!("http://user:hunter2@{}/rpc/0123456789abcdef", listener.address());
         let asked = Arc::new(Mutex::new(vec![]));
-        let (answer, noted, group) = (Arc::new(answer), Arc::clone(&asked), tasks.clone());
-        tasks.spawn_until_stopped("endpoint", async move {
-            loop {
-                let (stream, _) = listener.accept().await.unwrap();
-                let (answer, noted) = (Arc::clone(&answer), Arc::clone(&noted));
-                group.spawn_until_stopped("connection", async move {
-                    // Some tests close the connection early.
-                    let _ = serve(stream, &*answer, &noted).await;
-                });
-            }
+        let (answer, noted) = (Arc::new(answer), Arc::clone(&asked));
+        listener.serve(tasks, move |connection| {
+            let (answer, noted) = (Arc::clone(&answer), Arc::clone(&noted));
+            async move { serve(connection, &*answer, &noted).await }
         });
         Self { url, asked }
     }
@@ -117,12 +110,12 @@ impl Endpoint {
 }
 
 async fn serve(
-    mut stream: TcpStream,
+    mut connection: Connection,
     answer: &(impl Fn(&str, &Value) -> Answer + ?Sized),
     asked: &Mutex<Vec<String>>,
 ) -> std::io::Result<()> {
     loop {
-        let body = request(&mut stream).await?;
+        let body = connection.request().await?.json();
         let method = body["method"].as_str().unwrap_or_default().to_owned();
         asked.lock().push(method.clone());
         let text = match answer(&method, &body["params"]) {
@@ -133,42 +126,21 @@ async fn serve(
             }
             Answer::Text(text) => text.to_owned(),
             Answer::Status(status, headers) => {
-                let head = format!("HTTP/1.1 {status} x\r\n{headers}content-length: 0\r\n\r\n");
-                stream.write_all(head.as_bytes()).await?;
+                connection.send(response(status, headers, "")).await?;
                 continue;
             }
             Answer::Drop => return Ok(()),
             Answer::Hang => return std::future::pending().await,
             Answer::Flood(bytes) => {
                 let head = format!("HTTP/1.1 200 x\r\ncontent-length: {bytes}\r\n\r\n\"");
-                stream.write_all(head.as_bytes()).await?;
+                connection.send(head).await?;
                 let chunk = vec![b'x'; 1 << 16];
                 for _ in 0..bytes / chunk.len() {
-                    stream.write_all(&chunk).await?;
+                    connection.send(&chunk).await?;
                 }
                 return Ok(());
             }
         };
-        let head = format!("HTTP/1.1 200 x\r\ncontent-length: {}\r\n\r\n{text}", text.len());
-        stream.write_all(head.as_bytes()).await?;
-    }
-}
-
-async fn request(stream: &mut TcpStream) -> std::io::Result<Value> {
-    let mut bytes = vec![];
-    loop {
-        let head = bytes.windows(4).position(|four| four == b"\r\n\r\n");
-        if let Some(end) = head {
-            let head = String::from_utf8_lossy(&bytes[..end]).to_lowercase();
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-            let length: usize = length.unwrap_or_default();
-            if bytes.len() >= end + 4 + length {
-                return Ok(serde_json::from_slice(&bytes[end + 4..end + 4 + length]).unwrap_or_default());
-            }
-        }
-        let read = stream.read_buf(&mut bytes).await?;
-        if read == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
-        }
+        connection.send(response(200, &[], text)).await?;
     }
 }

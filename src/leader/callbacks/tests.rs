@@ -7,14 +7,14 @@ use ciro_base::clock;
 use ciro_base::egress::test_server::Https;
 use ciro_base::egress::{Authority, Resolver};
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Connection, Listener, response};
 use ciro_consensus::Raft;
 use ciro_domain::callback::CallbackOutcome;
 use ciro_domain::command::Submit;
 use ciro_domain::job::{JobSpec, Source};
 use ciro_domain::{Command, Digest, JobId, fixtures};
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use super::retry_schedule::{Answer, ReceiverHealth};
 use super::{Callbacks, Settings, run};
@@ -108,17 +108,10 @@ struct Receiver {
 
 impl Receiver {
     async fn start(tasks: &Tasks) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let receiver = Self { address: listener.local_addr().unwrap().to_string(), paths: Arc::default() };
-        let (serving, group) = (receiver.clone(), tasks.clone());
-        tasks.spawn_until_stopped("receiver", async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let serving = serving.clone();
-                group.spawn_until_stopped("call", async move {
-                    serving.serve(BufReader::new(stream)).await;
-                });
-            }
-        });
+        let listener = Listener::bind().await;
+        let receiver = Self { address: listener.address().to_string(), paths: Arc::default() };
+        let serving = receiver.clone();
+        listener.serve(tasks, move |connection| serving.clone().serve(connection));
         receiver
     }
 
@@ -130,38 +123,28 @@ impl Receiver {
         self.paths.lock().iter().filter(|posted| *posted == path).count()
     }
 
-    async fn serve(&self, mut stream: BufReader<TcpStream>) -> Option<()> {
+    async fn serve(self, mut connection: Connection) -> std::io::Result<()> {
         loop {
-            let (mut line, mut length) = (String::new(), 0);
-            stream.read_line(&mut line).await.ok().filter(|read| *read > 0)?;
-            let path = line.split(' ').nth(1)?.to_owned();
-            while line.trim_end() != "" {
-                line.clear();
-                stream.read_line(&mut line).await.ok()?;
-                if let Some(said) = line.to_ascii_lowercase().strip_prefix("content-length:") {
-                    length = said.trim().parse().ok()?;
-                }
-            }
-            stream.read_exact(&mut vec![0; length]).await.ok()?;
+            let path = connection.request().await?.path;
             self.paths.lock().push(path.clone());
             let answer = match path.as_str() {
                 "/hang" => std::future::pending().await,
-                "/moved" => {
-                    format!("HTTP/1.1 302 Found\r\nlocation: {}\r\ncontent-length: 0\r\n\r\n", self.url("/inside"))
-                }
-                "/busy" => "HTTP/1.1 429 Busy\r\nretry-after: 3600\r\ncontent-length: 0\r\n\r\n".to_owned(),
-                "/no" => "HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n".to_owned(),
-                "/gone" => "HTTP/1.1 410 Gone\r\ncontent-length: 0\r\n\r\n".to_owned(),
-                "/flood" => "HTTP/1.1 200 Yes\r\ncontent-length: 1000000000000\r\n\r\n".to_owned(),
-                _ => "HTTP/1.1 204 Yes\r\n\r\n".to_owned(),
+                "/moved" => response(302, &[&format!("location: {}", self.url("/inside"))], ""),
+                "/busy" => response(429, &["retry-after: 3600"], ""),
+                "/no" => response(500, &[], ""),
+                "/gone" => response(410, &[], ""),
+                "/flood" => return flood(connection).await,
+                _ => b"HTTP/1.1 204 Yes\r\n\r\n".to_vec(),
             };
-            stream.write_all(answer.as_bytes()).await.ok()?;
-            if path == "/flood" {
-                loop {
-                    stream.write_all(&[b'x'; 4_096]).await.ok()?;
-                }
-            }
+            connection.send(answer).await?;
         }
+    }
+}
+
+async fn flood(mut connection: Connection) -> std::io::Result<()> {
+    connection.send("HTTP/1.1 200 Yes\r\ncontent-length: 1000000000000\r\n\r\n").await?;
+    loop {
+        connection.send([b'x'; 4_096]).await?;
     }
 }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use ciro_base::egress::test_server::Https;
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Connection, Listener, response};
 use ciro_domain::JobId;
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use super::*;
 
@@ -30,18 +30,13 @@ impl Drop for Server {
 
 impl Server {
     async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let listener = Listener::bind().await;
+        let port = listener.address().port();
         let (tasks, asked) = (Tasks::new(), Arc::<std::sync::atomic::AtomicUsize>::default());
-        let (group, count) = (tasks.clone(), asked.clone());
-        tasks.spawn_until_stopped("server", async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-                group.spawn_until_stopped("connection", async move {
-                    // The client may close the connection at any time.
-                    let _ = serve(stream).await;
-                });
-            }
+        let count = asked.clone();
+        listener.serve(&tasks, move |connection| {
+            count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+            serve(connection)
         });
         Self { port, tasks, asked }
     }
@@ -51,56 +46,47 @@ impl Server {
     }
 }
 
-async fn serve(stream: TcpStream) -> std::io::Result<()> {
-    let mut stream = BufReader::new(stream);
-    let mut first = String::new();
-    stream.read_line(&mut first).await?;
-    let mut line = String::from("x");
-    while !line.trim().is_empty() {
-        line.clear();
-        stream.read_line(&mut line).await?;
-    }
-    let path = first.split(' ').nth(1).unwrap_or_default();
+async fn serve(mut connection: Connection) -> std::io::Result<()> {
+    let path = connection.request().await?.path;
     let sized = |bytes: &[u8], length: usize| {
         [format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").as_bytes(), bytes].concat()
     };
-    let redirect = |to: &str| format!("HTTP/1.1 302 Found\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n").into_bytes();
-    let status = |status: &str| format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").into_bytes();
-    let answer = match path {
+    let redirect = |to: &str| response(302, &[&format!("location: {to}")], "");
+    let status = |status| response(status, &[], "");
+    let answer = match path.as_str() {
         "/good" => sized(BYTES, BYTES.len()),
         "/other" => sized(b"other bytes, as long.", BYTES.len()),
         "/short" => sized(&BYTES[..5], 5),
         "/torn" => sized(&BYTES[..5], BYTES.len()),
         "/long" => sized(&[7; 1_000], 1_000),
-        "/endless" => return endless(stream).await,
-        "/slow" => return trickle(stream).await,
+        "/endless" => return endless(connection).await,
+        "/slow" => return trickle(connection).await,
         "/silent" => return std::future::pending().await,
         "/hop" => redirect("/good"),
         "/to-file" => redirect("file:///etc/passwd"),
         away if away.starts_with("/away?") => redirect(&away["/away?".len()..]),
         "/round" => redirect("/round"),
-        "/gone" => status("410 Gone"),
-        "/forbidden" => status("403 Forbidden"),
-        "/broken" => status("500 Internal Server Error"),
-        _ => status("404 Not Found"),
+        "/gone" => status(410),
+        "/forbidden" => status(403),
+        "/broken" => status(500),
+        _ => status(404),
     };
-    stream.write_all(&answer).await?;
-    stream.shutdown().await
+    connection.finish(answer).await
 }
 
 /// Sends chunks without end.
-async fn endless(mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
-    stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").await?;
+async fn endless(mut connection: Connection) -> std::io::Result<()> {
+    connection.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").await?;
     loop {
-        stream.write_all(b"5\r\nbytes\r\n").await?;
+        connection.send(b"5\r\nbytes\r\n").await?;
     }
 }
 
 /// Sends single bytes with pauses: never idle, but too slow.
-async fn trickle(mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
-    stream.write_all(format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", BYTES.len()).as_bytes()).await?;
+async fn trickle(mut connection: Connection) -> std::io::Result<()> {
+    connection.send(format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", BYTES.len())).await?;
     for byte in BYTES {
-        stream.write_all(&[*byte]).await?;
+        connection.send([*byte]).await?;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())

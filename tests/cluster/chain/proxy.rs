@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Connection, Listener, Request, response};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::{secs, until};
@@ -20,6 +19,8 @@ use crate::{secs, until};
 pub const SEND: &str = "starknet_addInvokeTransaction";
 /// Methods that ask for the state of a transaction.
 pub const STATUS: &[&str] = &["starknet_getTransactionStatus", "starknet_getTransactionReceipt"];
+
+const JSON: &str = "content-type: application/json";
 
 #[derive(Clone)]
 pub enum Fault {
@@ -129,15 +130,10 @@ struct Shared {
     faults: Mutex<usize>,
 }
 
-struct Request {
-    methods: Vec<String>,
-    body: Vec<u8>,
-}
-
 impl Proxy {
     pub async fn start(upstream: &str, seed: u64, tasks: &Tasks) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let url = format!("http://127.0.0.1:{}", listener.local_addr().unwrap().port());
+        let listener = Listener::bind().await;
+        let url = format!("http://{}", listener.address());
         let shared = Arc::new(Shared {
             upstream: upstream.to_owned(),
             http: reqwest::Client::builder().timeout(secs(60)).no_proxy().build().unwrap(),
@@ -146,16 +142,8 @@ impl Proxy {
             seen: Mutex::default(),
             faults: Mutex::default(),
         });
-        let (serving, group) = (Arc::clone(&shared), tasks.clone());
-        tasks.spawn_until_stopped("chain proxy", async move {
-            loop {
-                let (stream, _) = listener.accept().await.unwrap();
-                let shared = Arc::clone(&serving);
-                group.spawn_until_stopped("chain link", async move {
-                    let _ = shared.serve(stream).await;
-                });
-            }
-        });
+        let serving = Arc::clone(&shared);
+        listener.serve(tasks, move |connection| Arc::clone(&serving).serve(connection));
         Self { url, shared }
     }
 
@@ -200,20 +188,16 @@ impl Proxy {
 
 impl Shared {
     /// Serves one connection, request by request, until either side closes it.
-    async fn serve(&self, stream: TcpStream) -> std::io::Result<()> {
-        let _ = stream.set_nodelay(true);
-        let (from, mut to) = stream.into_split();
-        let mut from = BufReader::new(from);
-        while let Some(request) = read(&mut from).await? {
-            let Some(answer) = self.answer(request).await else { return Ok(()) };
-            to.write_all(&answer).await?;
+    async fn serve(self: Arc<Self>, mut connection: Connection) -> std::io::Result<()> {
+        while let Some(answer) = self.answer(connection.request().await?).await {
+            connection.send(answer).await?;
         }
         Ok(())
     }
 
     /// The answer's bytes. `None`: the connection ends.
     async fn answer(&self, request: Request) -> Option<Vec<u8>> {
-        match self.fault(&request.methods) {
+        match self.fault(&methods(&request)) {
             None => self.pass_on(&request).await,
             Some(Fault::Refuse) => None,
             Some(Fault::DropAnswer) => {
@@ -234,8 +218,8 @@ impl Shared {
                 self.pass_on(&request).await;
                 first
             }
-            Some(Fault::TooMany(secs)) => Some(head("429 Too Many Requests", &format!("retry-after: {secs}\r\n"), b"")),
-            Some(Fault::Unavailable) => Some(head("503 Service Unavailable", "", b"")),
+            Some(Fault::TooMany(secs)) => Some(response(429, &[JSON, &format!("retry-after: {secs}")], "")),
+            Some(Fault::Unavailable) => Some(response(503, &[JSON], "")),
             Some(Fault::HoldRequest(gate)) => {
                 if !gate.wait().await {
                     return None;
@@ -272,42 +256,18 @@ impl Shared {
         let answer = sent.body(request.body.clone()).send().await.ok()?;
         let status = answer.status();
         let body = answer.bytes().await.ok()?;
-        Some(head(&format!("{} {}", status.as_u16(), status.canonical_reason().unwrap_or("-")), "", &body))
+        Some(response(status.as_u16(), &[JSON], body))
     }
 }
 
-fn head(status: &str, headers: &str, body: &[u8]) -> Vec<u8> {
-    let length = body.len();
-    let head =
-        format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n{headers}\r\n");
-    [head.as_bytes(), body].concat()
-}
-
-/// The next request of a connection. `None`: the connection was closed.
-async fn read(from: &mut BufReader<tokio::net::tcp::OwnedReadHalf>) -> std::io::Result<Option<Request>> {
-    let mut length = 0;
-    loop {
-        let mut line = String::new();
-        if from.read_line(&mut line).await? == 0 {
-            return Ok(None);
-        }
-        let line = line.trim_end().to_ascii_lowercase();
-        if line.is_empty() {
-            break;
-        }
-        if let Some(value) = line.strip_prefix("content-length:") {
-            length = value.trim().parse().unwrap_or(0);
-        }
-    }
-    let mut body = vec![0; length];
-    from.read_exact(&mut body).await?;
+/// The methods that a request calls. A batch has several.
+fn methods(request: &Request) -> Vec<String> {
     let named = |call: &Value| call["method"].as_str().unwrap_or_default().to_owned();
-    let methods = match serde_json::from_slice(&body) {
-        Ok(Value::Array(calls)) => calls.iter().map(named).collect(),
-        Ok(call) => vec![named(&call)],
-        Err(_) => vec![],
-    };
-    Ok(Some(Request { methods, body }))
+    match request.json() {
+        Value::Array(calls) => calls.iter().map(named).collect(),
+        Value::Null => vec![],
+        call => vec![named(&call)],
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ciro_base::tasks::Tasks;
+use ciro_base::test_http::{Connection, Listener, response};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 
 /// A received POST request.
 #[derive(Clone, Debug)]
@@ -37,16 +36,11 @@ pub struct Receiver {
 impl Receiver {
     /// `flaky`: how often each event at `/flaky` is refused.
     pub async fn start(flaky: u32, tasks: &Tasks) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let listener = Listener::bind().await;
+        let address = listener.address().to_string();
         let receiver = Self { address, received: Arc::default(), flaky: Arc::new(Mutex::new(flaky)) };
-        let (serving, group) = (receiver.clone(), tasks.clone());
-        tasks.spawn_until_stopped("receiver", async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let serving = serving.clone();
-                group.spawn_until_stopped("call", async move { while_open(stream, &serving).await });
-            }
-        });
+        let serving = receiver.clone();
+        listener.serve(tasks, move |connection| while_open(connection, serving.clone()));
         receiver
     }
 
@@ -87,34 +81,16 @@ impl Receiver {
     }
 }
 
-async fn while_open(stream: TcpStream, receiver: &Receiver) {
-    let mut stream = BufReader::new(stream);
-    while let Some(received) = read(&mut stream).await {
-        let status = receiver.answer(received);
+async fn while_open(mut connection: Connection, receiver: Receiver) -> std::io::Result<()> {
+    loop {
+        let request = connection.request().await?;
+        assert_eq!(request.method, "POST");
+        let body = request.json();
+        let text = String::from_utf8(request.body).unwrap();
+        let status = receiver.answer(Callback { path: request.path, headers: request.headers, text, body, status: 0 });
         if status == 0 {
             return std::future::pending().await;
         }
-        let answer = format!("HTTP/1.1 {status} Said\r\ncontent-length: 2\r\n\r\nok");
-        if stream.write_all(answer.as_bytes()).await.is_err() {
-            return;
-        }
+        connection.send(response(status, &[], "ok")).await?;
     }
-}
-
-async fn read(stream: &mut BufReader<TcpStream>) -> Option<Callback> {
-    let mut line = String::new();
-    stream.read_line(&mut line).await.ok().filter(|read| *read > 0)?;
-    let path = line.strip_prefix("POST ")?.split(' ').next()?.to_owned();
-    let mut headers = BTreeMap::new();
-    loop {
-        line.clear();
-        stream.read_line(&mut line).await.ok().filter(|read| *read > 0)?;
-        let Some((name, value)) = line.trim_end().split_once(':') else { break };
-        headers.insert(name.to_ascii_lowercase(), value.trim().to_owned());
-    }
-    let mut bytes = vec![0; headers.get("content-length")?.parse().ok().filter(|length| *length < 1 << 20)?];
-    stream.read_exact(&mut bytes).await.ok()?;
-    let text = String::from_utf8(bytes).ok()?;
-    let body = serde_json::from_str(&text).ok()?;
-    Some(Callback { path, headers, text, body, status: 0 })
 }

@@ -37,9 +37,9 @@ async fn a_read_request_goes_to_the_next_endpoint_after_any_error() {
     let answers = [
         Answer::Drop,
         Answer::Hang,
-        Answer::Status(503, ""),
-        Answer::Status(404, ""),
-        Answer::Status(302, "location: http://127.0.0.1:1/\r\n"),
+        Answer::Status(503, &[]),
+        Answer::Status(404, &[]),
+        Answer::Status(302, &["location: http://127.0.0.1:1/"]),
         Answer::Flood(64 << 20),
     ];
     for answer in answers {
@@ -85,7 +85,7 @@ async fn without_endpoints_the_chain_is_down_and_no_credentials_are_shown() {
 #[tokio::test]
 async fn an_endpoint_is_not_used_for_the_pause_that_it_requests() {
     let tasks = Tasks::new();
-    let busy = Endpoint::start(&tasks, ill(Answer::Status(429, "retry-after: 100\r\n"))).await;
+    let busy = Endpoint::start(&tasks, ill(Answer::Status(429, &["retry-after: 100"]))).await;
     let handle = Handle::for_one_use(options(&[&busy]), &tasks).unwrap();
     for _ in 0..5 {
         match handle.head().await {
@@ -103,7 +103,7 @@ async fn an_endpoint_is_not_used_for_the_pause_that_it_requests() {
 
 #[tokio::test]
 async fn a_transaction_that_may_have_been_accepted_is_not_sent_to_another_endpoint() {
-    for answer in [Answer::Drop, Answer::Hang, Answer::Status(502, ""), Answer::Text("{}"), Answer::Text("<html>")] {
+    for answer in [Answer::Drop, Answer::Hang, Answer::Status(502, &[]), Answer::Text("{}"), Answer::Text("<html>")] {
         let tasks = Tasks::new();
         let first = Endpoint::start(&tasks, ill(answer.clone())).await;
         let second = Endpoint::start(&tasks, ill(Answer::Drop)).await;
@@ -202,14 +202,14 @@ async fn the_chain_of_an_endpoint_is_checked_again_after_a_failure() {
 
 #[tokio::test]
 async fn an_unusable_endpoint_is_reported_with_the_reason() {
-    let (old, nothing) = ("0.7.1", |_: &str, _: &serde_json::Value| Answer::Status(503, ""));
+    let (old, nothing) = ("0.7.1", |_: &str, _: &serde_json::Value| Answer::Status(503, &[]));
     let ethereum = r#"{"jsonrpc":"2.0","id":1,"error":{"code":-32601,"message":"the method does not exist"}}"#;
     let cases = [
         (old, Answer::Result(json!(SEPOLIA)), "has version 0.7.1 of Starknet's JSON-RPC, but 0.9 or newer is required"),
         ("0.8.0-rc2", Answer::Result(json!(SEPOLIA)), "has version 0.8.0-rc2"),
-        ("0.9.0", Answer::Status(401, ""), "HTTP status 401: the endpoint requires a key, or refuses it"),
-        ("0.9.0", Answer::Status(403, ""), "requires a key, or refuses it"),
-        ("0.9.0", Answer::Status(404, ""), "HTTP status 404: the path does not exist"),
+        ("0.9.0", Answer::Status(401, &[]), "HTTP status 401: the endpoint requires a key, or refuses it"),
+        ("0.9.0", Answer::Status(403, &[]), "requires a key, or refuses it"),
+        ("0.9.0", Answer::Status(404, &[]), "HTTP status 404: the path does not exist"),
         ("0.9.0", Answer::Text("<html>"), "the answer is not JSON"),
         ("0.9.0", Answer::Text(ethereum), "it does not report its chain id"),
         ("0.10.2", Answer::Result(json!("0x534e5f4d41494e")), "the endpoint is on chain SN_MAIN, not SN_SEPOLIA"),
@@ -251,7 +251,7 @@ async fn the_probe_reports_that_the_chain_is_down_and_back() {
     let (tasks, up) = (Tasks::new(), Arc::new(AtomicBool::new(false)));
     let flag = Arc::clone(&up);
     let endpoint = Endpoint::start(&tasks, move |method: &str| match (method, flag.load(Ordering::Relaxed)) {
-        (_, false) => Answer::Status(500, ""),
+        (_, false) => Answer::Status(500, &[]),
         ("starknet_chainId" | "starknet_blockHashAndNumber", true) => well(3)(method),
         ("starknet_getBlockWithTxHashes", true) => {
             Answer::Text(r#"{"jsonrpc":"2.0","id":1,"error":{"code":24,"message":"no block"}}"#)

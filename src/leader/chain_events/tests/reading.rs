@@ -20,7 +20,7 @@ async fn no_block_is_read_before_the_version_of_the_contract_is_known() {
         "starknet_chainId" => Answer::Result(json!(SEPOLIA)),
         "starknet_blockHashAndNumber" => Answer::Result(json!({ "block_hash": "0x7", "block_number": 9 })),
         "starknet_getEvents" => Answer::Result(json!({ "events": [] })),
-        _ => Answer::Status(503, ""),
+        _ => Answer::Status(503, &[]),
     })
     .await;
     let chain = Handle::for_one_use(options(&[&endpoint]), &tasks).unwrap();
@@ -50,7 +50,7 @@ fn submit(n: usize, client: &str, source: Source) -> Submit {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_over_its_share_does_not_block_the_chain_events_of_others() {
     let tasks = Tasks::new();
-    let endpoint = Endpoint::start(&tasks, |_: &str| Answer::Status(503, "")).await;
+    let endpoint = Endpoint::start(&tasks, |_: &str| Answer::Status(503, &[])).await;
     let chain = Handle::for_one_use(options(&[&endpoint]), &tasks).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (term, _raft) = test_leader::start(dir.path(), &tasks).await;
@@ -75,7 +75,7 @@ async fn a_client_over_its_share_does_not_block_the_chain_events_of_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocks_with_more_events_than_a_log_entry_holds_are_read_in_parts() {
     let tasks = Tasks::new();
-    let endpoint = Endpoint::start(&tasks, |_: &str| Answer::Status(503, "")).await;
+    let endpoint = Endpoint::start(&tasks, |_: &str| Answer::Status(503, &[])).await;
     let chain = Handle::for_one_use(options(&[&endpoint]), &tasks).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (term, _raft) = test_leader::start(dir.path(), &tasks).await;
