@@ -16,3 +16,4 @@ pub mod postgres;
 pub mod process;
 pub mod programs;
 pub mod receiver;
+pub mod waiting;

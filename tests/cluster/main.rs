@@ -67,26 +67,4 @@ mod upgrade;
 mod waiting_slots;
 mod workers;
 
-use std::time::Duration;
-
-use ciro_base::clock;
-
-/// Calls `probe` until it returns a value.
-///
-/// # Panics
-///
-/// If there is none after `limit`. The message contains `what`.
-async fn until<T>(limit: Duration, what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let start = clock::instant();
-    loop {
-        if let Some(value) = probe().await {
-            return value;
-        }
-        assert!(start.elapsed() < limit, "not within {limit:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-const fn secs(n: u64) -> Duration {
-    Duration::from_secs(n)
-}
+use harness::waiting::{secs, until};

@@ -16,8 +16,8 @@ use futures::future::{BoxFuture, join, join_all};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
+use crate::harness::ports;
 use crate::node::Node;
-use crate::ports;
 
 /// The setting with which a new cluster requires tokens.
 const WITH_TOKENS: (&str, &str) = ("CIRO__CLUSTER__TOKENS", "required");

@@ -2,14 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use ciro_base::clock;
 use nix::sys::signal::Signal;
 
+use crate::harness::ports;
+use crate::harness::process::Process;
 use crate::node::Node;
-use crate::ports;
 
 const SNIPPETS: &str = r#"
 database_url = "postgresql://127.0.0.1:1/ciro"
@@ -61,14 +62,6 @@ async fn until_contains(words: &str, text: impl Fn() -> String) -> String {
     }
 }
 
-struct Started(Child);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 #[tokio::test]
 async fn a_production_node_starts_from_generated_files_and_says_how_to_get_a_token() {
     let directory = tempfile::tempdir().unwrap();
@@ -79,7 +72,7 @@ async fn a_production_node_starts_from_generated_files_and_says_how_to_get_a_tok
         "RUST_LOG=warn exec ciro-coordinator start --config config/coordinator.toml --environment production \
          --data-dir node --api-bind 127.0.0.1:{api} --p2p-port {p2p} >log 2>&1"
     );
-    let _node = Started(shell(here, &start).spawn().unwrap());
+    let _node = Process::spawn("the node", &mut shell(here, &start), &here.join("log"));
     let log = until_contains("token create", || fs::read_to_string(here.join("log")).unwrap_or_default()).await;
     assert!(log.lines().all(|line| line.contains("ciro::")), "a library warns of a normal start: {log}");
     let command = &log[log.find("ciro-coordinator --local").unwrap()..];
@@ -102,7 +95,7 @@ async fn the_four_snippets_start_a_node_that_names_what_it_does_not_use() {
         "RUST_LOG=ciro_worker::coordinator=trace exec ciro-coordinator start --config node.toml \
          --api-bind 127.0.0.1:{port} >log 2>&1"
     );
-    let _node = Started(shell(here, &start).spawn().unwrap());
+    let _node = Process::spawn("the node", &mut shell(here, &start), &here.join("log"));
     let log = until_contains(" ready ", || fs::read_to_string(here.join("log")).unwrap_or_default()).await;
     let (_, health) = typed(here, "ciro-coordinator --local --json health");
     assert!(log.contains("uses only UDP"), "{log}");
@@ -126,7 +119,7 @@ async fn certificates_from_openssl_work_or_the_warning_names_the_cause() {
         cp own.pem tls.pem; cp own.key tls.key",
     );
     let [certificate, key] = ["tls.pem", "tls.key"].map(|name| here.join(name).display().to_string());
-    let node =
+    let mut node =
         Node::start_with(&[("CIRO__API__TLS_CERTIFICATE_FILE", &certificate), ("CIRO__API__TLS_KEY_FILE", &key)]).await;
     let url = node.api.replace("http://127.0.0.1", "https://localhost");
     works(here, &format!("SSL_CERT_FILE=own.pem ciro-coordinator --node {url} status"));

@@ -1,11 +1,12 @@
 //! What a node reports about Kafka, while it is disabled and with the development broker.
 
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use ciro_base::clock;
 use serde_json::{Value, json};
 
+use crate::harness::process::Process;
 use crate::node::Node;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
@@ -104,7 +105,7 @@ async fn invalid_operator_requests_name_the_field() {
 
 /// The development broker as a child process.
 struct Broker {
-    child: Child,
+    process: Option<Process>,
     address: String,
     _dir: tempfile::TempDir,
 }
@@ -113,19 +114,14 @@ impl Broker {
     async fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("ciro-broker-").tempdir().unwrap();
         let file = dir.path().join("address");
-        let child = Command::new(COORDINATOR)
-            .args(["dev-broker", "--address-file"])
-            .arg(&file)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let mut broker = Command::new(COORDINATOR);
+        broker.args(["dev-broker", "--address-file"]).arg(&file);
+        let process = Process::spawn("the broker", &mut broker, &dir.path().join("log"));
         let address = until("the broker's address", async || {
             std::fs::read_to_string(&file).ok().filter(|text| text.contains(':'))
         });
         let address = address.await.trim().to_owned();
-        Self { child, address, _dir: dir }
+        Self { process: Some(process), address, _dir: dir }
     }
 
     async fn node(&self) -> Node {
@@ -140,15 +136,7 @@ impl Broker {
     }
 
     fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.process.take().unwrap().kill();
     }
 }
 

@@ -20,8 +20,6 @@ mod jobs;
 mod kafka;
 mod members;
 mod node;
-#[path = "../cluster/harness/ports.rs"]
-mod ports;
 mod raw;
 mod results;
 mod runs;
@@ -32,3 +30,15 @@ mod tour;
 mod views;
 mod wasm;
 mod workers;
+
+/// The parts of the scenarios' harness that need no cluster.
+#[path = "../cluster/harness"]
+#[expect(dead_code, reason = "the scenarios use the rest")]
+mod harness {
+    pub mod ports;
+    pub mod process;
+    pub mod programs;
+    pub mod waiting;
+}
+
+use harness::waiting::{secs, until};

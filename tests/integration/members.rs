@@ -11,8 +11,8 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
+use crate::harness::ports;
 use crate::node::Node;
-use crate::ports;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
 

@@ -1,15 +1,17 @@
 //! A node as a child process, and a client that checks every answer against the API's contract.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use ciro_base::clock;
+use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::contract;
+use crate::harness::process::Process;
+use crate::harness::programs::run;
+use crate::{contract, until};
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
 
@@ -17,7 +19,7 @@ const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Node {
-    child: Child,
+    process: Process,
     pub api: String,
     pub http: reqwest::Client,
     contract: Value,
@@ -65,8 +67,8 @@ impl Node {
         run(Command::new(COORDINATOR).args(["generate-config", "test"]).arg(&config));
         let key = dir.path().join("node.key");
         let id = run(Command::new(COORDINATOR).args(["identity", "--key-file"]).arg(&key));
-        let log = File::create(dir.path().join("log")).unwrap();
-        let child = Command::new(COORDINATOR)
+        let mut start = Command::new(COORDINATOR);
+        start
             .args(["start", "--config"])
             .arg(&config)
             .env("CIRO__NODE__DATA_DIR", dir.path().join("data"))
@@ -75,15 +77,11 @@ impl Node {
             .env("CIRO__NODE__KEY_FILE", &key)
             // No other node connects to this one, so the port does not matter.
             .env("CIRO__CLUSTER__INITIAL_MEMBERS", format!("/ip4/127.0.0.1/tcp/1/p2p/{}", id.trim()))
-            .envs(variables.iter().copied())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .envs(variables.iter().copied());
+        let process = Process::spawn("the node", &mut start, &dir.path().join("log"));
         // Longer than any request of these tests waits.
         let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(60)).build().unwrap();
-        let mut node = Self { child, api: String::new(), http, contract: Value::Null, dir };
+        let mut node = Self { process, api: String::new(), http, contract: Value::Null, dir };
         node.api = node.ready().await;
         node.contract = node.get("/openapi.json").await.body;
         node
@@ -91,18 +89,12 @@ impl Node {
 
     /// Waits until the node has written its address file, and returns its API address.
     async fn ready(&mut self) -> String {
-        let start = clock::instant();
         let card = self.dir.path().join("data/node.json");
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                panic!("the node ended: {status}\n{}", self.log());
-            }
-            if let Some(api) = api_of(&card) {
-                return api;
-            }
-            assert!(start.elapsed() < START_LIMIT, "the node is not ready\n{}", self.log());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until(START_LIMIT, "the node is ready", async || {
+            self.process.must_run();
+            api_of(&card)
+        })
+        .await
     }
 
     /// A directory for files of other processes, removed with the node.
@@ -135,39 +127,23 @@ impl Node {
         self.ask("POST", path).json(body).send().await
     }
 
-    pub fn signal(&self, signal: nix::sys::signal::Signal) {
-        nix::sys::signal::kill(nix::unistd::Pid::from_raw(i32::try_from(self.child.id()).unwrap()), signal).unwrap();
+    pub fn signal(&mut self, signal: Signal) {
+        self.process.signal(signal);
     }
 
-    /// Asks the node to stop. Returns whether it exited successfully within `limit`.
+    /// Asks the node to stop, which it must do within `limit`. Returns whether it exited successfully.
     pub async fn stop(&mut self, limit: Duration) -> bool {
-        self.signal(nix::sys::signal::Signal::SIGTERM);
-        let start = clock::instant();
-        while start.elapsed() < limit {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.success();
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        false
+        self.signal(Signal::SIGTERM);
+        until(limit, "the node stops", async || self.process.exited()).await.success()
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
         if std::thread::panicking() {
             println!("log of the node:\n{}", self.log());
         }
     }
-}
-
-/// Runs a command that must succeed, and returns its output.
-pub fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
 }
 
 fn api_of(card: &Path) -> Option<String> {

@@ -1,7 +1,6 @@
 //! Results of a real worker, and inputs that it downloads.
 
-use std::fs::File;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -10,10 +9,13 @@ use ciro_domain::{Digest, JobId, WorkerId};
 use ciro_mesh as mesh;
 use serde_json::json;
 
+use crate::harness::process::Process;
 use crate::node::Node;
 
 /// A worker process, killed when this is dropped.
-pub struct Worker(Child);
+pub struct Worker {
+    _process: Process,
+}
 
 impl Worker {
     fn start(node: &Node) -> Self {
@@ -22,29 +24,17 @@ impl Worker {
 
     /// Starts a worker with further arguments and environment variables.
     pub fn with(node: &Node, args: &[&str], settings: &[(&str, String)]) -> Self {
-        let log = File::create(node.dir().join("worker.log")).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_ciro-worker"))
+        let mut worker = Command::new(env!("CARGO_BIN_EXE_ciro-worker"));
+        worker
             .args(["--network", "ciro-test", "--coordinator", &node.p2p(), "--data-dir"])
             .arg(node.dir().join("worker"))
             .args(args)
-            .envs(settings.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        Self(child)
+            .envs(settings.iter().map(|(name, value)| (name, value)));
+        Self { _process: Process::spawn("the worker", &mut worker, &node.dir().join("worker.log")) }
     }
 }
 
-impl Drop for Worker {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-/// `script` gives the worker a terminal. When it is killed, the worker gets SIGHUP.
+/// `script` gives the worker a terminal on which nothing is typed.
 #[tokio::test]
 async fn a_command_can_not_ask_on_the_terminal_of_its_worker() {
     let node = Node::start().await;
@@ -53,9 +43,10 @@ async fn a_command_can_not_ask_on_the_terminal_of_its_worker() {
     std::fs::write(node.dir().join("worker.toml"), config).unwrap();
     let worker = env!("CARGO_BIN_EXE_ciro-worker");
     let options = format!("--config worker.toml --network ciro-test --coordinator {} --data-dir worker", node.p2p());
-    let mut script = Command::new("script");
-    script.args(["--quiet", "--command", &format!(": </dev/tty && exec '{worker}' {options}"), "worker.log"]);
-    let _worker = Worker(script.current_dir(node.dir()).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
+    let on_terminal = format!(": </dev/tty && exec '{worker}' {options}");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"sleep infinity | script --quiet --command "$0" /dev/null"#, &on_terminal]);
+    let _worker = Process::spawn("the worker", shell.current_dir(node.dir()), &node.dir().join("worker.log"));
     for kind in ["ask", "limited"] {
         let made = node.post("/jobs", &json!({"type": kind, "payload": "eA==", "retry": {"max_attempts": 1}})).await;
         let id = made.body["id"].as_str().unwrap();

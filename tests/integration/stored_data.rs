@@ -15,7 +15,8 @@ use ciro_domain::Digest;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
-use crate::node::{Node, run};
+use crate::harness::programs::run;
+use crate::node::Node;
 use crate::results::Worker;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
