@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ciro_base::clock;
+use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::CheckCopies;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
-use ciro_consensus::Leadership;
 use ciro_domain::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileCommand, Object, Place, Quotas};
 use futures::future::join_all;
@@ -27,22 +27,18 @@ const LIST_EVERY: Duration = Duration::from_secs(3_600);
 const ORPHAN_MS: u64 = 86_400_000;
 
 impl Files {
-    pub(super) async fn lead(self) {
-        let (client, mut leadership) = (&self.0.client, self.0.client.leadership());
-        loop {
-            let is_leader = *leadership.borrow_and_update() != Leadership::Following;
-            let duties = async {
-                client.wait_until(|state| state.level() >= EXTENSIONS).await;
-                tokio::join!(self.copy_outputs(), self.keep_limits(), self.collect_objects())
-            };
-            tokio::select! {
-                _ = duties, if is_leader => {}
-                changed = leadership.changed() => if changed.is_err() {
-                    return;
-                },
-            }
-            self.0.without_room.lock().clear();
-        }
+    /// Runs the duties until `tasks`, those of a term as leader, are stopped.
+    pub fn start_leader_duties(&self, tasks: &Tasks) {
+        let (files, stop) = (self.clone(), tasks.token().clone());
+        tasks.spawn("files", async move {
+            stop.run_until_cancelled(files.lead()).await;
+            files.0.without_room.lock().clear();
+        });
+    }
+
+    async fn lead(&self) {
+        self.0.client.wait_until(|state| state.level() >= EXTENSIONS).await;
+        tokio::join!(self.copy_outputs(), self.keep_limits(), self.collect_objects());
     }
 
     async fn keep_limits(&self) {

@@ -151,7 +151,6 @@ impl Opened {
         tasks.spawn_until_stopped("files-copy", files.clone().copy_missing());
         tasks.spawn_until_stopped("files-delete", files.clone().delete_unnamed());
         tasks.spawn_until_stopped("files-verify", files.clone().verify_copies());
-        tasks.spawn_until_stopped("files-leader", files.clone().lead());
         files
     }
 }

@@ -169,6 +169,11 @@ impl LeaderTerm {
         Self { tasks, bids, number }
     }
 
+    /// The tasks that end with this term.
+    pub fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+
     /// The queue for bids while this node leads. When it is full, bids are dropped.
     pub fn bids(&self) -> mpsc::Sender<BidMessage> {
         self.bids.clone()

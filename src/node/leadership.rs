@@ -3,6 +3,7 @@
 
 use ciro_base::tasks::Tasks;
 use ciro_consensus::Leadership;
+use ciro_files::Files;
 use ciro_leader::{BidMessage, Context, LeaderTerm};
 use tokio::sync::{mpsc, watch};
 
@@ -27,18 +28,18 @@ impl BidInbox {
 }
 
 /// Runs until `tasks` is cancelled, and then stops the current term.
-pub(super) async fn watch(context: Context, bid_inbox: BidInbox, tasks: Tasks) {
+pub(super) async fn watch(context: Context, files: Files, bid_inbox: BidInbox, tasks: Tasks) {
     let mut leadership = context.client.leadership();
     let mut current: Option<(u64, LeaderTerm)> = None;
     loop {
         let now = *leadership.borrow_and_update();
-        current = switch_to(now, current, &context, &bid_inbox, &tasks).await;
+        current = switch_to(now, current, &context, &files, &bid_inbox, &tasks).await;
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { break },
             () = tasks.token().cancelled() => break,
         }
     }
-    switch_to(Leadership::Following, current, &context, &bid_inbox, &tasks).await;
+    switch_to(Leadership::Following, current, &context, &files, &bid_inbox, &tasks).await;
 }
 
 /// Starts or stops a term, so that the running one matches `now`.
@@ -46,6 +47,7 @@ async fn switch_to(
     now: Leadership,
     current: Option<(u64, LeaderTerm)>,
     context: &Context,
+    files: &Files,
     bid_inbox: &BidInbox,
     tasks: &Tasks,
 ) -> Option<(u64, LeaderTerm)> {
@@ -62,6 +64,7 @@ async fn switch_to(
     }
     let number = wanted?;
     let term = LeaderTerm::start(number, context.clone(), tasks);
+    files.start_leader_duties(term.tasks());
     bid_inbox.0.send_replace(Some(term.bids()));
     Some((number, term))
 }

@@ -178,7 +178,7 @@ async fn start(
         callbacks,
         database: database.clone(),
     };
-    groups.duties.spawn("leadership", leadership::watch(leader, bid_inbox, groups.duties.clone()));
+    groups.duties.spawn("leadership", leadership::watch(leader, files.clone(), bid_inbox, groups.duties.clone()));
 
     let context = api::Context {
         client: raft.client(),
