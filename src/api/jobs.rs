@@ -24,8 +24,8 @@ mod submit;
 mod summary;
 mod types;
 
-pub use callback::QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX;
-pub use explain::ExplainService;
+pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_about_callback};
+pub use explain::answer as answer_about_job;
 pub use summary::Cache as SummaryCache;
 
 use ciro_domain::access::Right;

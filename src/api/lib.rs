@@ -19,6 +19,7 @@
 //! Deliberately absent: any knowledge of the leader beyond what [`ciro_consensus::Handle`] reports.
 
 mod access;
+mod answers;
 pub mod award;
 mod backup;
 mod chain;
@@ -43,6 +44,7 @@ mod origins;
 mod pagination;
 mod params;
 mod problem;
+mod question;
 mod request;
 mod respond;
 mod route;
@@ -63,8 +65,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket, transport::parse_network};
+pub use answers::Answers;
 pub use health::not_enabled_warning;
-pub use jobs::{ExplainService, receipt};
+pub use jobs::receipt;
 pub use member_views::MemberViews;
 pub use problem::{Code, Problem};
 pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};

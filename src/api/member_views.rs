@@ -17,9 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use super::member_body::{MemberBody, StorageBody, members};
-
-/// The start of the question. The other questions on its lane are shorter than a view.
-const QUESTION: &[u8] = b"the view of a member:";
+use super::question::Question;
 
 /// Time for an answer, beside the round trip.
 const LIMIT: Duration = Duration::from_millis(50);
@@ -77,7 +75,7 @@ pub async fn refresh(context: &Context) {
         }
         *asked = Some(clock::instant());
     }
-    let question = Bytes::from([QUESTION, &serde_json::to_vec(&View::of(context)).unwrap_or_default()].concat());
+    let question = Question::View { own: serde_json::to_vec(&View::of(context)).unwrap_or_default().into() }.encode();
     let ask = async |member: &NodeId| {
         let limit = LIMIT + 2 * context.mesh.round_trip(*member);
         if let Ok(Ok(answer)) =
@@ -90,10 +88,10 @@ pub async fn refresh(context: &Context) {
     futures::future::join_all(members.iter().filter(|member| context.mesh.is_connected(**member)).map(ask)).await;
 }
 
-/// This node's answer to another one. `None`: not this question.
-pub fn answer(context: &Context, question: &[u8]) -> Option<Bytes> {
-    context.member_views.keep(context, question.strip_prefix(QUESTION)?);
-    serde_json::to_vec(&View::of(context)).ok().map(Bytes::from)
+/// This node's answer to another one, which has sent its own view.
+pub fn answer(context: &Context, their_view: &[u8]) -> Result<Bytes, String> {
+    context.member_views.keep(context, their_view);
+    serde_json::to_vec(&View::of(context)).map(Bytes::from).map_err(|error| error.to_string())
 }
 
 /// The last known URL of each member that has one.

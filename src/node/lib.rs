@@ -159,10 +159,10 @@ async fn start(
     let raft = Arc::new(raft.map_err(Error::Consensus)?);
     let heartbeats = Heartbeats::default();
     detect_pauses(&heartbeats, &groups.mesh);
-    let (bid_inbox, explain) = (leadership::BidInbox::default(), api::ExplainService::default());
+    let (bid_inbox, answers) = (leadership::BidInbox::default(), api::Answers::default());
     let files = files.start(raft.client(), mesh.clone(), &groups.mesh);
     let services =
-        route::Services { raft: Arc::clone(&raft), mesh: mesh.clone(), explain: explain.clone(), files: files.clone() };
+        route::Services { raft: Arc::clone(&raft), mesh: mesh.clone(), answers: answers.clone(), files: files.clone() };
     route::start(inbox, services, &heartbeats, &bid_inbox, &groups.mesh);
 
     let lost_bids = UnplacedRounds::default();
@@ -199,7 +199,7 @@ async fn start(
         callback_tries,
         member_views: api::MemberViews::default(),
     };
-    explain.open(context.clone(), groups.api.clone());
+    answers.open(context.clone(), groups.api.clone());
     start_api(&config, context, listening, &groups.api);
     Ok(raft)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ciro_api::ExplainService;
+use ciro_api::Answers;
 use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1 as proto;
@@ -56,7 +56,7 @@ impl RequestMemory {
 pub(super) struct Services {
     pub raft: Arc<Raft>,
     pub mesh: Handle,
-    pub explain: ExplainService,
+    pub answers: Answers,
     pub files: ciro_files::Files,
 }
 
@@ -89,7 +89,7 @@ pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, b
 /// Answers one request. The mesh limits concurrent requests per stream. There may be thousands of workers, so their
 /// requests also share a [`RequestMemory`].
 async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request) {
-    let Services { raft, mesh, explain, files } = &*services;
+    let Services { raft, mesh, answers, files } = &*services;
     let Request { peer, lane, body, reply } = request;
     match lane {
         Lane::Append | Lane::Control | Lane::Snapshot | Lane::Forward | Lane::Join => {
@@ -101,7 +101,7 @@ async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request
                 }
             }
         }
-        Lane::Ask => match explain.answer(body).await {
+        Lane::Ask => match answers.answer(body).await {
             Ok(answer) => reply.send(answer),
             Err(error) => reply.refuse(error),
         },

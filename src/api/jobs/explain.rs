@@ -29,7 +29,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-pub use ask_leader::{ExplainService, other_leader};
+pub use ask_leader::{answer, other_leader};
 use attempts::AttemptBody;
 use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};

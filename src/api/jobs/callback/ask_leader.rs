@@ -9,6 +9,7 @@ use ciro_mesh::Lane;
 use tracing::debug;
 
 use crate::jobs::explain;
+use crate::question::Question;
 use crate::{Api, Context};
 
 /// Questions at a time. The leader serves twice as many of one node, so questions about jobs do not wait for these.
@@ -22,41 +23,23 @@ pub async fn tries(api: &Api, event: u64) -> Option<CallbackTries> {
     }
     let (leader, limit) = explain::other_leader(context)?;
     let _permit = api.callback_questions.try_acquire().ok()?;
-    let answer = context.mesh.request(leader, Lane::Ask, question(event), limit).await;
+    let answer = context.mesh.request(leader, Lane::Ask, Question::Callback { event }.encode(), limit).await;
     let told = answer.inspect_err(|error| debug!(%leader, %error, "the leader does not tell the tries of a callback"));
     serde_json::from_slice(&told.ok()?).ok()
 }
 
-/// This node's answer to another node. `None`: not a question about a callback.
-pub fn answer(context: &Context, question: &[u8]) -> Option<Result<Bytes, String>> {
-    let tries = (context.callback_tries)(read(question)?).ok_or("no such callback waits at this node");
-    Some(tries.map_err(str::to_owned).and_then(|tries| encode(&tries)))
+/// This node's answer to another node.
+pub fn answer(context: &Context, event: u64) -> Result<Bytes, String> {
+    encode(&(context.callback_tries)(event).ok_or("no such callback waits at this node")?)
 }
 
 fn encode(tries: &CallbackTries) -> Result<Bytes, String> {
     serde_json::to_vec(tries).map(Bytes::from).map_err(|error| error.to_string())
 }
 
-/// The number of the callback's event. Questions about jobs are longer.
-fn question(event: u64) -> Bytes {
-    Bytes::copy_from_slice(&event.to_be_bytes())
-}
-
-fn read(question: &[u8]) -> Option<u64> {
-    question.try_into().ok().map(u64::from_be_bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_questions_about_callbacks_are_read() {
-        assert_eq!(read(&question(1 << 40)), Some(1 << 40));
-        for other in [&[0; 24][..], &[0; 7], b""] {
-            assert_eq!(read(other), None);
-        }
-    }
 
     #[test]
     fn answers_of_newer_versions_with_more_fields_are_read() {

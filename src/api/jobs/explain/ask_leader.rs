@@ -7,7 +7,6 @@
 //! least as new as that of the asking node, and the asking node returns the answer only after it has applied the same
 //! index.
 
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,50 +17,26 @@ use ciro_mesh::Lane;
 use tracing::debug;
 
 use super::here;
-use crate::jobs::callback;
-use crate::{Context, member_views};
+use crate::Context;
+use crate::question::Question;
 
 /// Time for the leader's answer, in addition to one round trip. Including this node's own answer afterwards, a client
 /// waits at most 100 ms.
 const LIMIT: Duration = Duration::from_millis(50);
 
-/// Answers the questions of other nodes while this node leads. Until the API has started, all of them are refused.
-#[derive(Clone, Default)]
-pub struct ExplainService(Arc<OnceLock<(Context, Tasks)>>);
-
-impl ExplainService {
-    pub fn open(&self, context: Context, tasks: Tasks) {
-        // `open` is called once; a second call would have no effect.
-        let _ = self.0.set((context, tasks));
+/// The leader's answer to a node that has applied this index: the index of the state that it was made from, then JSON.
+pub async fn answer(context: Context, tasks: &Tasks, id: JobId, applied: u64) -> Result<Bytes, String> {
+    if !leads(&context.client) {
+        return Err("this node does not lead".to_owned());
     }
-
-    /// The answer to a [`question`]: the index of the state that it was made from, then JSON. Also answers questions
-    /// about [callbacks](callback::answer) and [members](member_views::answer).
-    ///
-    /// # Errors
-    ///
-    /// The reason why there is no answer.
-    pub async fn answer(&self, question: Bytes) -> Result<Bytes, String> {
-        let (context, tasks) = self.0.get().cloned().ok_or("the API has not started")?;
-        if let Some(answer) = member_views::answer(&context, &question) {
-            return Ok(answer);
-        }
-        if let Some(answer) = callback::answer(&context, &question) {
-            return answer;
-        }
-        let (id, applied) = read(&question).ok_or("malformed question about a job")?;
-        if !leads(&context.client) {
-            return Err("this node does not lead".to_owned());
-        }
-        context.client.wait_applied(applied, LIMIT).await.map_err(|error| error.to_string())?;
-        let explained = move || {
-            let told = here(&context, id).map_err(|problem| problem.detail)?;
-            let mut answer = told.applied_index.to_be_bytes().to_vec();
-            serde_json::to_writer(&mut answer, &told).map_err(|error| error.to_string())?;
-            Ok(Bytes::from(answer))
-        };
-        tasks.spawn_blocking(explained).await.map_err(|error| error.to_string())?
-    }
+    context.client.wait_applied(applied, LIMIT).await.map_err(|error| error.to_string())?;
+    let explained = move || {
+        let told = here(&context, id).map_err(|problem| problem.detail)?;
+        let mut answer = told.applied_index.to_be_bytes().to_vec();
+        serde_json::to_writer(&mut answer, &told).map_err(|error| error.to_string())?;
+        Ok(Bytes::from(answer))
+    };
+    tasks.spawn_blocking(explained).await.map_err(|error| error.to_string())?
 }
 
 pub fn leads(client: &consensus::Handle) -> bool {
@@ -82,7 +57,7 @@ pub async fn explanation(context: &Context, id: JobId) -> Option<Bytes> {
     let (leader, limit) = other_leader(context)?;
     let applied = context.client.read(|state| waits(state, id).then(|| state.applied()))?;
     let asked = async {
-        let answer = context.mesh.request(leader, Lane::Ask, question(id, applied), limit).await;
+        let answer = context.mesh.request(leader, Lane::Ask, Question::Job { id, applied }.encode(), limit).await;
         let mut index = answer.inspect_err(|error| debug!(%leader, %error, "the leader does not explain")).ok()?;
         let json = index.split_off(size_of::<u64>().min(index.len()));
         let made_from = u64::from_be_bytes(index.as_ref().try_into().ok()?);
@@ -95,28 +70,4 @@ pub async fn explanation(context: &Context, id: JobId) -> Option<Bytes> {
 /// Whether the job still needs a worker. Only then does the leader know more than other nodes.
 fn waits(state: &State, id: JobId) -> bool {
     state.job(id).is_some_and(|job| job.state == JobState::Pending || job.needs_run())
-}
-
-/// The job's id, then the index that the asking node has applied.
-fn question(id: JobId, applied: u64) -> Bytes {
-    [&id.0[..], &applied.to_be_bytes()].concat().into()
-}
-
-fn read(question: &[u8]) -> Option<(JobId, u64)> {
-    let (id, applied) = question.split_first_chunk()?;
-    Some((JobId(*id), u64::from_be_bytes(applied.try_into().ok()?)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn questions_are_decoded_and_malformed_ones_refused() {
-        let asked = question(JobId([7; 16]), 1 << 40);
-        assert_eq!(read(&asked), Some((JobId([7; 16]), 1 << 40)));
-        assert_eq!(read(&asked[..23]), None);
-        assert_eq!(read(&[&asked[..], b"?"].concat()), None);
-        assert_eq!(read(b""), None);
-    }
 }
