@@ -1,5 +1,6 @@
 //! One attempt from assignment to report.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, OutputPolicy};
+use super::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, InputSource, OutputPolicy};
 use super::inputs::{self, Inputs};
 use super::job_logs::JobLogs;
 use super::outbox::Outbox;
@@ -34,7 +35,7 @@ const STOP_NOTICED: Duration = Duration::from_secs(1);
 pub(super) struct AttemptRunner {
     pub slots: Slots,
     pub executor: Executor,
-    pub inputs: std::sync::Arc<Inputs>,
+    pub inputs: Arc<Inputs>,
     pub stored_files: StoredFiles,
     pub output_policy: OutputPolicy,
     pub logs: JobLogs,
@@ -122,36 +123,32 @@ impl AttemptRunner {
 
     /// Fetches the files of the job, then runs it.
     async fn execute(&self, mut work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
+        match unless_ended(self.prepare(&mut work), &mut stop).await {
+            Ok(()) => self.executor.run(&work, stop).await,
+            Err(ended) => ended,
+        }
+    }
+
+    /// Downloads the files of the job, and reads the input into memory if the executor needs it there.
+    async fn prepare(&self, work: &mut Attempt) -> Result<(), Failure> {
         let loads = self.executor.loads_input(&work.kind);
-        if let Some(Err(failure)) = work.input_uri.as_ref().filter(|_| loads).map(inputs::check_loadable) {
-            return AttemptResult::Failed(failure);
+        if loads {
+            inputs::check_loadable(work.input_source.size())?;
         }
-        let brought = tokio::select! {
-            brought = self.stored_files.bring(&mut work) => brought,
-            Ok(cause) = &mut stop => return AttemptResult::stopped(cause),
+        self.stored_files.bring_extras(work).await?;
+        let pin = match work.input_source.clone() {
+            InputSource::Inline => return Ok(()),
+            InputSource::Stored(file) => self.stored_files.file(file).await?,
+            InputSource::Fetched(reference) => self.inputs.bring(&reference, work).await?,
         };
-        if let Err(failure) = brought {
-            return AttemptResult::Failed(failure);
-        }
-        let mut work = match self.inputs.bring(work, &mut stop).await {
-            Ok(work) => work,
-            Err(ended) => return ended,
-        };
-        let fetched = work.input_uri.as_ref().and_then(|reference| reference.file.clone());
-        if let Some(pin) = fetched.filter(|_| loads) {
+        if loads {
             let started = clock::instant();
-            let loaded = tokio::select! {
-                loaded = inputs::load(&pin) => loaded,
-                () = tokio::time::sleep(work.timeout) => Err(Failure::retryable("timeout", "while reading the input")),
-                Ok(cause) = &mut stop => return AttemptResult::stopped(cause),
-            };
-            match loaded {
-                Ok(bytes) => work.input = bytes,
-                Err(failure) => return AttemptResult::Failed(failure),
-            }
+            let late = |_| Failure::retryable("timeout", "while reading the input");
+            work.input = timeout(work.timeout, inputs::load(&pin)).await.map_err(late)??;
             work.timeout = work.timeout.saturating_sub(started.elapsed());
         }
-        self.executor.run(&work, stop).await
+        work.input_file = Some(Arc::new(pin));
+        Ok(())
     }
 
     fn report(&self, key: Key, ended: AttemptResult, took: Duration, is_short: bool) -> Option<Report> {
@@ -192,6 +189,17 @@ impl AttemptRunner {
     fn signed(&self, (job, attempt): Key, sha256: Digest, output: proto::Output) -> proto::Output {
         let signature = self.identity.sign(&wire::signed_result(job, attempt, &sha256)).into();
         proto::Output { sha256: Bytes::copy_from_slice(&sha256.0), signature, ..output }
+    }
+}
+
+/// Runs a step of an attempt, unless `stop` comes first. The error is the result of the attempt, which has ended.
+pub(super) async fn unless_ended<T>(
+    step: impl Future<Output = Result<T, Failure>>,
+    stop: &mut oneshot::Receiver<Cause>,
+) -> Result<T, AttemptResult> {
+    tokio::select! {
+        done = step => done.map_err(AttemptResult::Failed),
+        Ok(cause) = stop => Err(AttemptResult::stopped(cause)),
     }
 }
 

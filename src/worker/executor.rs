@@ -51,6 +51,7 @@ use self::output::Sink;
 use super::job_logs::AttemptLog;
 use super::running_attempts::{Cause, Key};
 use ciro_blobs::blob_store::Pin;
+use ciro_domain::files::{self, FileRef};
 
 /// One attempt to run.
 #[derive(Clone, Debug)]
@@ -58,8 +59,9 @@ pub struct Attempt {
     pub key: Key,
     pub kind: String,
     pub input: Bytes,
-    /// The location of the input, if it is given by reference.
-    pub input_uri: Option<Reference>,
+    pub input_source: InputSource,
+    /// An input that is not inline, once it was downloaded. It matches its digest.
+    pub input_file: Option<Arc<Pin>>,
     /// The input's digest, as given by the client.
     pub input_sha256: Option<Digest>,
     pub timeout: Duration,
@@ -69,13 +71,39 @@ pub struct Attempt {
     pub extras: Extras,
 }
 
-/// An input by reference. `file` is set once it was fetched.
+/// Where the input of an attempt comes from.
+#[derive(Clone, Debug)]
+pub enum InputSource {
+    /// With the assignment.
+    Inline,
+    /// From the coordinators.
+    Stored(FileRef),
+    /// From a URI that the client named.
+    Fetched(Reference),
+}
+
 #[derive(Clone, Debug)]
 pub struct Reference {
     pub uri: String,
     pub size: u64,
-    /// The fetched input, which matches its digest.
-    pub file: Option<Arc<Pin>>,
+}
+
+impl InputSource {
+    pub fn uri(&self) -> Option<&str> {
+        match self {
+            Self::Inline => None,
+            Self::Stored(_) => Some(files::URI),
+            Self::Fetched(reference) => Some(&reference.uri),
+        }
+    }
+
+    /// The bytes to download, as the client states them.
+    pub fn size(&self) -> u64 {
+        match self {
+            Self::Inline => 0,
+            Self::Stored(FileRef { size, .. }) | Self::Fetched(Reference { size, .. }) => *size,
+        }
+    }
 }
 
 /// How one type of job is run.
@@ -288,7 +316,7 @@ impl Executor {
             Action::Noop => AttemptResult::Output { bytes: Bytes::new(), exit_code: 0 },
             Action::Digest => {
                 // The digest was checked when the input was fetched.
-                let fetched = work.input_sha256.filter(|_| work.input_uri.is_some());
+                let fetched = work.input_sha256.filter(|_| work.input_file.is_some());
                 let digest = fetched.unwrap_or_else(|| Digest::of(&work.input));
                 AttemptResult::Output { bytes: Bytes::from(hex::encode(digest.0)), exit_code: 0 }
             }
@@ -345,10 +373,10 @@ fn check_input(work: &Attempt, job_type_config: &JobTypeConfig) -> Result<(), Fa
         Action::Container(_) => {}
         _ => work.extras.check(&ClientVariables::default(), false)?,
     }
-    if let Some(Reference { file, .. }) = &work.input_uri {
+    if work.input_source.uri().is_some() {
         // A fetched input was already checked.
         let detail = "this worker does not download inputs";
-        return if file.is_some() { Ok(()) } else { Err(Failure::retryable("input_unavailable", detail)) };
+        return if work.input_file.is_some() { Ok(()) } else { Err(Failure::retryable("input_unavailable", detail)) };
     }
     let size = work.input.len() as u64;
     if size > job_type_config.max_input_bytes {

@@ -19,22 +19,19 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::egress::Authority;
 use ciro_domain::Digest;
-use ciro_domain::files::{self, FileRef};
+use ciro_domain::files::FileRef;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 use tokio::io::AsyncReadExt as _;
-use tokio::sync::oneshot;
 use tracing::{debug, info};
 
-use super::executor::{Attempt, AttemptResult, Failure, Reference};
-use super::running_attempts::Cause;
+use super::executor::{Attempt, Failure, Reference};
 use ciro_blobs::blob_store::{self, BlobStore, BlobWriter, Pin};
 
 /// Most URIs that are remembered. Inputs from others are fetched again.
@@ -100,33 +97,20 @@ impl Inputs {
         Ok(Self { policy, blobs, http, origins: Mutex::default() })
     }
 
-    /// Fetches the input if the job has a reference, unless `stop` comes first.
+    /// Fetches the input of an attempt. The time counts towards its timeout.
     ///
     /// # Errors
     ///
-    /// The result of the attempt, which has ended.
-    pub async fn bring(
-        &self,
-        mut work: Attempt,
-        stop: &mut oneshot::Receiver<Cause>,
-    ) -> Result<Attempt, AttemptResult> {
-        let Some(reference) = work.input_uri.clone().filter(|input| input.uri != files::URI) else { return Ok(work) };
+    /// Why the attempt fails.
+    pub async fn bring(&self, reference: &Reference, work: &mut Attempt) -> Result<Pin, Failure> {
         let started = clock::instant();
         let limit = self.policy.total.min(work.timeout);
-        let late = || unreachable(format!("the input was not downloaded within {} s", limit.as_secs_f32()));
-        let fetch = async {
-            let fetched = self.fetch(&reference, work.input_sha256);
-            tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| Err(late()))
-        };
-        let pin = tokio::select! {
-            pin = fetch => pin.map_err(AttemptResult::Failed)?,
-            Ok(cause) = stop => return Err(AttemptResult::stopped(cause)),
-        };
+        let late = |_| unreachable(format!("the input was not downloaded within {} s", limit.as_secs_f32()));
+        let pin = tokio::time::timeout(limit, self.fetch(reference, work.input_sha256)).await.map_err(late)??;
         let size = tokio::fs::metadata(pin.path()).await.map_or(reference.size, |about| about.len());
         info!(job = %work.key.0, bytes = size, took_ms = started.elapsed().as_millis(), "input downloaded");
         work.timeout = work.timeout.saturating_sub(started.elapsed());
-        work.input_uri = Some(Reference { file: Some(Arc::new(pin)), size, ..reference });
-        Ok(work)
+        Ok(pin)
     }
 
     async fn fetch(&self, reference: &Reference, wanted: Option<Digest>) -> Result<Pin, Failure> {
@@ -215,11 +199,7 @@ impl Inputs {
 /// # Errors
 ///
 /// The input is too large.
-pub fn check_loadable(reference: &Reference) -> Result<(), Failure> {
-    check_size(reference.size)
-}
-
-fn check_size(size: u64) -> Result<(), Failure> {
+pub fn check_loadable(size: u64) -> Result<(), Failure> {
     if size <= LOADED_MAX {
         return Ok(());
     }
@@ -240,7 +220,7 @@ fn stated_size(reference: &Reference, wanted: Digest) -> Option<u64> {
 /// It cannot be read, or is too large and had no stated size.
 pub async fn load(pin: &Pin) -> Result<Bytes, Failure> {
     let of_worker = |error: std::io::Error| Failure::of_worker("workspace", format!("read input: {error}"));
-    check_size(tokio::fs::metadata(pin.path()).await.map_err(of_worker)?.len())?;
+    check_loadable(tokio::fs::metadata(pin.path()).await.map_err(of_worker)?.len())?;
     tokio::fs::read(pin.path()).await.map(Bytes::from).map_err(of_worker)
 }
 

@@ -16,7 +16,7 @@ use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, file_request};
 use ciro_base::{clock, wire};
 use ciro_blobs::blob_store::{BlobWriter, Pin};
 use ciro_domain::Digest;
-use ciro_domain::files::{FileRef, URI};
+use ciro_domain::files::FileRef;
 use ciro_mesh::Lane;
 use ciro_mesh::fetch::{self, Missed, PART_MAX};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -52,13 +52,12 @@ impl StoredFiles {
         Self { inputs, coordinators, turns: Mutex::default() }
     }
 
+    /// Downloads the attachments, the outputs of the parents and the secrets.
+    ///
     /// # Errors
     ///
     /// Why the attempt fails.
-    pub async fn bring(&self, work: &mut Attempt) -> Result<(), Failure> {
-        if let Some((input, sha256)) = work.input_uri.as_mut().filter(|input| input.uri == URI).zip(work.input_sha256) {
-            input.file = Some(Arc::new(self.file(FileRef { sha256, size: input.size }).await?));
-        }
+    pub async fn bring_extras(&self, work: &mut Attempt) -> Result<(), Failure> {
         for attachments in [&mut work.extras.attachments, &mut work.extras.parent_outputs] {
             let files: Vec<FileRef> = attachments.iter().map(|(attachment, _)| attachment.file).collect();
             let at_once = if files.iter().all(|file| file.size <= PART_MAX.into()) { SMALL_AT_ONCE } else { 1 };
@@ -72,7 +71,8 @@ impl StoredFiles {
         Ok(())
     }
 
-    async fn file(&self, file: FileRef) -> Result<Pin, Failure> {
+    /// One file, from the cache or downloaded.
+    pub async fn file(&self, file: FileRef) -> Result<Pin, Failure> {
         let (turn, blobs) = (self.turn(file.sha256), self.inputs.cache());
         let _turn = turn.lock().await;
         if let Some(pin) = blobs.pin(&file.sha256)

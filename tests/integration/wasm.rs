@@ -11,7 +11,8 @@ use ciro_base::wire::wasm::{Call, Module};
 use ciro_blobs::blob_store::BlobStore;
 use ciro_domain::{Digest, JobId};
 use ciro_worker::executor::{
-    Action, Attempt, AttemptResult, Executor, Failure, JobTypeConfig, Program, Reference, Sandbox, Workspace,
+    Action, Attempt, AttemptResult, Executor, Failure, InputSource, JobTypeConfig, Program, Reference, Sandbox,
+    Workspace,
 };
 use ciro_worker::rlimits::Args;
 use ciro_worker::wasm::module_cache::ModuleCache;
@@ -43,7 +44,8 @@ fn work(payload: Bytes) -> Attempt {
         kind: "wasm".to_owned(),
         input_sha256: Some(Digest::of(&payload)),
         input: payload,
-        input_uri: None,
+        input_source: InputSource::Inline,
+        input_file: None,
         timeout: Duration::from_secs(20),
         log: Default::default(),
         extras: Default::default(),
@@ -109,9 +111,10 @@ async fn a_module_gets_only_its_input_from_a_downloaded_payload() {
     let mut draft = store.draft().await.unwrap();
     draft.write(&payload).await.unwrap();
     let (digest, size) = draft.keep().await.unwrap();
-    let file = store.pin(&digest).map(Arc::new);
-    let reference = Reference { uri: "https://example.org/call".to_owned(), size, file };
-    let ended = run(&executor, &Attempt { input_uri: Some(reference), ..work(payload) }).await;
+    let input_file = store.pin(&digest).map(Arc::new);
+    let reference = Reference { uri: "https://example.org/call".to_owned(), size };
+    let ended =
+        run(&executor, &Attempt { input_source: InputSource::Fetched(reference), input_file, ..work(payload) }).await;
     assert_eq!(ended, AttemptResult::Output { bytes: Bytes::from_static(b"only this"), exit_code: 0 });
 }
 

@@ -8,11 +8,12 @@ use ciro_base::telemetry::traces::Parent;
 use ciro_base::wire::proto::mesh::v1::coordinator_request::Body;
 use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
 use ciro_base::{clock, wire};
+use ciro_domain::files::{self, FileRef};
 use ciro_domain::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
-use crate::executor::{Attempt, Extras, Reference};
+use crate::executor::{Attempt, Extras, InputSource, Reference};
 use crate::registrar::Registration;
 use crate::resource_pool::Wanted;
 use crate::running_attempts::{AssignmentAnswer, Cause, Key};
@@ -126,11 +127,17 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         grant: Default::default(),
     };
     let claimed = if input.sha256.is_empty() { None } else { Some(wire::digest(&input.sha256)?) };
+    let input_source = match input.uri.as_str() {
+        "" => InputSource::Inline,
+        files::URI => InputSource::Stored(FileRef { sha256: claimed?, size: input.size }),
+        _ => InputSource::Fetched(Reference { uri: input.uri, size: input.size }),
+    };
     Some(Attempt {
         key,
         kind: assignment.r#type,
         input: input.inline,
-        input_uri: (!input.uri.is_empty()).then_some(Reference { uri: input.uri, size: input.size, file: None }),
+        input_source,
+        input_file: None,
         input_sha256: claimed,
         timeout: Duration::from_secs(assignment.timeout_secs.into()),
         trace: Parent::parse(assignment.traceparent.as_bytes()),

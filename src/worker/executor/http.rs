@@ -222,7 +222,8 @@ mod tests {
             kind: "ai_inference".to_owned(),
             input_sha256: Some(Digest::of(&input)),
             input,
-            input_uri: None,
+            input_source: crate::executor::InputSource::Inline,
+            input_file: None,
             timeout,
         }
     }

@@ -163,7 +163,7 @@ async fn copy_input(work: &Attempt, place: &AttemptDir) -> std::io::Result<()> {
 }
 
 pub(super) fn fetched(work: &Attempt) -> Option<&Pin> {
-    work.input_uri.as_ref()?.file.as_deref()
+    work.input_file.as_deref()
 }
 
 fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Result<Child> {
@@ -206,8 +206,8 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
     if !rlimits::is_wrapped(&program.arguments) {
         command.process_group(0);
     }
-    if let Some(reference) = &work.input_uri {
-        command.env("CIRO_INPUT_URI", &reference.uri);
+    if let Some(uri) = work.input_source.uri() {
+        command.env("CIRO_INPUT_URI", uri);
         command.env("CIRO_INPUT_SHA256", work.input_sha256.map(|digest| hex::encode(digest.0)).unwrap_or_default());
     }
     command.spawn()

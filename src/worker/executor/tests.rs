@@ -14,7 +14,10 @@ use ciro_domain::{Digest, JobId};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use super::{Action, Attempt, AttemptResult, Executor, Failure, JobTypeConfig, Program, Reference, Workspace, orphans};
+use super::{
+    Action, Attempt, AttemptResult, Executor, Failure, InputSource, JobTypeConfig, Program, Reference, Workspace,
+    orphans,
+};
 use crate::running_attempts::Cause;
 use ciro_blobs::blob_store::BlobStore;
 
@@ -61,7 +64,8 @@ fn work(input: &[u8]) -> Attempt {
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::copy_from_slice(input),
-        input_uri: None,
+        input_source: InputSource::Inline,
+        input_file: None,
         input_sha256: Some(Digest::of(input)),
         timeout: Duration::from_secs(30),
     }
@@ -208,7 +212,8 @@ async fn input_is_checked_before_anything_runs() {
 #[tokio::test]
 async fn a_fetched_input_is_read_like_an_inline_one() {
     let reference = |file| Attempt {
-        input_uri: Some(Reference { uri: "https://example.org/x".to_owned(), size: 8, file }),
+        input_source: InputSource::Fetched(Reference { uri: "https://example.org/x".to_owned(), size: 8 }),
+        input_file: file,
         input_sha256: Some(Digest::of(b"fetched\n")),
         ..work(b"")
     };
@@ -363,7 +368,7 @@ async fn built_in_types_need_no_process() {
     draft.write(b"fetched").await.unwrap();
     let (digest, size) = draft.keep().await.unwrap();
     let file = blobs.pin(&digest).map(Arc::new);
-    let reference = Reference { uri: "https://example.org/x".to_owned(), size, file };
-    let fetched = Attempt { input_uri: Some(reference), input_sha256: Some(digest), ..work(b"") };
+    let input_source = InputSource::Fetched(Reference { uri: "https://example.org/x".to_owned(), size });
+    let fetched = Attempt { input_source, input_file: file, input_sha256: Some(digest), ..work(b"") };
     assert_eq!(output(bench_with(Action::Digest).run(&fetched).await), hex::encode(digest.0));
 }

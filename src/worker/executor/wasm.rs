@@ -53,7 +53,13 @@ pub(super) async fn run(
     }
     let program = program(sandbox, work, place);
     // Standard input gets the call's input, whether the payload was sent inline or fetched.
-    let input = Attempt { input: call.input, input_uri: None, input_sha256: None, ..work.clone() };
+    let input = Attempt {
+        input: call.input,
+        input_source: super::InputSource::Inline,
+        input_file: None,
+        input_sha256: None,
+        ..work.clone()
+    };
     let ended = judge(process::run(&program, &input, sink, place, stop).await);
     let startable = !matches!(&ended, AttemptResult::Failed(failure) if failure.code == "wasm_invalid");
     if startable && matches!(call.module, Module::Inline(_)) {

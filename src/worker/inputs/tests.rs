@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::egress::test_server::Https;
@@ -10,8 +11,12 @@ use ciro_base::test_http::{Connection, Listener, response};
 use ciro_domain::JobId;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 
 use super::*;
+use crate::attempt::unless_ended;
+use crate::executor::{AttemptResult, InputSource};
+use crate::running_attempts::Cause;
 
 const BYTES: &[u8] = b"the bytes of an input";
 
@@ -128,18 +133,16 @@ impl Bench {
     }
 
     async fn bring_as(&self, uri: &str, sha256: Digest, size: u64) -> Result<Vec<u8>, Failure> {
-        let (_stop, mut stopped) = oneshot::channel();
-        match self.inputs.bring(work(uri, sha256, size), &mut stopped).await {
-            Ok(work) => {
-                let pin = work.input_uri.unwrap().file.unwrap();
+        let (reference, mut work) = work(uri, sha256, size);
+        match self.inputs.bring(&reference, &mut work).await {
+            Ok(pin) => {
                 assert!(work.timeout <= Duration::from_secs(30));
                 Ok(load(&pin).await.unwrap().to_vec())
             }
-            Err(AttemptResult::Failed(failure)) => {
+            Err(failure) => {
                 assert_eq!(drafts(&self.path("cache")), 0, "a failed fetch leaves no files");
                 Err(failure)
             }
-            Err(other) => panic!("{other:?}"),
         }
     }
 
@@ -150,18 +153,21 @@ impl Bench {
     }
 }
 
-fn work(uri: &str, sha256: Digest, size: u64) -> Attempt {
-    Attempt {
+fn work(uri: &str, sha256: Digest, size: u64) -> (Reference, Attempt) {
+    let reference = Reference { uri: uri.to_owned(), size };
+    let work = Attempt {
         trace: None,
         log: Default::default(),
         extras: Default::default(),
         key: (JobId([7; 16]), 1),
         kind: "script".to_owned(),
         input: Bytes::new(),
-        input_uri: Some(Reference { uri: uri.to_owned(), size, file: None }),
+        input_source: InputSource::Fetched(reference.clone()),
+        input_file: None,
         input_sha256: Some(sha256),
         timeout: Duration::from_secs(30),
-    }
+    };
+    (reference, work)
 }
 
 #[tokio::test]
@@ -269,9 +275,9 @@ async fn slow_and_silent_servers_run_into_timeouts() {
 async fn a_stopped_attempt_ends_its_fetch() {
     let (server, bench) = (Server::start().await, bench(|_| {}));
     let (stop, mut stopped) = oneshot::channel();
-    let work = work(&server.url("/silent"), Digest::of(BYTES), BYTES.len() as u64);
+    let (reference, mut work) = work(&server.url("/silent"), Digest::of(BYTES), BYTES.len() as u64);
     stop.send(Cause::Cancelled).unwrap();
-    let ended = bench.inputs.bring(work, &mut stopped).await.unwrap_err();
+    let ended = unless_ended(bench.inputs.bring(&reference, &mut work), &mut stopped).await.unwrap_err();
     assert_eq!(ended, AttemptResult::Failed(Failure::retryable("cancelled", "")));
 }
 
