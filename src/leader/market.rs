@@ -33,7 +33,7 @@ pub(super) mod waiting_slots;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
 use super::{BidMessage, TermContext};
@@ -60,33 +60,17 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
     loop {
         applied.borrow_and_update();
         market.wait_for_room(&mut commits).await;
-        let wins = market.decide_waiting(&mut inbox);
-        if !wins.is_empty() {
-            commits.push(market.commit_awards(wins));
-            market.wait_for_room(&mut commits).await;
-        }
+        market.award_after_far_bids(&mut inbox, &mut commits).await;
         let begun = clock::instant();
         let (outcome, completed) = commits.alongside(market.round(&mut inbox)).await;
         completed.into_iter().for_each(|commit| market.on_commit(commit));
-        let (reason, pause) = market.pause(&outcome, begun.elapsed());
-        let awarded = matches!(outcome, Outcome::Awarded(_));
+        let pause = market.pause(&outcome, begun.elapsed());
         if let Outcome::Awarded(wins) = outcome {
             commits.push(market.commit_awards(wins));
-        }
-        let ((), completed) = commits.alongside(pauses::rest(reason, pause)).await;
-        completed.into_iter().for_each(|commit| market.on_commit(commit));
-        if awarded {
-            continue;
-        }
-        let far_due = market.auctioneer.next_far_deadline().map(|at| at.saturating_duration_since(clock::instant()));
-        let tick = market.linger.next_scan_in(market.term.context.options.tick).min(far_due.unwrap_or(Duration::MAX));
-        // Without jobs, only a log entry can bring work.
-        let has_jobs = far_due.is_some() || market.term.context.client.read(State::has_unfinished_jobs);
-        tokio::select! {
-            Some(answer) = inbox.recv(), if far_due.is_some() => market.receive(None, answer),
-            commit = commits.next_completed() => market.on_commit(commit),
-            _ = applied.changed() => {}
-            () = tokio::time::sleep(tick), if has_jobs => {}
+            market.rest(pause, &mut commits).await;
+        } else {
+            market.rest(pause, &mut commits).await;
+            market.wait_for_news(&mut inbox, &mut commits, &mut applied).await;
         }
     }
 }
@@ -134,6 +118,40 @@ impl Market {
         let decision = self.auctioneer.close(open, clock::instant(), &mut blame);
         let wins = self.note(decision);
         if wins.is_empty() { Outcome::Announced } else { Outcome::Awarded(wins) }
+    }
+
+    /// Commits the awards of the jobs that have waited for far bids.
+    async fn award_after_far_bids(&mut self, inbox: &mut mpsc::Receiver<BidMessage>, commits: &mut Commits) {
+        let wins = self.decide_waiting(inbox);
+        if !wins.is_empty() {
+            commits.push(self.commit_awards(wins));
+            self.wait_for_room(commits).await;
+        }
+    }
+
+    /// Pauses between two rounds, while commits continue.
+    async fn rest(&mut self, (reason, pause): (&'static str, Duration), commits: &mut Commits) {
+        let ((), completed) = commits.alongside(pauses::rest(reason, pause)).await;
+        completed.into_iter().for_each(|commit| self.on_commit(commit));
+    }
+
+    /// Waits until another round may have a different outcome.
+    async fn wait_for_news(
+        &mut self,
+        inbox: &mut mpsc::Receiver<BidMessage>,
+        commits: &mut Commits,
+        applied: &mut watch::Receiver<u64>,
+    ) {
+        let far_due = self.auctioneer.next_far_deadline().map(|at| at.saturating_duration_since(clock::instant()));
+        let tick = self.linger.next_scan_in(self.term.context.options.tick).min(far_due.unwrap_or(Duration::MAX));
+        // Without jobs, only a log entry can bring work.
+        let has_jobs = far_due.is_some() || self.term.context.client.read(State::has_unfinished_jobs);
+        tokio::select! {
+            Some(answer) = inbox.recv(), if far_due.is_some() => self.receive(None, answer),
+            commit = commits.next_completed() => self.on_commit(commit),
+            _ = applied.changed() => {}
+            () = tokio::time::sleep(tick), if has_jobs => {}
+        }
     }
 
     /// Takes the answers to closed rounds, and returns the awards of the jobs that have waited for them.
