@@ -38,6 +38,7 @@ mod logs;
 #[path = "tests/manual.rs"]
 mod manual;
 mod members;
+mod node_config;
 mod node_url;
 mod outcome;
 mod output;

@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, eaccess};
 
 use super::error::{Failure, Kind};
-use super::start::{refused, variables};
+use super::node_config::{refused, variables};
 
 /// How to name another node, for messages about a missing socket.
 pub const OTHERS: &str = "check that the node is running, and name its data directory: --local=DIRECTORY";

@@ -21,8 +21,9 @@ use serde_json::json;
 
 use super::backup::{given, open, refused as not_usable};
 use super::error::{Failure, Kind, cannot};
+use super::node_config::{refused, variables};
 use super::output::say;
-use super::start::{NodeArgs, refused, variables};
+use super::start::NodeArgs;
 use super::{Remote, output};
 
 /// The node's store, in its data directory.

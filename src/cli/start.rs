@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
-use ciro_base::{operator_files, telemetry};
+use ciro_base::telemetry;
 use ciro_config::{Config, Environment, LogFormat, Sources};
 use ciro_kafka as kafka;
 use ciro_node as node;
 use ciro_storage as storage;
 
 use super::error::{self, Failure, Kind};
+use super::node_config::{assignment, refused, variables};
 use super::output;
 use super::suggested::environment;
 
@@ -90,11 +91,6 @@ pub struct Args {
     print_config: bool,
 }
 
-pub(super) fn assignment(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("expected SECTION.KEY=VALUE")?;
-    Ok((key.trim().to_owned(), value.to_owned()))
-}
-
 impl Args {
     /// Whether the user wanted the node to join a cluster. A flag with an empty value counts, because a script may have
     /// filled it in; an empty variable does not.
@@ -160,20 +156,6 @@ fn format(config: &Config) -> telemetry::Format {
         LogFormat::Text => telemetry::Format::Text,
         LogFormat::Json => telemetry::Format::Json,
     }
-}
-
-pub(super) fn variables() -> Vec<(String, String)> {
-    operator_files::variables().collect()
-}
-
-pub(super) fn refused(error: &ciro_config::Error) -> Failure {
-    let count = error.0.len();
-    let heading = if count == 1 {
-        "the configuration is not valid"
-    } else {
-        "the configuration is not valid, for several reasons"
-    };
-    Failure::new(Kind::Usage, format!("{heading}:\n  {}", error.0.join("\n  ")))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
 use super::Error;
+use super::addresses::{is_dialable, transport};
 use super::identity::{from_libp2p, to_libp2p};
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
@@ -276,20 +277,6 @@ pub(super) fn parse_persistent(text: &str) -> Result<(Multiaddr, PeerId), Error>
     }
 }
 
-/// `tcp` or `quic`; `None` if the address is not supported.
-pub(super) fn transport(address: &Multiaddr) -> Option<&'static str> {
-    let mut parts = address.iter();
-    match parts.next()? {
-        Protocol::Ip4(_) | Protocol::Ip6(_) | Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_) => {}
-        _ => return None,
-    }
-    match (parts.next()?, parts.next()) {
-        (Protocol::Tcp(_), None | Some(Protocol::P2p(_))) => Some("tcp"),
-        (Protocol::Udp(_), Some(Protocol::QuicV1)) => Some("quic"),
-        _ => None,
-    }
-}
-
 /// An address with its `/p2p/…` part, as shown to users.
 pub(super) fn with_peer(address: &Multiaddr, peer: PeerId) -> String {
     format!("{address}/p2p/{}", to_libp2p(peer))
@@ -303,7 +290,7 @@ pub(super) fn plausible(address: &Multiaddr, from: &Multiaddr) -> bool {
         Some(Protocol::Ip6(ip)) => ip.is_loopback() || ip.is_unspecified(),
         _ => false,
     };
-    super::addresses::is_dialable(address) && (!loopback(address) || loopback(from))
+    is_dialable(address) && (!loopback(address) || loopback(from))
 }
 
 #[cfg(test)]

@@ -8,7 +8,19 @@ use std::net::IpAddr;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
-use super::address_book::transport;
+/// `tcp` or `quic`; `None` if the address is not supported.
+pub(super) fn transport(address: &Multiaddr) -> Option<&'static str> {
+    let mut parts = address.iter();
+    match parts.next()? {
+        Protocol::Ip4(_) | Protocol::Ip6(_) | Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_) => {}
+        _ => return None,
+    }
+    match (parts.next()?, parts.next()) {
+        (Protocol::Tcp(_), None | Some(Protocol::P2p(_))) => Some("tcp"),
+        (Protocol::Udp(_), Some(Protocol::QuicV1)) => Some("quic"),
+        _ => None,
+    }
+}
 
 pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
     match address.iter().next()? {

@@ -13,7 +13,7 @@ use libp2p::multiaddr::Protocol;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::address_book::transport;
+use super::addresses::transport;
 
 /// A host answers within this time and two round trips; callers cannot wait longer.
 const LIMIT: Duration = Duration::from_millis(50);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use ciro_config::Environment;
 use ciro_domain::chain::Felt;
 
-use crate::start::assignment;
+use crate::node_config::assignment;
 use crate::suggested::environment;
 
 /// Which chain, and which account: the keys of the configuration, as a node has them.

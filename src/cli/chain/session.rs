@@ -9,7 +9,7 @@ use ciro_domain::chain::Felt;
 
 use super::args::Chain;
 use crate::error::{Failure, Kind};
-use crate::{start, typed};
+use crate::{node_config, typed};
 
 /// The configuration of a node, and the tasks that clients run on. Dropping the session ends them.
 pub struct Session {
@@ -29,11 +29,11 @@ impl Session {
         let named = named.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value.clone()?)));
         let sources = Sources {
             file: chain.config.clone(),
-            variables: start::variables(),
+            variables: node_config::variables(),
             environment: chain.environment,
             flags: chain.set.iter().cloned().chain(named).collect(),
         };
-        let (config, _) = Config::load(&sources).map_err(|error| start::refused(&error))?;
+        let (config, _) = Config::load(&sources).map_err(|error| node_config::refused(&error))?;
         let options = config.chain_client(std::env::var(PASSWORD_VARIABLE).ok());
         Ok(Self { config, options, tasks: Tasks::new() })
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ciro_config::Environment;
 
-use crate::start::assignment;
+use crate::node_config::assignment;
 use crate::suggested::environment;
 
 /// Which brokers, and how: the keys of the configuration, as a node has them.

@@ -9,7 +9,7 @@ use ciro_kafka::{Error, Handle, Options, Reader, TopicState, Writer};
 
 use super::args::Broker;
 use crate::error::{Failure, Kind};
-use crate::start;
+use crate::node_config;
 
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
@@ -21,7 +21,7 @@ pub struct Session {
 
 impl Session {
     pub fn new(broker: &Broker) -> Result<Self, Failure> {
-        let options = options(broker, start::variables())?;
+        let options = options(broker, node_config::variables())?;
         let tasks = Tasks::new();
         let handle = Handle::for_one_use(options, &tasks);
         Ok(Self { handle, tasks })
@@ -67,7 +67,7 @@ fn options(broker: &Broker, variables: Vec<(String, String)>) -> Result<Options,
         environment: broker.environment,
         flags: broker.set.iter().cloned().chain(named).collect(),
     };
-    let (config, _) = Config::load(&sources).map_err(|error| start::refused(&error))?;
+    let (config, _) = Config::load(&sources).map_err(|error| node_config::refused(&error))?;
     Ok(config.kafka_client("ciro-coordinator-cli".to_owned()))
 }
 

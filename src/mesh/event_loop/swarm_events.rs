@@ -66,7 +66,7 @@ impl EventLoop {
     pub(super) fn on_connected(&mut self, peer: &libp2p::PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
         let Some(peer) = from_libp2p(peer) else { return };
         let now = clock::instant();
-        let transport = address_book::transport(endpoint.get_remote_address()).unwrap_or("tcp");
+        let transport = addresses::transport(endpoint.get_remote_address()).unwrap_or("tcp");
         let remote = endpoint.get_remote_address().clone();
         let inbound = endpoint.is_listener();
         let link = Link { id, since: clock::now(), established: now, inbound, transport, remote, process_id: None };
@@ -201,7 +201,7 @@ impl EventLoop {
             if let Some(Protocol::P2p(_)) = address.iter().last() {
                 address.pop();
             }
-            if address_book::transport(&address).is_none() {
+            if addresses::transport(&address).is_none() {
                 continue;
             }
             self.address_book.learn(peer, address);
@@ -225,7 +225,7 @@ impl EventLoop {
         for info in found.peers {
             let Some(peer) = from_libp2p(&info.peer_id).filter(|peer| self.is_member(*peer)) else { continue };
             for address in info.addrs.into_iter().take(LISTEN_ADDRESSES_MAX) {
-                if address_book::transport(&address).is_some() {
+                if addresses::transport(&address).is_some() {
                     self.address_book.learn(peer, address);
                 }
             }
