@@ -8,6 +8,7 @@ pub mod clock;
 pub mod egress;
 pub mod files;
 pub mod operator_files;
+pub mod pace;
 pub mod secret;
 pub mod soft_state;
 pub mod tasks;

@@ -15,7 +15,7 @@ use super::MembersArgs;
 use super::cluster::Cluster;
 use super::devnet::Devnet;
 use super::histogram::Histogram;
-use super::nodes::{Node, Running, TempDir};
+use super::nodes::{Node, Running, temporary_directory};
 use super::report::Report;
 use super::writers::Writers;
 
@@ -31,7 +31,7 @@ const AFTER: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(args: &MembersArgs, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Report> {
     let devnet = Devnet::new(&args.devnet);
-    let place = TempDir::new("members")?;
+    let place = temporary_directory("members")?;
     let writers = Writers::start(cluster, args.clients as usize, tasks);
     let turns = turns(args, cluster, &devnet, &place, &writers).await;
     let noticed = writers.stop().await;
@@ -60,7 +60,7 @@ async fn turns(
     args: &MembersArgs,
     cluster: &Cluster,
     devnet: &Devnet,
-    place: &TempDir,
+    place: &tempfile::TempDir,
     writers: &Writers,
 ) -> anyhow::Result<Seen> {
     let mut seen = Seen { gaps: Histogram::new(), grown: Histogram::new(), shrunk: Histogram::new() };
@@ -91,14 +91,14 @@ async fn grow(
     args: &MembersArgs,
     cluster: &Cluster,
     devnet: &Devnet,
-    place: &TempDir,
+    place: &tempfile::TempDir,
     turn: usize,
 ) -> anyhow::Result<(Vec<Node>, Vec<Running>)> {
     let network = devnet.network().await?;
     let config = network.config.display().to_string();
     let (mut nodes, mut running) = (Vec::new(), Vec::new());
     for number in 0..NEWCOMERS {
-        let node = Node::new(&place.0, turn * NEWCOMERS + number)?;
+        let node = Node::new(place.path(), turn * NEWCOMERS + number)?;
         let token = cluster.invite().await?;
         let flags = ["--config", &config, "--join", &network.addresses];
         let variables = [("CIRO_INVITATION", &*token), ("CIRO__NETWORK__NAME", &*args.network)];

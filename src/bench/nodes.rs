@@ -7,25 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
-use ciro_base::clock;
+use tempfile::TempDir;
 
-/// A directory that is removed with its contents when this is dropped.
-pub(super) struct TempDir(pub PathBuf);
-
-impl TempDir {
-    /// `what` becomes part of its name.
-    pub(super) fn new(what: &str) -> anyhow::Result<Self> {
-        let path = std::env::temp_dir().join(format!("ciro-bench-{what}-{}", clock::uuid()));
-        fs::create_dir(&path).with_context(|| format!("make {}", path.display()))?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        // If this fails, the system clears its temporary directory.
-        let _ = fs::remove_dir_all(&self.0);
-    }
+/// A directory for the data of nodes. `what` becomes part of its name.
+pub(super) fn temporary_directory(what: &str) -> anyhow::Result<TempDir> {
+    TempDir::with_prefix(format!("ciro-bench-{what}-")).context("make a temporary directory")
 }
 
 /// A node with its own key and ports.

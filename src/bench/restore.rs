@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::RestoreArgs;
-use super::nodes::{Node, Running, TempDir, program, run_to_end};
+use super::nodes::{Node, Running, program, run_to_end, temporary_directory};
 use super::report::Report;
 
 const NODES: usize = 3;
@@ -38,14 +38,14 @@ const LIMIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn run(args: &RestoreArgs) -> anyhow::Result<Report> {
-    let place = TempDir::new("restore")?;
+    let place = temporary_directory("restore")?;
     let state = state_with_jobs(u64::from(args.jobs))?;
-    let file = place.0.join("backup");
+    let file = place.path().join("backup");
     let begun = clock::instant();
     let bytes = write(&state, &file)?;
     let written = begun.elapsed();
 
-    let nodes: Vec<Node> = (0..NODES).map(|number| Node::new(&place.0, number)).collect::<anyhow::Result<_>>()?;
+    let nodes: Vec<Node> = (0..NODES).map(|number| Node::new(place.path(), number)).collect::<anyhow::Result<_>>()?;
     let members = nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(",");
     let begun = clock::instant();
     for node in &nodes {

@@ -12,7 +12,7 @@ use toml::{Table, Value};
 
 use super::key::{Key, Kind, Rule};
 use super::schema::{self, SECTIONS, keys};
-use super::{Environment, Error, rule};
+use super::{Environment, Error};
 
 /// The sources of the configuration. Later ones win.
 #[derive(Clone, Debug, Default)]
@@ -293,7 +293,7 @@ fn likely_key(path: &str, last: &str) -> Option<&'static str> {
 
 /// How unlikely it is that `path`, whose last part is `last`, was meant to be `key`.
 fn dissimilarity(path: &str, last: &str, key: &Key) -> usize {
-    let edits = rule::distance(path, key.path).min(rule::distance(last, key.name()));
+    let edits = strsim::levenshtein(path, key.path).min(strsim::levenshtein(last, key.name()));
     let part_of_it = path.len() > last.len() && key.path.starts_with(path);
     if part_of_it { edits.min(1) } else { edits }
 }

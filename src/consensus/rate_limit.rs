@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_base::pace::Pace;
 use parking_lot::Mutex;
 
 /// How far transfers may run ahead of the rate after a pause.
@@ -13,13 +14,12 @@ const BURST: Duration = Duration::from_millis(50);
 /// Delays callers that report transferred bytes.
 pub(super) struct RateLimiter {
     bytes_per_sec: f64,
-    /// When the bytes so far would have been transferred at the allowed rate.
-    due: Mutex<Instant>,
+    pace: Mutex<Pace>,
 }
 
 impl RateLimiter {
     pub fn new(bytes_per_sec: u64) -> Self {
-        Self { bytes_per_sec: bytes_per_sec.max(1) as f64, due: Mutex::new(clock::instant()) }
+        Self { bytes_per_sec: bytes_per_sec.max(1) as f64, pace: Mutex::new(Pace::new(clock::instant())) }
     }
 
     /// Reports transferred bytes, and waits until the rate allows more.
@@ -31,9 +31,7 @@ impl RateLimiter {
     }
 
     fn charge(&self, bytes: usize, now: Instant) -> Duration {
-        let mut due = self.due.lock();
-        *due = (*due).max(now) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec);
-        due.saturating_duration_since(now).saturating_sub(BURST)
+        self.pace.lock().charge(Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec), BURST, now)
     }
 }
 

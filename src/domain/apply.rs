@@ -34,9 +34,9 @@ use blake3::Hasher;
 use serde::Serialize;
 
 use super::access::TokenId;
-use super::byte_serde::encode;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
+use super::encoding::encode;
 use super::feature_level::{ACCESS, EXTENSIONS, needs};
 use super::files::FileKey;
 use super::ids::{Digest, JobId, WorkerId};

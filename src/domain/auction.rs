@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::bid_proof::Proof;
-use super::byte_serde;
 use super::clearing::{self, Slots};
 use super::ids::{JobId, Price, WorkerId};
 use super::job::Job;
@@ -78,7 +77,7 @@ pub struct Evidence {
 
 /// [`Evidence`] in compact form, as the log and the state keep it for every job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PackedEvidence(#[serde(with = "byte_serde::boxed")] Box<[u8]>);
+pub struct PackedEvidence(#[serde(with = "serde_bytes")] Box<[u8]>);
 
 /// Longest [`PackedEvidence`], in bytes.
 pub(super) const SEALED_MAX: usize = 2 << 10;

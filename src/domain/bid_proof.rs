@@ -12,7 +12,6 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::byte_serde;
 use super::ids::{JobId, Price};
 
 pub type Hash = [u8; 16];
@@ -49,7 +48,7 @@ pub struct Proof {
     pub place: u32,
     /// The sibling hashes on the path to the root.
     pub path: Vec<Hash>,
-    #[serde(with = "byte_serde::whole")]
+    #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
 }
 

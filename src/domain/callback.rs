@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::byte_serde;
 use super::cow_map::{Map, Set};
 use super::ids::{Digest, JobId, WorkerId};
 use super::job::{JobError, JobState};
@@ -64,7 +63,7 @@ pub struct ResultSummary {
     pub output_sha256: Digest,
     pub output_size: u64,
     /// The whole output, if it is small and inline.
-    #[serde(with = "byte_serde::optional")]
+    #[serde(with = "serde_bytes")]
     pub output: Option<Vec<u8>>,
     pub exit_code: i32,
     pub duration_ms: u64,

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessCommand, AccessError, Caller};
 use super::archive::Retain;
 use super::auction::PackedEvidence;
-use super::byte_serde;
 use super::callback::CallbackOutcome;
 use super::chain::ChainCommand;
 use super::dependencies::ChildCommand;
@@ -183,7 +182,7 @@ pub struct Submit {
     pub id: JobId,
     pub spec: JobSpec,
     /// The bytes of an inline input. `spec.input` has their digest and size.
-    #[serde(with = "byte_serde::optional")]
+    #[serde(with = "serde_bytes")]
     pub payload: Option<Vec<u8>>,
     pub fingerprint: Digest,
     pub source: Source,
@@ -194,14 +193,14 @@ pub struct Complete {
     pub job: JobId,
     pub attempt: u32,
     pub worker: WorkerId,
-    #[serde(with = "byte_serde::whole")]
+    #[serde(with = "serde_bytes")]
     pub output: Vec<u8>,
     /// Size of an output that the worker keeps; `output` is empty then. 0 if `output` has all of it.
     pub kept_size: u64,
     pub output_sha256: Digest,
     pub exit_code: i32,
     pub duration_ms: u64,
-    #[serde(with = "byte_serde::whole")]
+    #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
 }
 

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::access::ClientId;
 use super::auction::PackedEvidence;
 use super::boxed_default::{BoxedDefault, StaticDefault};
-use super::byte_serde;
 use super::callback::Callback;
 use super::chain::SettlementTerms;
 use super::extension::{Extension, JobExtension, serde_with_extensions};
@@ -229,7 +228,7 @@ pub struct Outcome {
     pub exit_code: i32,
     pub duration_ms: u64,
     /// The worker's ed25519 signature over `wire::signed_result`.
-    #[serde(with = "byte_serde::boxed")]
+    #[serde(with = "serde_bytes")]
     pub signature: Box<[u8]>,
 }
 

@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::byte_serde;
 use super::command::{Rejection, Submit};
 use super::cow_map::Map;
 use super::journal::Event;
@@ -80,7 +79,7 @@ pub struct Ingested {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub name: Box<str>,
-    #[serde(with = "byte_serde::optional")]
+    #[serde(with = "serde_bytes")]
     pub value: Option<Vec<u8>>,
 }
 
@@ -91,9 +90,9 @@ pub struct DeadLetter {
     pub offset: u64,
     /// The record's own timestamp, in milliseconds since 1970.
     pub timestamp_ms: Option<u64>,
-    #[serde(with = "byte_serde::optional")]
+    #[serde(with = "serde_bytes")]
     pub key: Option<Vec<u8>>,
-    #[serde(with = "byte_serde::optional")]
+    #[serde(with = "serde_bytes")]
     pub value: Option<Vec<u8>>,
     pub headers: Vec<Header>,
     /// Size of a value that is too large to be kept; `value` is `None` then. 0: `value` is complete.

@@ -25,11 +25,11 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes};
 
 use self::access::read_access;
 use super::archive::{Archive, Segment};
 use super::attempt_fence::AttemptFence;
-use super::byte_serde::{Owned, Slice};
 use super::callback::{Callbacks, PendingCallback};
 use super::chain::{
     ChainCounters, ChainState, Felt, FinishedTransaction, ParkedStage, RECENT_MAX, Settlement, StageToRetry, TAIL_MAX,
@@ -158,12 +158,12 @@ impl State {
         writer.section(Section::Head, std::iter::once(self.head()))?;
         writer.section(Section::Workers, self.workers.iter().map(|(_, worker)| worker))?;
         writer.section(Section::Jobs, self.jobs.iter().map(|(_, job)| job))?;
-        writer.section(Section::Payloads, self.payloads.iter().map(|(id, bytes)| (id, Slice(bytes))))?;
-        writer.section(Section::Outputs, self.outputs.iter().map(|(id, bytes)| (id, Slice(bytes))))?;
+        writer.section(Section::Payloads, self.payloads.iter().map(|(id, bytes)| (id, Bytes::new(bytes))))?;
+        writer.section(Section::Outputs, self.outputs.iter().map(|(id, bytes)| (id, Bytes::new(bytes))))?;
         writer.section(Section::Journal, self.journal.entries())?;
         writer.section(Section::Retired, self.idempotency_keys.iter())?;
         writer.section(Section::Shares, self.shares.passes())?;
-        writer.section(Section::Ballots, self.ballots.iter().map(|(key, bytes)| (key, Slice(bytes))))?;
+        writer.section(Section::Ballots, self.ballots.iter().map(|(key, bytes)| (key, Bytes::new(bytes))))?;
         writer.section(Section::Letters, self.kafka.letters_after(None))?;
         self.write_chain(&mut writer)?;
         writer.section(Section::Notices, self.callbacks.iter())?;
@@ -458,12 +458,12 @@ fn check_bytes(
     if present == [payloads.len(), outputs.len()] { Ok(()) } else { Err(damaged("bytes of no known job")) }
 }
 
-fn bytes_of((id, Owned(bytes)): (JobId, Owned)) -> (JobId, Arc<[u8]>) {
-    (id, Arc::from(bytes))
+fn bytes_of((id, bytes): (JobId, ByteBuf)) -> (JobId, Arc<[u8]>) {
+    (id, bytes.into_vec().into())
 }
 
-fn ballot_of((key, Owned(bytes)): ((JobId, Digest), Owned)) -> ((JobId, Digest), Arc<[u8]>) {
-    (key, Arc::from(bytes))
+fn ballot_of((key, bytes): ((JobId, Digest), ByteBuf)) -> ((JobId, Digest), Arc<[u8]>) {
+    (key, bytes.into_vec().into())
 }
 
 fn damaged(what: impl Into<String>) -> Error {

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ciro_base::pace::Pace;
 use ciro_domain::access::TokenId;
 use parking_lot::Mutex;
 
@@ -33,25 +34,17 @@ impl Key {
     }
 }
 
-/// When the next call is due if calls came at exactly the permitted rate.
 #[derive(Debug, Default)]
-pub struct Rates(Mutex<HashMap<Key, Instant>>);
+pub struct Rates(Mutex<HashMap<Key, Pace>>);
 
 impl Rates {
     /// Counts a call. If the caller is above `rate` calls per second, returns how long it should wait.
     pub fn count(&self, key: Key, rate: u32, now: Instant) -> Result<(), Duration> {
-        let each = BURST / rate.max(1);
-        let mut due = self.0.lock();
-        if due.len() >= CALLERS_MAX {
-            due.clear();
+        let mut callers = self.0.lock();
+        if callers.len() >= CALLERS_MAX {
+            callers.clear();
         }
-        let next = due.entry(key).or_insert(now);
-        let ahead = next.saturating_duration_since(now) + each;
-        if ahead > BURST {
-            return Err(ahead - BURST);
-        }
-        *next = (*next).max(now) + each;
-        Ok(())
+        callers.entry(key).or_insert(Pace::new(now)).admit(BURST / rate.max(1), BURST, now)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::Deserialize;
 use starknet_core::utils::get_contract_address;
@@ -205,8 +205,9 @@ fn write(path: &Path, password: &str, key: &Key) -> Result<(), String> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let text = |error: std::io::Error| error.to_string();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(text)?;
-    let aside = Aside::new(parent)?;
-    let draft = aside.0.join(name);
+    let private = fs::Permissions::from_mode(0o700);
+    let aside = tempfile::Builder::new().prefix(".keystore-").permissions(private).tempdir_in(parent).map_err(text)?;
+    let draft = aside.path().join(name);
     key.signing().save_as_keystore(&draft, password).map_err(|error| error.to_string())?;
     fs::set_permissions(&draft, fs::Permissions::from_mode(0o600)).map_err(text)?;
     OpenOptions::new().read(true).open(&draft).and_then(|file| file.sync_all()).map_err(text)?;
@@ -215,24 +216,6 @@ fn write(path: &Path, password: &str, key: &Key) -> Result<(), String> {
         std::io::ErrorKind::AlreadyExists => "the file already exists".to_owned(),
         _ => error.to_string(),
     })
-}
-
-/// A private directory, removed with its content when dropped.
-struct Aside(PathBuf);
-
-impl Aside {
-    fn new(parent: &Path) -> Result<Self, String> {
-        let path = parent.join(format!(".keystore-{:016x}", rand::random::<u64>()));
-        fs::DirBuilder::new().mode(0o700).create(&path).map_err(|error| error.to_string())?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for Aside {
-    fn drop(&mut self) {
-        // If this fails, a draft remains that only its owner can read.
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }
 
 /// Reads a small file. Logs a warning if everybody can read it.

@@ -15,10 +15,11 @@ use std::sync::Arc;
 
 use blake3::Hasher;
 use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes};
 
 use super::{FINAL, SealedSegment, Segment};
-use crate::byte_serde::{Owned, Slice, encode};
 use crate::chain::Settlement;
+use crate::encoding::encode;
 use crate::ids::{Digest, JobId};
 use crate::job::{Job, JobState};
 
@@ -55,8 +56,8 @@ impl Archived {
     fn write(&self, bytes: &mut Vec<u8>) {
         let written = Written {
             job: &self.job,
-            payload: self.payload.as_deref().map(Slice),
-            output: self.output.as_deref().map(Slice),
+            payload: self.payload.as_deref().map(Bytes::new),
+            output: self.output.as_deref().map(Bytes::new),
             settlement: self.settlement.as_deref(),
         };
         if encode(written, bytes).is_err() {
@@ -77,7 +78,7 @@ impl Archived {
         if used != contents.len() || !read.job.state.is_final() {
             return Err(Damage("a record is not of its job"));
         }
-        let shared = |bytes: Option<Owned>| bytes.map(|Owned(bytes)| Arc::from(bytes));
+        let shared = |bytes: Option<ByteBuf>| bytes.map(|bytes| Arc::from(bytes.into_vec()));
         Ok(Self {
             job: Arc::new(read.job),
             payload: shared(read.payload),
@@ -90,16 +91,16 @@ impl Archived {
 #[derive(Serialize)]
 struct Written<'a> {
     job: &'a Job,
-    payload: Option<Slice<'a>>,
-    output: Option<Slice<'a>>,
+    payload: Option<&'a Bytes>,
+    output: Option<&'a Bytes>,
     settlement: Option<&'a Settlement>,
 }
 
 #[derive(Deserialize)]
 struct Read {
     job: Job,
-    payload: Option<Owned>,
-    output: Option<Owned>,
+    payload: Option<ByteBuf>,
+    output: Option<ByteBuf>,
     settlement: Option<Settlement>,
 }
 

@@ -8,8 +8,8 @@ use blake3::Hasher;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{ACCESS_VERSION, Error, FORMAT, Head, MAGIC, Section, VERSION, damaged};
-use crate::byte_serde::encode;
 use crate::cow_map::Map;
+use crate::encoding::encode;
 
 /// A frame is written once it has this many bytes.
 const FRAME_TARGET: usize = 64 << 10;
