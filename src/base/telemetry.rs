@@ -31,7 +31,6 @@ mod process;
 pub mod request;
 mod service_manager;
 mod targets;
-#[cfg(feature = "prometheus")]
 mod text;
 pub mod topic_rates;
 pub mod traces;

@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn graphite_needs_a_port_and_a_prefix_that_it_takes() {
-        assert_eq!(load("graphite.address", "relay.example:2003").is_ok(), cfg!(feature = "prometheus"));
+        assert!(load("graphite.address", "relay.example:2003").is_ok());
         for address in ["relay.example", "relay.example:0", "tcp://relay.example:2003"] {
             let refused = load("graphite.address", address).unwrap_err();
             assert!(refused.contains("expected host:port"), "{refused}");

@@ -22,7 +22,6 @@ pub(super) fn problems(config: &Config, layered: &Layered) -> Vec<String> {
     membership::problems(config, &mut refuse);
     access_keys::problems(config, &mut refuse);
     discovery(config, layered, &mut refuse);
-    missing_parts(config, layered, &mut refuse);
     chain::problems(config, &mut refuse);
     kafka::problems(config, &mut refuse);
     callbacks::problems(config, &mut refuse);
@@ -116,17 +115,6 @@ fn discovery(config: &Config, layered: &Layered, refuse: &mut impl FnMut(&str, S
     }
 }
 
-fn missing_parts(config: &Config, layered: &Layered, refuse: &mut impl FnMut(&str, String)) {
-    let asked = layered.origin("metrics.enabled") != Origin::Default;
-    if config.metrics.enabled && asked && !cfg!(feature = "metrics") {
-        refuse("metrics.enabled", "this build has no metrics; build with --features metrics".to_owned());
-    }
-    if !config.graphite.address.is_empty() && !cfg!(feature = "prometheus") {
-        let missing = "this build can not convert its metrics for Graphite; build with --features prometheus";
-        refuse("graphite.address", missing.to_owned());
-    }
-}
-
 /// The sections that somebody has filled in, and probably forgot to enable.
 pub(super) fn not_enabled(config: &Config, layered: &Layered) -> Vec<&'static str> {
     let is_filled = |section: &str| {
@@ -174,9 +162,6 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     }
     if config.history.read_url.is_some() && config.database_url.is_none() {
         warnings.push("history.read_url has no effect without database_url".to_owned());
-    }
-    if config.metrics.enabled && !cfg!(feature = "metrics") {
-        warnings.push("this build has no metrics, although metrics.enabled is true".to_owned());
     }
     warnings.extend(chain::warnings(config));
     warnings.extend(kafka::warnings(config));

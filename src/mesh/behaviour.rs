@@ -9,7 +9,6 @@ use libp2p::kad::store::MemoryStore;
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::{StreamProtocol, identify, kad, mdns};
-#[cfg(feature = "metrics")]
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
 
@@ -56,7 +55,7 @@ pub(super) fn behaviour(
     footprint: Footprint,
     shared: Arc<Shared>,
     accepted: mpsc::Sender<Inbound>,
-    #[cfg(feature = "metrics")] registry: Option<&mut Registry>,
+    registry: Option<&mut Registry>,
 ) -> Result<Behaviour, Error> {
     let network = &options.network;
     let (names, served) = lanes(network, options.role)?;
@@ -72,7 +71,6 @@ pub(super) fn behaviour(
         .gossip
         .then(|| gossip::behaviour(identity.keypair(), identity.id(), options, topics, footprint))
         .transpose()?;
-    #[cfg(feature = "metrics")]
     let gossip = match registry {
         Some(registry) => gossip.map(|gossip| measured(gossip, registry)),
         None => gossip,
@@ -89,7 +87,6 @@ pub(super) fn behaviour(
     })
 }
 
-#[cfg(feature = "metrics")]
 fn measured(gossip: gossip::Behaviour, registry: &mut Registry) -> gossip::Behaviour {
     let mut config = libp2p::gossipsub::MetricsConfig::default();
     // OpenMetrics forbids a histogram with a sum and negative buckets.

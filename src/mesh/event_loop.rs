@@ -119,7 +119,6 @@ pub(super) struct EventLoop {
     pub(super) tick: Duration,
     /// What a worker dials first. TCP has the larger windows, and a host closes it when the process has ended.
     pub(super) first_transport: &'static str,
-    #[cfg(feature = "metrics")]
     pub(super) recorder: Option<libp2p::metrics::Metrics>,
 }
 
@@ -156,7 +155,6 @@ impl EventLoop {
             looked_at: now,
             tick: TICK,
             first_transport: "tcp",
-            #[cfg(feature = "metrics")]
             recorder: None,
         }
     }
@@ -209,7 +207,6 @@ impl EventLoop {
     }
 
     pub(super) fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
-        #[cfg(feature = "metrics")]
         self.record(&event);
         match event {
             SwarmEvent::Behaviour(event) => self.on_behaviour(event),
@@ -229,7 +226,6 @@ impl EventLoop {
         }
     }
 
-    #[cfg(feature = "metrics")]
     fn record(&self, event: &SwarmEvent<BehaviourEvent>) {
         use super::gossip_filter;
         use libp2p::metrics::Recorder as _;

@@ -7,11 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-#[cfg(feature = "metrics")]
 use ciro_base::telemetry::metrics;
 use ciro_domain::{NodeId, PeerId};
 use libp2p::Multiaddr;
-#[cfg(feature = "metrics")]
 use prometheus_client::registry::Registry;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{debug, warn};
@@ -71,13 +69,7 @@ pub struct Inbox {
 /// A listen address that cannot be bound (the error names it), or an invalid multiaddr.
 pub async fn start(identity: Identity, options: Options, tasks: &Tasks) -> Result<(Handle, Inbox), Error> {
     let plan = ParsedAddresses::check(&options)?;
-    let parts = Parts::build(
-        &identity,
-        &options,
-        Footprint::Own,
-        #[cfg(feature = "metrics")]
-        None,
-    )?;
+    let parts = Parts::build(&identity, &options, Footprint::Own, None)?;
     parts.start(options, plan, tasks).await
 }
 
@@ -94,13 +86,7 @@ pub async fn start_light(
     tasks: &Tasks,
 ) -> Result<(Handle, Inbox), Error> {
     let plan = ParsedAddresses::check(&options)?;
-    let mut parts = Parts::build(
-        &identity,
-        &options,
-        Footprint::Light,
-        #[cfg(feature = "metrics")]
-        None,
-    )?;
+    let mut parts = Parts::build(&identity, &options, Footprint::Light, None)?;
     parts.event_loop.dials_left = Some(dials);
     parts.start(options, plan, tasks).await
 }
@@ -111,7 +97,6 @@ pub async fn start_light(
 /// # Errors
 ///
 /// As [`start`].
-#[cfg(feature = "metrics")]
 pub async fn start_with_metrics(identity: Identity, options: Options, tasks: &Tasks) -> Result<(Handle, Inbox), Error> {
     let plan = ParsedAddresses::check(&options)?;
     let parts = metrics::with_registry(|registry| Parts::build(&identity, &options, Footprint::Own, Some(registry)))?;
@@ -121,14 +106,7 @@ pub async fn start_with_metrics(identity: Identity, options: Options, tasks: &Ta
 /// An event loop that knows the persistent peers of `options` but is not started: the caller must poll it.
 pub(super) fn event_loop_of(identity: &Identity, options: &Options) -> Result<EventLoop, Error> {
     let plan = ParsedAddresses::check(options)?;
-    let mut event_loop = Parts::build(
-        identity,
-        options,
-        Footprint::Own,
-        #[cfg(feature = "metrics")]
-        None,
-    )?
-    .event_loop;
+    let mut event_loop = Parts::build(identity, options, Footprint::Own, None)?.event_loop;
     for (address, peer) in plan.persistent {
         event_loop.add_persistent(peer, address);
     }
@@ -176,7 +154,7 @@ impl Parts {
         identity: &Identity,
         options: &Options,
         footprint: Footprint,
-        #[cfg(feature = "metrics")] mut registry: Option<&mut Registry>,
+        mut registry: Option<&mut Registry>,
     ) -> Result<Self, Error> {
         let topics = Topics::new(&options.network);
         let shared = Arc::new(Shared::new(identity.id(), options.role, options.max_frame, options.members.clone()));
@@ -192,24 +170,15 @@ impl Parts {
             footprint,
             shared.clone(),
             accepting,
-            #[cfg(feature = "metrics")]
             registry.as_deref_mut(),
         )?;
-        let swarm = transports::swarm(
-            identity,
-            behaviour,
-            options,
-            footprint,
-            shared.clone(),
-            #[cfg(feature = "metrics")]
-            registry.as_deref_mut(),
-        )?;
+        let swarm =
+            transports::swarm(identity, behaviour, options, footprint, shared.clone(), registry.as_deref_mut())?;
         let mut event_loop = EventLoop::new(swarm, shared.clone(), options, topics, gossip_out, verdicts);
         if footprint == Footprint::Light {
             // One QUIC socket serves all connections.
             (event_loop.tick, event_loop.first_transport) = (TICK_LIGHT, "quic");
         }
-        #[cfg(feature = "metrics")]
         if let Some(registry) = registry {
             event_loop.recorder = Some(libp2p::metrics::Metrics::new(registry));
         }

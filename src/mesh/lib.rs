@@ -38,9 +38,7 @@ mod transports;
 pub use addresses::{is_loopback, is_public};
 pub use distance::transfer_time;
 pub use gossip::{Gossip, Validation};
-#[cfg(feature = "metrics")]
-pub use handle::start_with_metrics;
-pub use handle::{Handle, Inbox, start, start_light};
+pub use handle::{Handle, Inbox, start, start_light, start_with_metrics};
 
 pub use hosts::{Host, answers_at, find, unanswered};
 pub use identity::{Identity, verify};

@@ -11,7 +11,6 @@ use libp2p::core::transport::Boxed;
 use libp2p::core::upgrade::Version;
 use libp2p::swarm::Swarm;
 use libp2p::{PeerId, SwarmBuilder, Transport as _, noise, tcp, yamux};
-#[cfg(feature = "metrics")]
 use prometheus_client::registry::Registry;
 use socket2::SockRef;
 use tracing::{debug, warn};
@@ -63,7 +62,7 @@ pub(super) fn swarm(
     options: &Options,
     footprint: Footprint,
     shared: Arc<Shared>,
-    #[cfg(feature = "metrics")] registry: Option<&mut Registry>,
+    registry: Option<&mut Registry>,
 ) -> Result<Swarm<Behaviour>, Error> {
     let (role, window) = (options.role, window(options.max_connections));
     let tcp = tcp(identity, window, shared)?;
@@ -88,7 +87,6 @@ pub(super) fn swarm(
     }
     let (servers, options) = name_servers();
     let builder = builder.with_dns_config(servers, options);
-    #[cfg(feature = "metrics")]
     if let Some(registry) = registry {
         let built = builder.with_bandwidth_metrics(registry);
         let built = built.with_behaviour(|_| behaviour).map_err(never)?;

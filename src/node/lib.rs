@@ -150,8 +150,8 @@ async fn start(
     let chain = start_chain(&config, password, &groups.mesh).await?;
     let database = config.database_options().map(|options| database::Handle::start(options, &groups.mesh));
     start_traces(&config, id, &groups.mesh).map_err(Error::Traces)?;
-    let mesh_options = config.mesh_options(plan.as_ref());
-    let (mesh, inbox) = start_mesh(identity.clone(), mesh_options, &groups.mesh).await.map_err(Error::Mesh)?;
+    let started = mesh::start_with_metrics(identity.clone(), config.mesh_options(plan.as_ref()), &groups.mesh).await;
+    let (mesh, inbox) = started.map_err(Error::Mesh)?;
     restart_notice::start(&mesh, &groups.mesh);
     let formation = cluster_key.map(|key| peers::start(&config, key, &mesh, &groups.mesh));
     let options = config.consensus_options(&mesh.own_addresses(), plan, formation);
@@ -315,24 +315,6 @@ fn store_opener(config: &Config, id: NodeId) -> impl FnOnce() -> Result<(storage
         let new = consensus::is_new(&store).map_err(Error::Consensus)?;
         Ok((store, new))
     }
-}
-
-#[cfg(feature = "metrics")]
-async fn start_mesh(
-    identity: mesh::Identity,
-    options: mesh::Options,
-    tasks: &Tasks,
-) -> Result<(mesh::Handle, mesh::Inbox), mesh::Error> {
-    mesh::start_with_metrics(identity, options, tasks).await
-}
-
-#[cfg(not(feature = "metrics"))]
-async fn start_mesh(
-    identity: mesh::Identity,
-    options: mesh::Options,
-    tasks: &Tasks,
-) -> Result<(mesh::Handle, mesh::Inbox), mesh::Error> {
-    mesh::start(identity, options, tasks).await
 }
 
 /// Every node probes Kafka, not only the leader. `None`: disabled.

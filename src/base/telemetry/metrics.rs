@@ -1,6 +1,6 @@
 //! Process-wide metrics: functions that count events, and all metrics as text or JSON.
 //!
-//! Without the feature `metrics` the counting functions do nothing. Label values come from closed
+//! With `metrics.enabled = false` the counting functions do nothing. Label values come from closed
 //! sets (route patterns, known methods, literal reasons), so memory does not grow with traffic.
 //! Libraries register their own metrics by [`with_registry`].
 
@@ -24,9 +24,9 @@ pub fn enable(on: bool) {
     ENABLED.store(on, Ordering::Relaxed);
 }
 
-/// Whether this build can count and counting is on.
+/// Whether counting is on.
 pub fn enabled() -> bool {
-    cfg!(feature = "metrics") && ENABLED.load(Ordering::Relaxed)
+    ENABLED.load(Ordering::Relaxed)
 }
 
 /// A log entry was committed and applied, `took` after it was proposed.
@@ -224,14 +224,7 @@ pub fn with_registry<R>(register: impl FnOnce(&mut Registry) -> R) -> R {
     register(&mut counters::registry())
 }
 
-/// All metrics as OpenMetrics 1.0 text. Without the feature `prometheus` there are none.
-#[cfg(not(feature = "prometheus"))]
-pub fn render_text(_gauges: &Gauges) -> String {
-    "# EOF\n".to_owned()
-}
-
 /// All metrics as OpenMetrics 1.0 text.
-#[cfg(feature = "prometheus")]
 pub fn render_text(gauges: &Gauges) -> String {
     super::text::render(all(gauges), &counters::registry())
 }
@@ -322,7 +315,6 @@ mod tests {
         assert_eq!(known_method("BREW\n"), "other");
     }
 
-    #[cfg(feature = "metrics")]
     #[test]
     fn counted_events_are_shown_with_quantiles() {
         http_served("GET", "/test/json", 200, Duration::from_millis(3));

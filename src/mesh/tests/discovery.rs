@@ -13,13 +13,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_found_by_mdns_are_dialled() {
     let b = node(2, coordinator()).await;
-    let parts = Parts::build(
-        &identity(1),
-        &coordinator(),
-        Footprint::Own,
-        #[cfg(feature = "metrics")]
-        None,
-    );
+    let parts = Parts::build(&identity(1), &coordinator(), Footprint::Own, None);
     let mut a = parts.unwrap().event_loop;
     let mut find = |peer, address: &str| {
         let address: Multiaddr = address.parse().unwrap();

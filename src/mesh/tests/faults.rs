@@ -258,7 +258,6 @@ async fn many_workers_do_not_prevent_a_members_connection() {
     assert!(b.handle.stats().peers_connected <= 4);
 }
 
-#[cfg(feature = "metrics")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn libp2p_metrics_are_in_the_registry() {
     let tasks = Tasks::new();
