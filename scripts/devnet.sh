@@ -41,7 +41,7 @@ scripts/devnet.sh — a ciro network on this machine
                                           --kill-leader: kill the leader during the batch; --all: show every file
   scripts/devnet.sh status [--json]       nodes, roles, addresses, pids
   eval "\$(scripts/devnet.sh env)"         for the commands in the documentation: adds the programs to the PATH, and sets
-                                          API and CIRO_NODE to the address of a node, and BROKER to that of the broker;
+                                          API and CIRO_NODE to the address of a running node, and BROKER to the broker's;
                                           with --secure also CIRO_TOKEN_FILE, for the command line
   scripts/devnet.sh kill-leader           SIGKILL the leader
   scripts/devnet.sh resume                start everything that is not running, with the same keys, addresses and data
@@ -132,6 +132,16 @@ leader_dir() {
     fi
   done < <(members node)
   return 1
+}
+
+# The directory of the node whose address people are given. A follower is preferred, because it outlives kill-leader.
+node_for_clients() {
+  local dir leader
+  leader=$(leader_dir)
+  while read -r dir; do
+    [ "$dir" != "$leader" ] && awake "$dir" && ! dying "$dir/pid" && { printf '%s' "$dir"; return 0; }
+  done < <(members node)
+  printf '%s' "${leader:-$(members node | head -n 1)}"
 }
 
 # ------------------------------------------------------------------ starting
@@ -403,6 +413,7 @@ kill_leader() {
     sleep 0.1
   done
   signal_process KILL "$KILLED/pid" || die "the leader ended by itself: see $KILLED/log"
+  [ "${API:-}" != "$(api_of "$KILLED")" ] || warn 'API and CIRO_NODE name the killed node: run eval "$(scripts/devnet.sh env)" again'
 }
 
 down() {
@@ -482,7 +493,7 @@ status() {
 
 variables() {
   local api
-  api=$(api_of "$(members node | head -n 1)")
+  api=$(api_of "$(node_for_clients)")
   printf 'export PATH=%q:"$PATH"\n' "$(cd "$(dirname "$(bin ciro-coordinator)")" && pwd)"
   printf 'export API=%q CIRO_NODE=%q\n' "$api" "$api"
   [ "$(kafka_kind)" = none ] || printf 'export BROKER=%q\n' "$(kafka_bootstrap)"
@@ -506,7 +517,7 @@ what_next_kafka() {
 
 what_next() {
   local api cli header=''
-  api=$(api_of "$(members node | head -n 1)")
+  api=$(api_of "$(node_for_clients)")
   cli="$(bin ciro-coordinator) --node $api"
   ! secured || cli+=" --token-file $RUN/admin.token" header=" -H @$RUN/admin.header"
   say ''

@@ -305,11 +305,22 @@ demo_on() {
 
 tried() {
   local guide
-  as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' || return
+  as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' && env_survives_the_leader || return
   for guide in jobs files workers kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
   as_documented docs/guides/jobs.md Pipelines && dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }
+}
+
+# The variables from before and from after the death of the leader name a node that answers.
+env_survives_the_leader() {
+  local before after killed variables status=0
+  before=$(scripts/devnet.sh env) && killed=$(scripts/devnet.sh kill-leader | tr -dc 0-9) && after=$(scripts/devnet.sh env) || return
+  for variables in "$before" "$after"; do
+    (eval "$variables" && curl -sf --max-time 10 -o /dev/null "$API/health/live" && ciro-coordinator job list >/dev/null) ||
+      { say "node $killed was killed, and no node answers with: $variables"; status=1; }
+  done
+  scripts/devnet.sh start "$killed" && return "$status"
 }
 
 # Prometheus reads all nodes and takes every query of its dashboard; PostgreSQL takes those of the other one.
