@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # What must hold before a change lands. Installs what it needs.
 #
-#   scripts/test.sh             what CI runs: whatever a change can break, in its short form; the log is run/test.log
+#   scripts/test.sh             the quick tests: format, units, integration, and five cluster scenarios; the log is run/test.log
+#   scripts/test.sh --rest      what CI runs after them: lints, all main scenarios, Python, the web UI, the demo; adds to the log
 #   scripts/test.sh --all       all there is, also what takes long or needs a Starknet node, which is built at first use
 #   scripts/test.sh STEP...     only these (the names are printed by --list); with --all in their long form
 #
@@ -17,8 +18,16 @@ set -uo pipefail
 . "$(dirname "$0")/test/kubernetes.sh"
 cd "$ROOT" || exit 1
 
-STEPS=(format scripts go alerts clippy tests python ui containers broker chaos demo contracts chain features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz)
-LONG=' features proto stories upgrade wan s3 examples fuzz_archives places manifests kubernetes packages image docs dependencies advisories fuzz ' # only with --all, or by name
+# Every step, in order, with the first command that runs it: the quick one, --rest, or only --all.
+TIERS=(
+  {format,unit,integration,smoke}:quick
+  {scripts,go,alerts,clippy,seeds,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
+  {features,proto,stories,upgrade,wan,s3,examples,fuzz_archives,places,manifests,kubernetes,packages,image}:all
+  {docs,dependencies,advisories,fuzz}:all
+)
+STEPS=("${TIERS[@]%:*}")
+RUST_TESTS=(unit seeds integration smoke scenarios) # what the name `tests` stands for
+TIER=quick
 ALL=no
 LOG=$ROOT/run/test.log
 TOOLS=$(cache_dir)/tools
@@ -32,7 +41,9 @@ LEVEL2=3571be68a3af25bfc11caae9ca3c6621cdaff7b9 # the release with feature level
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
-FEATURES=(--features kafka-tls)
+FEATURES=(--no-default-features --features "chain,kafka-tls")
+# Added to them. The quick steps go without the allocator of a release, which takes a tenth of the first build.
+ALLOCATOR=()
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 
@@ -62,7 +73,7 @@ step_go() {
 # Nodes and workers in network namespaces, over far, slow and lossy links.
 step_wan() {
   unshare --net true 2>/dev/null || skip 'network namespaces need root' || return
-  need_tools python3 ip:iproute2 nft:nftables conntrack && cargo programs --locked || return
+  need_tools python3 ip:iproute2 nft:nftables conntrack && cargo programs --locked "${ALLOCATOR[@]}" || return
   CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug python3 -B tests/wan/trials.py
 }
 
@@ -110,12 +121,12 @@ demo_table_is_short() {
   return 1
 }
 
-# Other versions know other lints: a finding is read together with the version that made it. Two of the default features
+# Other versions know other lints: a finding is read together with the version that made it. Two features that do nothing
 # are named, since people do that: it must work.
 step_clippy() {
   need_component clippy cargo-clippy && need_openssl || return
   rustc --version && cargo clippy --version
-  cargo clippy --locked --workspace --all-targets "${FEATURES[@]}" --features "metrics,prometheus" -- -D warnings
+  cargo clippy --locked --workspace --all-targets "${FEATURES[@]}" "${ALLOCATOR[@]}" --features "metrics,prometheus" -- -D warnings
 }
 
 # Without any; tests are built with all.
@@ -168,7 +179,7 @@ older_build() {
     git show "$commit:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
     awk '/^\[/ { here = /^\[profile\.dev/ } here' Cargo.toml >"$source/profile.toml" &&
     (cd "$source" && CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
-      cargo build --locked --bins --test tidy "${FEATURES[@]}" --config profile.toml --config profile.dev.debug=false) &&
+      cargo build --locked --bins --test tidy --features kafka-tls --config profile.toml --config profile.dev.debug=false) &&
     mkdir -p "$BUILD.new" && cp "$source"/target/debug/ciro-{coordinator,worker} "$BUILD.new" && mv "$BUILD.new" "$BUILD" || status=1
   rm -rf "$source"
   return "$status"
@@ -179,7 +190,7 @@ step_chaos() {
   local -a size=()
   [ "$ALL" = no ] || size=(--requests 40000 --operations 200000)
   debug_programs || return
-  scripts/chaos.sh --minutes 1 "${size[@]}"
+  CIRO_CARGO_FLAGS=${ALLOCATOR[*]} scripts/chaos.sh --minutes 1 "${size[@]}"
 }
 
 # What of transactions the library alone must hold, asked of a real broker.
@@ -385,7 +396,7 @@ client_on_a_node() {
 # Scripts run the programs as the tests have them.
 debug_programs() {
   export CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug
-  need_openssl && cargo programs --locked
+  need_openssl && cargo programs --locked "${ALLOCATOR[@]}"
 }
 
 # debug_network NAME: scripts/devnet.sh works on a network of its own, with these programs.
@@ -474,7 +485,7 @@ need_node() {
 
 # Some tests fill a disk, for which they mount a small one. Not everybody may, nor root in every container.
 probe_mount() {
-  case " $* " in *' tests '*) ;; *) return 0 ;; esac
+  case " $* " in *' unit '* | *' seeds '* | *' scenarios '*) ;; *) return 0 ;; esac
   local dir
   dir=$(mktemp -d)
   if [ -z "${CIRO_TEST_NO_MOUNT:-}" ] && mount -t tmpfs -o size=1m tmpfs "$dir" 2>/dev/null; then
@@ -503,6 +514,7 @@ leave_out() { printf '%s\n' "$*" >>"$LOG.left"; }
 run_step() {
   local name=$1 start=$SECONDS status=0 took reason out=$LOG.$1
   step "$name"
+  choose_allocator "$name"
   rm -f "$LOG.skip" "$LOG.left"
   "step_$name" 2>&1 | tee "$out" || status=$?
   cat "$out" >>"$LOG"
@@ -522,6 +534,11 @@ run_step() {
   [ ! -e "$LOG.left" ] || while read -r reason; do SKIPPED+=("$name: $reason"); done <"$LOG.left"
   count_tests "$out"
   rm -f "$out" "$LOG.skip" "$LOG.left"
+}
+
+choose_allocator() {
+  ALLOCATOR=(--features jemalloc)
+  [[ $ALL = yes || " ${TIERS[*]} " != *" $1:quick "* ]] || ALLOCATOR=()
 }
 
 # Why a step failed, in few lines: what its tests panicked with, or its end.
@@ -548,17 +565,20 @@ tests_left_out() {
           for (module in count) print module " (" count[module] ")" }' "$LOG" | sort | paste -sd ' '
 }
 
-# steps_to_run ARGUMENT...: sets CHOSEN, and OMITTED to those that only --all has.
-steps_to_run() {
+steps_of() { printf '%s\n' "${TIERS[@]}" | sed -n "s/:$1\$//p"; }
+
+# choose_steps NAME...: sets CHOSEN to these steps, or without a name to those of the tier.
+choose_steps() {
   local name
-  CHOSEN=() OMITTED=()
+  CHOSEN=()
   for name in "$@"; do
-    case " ${STEPS[*]} " in *" $name "*) CHOSEN+=("$name") ;; *) die "unknown step $name; the steps are: ${STEPS[*]}" ;; esac
+    case " ${STEPS[*]} " in
+      *" $name "*) CHOSEN+=("$name") ;;
+      *) [ "$name" = tests ] && CHOSEN+=("${RUST_TESTS[@]}") || die "unknown step $name; the steps are: tests ${STEPS[*]}" ;;
+    esac
   done
   [ $# = 0 ] || return 0
-  for name in "${STEPS[@]}"; do
-    if [[ $ALL = no && $LONG = *" $name "* ]]; then OMITTED+=("$name"); else CHOSEN+=("$name"); fi
-  done
+  if [ "$TIER" = all ]; then CHOSEN=("${STEPS[@]}"); else mapfile -t CHOSEN < <(steps_of "$TIER"); fi
 }
 
 # Scenarios write their times to CIRO_TEST_TIMES (tests/cluster/harness/parallelism.rs).
@@ -568,25 +588,32 @@ say_slowest() {
   awk '{ secs[$2] += $1 } END { for (name in secs) printf "%6.0f s  %s\n", secs[name], name }' "$CIRO_TEST_TIMES" | sort -rn | head -n 10
 }
 
+# say_what_was_left_out NAME...: the steps that were asked for by name.
 say_what_was_left_out() {
   local tests name
   for name in "${SKIPPED[@]}"; do warn "$name"; done
+  if [[ $TIER = quick && $# = 0 ]]; then
+    say "CI adds: $(steps_of rest | paste -sd ' ')"
+    say 'to run these: scripts/test.sh --rest; one of them: scripts/test.sh clippy'
+    return
+  fi
   tests=$(tests_left_out)
   [ -z "$tests" ] || say "skipped tests: $tests" | fold -sw 120
-  [ ${#OMITTED[@]} = 0 ] || say "skipped steps: ${OMITTED[*]}"
+  [[ $TIER = all || $# != 0 ]] || say "skipped steps: $(steps_of all | paste -sd ' ')"
   [ "$ALL" = yes ] || say "to run everything: scripts/test.sh --all; one step: scripts/test.sh --all STEP; some tests: cargo t MODULE:: -- --ignored"
 }
 
 main() {
   local name
   case "${1:-}" in
-    --list) say "${STEPS[*]}" && exit 0 ;;
+    --list) say "tests ${STEPS[*]}" && exit 0 ;;
     -h | --help | help) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$0" && exit 0 ;;
-    --all) ALL=yes && shift ;;
+    --rest) TIER=rest && shift ;;
+    --all) TIER=all ALL=yes && shift ;;
   esac
-  steps_to_run "$@"
+  choose_steps "$@"
   mkdir -p "$ROOT/run"
-  : >"$LOG"
+  [ "$TIER" = rest ] || : >"$LOG"
   export CIRO_TEST_TIMES=$LOG.times
   : >"$CIRO_TEST_TIMES"
   need_build_tools
@@ -597,7 +624,7 @@ main() {
   say ''
   printf '%s\n' "${SUMMARY[@]}"
   say_slowest
-  say_what_was_left_out
+  say_what_was_left_out "$@"
   [ "$FAILED" = 0 ] || say "reasons (the complete log is $LOG):"
   [ "$FAILED" = 0 ] || printf '%s\n' "${REASONS[@]}"
   say "$PASSED passed, $FAILED failed"

@@ -1,23 +1,56 @@
 # shellcheck shell=bash
 # For test.sh: the steps that run the Rust tests.
+#
+# Each test that is not ignored belongs to exactly one of five steps: `unit` skips the names that `seeds` runs, and
+# `scenarios` skips those that `smoke` runs.
 
-cargo_test() { need_openssl && cargo t --locked "$@"; }
+# Parts of the names of the unit tests that try many seeds, and take long.
+SEEDED=(sim::tests::more_seeds raft_keeps power_loss damaged_disk)
+
+cargo_test() { need_openssl && cargo t --locked "${ALLOCATOR[@]}" "$@"; }
 
 # at_a_time N: tests for each core. Most of them wait for an election or a deadline.
 at_a_time() { export RUST_TEST_THREADS=${WANTED_THREADS:-$(($(nproc) * $1))}; }
 
-# Stories start a real Kafka and a real PostgreSQL: they are fetched here, where one sees it.
-step_tests() {
-  local status=0
-  need_tools strace script:bsdutils openssl
+step_unit() {
+  need_tools strace openssl
   at_a_time 4
-  cargo_test --no-fail-fast --lib && replay_as_documented || status=1
-  at_a_time 2
-  scripts/kafka.sh fetch && scripts/postgres.sh fetch || return
-  cargo_test --no-fail-fast --test tidy --test integration || status=1
-  scenarios || status=1
-  return "$status"
+  cargo_test --no-fail-fast --lib -- "${SEEDED[@]/#/--skip=}"
 }
+
+step_seeds() {
+  at_a_time 4
+  some_tests --no-fail-fast --lib -- "${SEEDED[@]}" && replay_as_documented
+}
+
+step_integration() {
+  need_tools script:bsdutils openssl
+  at_a_time 2
+  cargo_test --no-fail-fast --test tidy --test integration
+}
+
+smoke_tests() { grep '^[a-z]' tests/cluster/smoke.txt; }
+
+step_smoke() {
+  local -a names
+  mapfile -t names < <(smoke_tests)
+  # For cargo a name that no test has is a success.
+  diff <(smoke_tests | sort) <(list_scenarios --exact "${names[@]}" | sort) ||
+    { say 'the scenarios above are in tests/cluster/smoke.txt, but not in the tests'; return 1; }
+  at_a_time 2
+  cargo_test --test cluster -- --exact "${names[@]}"
+}
+
+# Scenarios start a real Kafka and a real PostgreSQL: they are fetched here, where one sees it.
+step_scenarios() {
+  local -a names
+  mapfile -t names < <(smoke_tests)
+  need_tools strace script:bsdutils openssl
+  at_a_time 2
+  scripts/kafka.sh fetch && scripts/postgres.sh fetch && scenarios --exact "${names[@]/#/--skip=}"
+}
+
+list_scenarios() { cargo_test --test cluster -- --list "$@" | sed -n 's/: test$//p'; }
 
 # scenarios ARGUMENT...: the tests of tests/cluster that these arguments select, in two passes. In one pass, each that
 # needs the machine alone would wait for all running ones to end.
@@ -25,7 +58,7 @@ scenarios() {
   local names alone status=0
   local -a pass ignored=()
   [[ " $* " != *' --ignored '* ]] || ignored=(--ignored)
-  names=$(cargo_test --test cluster -- --list "$@" | sed -n 's/: test$//p')
+  names=$(list_scenarios "$@")
   [ -n "$names" ] || { say "no scenario is selected by: $*"; return 1; }
   alone="^($(grep '^[a-z]' tests/cluster/alone.txt | paste -sd '|'))(::|$)"
   mapfile -t pass < <(grep -vE "$alone" <<<"$names")

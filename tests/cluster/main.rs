@@ -4,7 +4,7 @@
 //! [`harness::cluster::Cluster::finish`]. That ends all faults, and the [`harness::checks`] then verify that no
 //! acknowledged job was lost or done twice. An [`harness::observer`] watches all nodes during the test.
 //!
-//! Three tests run at a time, except those that need the machine for themselves. Random choices come from a seed that
+//! Several tests run at a time, except those that need the machine for themselves. Random choices come from a seed that
 //! is printed; `CIRO_TEST_SEED` repeats one.
 #![allow(
     clippy::unwrap_used,

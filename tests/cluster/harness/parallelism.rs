@@ -1,15 +1,20 @@
-//! Limits how many scenarios run at the same time: three, because a scenario mostly waits. Records how long each ran.
+//! Limits how many scenarios run at the same time, and records how long each ran.
 
 use std::fs::File;
 use std::io::Write as _;
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use ciro_base::clock;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-const SLOTS: u32 = 3;
+/// One and a half for each core, because a scenario mostly waits, and at least three.
+static SLOTS: LazyLock<u32> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    u32::try_from(cores * 3 / 2).unwrap().max(3)
+});
 
-static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
+static FREE: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*SLOTS as usize));
 
 const ALONE: &str = include_str!("../alone.txt");
 
@@ -26,7 +31,7 @@ pub async fn enter() -> Permit {
     // The test runner names each thread after its test: `module::test`.
     let scenario = std::thread::current().name().expect("a test's thread has a name").to_owned();
     let is_alone = ALONE.lines().any(|line| line == scenario || scenario.starts_with(&format!("{line}::")));
-    let slots = FREE.acquire_many(if is_alone { SLOTS } else { 1 }).await.expect("the semaphore is never closed");
+    let slots = FREE.acquire_many(if is_alone { *SLOTS } else { 1 }).await.expect("the semaphore is never closed");
     Permit { scenario, granted: clock::instant(), _slots: slots }
 }
 
