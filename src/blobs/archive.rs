@@ -5,7 +5,7 @@
 //! * Equal trees give equal bytes: entries are sorted, and have no times, owners or modes except the executable bit.
 //! * There are only regular files and directories. Anything else is an error, and no link is followed.
 //! * Unpacking writes only into a directory that it creates, and leaves nothing behind after an error.
-//! * An archive takes at most its own size on disk, and a block for each of [`ENTRIES_MAX`] entries.
+//! * An archive takes at most its own size on disk, and a block for each entry. [`Limits`] bound the entries.
 
 #[cfg(test)]
 mod tests;
@@ -16,6 +16,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::fcntl::OFlag;
 use tar::{EntryType, Header};
@@ -33,6 +34,46 @@ const HEADERS_MAX: u64 = 64 << 10;
 
 const BUFFER: usize = 256 << 10;
 
+/// The disk space that a directory or a small file takes, in bytes.
+const DISK_BLOCK: u64 = 4 << 10;
+
+/// Bytes that are copied between two checks whether to stop.
+const COPY_STEP: u64 = 4 << 20;
+
+/// What the archives of one job may take together, and a way to stop their unpacking.
+pub struct Limits<'a> {
+    entries_left: usize,
+    stop: &'a AtomicBool,
+}
+
+impl<'a> Limits<'a> {
+    /// For files of `bytes` in all. Their entries take at most that much space again, beside that of [`ENTRIES_MAX`].
+    pub fn new(bytes: u64, stop: &'a AtomicBool) -> Self {
+        let more = usize::try_from(bytes / DISK_BLOCK).unwrap_or(usize::MAX);
+        Self { entries_left: ENTRIES_MAX.saturating_add(more), stop }
+    }
+}
+
+/// Like [`io::copy`], but fails soon after `stop` is set. Blocking.
+///
+/// # Errors
+///
+/// Those of `from` and `to`, or the stop.
+pub fn copy(from: &mut impl Read, to: &mut impl Write, stop: &AtomicBool) -> io::Result<u64> {
+    let mut copied = 0;
+    while !stop.load(Ordering::Relaxed) {
+        match io::copy(&mut from.take(COPY_STEP), to)? {
+            COPY_STEP => copied += COPY_STEP,
+            rest => return Ok(copied + rest),
+        }
+    }
+    Err(stopped())
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("stopped")
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0:?} is neither a regular file nor a directory: links are not followed")]
@@ -41,13 +82,15 @@ pub enum Error {
     Path(PathBuf),
     #[error("there are more than {ENTRIES_MAX} files and directories")]
     TooMany,
+    #[error("the archives of the job have too many files and directories for their size")]
+    TooManyInAll,
     #[error("the archive would have more than {0} bytes")]
     TooLarge(u64),
     #[error("{0:?} changed while it was read")]
     Changed(PathBuf),
     #[error("this is no complete tar archive without compression")]
     Malformed,
-    #[error("the archive has {size} bytes, and only {free} are free on the disk")]
+    #[error("the archive needs {size} bytes, and only {free} are free on the disk")]
     NoRoom { size: u64, free: u64 },
     #[error("{path:?}: {error}")]
     Disk { path: PathBuf, error: io::Error },
@@ -167,13 +210,21 @@ fn append_file(
 ///
 /// See [`Error`].
 pub fn unpack(archive: &Path, root: &Path) -> Result<(), Error> {
+    unpack_within(archive, root, &mut Limits::new(0, &AtomicBool::new(false)))
+}
+
+/// As [`unpack`], for one of several archives. Blocking.
+///
+/// # Errors
+///
+/// See [`Error`].
+pub fn unpack_within(archive: &Path, root: &Path, limits: &mut Limits<'_>) -> Result<(), Error> {
     let file = File::open(archive).map_err(at(archive))?;
     let size = file.metadata().map_err(at(archive))?.len();
     fs::create_dir(root).map_err(at(root))?;
-    let unpacked = match disk::space(root).map_err(at(root))?.free_bytes {
-        free if free < size => Err(Error::NoRoom { size, free }),
-        _ => unpack_into(BufReader::with_capacity(BUFFER, file), root),
-    };
+    let free = disk::space(root).map_err(at(root))?.free_bytes;
+    let mut tree = Tree { root, entries: 0, created: 0, size, free, limits };
+    let unpacked = tree.count(0).and_then(|()| unpack_into(BufReader::with_capacity(BUFFER, file), &mut tree));
     if unpacked.is_err() {
         // The first error says more than one of this.
         let _ = fs::remove_dir_all(root);
@@ -181,10 +232,9 @@ pub fn unpack(archive: &Path, root: &Path) -> Result<(), Error> {
     unpacked
 }
 
-fn unpack_into(source: impl Read, root: &Path) -> Result<(), Error> {
+fn unpack_into(source: impl Read, tree: &mut Tree<'_, '_>) -> Result<(), Error> {
     let allowed = &Cell::new(HEADERS_MAX);
     let mut archive = tar::Archive::new(Limited { source, allowed });
-    let mut tree = Tree { root, entries: 0, created: 0 };
     for entry in archive.entries().map_err(|_| Error::Malformed)? {
         let mut entry = entry.map_err(|_| Error::Malformed)?;
         let name = entry.path().map_err(|_| Error::Malformed)?.into_owned();
@@ -197,7 +247,7 @@ fn unpack_into(source: impl Read, root: &Path) -> Result<(), Error> {
             EntryType::Directory => tree.directory(&name)?,
             EntryType::Regular => {
                 let mut file = BufWriter::with_capacity(BUFFER, tree.file(&name, is_executable)?);
-                let copied = io::copy(&mut entry, &mut file).map_err(at(&name))?;
+                let copied = copy(&mut entry, &mut file, tree.limits.stop).map_err(at(&name))?;
                 file.flush().map_err(at(&name))?;
                 (copied == size).then_some(()).ok_or(Error::Malformed)?;
             }
@@ -226,14 +276,18 @@ impl<R: Read> Read for Limited<'_, R> {
 }
 
 /// A new directory that is being filled. It has no links, so a path without `..` stays in it.
-struct Tree<'a> {
+struct Tree<'a, 'stop> {
     root: &'a Path,
     entries: usize,
     /// Files and directories, also those above an entry that have none of their own.
     created: usize,
+    /// The size of the archive, and the free space before it, in bytes.
+    size: u64,
+    free: u64,
+    limits: &'a mut Limits<'stop>,
 }
 
-impl Tree<'_> {
+impl Tree<'_, '_> {
     fn directory(&mut self, name: &Path) -> Result<(), Error> {
         let path: PathBuf = self.path(name)?.components().collect();
         let missing = path.ancestors().take_while(|above| !above.is_dir()).count();
@@ -257,7 +311,16 @@ impl Tree<'_> {
 
     fn count(&mut self, more: usize) -> Result<(), Error> {
         self.created += more;
-        if self.created > ENTRIES_MAX { Err(Error::TooMany) } else { Ok(()) }
+        let size = self.size + self.created as u64 * DISK_BLOCK;
+        if self.limits.stop.load(Ordering::Relaxed) {
+            return Err(at(self.root)(stopped()));
+        } else if self.created > ENTRIES_MAX {
+            return Err(Error::TooMany);
+        } else if size > self.free {
+            return Err(Error::NoRoom { size, free: self.free });
+        }
+        self.limits.entries_left = self.limits.entries_left.checked_sub(more).ok_or(Error::TooManyInAll)?;
+        Ok(())
     }
 }
 

@@ -160,6 +160,27 @@ fn a_huge_name_is_not_read_into_memory() {
     let mut name = header(EntryType::GNULongName, false, 1 << 32);
     name.set_cksum();
     let (mut endless, root) = (name.as_bytes().chain(io::repeat(b'a')).take(1 << 30), tempfile::tempdir().unwrap());
-    assert!(matches!(unpack_into(&mut endless, root.path()), Err(Error::Malformed)));
+    let stop = AtomicBool::new(false);
+    let limits = &mut Limits::new(0, &stop);
+    let mut tree = Tree { root: root.path(), entries: 0, created: 0, size: 0, free: u64::MAX, limits };
+    assert!(matches!(unpack_into(&mut endless, &mut tree), Err(Error::Malformed)));
     assert!((1 << 30) - endless.limit() <= HEADERS_MAX);
+}
+
+#[test]
+fn the_archives_of_a_job_share_one_limit_and_one_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    fs::create_dir_all(path("tree/a/b/c")).unwrap();
+    pack(&path("tree"), File::create(path("tar")).unwrap(), 0).unwrap();
+    let stop = AtomicBool::new(false);
+    let mut limits = Limits { entries_left: 7, stop: &stop };
+    unpack_within(&path("tar"), &path("first"), &mut limits).unwrap();
+    unpack_within(&path("tar"), &path("second"), &mut limits).unwrap();
+    assert!(matches!(unpack_within(&path("tar"), &path("third"), &mut limits), Err(Error::TooManyInAll)));
+
+    stop.store(true, Ordering::Relaxed);
+    assert!(unpack_within(&path("tar"), &path("fourth"), &mut Limits::new(0, &stop)).is_err());
+    assert!(copy(&mut io::repeat(0), &mut io::sink(), &stop).is_err());
+    assert!(!path("third").exists() && !path("fourth").exists());
 }

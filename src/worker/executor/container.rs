@@ -24,7 +24,6 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_base::tasks::Tasks;
 use ciro_base::wire;
 use ciro_domain::container::{Container, is_image_allowed};
 use tokio::process::{Child, ChildStderr, ChildStdout};
@@ -137,17 +136,17 @@ impl Run<'_> {
     /// Fills the mounted directory, and gives it to the container's user.
     async fn lay_out(&self) -> Result<(), Failure> {
         let (directory, has_outputs) = (mounted(self.place), self.container.outputs);
-        self.work.extras.lay_out(&directory).await?;
+        self.work.extras.lay_out(self.place, &directory).await?;
         if has_outputs && directory.join(options::OUTPUTS).is_file() {
             return Err(Failure::permanent("input_refused", "an attached file has the name of the directory outputs"));
         }
-        let finish = move || {
+        let finish = move |_: &_| {
             if has_outputs {
                 std::fs::create_dir_all(directory.join(options::OUTPUTS))?;
             }
             if nix::unistd::geteuid().is_root() { give_away(&directory) } else { Ok(()) }
         };
-        let finished = Tasks::new().spawn_blocking(finish).await.unwrap_or_else(|error| Err(error.into()));
+        let finished = self.place.write(finish).await.flatten();
         finished.map_err(|error| Failure::of_worker("workspace", format!("prepare the container's directory: {error}")))
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ciro_base::secret::Secret;
 use ciro_base::tasks::Tasks;
@@ -16,6 +17,7 @@ use ciro_domain::container::Container;
 use ciro_domain::files::{Attachment, FileRef};
 
 use super::Failure;
+use super::workspace::AttemptDir;
 use crate::resource_pool::Grant;
 
 /// What stands in place of a secret in the text of an error.
@@ -67,19 +69,19 @@ impl Extras {
     }
 
     /// Creates `directory` with a copy of each attachment, and of each output of an earlier job.
-    pub(super) async fn lay_out(&self, directory: &Path) -> Result<(), Failure> {
+    pub(super) async fn lay_out(&self, place: &AttemptDir, directory: &Path) -> Result<(), Failure> {
         let (attachments, outputs) = (self.attachments.clone(), self.parent_outputs.clone());
         let directory = directory.to_owned();
-        let lay_out = move || {
+        let bytes = attachments.iter().chain(&outputs).map(|(attachment, _)| attachment.file.size).sum();
+        let lay_out = move |stop: &AtomicBool| {
             std::fs::create_dir(&directory).map_err(|error| of_disk(&error))?;
+            let mut layout = Layout { directory: &directory, limits: archive::Limits::new(bytes, stop), stop };
             for (attachment, pin) in &attachments {
-                copy(pin.as_deref(), &directory, &attachment.name, |_| attachment.unpack)?;
+                layout.add(pin.as_deref(), &attachment.name, |_| attachment.unpack)?;
             }
-            outputs
-                .iter()
-                .try_for_each(|(output, pin)| copy(pin.as_deref(), &directory, &output.name, archive::is_packed))
+            outputs.iter().try_for_each(|(output, pin)| layout.add(pin.as_deref(), &output.name, archive::is_packed))
         };
-        Tasks::new().spawn_blocking(lay_out).await.map_err(|error| of_disk(&error))?
+        place.write(lay_out).await.map_err(|error| of_disk(&error))?
     }
 
     /// The text without secrets. That of an error goes into the cluster's log.
@@ -98,18 +100,31 @@ impl Extras {
     }
 }
 
-/// Copies or unpacks a file to `name` in `directory`.
-fn copy(pin: Option<&Pin>, directory: &Path, name: &str, unpacks: impl Fn(&Path) -> bool) -> Result<(), Failure> {
-    let from = pin.ok_or_else(|| Failure::retryable("input_unavailable", "not downloaded"))?.path();
-    let to = directory.join(name);
-    to.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(|error| of_disk(&error))?;
-    if !unpacks(&from) {
-        return std::fs::copy(from, to).map(drop).map_err(|error| of_disk(&error));
+/// The directory of a job's files while it is filled.
+struct Layout<'a> {
+    directory: &'a Path,
+    limits: archive::Limits<'a>,
+    stop: &'a AtomicBool,
+}
+
+impl Layout<'_> {
+    /// Copies or unpacks a file to `name`.
+    fn add(&mut self, pin: Option<&Pin>, name: &str, unpacks: impl Fn(&Path) -> bool) -> Result<(), Failure> {
+        let from = pin.ok_or_else(|| Failure::retryable("input_unavailable", "not downloaded"))?.path();
+        let to = self.directory.join(name);
+        to.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(|error| of_disk(&error))?;
+        if !unpacks(&from) {
+            return copy_file(&from, &to, self.stop).map_err(|error| of_disk(&error));
+        }
+        archive::unpack_within(&from, &to, &mut self.limits).map_err(|error| match error.is_of_the_disk() {
+            true => of_disk(&error),
+            false => Failure::permanent("input_refused", format!("unpack {name}: {error}")),
+        })
     }
-    archive::unpack(&from, &to).map_err(|error| match error.is_of_the_disk() {
-        true => of_disk(&error),
-        false => Failure::permanent("input_refused", format!("unpack {name}: {error}")),
-    })
+}
+
+pub(super) fn copy_file(from: &Path, to: &Path, stop: &AtomicBool) -> std::io::Result<()> {
+    archive::copy(&mut File::open(from)?, &mut File::create(to)?, stop).map(drop)
 }
 
 fn of_disk(error: &dyn std::fmt::Display) -> Failure {

@@ -150,16 +150,18 @@ async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Resul
     if program.mentions(OUTPUTS) {
         tokio::fs::create_dir(place.scratch("outputs")).await.map_err(|error| of_worker("create outputs", error))?;
     }
-    if program.takes_attachments() { work.extras.lay_out(&place.scratch("files")).await } else { Ok(()) }
+    if program.takes_attachments() { work.extras.lay_out(place, &place.scratch("files")).await } else { Ok(()) }
 }
 
 /// Copies the input into the attempt's directory, because the command may write to the file.
 async fn copy_input(work: &Attempt, place: &AttemptDir) -> std::io::Result<()> {
     let path = place.scratch("input");
-    match fetched(work) {
-        Some(pin) => tokio::fs::copy(pin.path(), &path).await.map(drop),
-        None => tokio::fs::write(&path, &work.input).await,
-    }
+    let (file, input) = (work.input_file.clone(), work.input.clone());
+    let copy = move |stop: &_| match file {
+        Some(pin) => extras::copy_file(&pin.path(), &path, stop),
+        None => std::fs::write(&path, input),
+    };
+    place.write(copy).await?
 }
 
 pub(super) fn fetched(work: &Attempt) -> Option<&Pin> {

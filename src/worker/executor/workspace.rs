@@ -4,11 +4,14 @@
 use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ciro_base::files;
 use ciro_base::tasks::Tasks;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
+use tokio::sync::RwLock;
 
 use super::orphans;
 use crate::running_attempts::{Key, key_in_name};
@@ -26,6 +29,10 @@ pub struct Workspace {
 pub(super) struct AttemptDir {
     pub directory: PathBuf,
     note: PathBuf,
+    /// Tells the threads that write into the directory to stop.
+    stop: Arc<AtomicBool>,
+    /// Each of these threads holds it for reading.
+    writers: Arc<RwLock<()>>,
 }
 
 impl Workspace {
@@ -59,7 +66,7 @@ impl Workspace {
         let directory = self.root.join(format!("{job}-{attempt}"));
         let note = directory.with_extension(orphans::EXTENSION);
         tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await?;
-        Ok(AttemptDir { directory, note })
+        Ok(AttemptDir { directory, note, stop: Arc::default(), writers: Arc::default() })
     }
 }
 
@@ -73,8 +80,24 @@ impl AttemptDir {
         self.directory.join(name)
     }
 
+    /// Runs blocking work that writes into the directory. It outlives this future if that is dropped, so [`Self::leave`]
+    /// sets its flag, and waits for it.
+    pub async fn write<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&AtomicBool) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (stop, writing) = (Arc::clone(&self.stop), Arc::clone(&self.writers).read_owned().await);
+        let written = Tasks::new().spawn_blocking(move || {
+            let _writing = writing;
+            work(&stop)
+        });
+        Ok(written.await?)
+    }
+
     pub async fn leave(self) {
-        let Self { directory, note } = self;
+        let Self { directory, note, stop, writers } = self;
+        stop.store(true, Ordering::Relaxed);
+        let _alone = writers.write().await;
         // Fails only if the process ends; then the next start cleans up.
         let _ = Tasks::new().spawn_blocking(move || clear(&directory)).await;
         if let Err(error) = tokio::fs::remove_file(&note).await
@@ -148,6 +171,31 @@ mod tests {
 
     fn directory_of_an_attempt(root: &Path) -> PathBuf {
         root.join(format!("{}-3", JobId([7; 16])))
+    }
+
+    #[tokio::test]
+    async fn a_writer_that_outlives_its_attempt_is_stopped_before_the_directory_is_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let place = Workspace::open(root.path()).unwrap().0.enter((JobId([7; 16]), 1)).await.unwrap();
+        let (file, (began, has_begun)) = (place.scratch("deep/file"), tokio::sync::oneshot::channel());
+        let (ended, has_ended) = tokio::sync::oneshot::channel();
+        let writer = place.write(move |stop| {
+            began.send(()).unwrap();
+            while !stop.load(Ordering::Relaxed) {
+                std::thread::yield_now();
+            }
+            // The step that was under way.
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            fs::create_dir_all(file).unwrap();
+            ended.send(()).unwrap();
+        });
+        tokio::select! {
+            _ = writer => unreachable!(),
+            _ = has_begun => {}
+        }
+        place.leave().await;
+        has_ended.await.unwrap();
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
     }
 
     #[test]
