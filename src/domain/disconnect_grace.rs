@@ -42,10 +42,14 @@ impl Job {
         self.grace_until(run).is_some_and(|until| now < until)
     }
 
-    /// Whether another award could cost a run that is in its grace. A worker that `has_ended` is not waited for.
+    /// Whether another award could cost a run that is in its grace.
+    ///
+    /// `has_ended` is a guess from a closed connection, and a tunnel or load balancer closes connections too. So it ends
+    /// only the default grace, never one that the client has set.
     pub fn waits_for_worker(&self, now: Timestamp, has_ended: &dyn Fn(WorkerId) -> bool) -> bool {
+        let is_given_up = |run: &Run| self.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
         self.runs.len() >= self.redundancy()
-            && self.runs.iter().any(|run| self.is_in_grace(run, now) && !has_ended(run.award.worker))
+            && self.runs.iter().any(|run| self.is_in_grace(run, now) && !is_given_up(run))
     }
 }
 
@@ -79,10 +83,12 @@ mod tests {
     }
 
     #[test]
-    fn a_job_sets_its_own_grace_and_does_not_wait_for_an_ended_worker() {
+    fn a_closed_connection_ends_the_default_grace_but_not_that_of_the_client() {
+        let (job, at) = disconnected_after(60);
+        assert_eq!([false, true].map(|has_ended| job.waits_for_worker(at, &|_| has_ended)), [true, false]);
         let (mut job, at) = disconnected_after(1);
         job.spec.extensions = [JobExtension::DisconnectGraceSecs(60)].into();
         let waits = |ms, has_ended| job.waits_for_worker(at.after_ms(ms), &|_| has_ended);
-        assert_eq!([waits(59_999, false), waits(60_000, false), waits(0, true)], [true, false, false]);
+        assert_eq!([waits(59_999, false), waits(60_000, false), waits(0, true)], [true, false, true]);
     }
 }

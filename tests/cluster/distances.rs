@@ -47,8 +47,16 @@ async fn far_nodes_keep_their_leader_and_the_cheapest_worker_wins_from_afar() {
     cluster.finish().await;
 }
 
+async fn until_it_waits(cluster: &Cluster, id: &str) {
+    until(secs(30), "the job waits for its worker", async || {
+        let explained = cluster.client.get(0, &format!("/jobs/{id}/explain")).await?.body;
+        (explained["reason"] == "worker_silent").then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_outlives_a_break_within_its_grace_and_moves_when_its_worker_is_killed() {
+async fn a_run_outlives_a_break_within_its_grace_and_moves_only_on_the_word_of_its_worker() {
     let mut cluster = Cluster::start_with_links(1, 0).await;
     let gate = cluster.config().with_file_name("gate");
     let script = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
@@ -60,11 +68,7 @@ async fn a_run_outlives_a_break_within_its_grace_and_moves_when_its_worker_is_ki
     cluster.workers_online(2).await;
 
     cluster.cut(Worker(0), Node(0));
-    until(secs(30), "the job waits for its worker", async || {
-        let explained = cluster.client.get(0, &format!("/jobs/{id}/explain")).await?.body;
-        (explained["reason"] == "worker_silent").then_some(())
-    })
-    .await;
+    until_it_waits(&cluster, &id).await;
     // The other worker gets a later job, so the market has passed over the first.
     let later = submit(&cluster, "later", json!({"type": "gated", "payload": ""})).await;
     cluster.client.in_state(0, &later, "running", secs(30)).await;
@@ -72,7 +76,13 @@ async fn a_run_outlives_a_break_within_its_grace_and_moves_when_its_worker_is_ki
     cluster.mend();
     assert_eq!(cluster.client.in_state(0, &id, "running", secs(60)).await["attempt"], 1);
 
+    // A connection that is closed may be the work of a tunnel, so only the worker's next start ends the grace.
     cluster.kill_worker(0);
+    until_it_waits(&cluster, &id).await;
+    let later = submit(&cluster, "even-later", json!({"type": "gated", "payload": ""})).await;
+    cluster.client.in_state(0, &later, "running", secs(30)).await;
+    assert_eq!(cluster.client.get(0, &format!("/jobs/{id}")).await.unwrap().body["attempt"], 1);
+    cluster.launch_worker(0);
     std::fs::write(gate, "").unwrap();
     let job = cluster.client.ended(0, &id, secs(60)).await;
     assert_eq!((&job["state"], &job["attempt"]), (&json!("completed"), &json!(2)), "{job}");
