@@ -107,6 +107,9 @@ impl LogReader {
             Ok(Log::Unsupported) => no_log("runs a version that keeps no logs"),
             Err(_) if is_held && self.follow => Ok(Some(nothing_yet)),
             Err(_) if is_online && may_retry => Ok(None),
+            Err(_) if self.api.client().read(|state| state.worker(worker).is_none()) => {
+                no_log("had the log, and was removed")
+            }
             Err(missed) => Err(Problem::new(Code::LogUnreachable, missed.to_string())),
         }
     }
@@ -129,5 +132,6 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
     let forgotten = || Problem::new(Code::NoLog, format!("the job's history no longer has attempt {attempt}"));
     let worker = job.worker_of(attempt).ok_or_else(forgotten)?;
     let is_online = state.worker(worker).is_some_and(|worker| worker.verdict != Liveness::Offline);
-    Ok((Some(attempt), Source::Worker { worker, attempt, is_held: job.run(attempt).is_some(), is_online }))
+    let is_held = job.run(attempt).is_some();
+    Ok((Some(attempt), Source::Worker { worker, attempt, is_held, is_online }))
 }
