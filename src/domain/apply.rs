@@ -37,7 +37,7 @@ use super::access::TokenId;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
 use super::encoding::encode;
-use super::feature_level::{ACCESS, EXTENSIONS, needs};
+use super::feature_level::{ACCESS, EXTENSIONS, MARKET, needs};
 use super::files::FileKey;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
@@ -143,6 +143,12 @@ impl State {
     fn absorb_files(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
         for key in &touched.files {
             absorb(hash, buffer, &(key, self.files.get(key)));
+            if self.level >= MARKET {
+                absorb(hash, buffer, &(self.files.unstored.get(key), self.files.removals));
+            }
+        }
+        for parent in &touched.parent_outputs {
+            absorb(hash, buffer, &(parent, self.files.parent_outputs.get(parent)));
         }
         if touched.file_totals {
             absorb(hash, buffer, &(self.files.quotas, self.files.usage(), self.files.produced.len()));
@@ -200,6 +206,7 @@ struct Touched {
     access: bool,
     tokens: BTreeSet<TokenId>,
     files: BTreeSet<FileKey>,
+    parent_outputs: BTreeSet<JobId>,
     /// The quotas and sums of files.
     file_totals: bool,
 }
@@ -278,7 +285,9 @@ impl Applier<'_> {
         let job = self.state.jobs.get_mut(&id).ok_or(Rejection::UnknownJob(id))?;
         let was = IndexEntries::of(job, now, self.state.level);
         let job = Arc::make_mut(job);
+        let followed_parents = job.follows_parents();
         change(job);
+        let follows_parents = job.follows_parents();
         self.state.fence.lift(job);
         let state = job.state;
         self.state.index.change(
@@ -288,6 +297,11 @@ impl Applier<'_> {
         );
         self.touched.jobs.insert(id);
         self.drop_produced(id);
+        match (followed_parents, follows_parents) {
+            (false, true) => self.note_parent_outputs(id, &[]),
+            (true, false) => self.forget_parent_outputs(id),
+            _ => {}
+        }
         Ok(Applied::Job { job: id, state })
     }
 
@@ -332,6 +346,7 @@ impl Applier<'_> {
         let ended = &mut self.state.ended_total[state_index(state)];
         *ended = ended.saturating_add(1);
         self.release_files(id);
+        self.note_output(id);
         self.create_callback(id);
         Ok(reply)
     }

@@ -6,7 +6,8 @@ use super::access::AccessCommand;
 use super::chain::ChainCommand;
 use super::command::Command;
 use super::extension::Extension;
-use super::feature_level::{ACCESS, EXTENSIONS, FIRST};
+use super::feature_level::{ACCESS, EXTENSIONS, FIRST, MARKET};
+use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::membership::MembershipCommand;
 
@@ -77,7 +78,7 @@ impl Command {
             Self::Access(command) => (access_level(command), Part::Access),
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
             Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
-            Self::File(_) => (EXTENSIONS, Part::Files),
+            Self::File(command) => (file_level(command), Part::Files),
         }
     }
 
@@ -146,6 +147,15 @@ fn chain_audit(command: &ChainCommand) -> Option<Audit<'_>> {
         RaiseEpoch { .. } | Prepare { .. } | Skip { .. } | Landed { .. } | Lost { .. } | Close { .. } => None,
         Abandon { .. } | Park { .. } | EventsRead { .. } | Rewind { .. } | AcceptedL1 { .. } => None,
         Replan { .. } | ForgetPayees => None,
+    }
+}
+
+fn file_level(command: &FileCommand) -> u32 {
+    use FileCommand::*;
+    match command {
+        Put { .. } | Renew { .. } | Downloaded(_) | Remove(_) | Expire { .. } => EXTENSIONS,
+        AcceptOutput { .. } | SetQuotas(_) => EXTENSIONS,
+        Evict { .. } | ForgetOutput(_) => MARKET,
     }
 }
 

@@ -4,7 +4,7 @@
 //! parents have completed. The release records the digests of the outputs that the child gets as files.
 //!
 //! Parents may have moved to the archive, which `apply` can not read. So the leader looks at them, and `apply` checks
-//! its commands against the parents that are in memory.
+//! its commands against the parents that are in memory. Likewise a submission lists its [`EndedParent`]s.
 //!
 //! Invariants
 //!
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extension::JobExtension;
 use super::files::{Attachment, FileRef, Owner};
-use super::ids::JobId;
+use super::ids::{Digest, JobId};
 use super::job::{Job, JobSpec, JobState, Outcome};
 
 /// Most parents of a job, and most outputs that it gets.
@@ -52,6 +52,27 @@ impl ParentOutput {
     }
 }
 
+/// A parent that had ended when a node looked it up for a submission, and has the submitter's owner. By the time of
+/// `apply` it may be in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedParent {
+    pub job: JobId,
+    /// The digest of its output, if that is too large to be kept with the job.
+    pub output: Option<Digest>,
+}
+
+impl EndedParent {
+    pub fn of(parent: &Job) -> Self {
+        let large = parent.outcome.as_ref().filter(|outcome| outcome.kept);
+        Self { job: parent.id, output: large.map(|outcome| outcome.output_sha256) }
+    }
+
+    /// `all` is sorted.
+    pub(crate) fn find(all: &[Self], job: JobId) -> Option<Self> {
+        all.get(all.binary_search_by_key(&job, |parent| parent.job).ok()?).copied()
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChildCommand {
     /// All parents have completed. `outputs` are in the order of [`JobSpec::output_parents`].
@@ -79,6 +100,31 @@ impl JobSpec {
             _ => None,
         });
         found.unwrap_or_default()
+    }
+
+    /// Sorted. Only a submission has them.
+    pub(crate) fn ended_parents(&self) -> &[EndedParent] {
+        let found = self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::EndedParents(parents) => Some(&parents[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    pub fn add_ended_parents(&mut self, parents: Vec<EndedParent>) {
+        if !parents.is_empty() {
+            let extensions = std::mem::take(&mut self.extensions).into_iter();
+            self.extensions = extensions.chain([JobExtension::EndedParents(parents.into())]).collect();
+        }
+    }
+
+    pub(crate) fn without_ended_parents(&self) -> Self {
+        let mut spec = self.clone();
+        if !self.ended_parents().is_empty() {
+            let is_kept = |extension: &JobExtension| !matches!(extension, JobExtension::EndedParents(_));
+            spec.extensions = std::mem::take(&mut spec.extensions).into_iter().filter(is_kept).collect();
+        }
+        spec
     }
 
     pub fn outputs_of(&self) -> &[OutputsOf] {

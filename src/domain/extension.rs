@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::container::Container;
-use super::dependencies::{OutputsOf, ParentOutput};
-use super::feature_level::{EXTENSIONS, FIRST};
+use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
+use super::feature_level::{EXTENSIONS, FIRST, MARKET};
 use super::files::{AcceptedInputs, Attachment, FileRef};
 use super::ids::JobId;
 use super::resources::Resources;
@@ -55,6 +55,8 @@ pub enum JobExtension {
     OutputsOf(Box<[OutputsOf]>),
     /// Added when all parents have completed.
     Released(Box<[ParentOutput]>),
+    /// Added by the node that proposes the submission, and not kept with the job.
+    EndedParents(Box<[EndedParent]>),
 }
 
 impl JobExtension {
@@ -64,7 +66,7 @@ impl JobExtension {
             Self::Name(_) => "name",
             Self::DisconnectGraceSecs(_) => "disconnect_grace_secs",
             Self::Attachments(_) | Self::OutputsOf(_) => "files",
-            Self::After(_) | Self::Released(_) => "after",
+            Self::After(_) | Self::Released(_) | Self::EndedParents(_) => "after",
             Self::Env(_) => "env",
             Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
             Self::Resources(_) | Self::GpuModel(_) => "resources",
@@ -75,7 +77,7 @@ impl JobExtension {
     /// Whether two submissions that differ in it are different jobs.
     pub fn is_in_fingerprint(&self) -> bool {
         match self {
-            Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) => false,
+            Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) | Self::EndedParents(_) => false,
             Self::After(_) | Self::OutputsOf(_) => true,
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => true,
@@ -87,7 +89,7 @@ impl JobExtension {
         let text = |text: &String| text.len() + size_of::<[u64; 3]>();
         match self {
             Self::Name(name) | Self::GpuModel(name) => name.len(),
-            Self::DisconnectGraceSecs(_) | Self::Resources(_) | Self::Released(_) => 0,
+            Self::DisconnectGraceSecs(_) | Self::Resources(_) | Self::Released(_) | Self::EndedParents(_) => 0,
             Self::After(parents) => parents.len() * PARENT_BYTES,
             Self::OutputsOf(all) => all.iter().map(|of| of.jobs.len() * (of.name.len() + PARENT_BYTES)).sum(),
             Self::Container(it) => it.args.iter().chain([&it.image, &it.workdir]).map(text).sum(),
@@ -106,6 +108,7 @@ impl Extension for JobExtension {
             Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => EXTENSIONS,
             Self::After(_) | Self::OutputsOf(_) | Self::Released(_) => EXTENSIONS,
+            Self::EndedParents(_) => MARKET,
         }
     }
 }

@@ -26,8 +26,13 @@ pub const ACCESS: u32 = 2;
 /// [waiting slots](super::waiting_slots).
 pub const EXTENSIONS: u32 = 3;
 
-/// The newest level that this build knows. It is released: a further change of a format needs the next one.
-pub const NEWEST: u32 = EXTENSIONS;
+/// Adds stricter rules for [stored files](super::files): shares that count the new file, outputs that waiting children
+/// hold, and the list of outputs that only their workers have. A parent in the archive is known by what the submitting
+/// node found there.
+pub const MARKET: u32 = 4;
+
+/// The newest level that this build knows. It is not released, so its formats may still change.
+pub const NEWEST: u32 = MARKET;
 
 /// The error for a command of a later level than the cluster's. It is part of the state's hash, so it never changes.
 pub fn needs(level: u32) -> String {

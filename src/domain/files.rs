@@ -8,8 +8,12 @@
 //! * Every input of an unfinished job has an entry. The job holds it, and nothing removes it.
 //! * An entry is made only within the [`Quotas`].
 //! * Only spare files are removed before their time.
+//!
+//! From feature level 4 on, a job that waits for its parents also holds their outputs, secrets are outside the quotas,
+//! and the output of a completed job either gets an entry or is listed as [`Unstored`].
 
 mod job_inputs;
+mod outputs;
 mod queries;
 
 use std::collections::BTreeSet;
@@ -20,9 +24,11 @@ use serde::{Deserialize, Serialize};
 pub use self::job_inputs::{
     ATTACHMENTS_MAX, AcceptedInputs, Attachment, ENV_BYTES, FileRef, SCHEME, URI, is_attachment_name, is_variable_name,
 };
+pub use self::outputs::Unstored;
 use super::access::ClientId;
 use super::command::Complete;
 use super::cow_map::{Map, Set};
+use super::feature_level::MARKET;
 use super::ids::{Digest, JobId, NodeId};
 use super::job::Source;
 use super::time::Timestamp;
@@ -30,8 +36,12 @@ use super::time::Timestamp;
 /// The slowest link that is supported, in bytes per millisecond: 128 kbit/s.
 pub const RATE_MIN: u64 = 16;
 
-/// An owner may add files while it has at most this many times the free room.
+/// An owner may have at most this many times the free room.
 const SHARE: u64 = 9;
+
+/// How long a downloaded output is safe from eviction, in milliseconds, and at most a quarter of its time. A proxy may
+/// have taken bytes that its client never got.
+const OUTPUT_SAFE_MS: u64 = 6 * 3_600_000;
 
 /// How long secrets wait for their job, in milliseconds.
 const SECRETS_WAIT_MS: u64 = 60_000;
@@ -149,6 +159,12 @@ pub enum FileCommand {
         copies: Option<Copies>,
     },
     SetQuotas(Quotas),
+    /// Removes spare files from the members, oldest first, because a disk lacks this many bytes.
+    Evict {
+        bytes: u64,
+    },
+    /// Gives up on an [`Unstored`] output.
+    ForgetOutput(FileKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -202,18 +218,52 @@ impl Usage {
     }
 }
 
+/// The usage of the whole store, and of each owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Tally {
+    all: Usage,
+    owners: Map<Owner, Usage>,
+}
+
+impl Tally {
+    fn of(&self, owner: Owner) -> Usage {
+        self.owners.get(&owner).copied().unwrap_or_default()
+    }
+
+    fn change(&mut self, owner: Owner, size: u64, change: fn(Usage, u64) -> Usage) {
+        self.all = change(self.all, size);
+        match change(self.of(owner), size) {
+            Usage { files: 0, .. } => self.owners.remove(&owner),
+            left => self.owners.insert(owner, left),
+        };
+    }
+}
+
+/// How many entries were removed since feature level 4, by reason. Secrets are not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removals {
+    pub expired: u64,
+    pub evicted: u64,
+    pub requested: u64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     pub(super) quotas: Quotas,
     pub(super) entries: Map<FileKey, File>,
     pub(super) produced: Map<(JobId, u32), Arc<Complete>>,
-    // The rest is computed from the entries.
+    /// The large output of each completed job that has children. It outlasts the job's move to the archive.
+    pub(super) parent_outputs: Map<JobId, FileKey>,
+    pub(super) unstored: Map<FileKey, Unstored>,
+    pub(super) removals: Removals,
+    // The rest is computed from the above.
+    parents_by_output: Set<(FileKey, JobId)>,
     by_use: Set<(Timestamp, FileKey)>,
     spare: Set<(Timestamp, FileKey)>,
     secrets: Set<(Timestamp, FileKey)>,
     on_members: Set<(Digest, Owner)>,
-    owners: Map<Owner, Usage>,
-    usage: Usage,
+    with_secrets: Tally,
+    without_secrets: Tally,
 }
 
 impl Files {
@@ -222,11 +272,15 @@ impl Files {
     }
 
     pub fn usage(&self) -> Usage {
-        self.usage
+        self.with_secrets.all
+    }
+
+    pub fn removals(&self) -> Removals {
+        self.removals
     }
 
     pub fn usage_of(&self, owner: Owner) -> Usage {
-        self.owners.get(&owner).copied().unwrap_or_default()
+        self.with_secrets.of(owner)
     }
 
     pub fn get(&self, key: &FileKey) -> Option<File> {
@@ -243,6 +297,13 @@ impl Files {
         let first = (sha256, Owner::SHARED);
         self.on_members.contains(&first)
             || self.on_members.keys_after(Some(first)).next().is_some_and(|(next, _)| *next == sha256)
+    }
+
+    /// The digests of the files that members keep, in order and without repeats.
+    pub fn digests_on_members(&self) -> Vec<Digest> {
+        let mut digests: Vec<Digest> = self.on_members.keys().map(|(sha256, _)| *sha256).collect();
+        digests.dedup();
+        digests
     }
 
     pub fn are_any_on_members(&self) -> bool {
@@ -267,12 +328,13 @@ impl Files {
         }
         if file.kind == Kind::Secrets {
             self.secrets.add((file.used_at, key));
+        } else {
+            self.without_secrets.change(key.owner, file.size, Usage::plus);
         }
         if file.place == Place::Members {
             self.on_members.add((key.sha256, key.owner));
         }
-        self.owners.insert(key.owner, self.usage_of(key.owner).plus(file.size));
-        self.usage = self.usage.plus(file.size);
+        self.with_secrets.change(key.owner, file.size, Usage::plus);
     }
 
     pub(super) fn remove(&mut self, key: &FileKey) {
@@ -281,11 +343,10 @@ impl Files {
             order.remove(&(file.used_at, *key));
         }
         self.on_members.remove(&(key.sha256, key.owner));
-        match self.usage_of(key.owner).minus(file.size) {
-            Usage { files: 0, .. } => self.owners.remove(&key.owner),
-            left => self.owners.insert(key.owner, left),
-        };
-        self.usage = self.usage.minus(file.size);
+        self.with_secrets.change(key.owner, file.size, Usage::minus);
+        if file.kind != Kind::Secrets {
+            self.without_secrets.change(key.owner, file.size, Usage::minus);
+        }
     }
 }
 
@@ -295,14 +356,16 @@ pub fn is_majority(holders: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) -> boo
 }
 
 impl Quotas {
-    fn admit(self, all: Usage, own: Usage, size: u64) -> Result<(), FileError> {
+    /// Below feature level 4 the share leaves out the new file, so that one owner can fill the store.
+    fn admit(self, all: Usage, own: Usage, size: u64, level: u32) -> Result<(), FileError> {
         if all.bytes.saturating_add(size) > self.total_bytes || all.files >= self.files {
             return Err(FileError::Full { size, bytes: self.total_bytes, files: self.files });
         }
+        let refusal = FileError::OwnerFull { bytes: own.bytes, files: own.files };
+        let (all, own) = if level >= MARKET { (all.plus(size), own.plus(size)) } else { (all, own) };
         let is_fair = |own: u64, free: u64| own <= free.saturating_mul(SHARE);
-        match is_fair(own.bytes, self.total_bytes - all.bytes) && is_fair(own.files, self.files - all.files) {
-            true => Ok(()),
-            false => Err(FileError::OwnerFull { bytes: own.bytes, files: own.files }),
-        }
+        // A first file is no share of the number of files, or a store for one file would take none.
+        let has_fair_number = is_fair(own.files, self.files - all.files) || own.files == 1;
+        if is_fair(own.bytes, self.total_bytes - all.bytes) && has_fair_number { Ok(()) } else { Err(refusal) }
     }
 }

@@ -70,6 +70,8 @@ pub(super) struct Index {
     pub(super) ballot_bytes: usize,
     /// How often unfinished jobs need each file.
     pub(super) held_files: Map<FileKey, usize>,
+    /// How often jobs that wait for their parents name the output of each.
+    pub(super) awaited_outputs: Map<JobId, usize>,
     /// Each parent with each child that follows it.
     pub(super) children: Set<(JobId, JobId)>,
 }
@@ -100,6 +102,7 @@ pub(super) struct IndexEntries {
     ballots: usize,
     files: Vec<FileKey>,
     parents: Vec<JobId>,
+    awaited_outputs: Vec<JobId>,
 }
 
 impl IndexEntries {
@@ -131,6 +134,11 @@ impl IndexEntries {
             ballots: if is_final { 0 } else { ballots(job) },
             files: if is_final { vec![] } else { job.needed_files().collect() },
             parents: if job.follows_parents() { job.spec.parents().to_vec() } else { vec![] },
+            awaited_outputs: if !is_final && job.spec.awaits_parents() {
+                job.spec.output_parents().collect()
+            } else {
+                vec![]
+            },
         }
     }
 
@@ -215,7 +223,12 @@ impl Index {
         self.hand_over(was, is);
         self.deliver(was, is);
         self.link(was, is);
-        self.hold_files(was.map_or(&[], |f| &f.files), is.map_or(&[], |f| &f.files));
+        recount(&mut self.held_files, was.map_or(&[], |f| &f.files), is.map_or(&[], |f| &f.files));
+        recount(
+            &mut self.awaited_outputs,
+            was.map_or(&[], |f| &f.awaited_outputs),
+            is.map_or(&[], |f| &f.awaited_outputs),
+        );
         if let Some(was) = was {
             *self.count(was.state) -= 1;
             *self.bytes(was.state) -= was.bytes;
@@ -330,20 +343,6 @@ impl Index {
         }
     }
 
-    fn hold_files(&mut self, was: &[FileKey], is: &[FileKey]) {
-        if was == is {
-            return;
-        }
-        for key in is {
-            self.held_files.insert(*key, self.held_files.get(key).map_or(1, |holds| holds + 1));
-        }
-        for key in was {
-            if let Some(holds @ 2..) = self.held_files.remove(key) {
-                self.held_files.insert(*key, holds - 1);
-            }
-        }
-    }
-
     fn let_go(&mut self, worker: WorkerId, job: JobId) {
         if let Some(held) = self.held.get_mut(&worker) {
             Arc::make_mut(held).remove(&job);
@@ -386,6 +385,21 @@ fn weigh(was: Option<&IndexEntries>, is: Option<&IndexEntries>, shares: &mut Cli
     let (was, is) = (waiting(was), waiting(is));
     if let Some((flow, _)) = was.or(is) {
         shares.weigh(flow, was.map_or(0, |(_, bytes)| bytes), is.map_or(0, |(_, bytes)| bytes));
+    }
+}
+
+/// Replaces the keys that one job adds to `counts`.
+fn recount<K: Ord + Copy>(counts: &mut Map<K, usize>, was: &[K], is: &[K]) {
+    if was == is {
+        return;
+    }
+    for key in is {
+        counts.insert(*key, counts.get(key).map_or(1, |count| count + 1));
+    }
+    for key in was {
+        if let Some(count @ 2..) = counts.remove(key) {
+            counts.insert(*key, count - 1);
+        }
     }
 }
 

@@ -37,7 +37,7 @@ use super::chain::{
 };
 use super::cow_map::Map;
 use super::fair_queueing::{ClientShares, Flow};
-use super::feature_level::{ACCESS, EXTENSIONS};
+use super::feature_level::{ACCESS, EXTENSIONS, MARKET};
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, keeps_payload};
@@ -59,8 +59,11 @@ const VERSION: u32 = 11;
 /// The format since [`ACCESS`]: four more sections at the end.
 const ACCESS_VERSION: u32 = 12;
 
-/// The format since [`EXTENSIONS`], and the newest that this build reads: extensions, and the list of files.
-pub const FORMAT: u32 = 13;
+/// The format since [`EXTENSIONS`]: extensions, and the list of files.
+const FILES_VERSION: u32 = 13;
+
+/// The format since [`MARKET`], and the newest that this build reads: three more sections about files.
+pub const FORMAT: u32 = 14;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -100,6 +103,9 @@ enum Section {
     Quotas = 24,
     Files = 25,
     Produced = 26,
+    Removals = 27,
+    ParentOutputs = 28,
+    Unstored = 29,
 }
 
 /// Everything that is not in the items.
@@ -171,8 +177,8 @@ impl State {
         if self.format() >= ACCESS_VERSION {
             self.write_access(&mut writer)?;
         }
-        if self.format() >= FORMAT {
-            files::write(&self.files, &mut writer)?;
+        if self.format() >= FILES_VERSION {
+            files::write(&self.files, self.format(), &mut writer)?;
         }
         writer.end()
     }
@@ -180,7 +186,8 @@ impl State {
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
         match self.level {
-            EXTENSIONS.. => FORMAT,
+            MARKET.. => FORMAT,
+            EXTENSIONS => FILES_VERSION,
             ACCESS => ACCESS_VERSION,
             _ => VERSION,
         }
@@ -225,7 +232,7 @@ impl State {
         let [last, dropped, removed, count] = head.archive;
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
-        let files = if layout >= FORMAT { files::read(&mut reader, &jobs)? } else { Default::default() };
+        let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;

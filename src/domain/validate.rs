@@ -286,6 +286,9 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         // Only the leader's release adds it.
         JobExtension::Released(_) => false,
+        JobExtension::EndedParents(all) => {
+            (1..=PARENTS_MAX).contains(&all.len()) && all.is_sorted_by(|a, b| a.job < b.job)
+        }
         JobExtension::Resources(resources) => RESOURCES_MAX.covers(*resources),
         JobExtension::GpuModel(model) => return name("gpu_model", model),
         JobExtension::Container(container) => container.invalid_field().is_none(),

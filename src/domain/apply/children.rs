@@ -1,24 +1,60 @@
 //! Commands on jobs that wait for others: see [`crate::dependencies`].
 
+use std::sync::Arc;
+
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply, Submit};
-use crate::dependencies::{ChildCommand, PARENT_FAILED, PARENT_LOST, ParentOutput};
+use crate::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
 use crate::extension::JobExtension;
+use crate::feature_level::MARKET;
 use crate::files::{FileKey, Kind, Owner};
 use crate::ids::JobId;
-use crate::job::{Cause, JobError, JobState};
+use crate::job::{Cause, Job, JobError, JobState};
 
 impl Applier<'_> {
     /// Fails unless the cluster has all parents of a new job. The job of another owner counts as unknown.
     pub(super) fn check_parents(&self, submit: &Submit) -> Result<(), Rejection> {
+        let ended = submit.spec.ended_parents();
         let is_known = |parent: &JobId| match self.state.jobs.get(parent) {
             Some(parent) => Owner::of(parent.source) == Owner::of(submit.source),
+            None if self.state.level >= MARKET => EndedParent::find(ended, *parent).is_some(),
             None => {
                 self.state.idempotency_keys.get(*parent).is_some_and(|(_, segment)| self.state.archive.keeps(segment))
             }
         };
         let unknown = submit.spec.parents().iter().find(|parent| !is_known(parent));
         unknown.map_or(Ok(()), |parent| Err(Rejection::UnknownParent(*parent)))
+    }
+
+    /// Notes the large outputs of a child's completed parents. `ended` has those that may have left memory.
+    pub(super) fn note_parent_outputs(&mut self, id: JobId, ended: &[EndedParent]) {
+        let Some(child) = self.state.jobs.get(&id).filter(|_| self.state.level >= MARKET).cloned() else { return };
+        for &parent in child.spec.parents() {
+            let in_memory = self.state.jobs.get(&parent).map(|parent| EndedParent::of(parent));
+            if let Some(sha256) = in_memory.or(EndedParent::find(ended, parent)).and_then(|parent| parent.output) {
+                self.set_parent_output(parent, Some(FileKey::of(child.source, sha256)));
+            }
+        }
+    }
+
+    /// Forgets the outputs of those parents of a job that have no other children.
+    pub(super) fn forget_parent_outputs(&mut self, id: JobId) {
+        if let Some(child) = self.state.jobs.get(&id).map(Arc::clone) {
+            self.forget_outputs_for(&child);
+        }
+    }
+
+    pub(super) fn forget_outputs_for(&mut self, child: &Job) {
+        for &parent in child.spec.parents() {
+            if self.state.files.parent_outputs.contains(&parent) && self.state.children(parent).next().is_none() {
+                self.set_parent_output(parent, None);
+            }
+        }
+    }
+
+    pub(super) fn set_parent_output(&mut self, parent: JobId, key: Option<FileKey>) {
+        self.state.files.set_parent_output(parent, key);
+        self.touched.parent_outputs.insert(parent);
     }
 
     pub(super) fn child(&mut self, command: &ChildCommand) -> Reply {

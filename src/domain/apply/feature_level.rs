@@ -1,10 +1,12 @@
 //! Raising the feature level, one step at a time.
 
+use std::collections::BTreeSet;
+
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
 use crate::cow_map::Map;
 use crate::fair_queueing::ClientShares;
-use crate::feature_level::EXTENSIONS;
+use crate::feature_level::{EXTENSIONS, MARKET};
 use crate::index::Index;
 
 impl Applier<'_> {
@@ -22,6 +24,10 @@ impl Applier<'_> {
         self.state.level = to;
         if to == EXTENSIONS {
             self.regroup_jobs();
+        }
+        if to == MARKET {
+            let children: BTreeSet<_> = self.state.all_children().collect();
+            children.into_iter().for_each(|child| self.note_parent_outputs(child, &[]));
         }
         Ok(Applied::Level(to))
     }

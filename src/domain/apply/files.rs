@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::command::{Applied, Complete, Rejection, Reply};
-use crate::files::{Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Place, is_majority};
+use crate::feature_level::MARKET;
+use crate::files::{
+    Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Place, Removals, Unstored, is_majority,
+};
 use crate::ids::JobId;
 use crate::job::{JobSpec, Source};
 
@@ -24,18 +27,24 @@ impl Applier<'_> {
             FileCommand::Remove(key) if self.state.holds_file(&key) => {
                 return Err(FileError::InUse(key.sha256).into());
             }
+            FileCommand::Remove(key) if self.state.files.unstored.contains(&key) => self.set_unstored(key, None),
             FileCommand::Remove(key) => {
                 self.known_file(key)?;
-                self.set_file(key, None);
+                self.remove_files([key], |removals| &mut removals.requested);
             }
             FileCommand::Expire { most } => {
                 let expired: Vec<FileKey> = self.state.expired_files(now).take(most as usize).collect();
-                expired.into_iter().for_each(|key| self.set_file(key, None));
+                self.remove_files(expired, |removals| &mut removals.expired);
             }
             FileCommand::AcceptOutput { job, attempt, ref copies } => {
                 return self.accept_output(job, attempt, copies.as_ref());
             }
             FileCommand::SetQuotas(quotas) => self.state.files.quotas = quotas,
+            FileCommand::Evict { bytes } => {
+                let evicted = self.state.spare_on_members(bytes).unwrap_or_default();
+                self.remove_files(evicted, |removals| &mut removals.evicted);
+            }
+            FileCommand::ForgetOutput(key) => self.set_unstored(key, None),
         }
         Ok(Applied::Files)
     }
@@ -52,15 +61,51 @@ impl Applier<'_> {
         self.touched.files.insert(key);
     }
 
+    /// Removes entries, and counts them under `reason`.
+    fn remove_files(&mut self, keys: impl IntoIterator<Item = FileKey>, reason: fn(&mut Removals) -> &mut u64) {
+        for key in keys {
+            if self.state.level >= MARKET && self.known_file(key).is_ok() {
+                *reason(&mut self.state.files.removals) += 1;
+            }
+            self.set_file(key, None);
+        }
+    }
+
+    fn set_unstored(&mut self, key: FileKey, output: Option<Unstored>) {
+        match output {
+            Some(output) => self.state.files.unstored.insert(key, output),
+            None => self.state.files.unstored.remove(&key),
+        };
+        self.touched.files.insert(key);
+    }
+
+    /// Notes the large output of a job that has just completed: for its children, and if the cluster lacks it.
+    pub(super) fn note_output(&mut self, id: JobId) {
+        let Some(job) = self.state.jobs.get(&id).filter(|_| self.state.level >= MARKET) else { return };
+        let Some(outcome) = job.outcome.as_ref().filter(|outcome| outcome.kept) else { return };
+        let key = FileKey::of(job.source, outcome.output_sha256);
+        let output = Unstored { job: id, worker: outcome.worker, size: outcome.output_size, since: self.state.now };
+        let files = &self.state.files;
+        if files.get(&key).is_none() && (files.unstored.len() as u64) < files.quotas.files {
+            self.set_unstored(key, Some(output));
+        }
+        if self.state.children(id).next().is_some() {
+            self.set_parent_output(id, Some(key));
+        }
+    }
+
     fn put_file(&mut self, key: FileKey, size: u64, kind: Kind, copies: &Copies) -> Result<(), FileError> {
         let place = match copies {
             Copies::Members(holders) if is_majority(holders, &self.state.members.voters()) => Place::Members,
             Copies::Members(_) => return Err(FileError::TooFewCopies),
             Copies::Bucket(object) => Place::Bucket(*object),
         };
-        for evicted in self.state.room_for_file(key, size)? {
-            self.set_file(evicted, None);
+        if kind != Kind::Secrets || self.state.level < MARKET {
+            let evicted = self.state.room_for_file(key, size)?;
+            self.remove_files(evicted, |removals| &mut removals.evicted);
         }
+        // Whoever brings the bytes of an output that only its worker had, brings that output.
+        let kind = if self.state.files.unstored.remove(&key).is_some() { kind.max(Kind::Output) } else { kind };
         let kind = self.state.files.get(&key).map_or(kind, |file| file.kind.max(kind));
         self.set_file(key, Some(File { size, kind, place, used_at: self.state.now, is_spare: false }));
         Ok(())

@@ -59,6 +59,7 @@ impl Applier<'_> {
         let entries = IndexEntries::of(&job, self.state.now, self.state.level);
         self.state.index.change(None, Some(&entries), &mut self.state.shares);
         self.state.jobs.insert(id, Arc::new(job));
+        self.note_parent_outputs(id, submit.spec.ended_parents());
         if let Some(payload) = &submit.payload {
             self.state.payloads.insert(id, Arc::from(payload.as_slice()));
         }
@@ -122,7 +123,7 @@ impl Applier<'_> {
         };
         Job {
             id: submit.id,
-            spec: submit.spec.clone(),
+            spec: submit.spec.without_ended_parents(),
             fingerprint: submit.fingerprint,
             source: submit.source,
             state: JobState::Pending,

@@ -35,8 +35,10 @@ impl Applier<'_> {
         idempotency_keys.add(id, job.fingerprint, segment, limits.idempotency_keys);
         let settlement = chain.settlement(id).cloned();
         chain.forget(id);
+        let (payload, output) = (payloads.remove(&id), outputs.remove(&id));
         self.touched.jobs.insert(id);
-        Some(Archived { job, payload: payloads.remove(&id), output: outputs.remove(&id), settlement })
+        self.forget_outputs_for(&job);
+        Some(Archived { job, payload, output, settlement })
     }
 
     pub(super) fn retain(&mut self, retain: &Retain) -> Reply {

@@ -1,6 +1,7 @@
 //! What the state says about files: which are needed, which have expired, and whether another one fits.
 
-use super::{File, FileError, FileKey, Files, Kind, SECRETS_WAIT_MS};
+use super::{File, FileError, FileKey, Files, Kind, OUTPUT_SAFE_MS, Place, SECRETS_WAIT_MS};
+use crate::feature_level::MARKET;
 use crate::job::Job;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -13,6 +14,32 @@ impl State {
     /// Whether an unfinished job needs the file.
     pub fn holds_file(&self, key: &FileKey) -> bool {
         self.index.held_files.contains(key)
+            || self.files.parents_with_output(*key).any(|parent| self.index.awaited_outputs.contains(&parent))
+    }
+
+    /// Whether the file is removed early if room is needed, unless a job holds it.
+    pub fn is_spare(&self, file: &File) -> bool {
+        let safe_ms = OUTPUT_SAFE_MS.min(self.files.quotas.keep_ms / 4);
+        let is_young_output = file.kind == Kind::Output && self.now < file.used_at.after_ms(safe_ms);
+        file.is_spare && !(is_young_output && self.level >= MARKET)
+    }
+
+    /// The files that may be evicted, oldest first.
+    fn spare_files(&self) -> impl Iterator<Item = (FileKey, File)> {
+        let marked = self.files.spare.keys().filter_map(|(_, key)| Some((*key, self.files.get(key)?)));
+        marked.filter(|(key, file)| self.is_spare(file) && !self.holds_file(key))
+    }
+
+    /// The oldest spare files that take `bytes` on a member's disk. `None` if all of them take less.
+    pub fn spare_on_members(&self, bytes: u64) -> Option<Vec<FileKey>> {
+        let mut spare = self.spare_files().filter(|(_, file)| file.place == Place::Members);
+        let (mut evicted, mut freed) = (vec![], 0u64);
+        while freed < bytes {
+            let (key, file) = spare.next()?;
+            evicted.push(key);
+            freed = freed.saturating_add(file.size);
+        }
+        Some(evicted)
     }
 
     /// The entry of a completed job's large output, as long as there is one.
@@ -46,10 +73,11 @@ impl State {
         if files.get(&key).is_some_and(|file| file.size == size) {
             return Ok(vec![]);
         }
-        let (mut all, mut own, mut evicted) = (files.usage, files.usage_of(key.owner), vec![]);
-        let mut spare = files.spare.keys().map(|(_, key)| *key).filter(|key| !self.holds_file(key));
-        while let Err(refusal) = quotas.admit(all, own, size) {
-            let (oldest, file) = spare.next().and_then(|key| Some((key, files.get(&key)?))).ok_or(refusal)?;
+        let tally = if self.level >= MARKET { &files.without_secrets } else { &files.with_secrets };
+        let (mut all, mut own, mut evicted) = (tally.all, tally.of(key.owner), vec![]);
+        let mut spare = self.spare_files();
+        while let Err(refusal) = quotas.admit(all, own, size, self.level) {
+            let (oldest, file) = spare.next().ok_or(refusal)?;
             all = all.minus(file.size);
             own = if oldest.owner == key.owner { own.minus(file.size) } else { own };
             evicted.push(oldest);

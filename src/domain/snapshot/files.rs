@@ -4,24 +4,38 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use super::stream::{Reader, Writer};
-use super::{Error, Section, damaged};
+use super::{Error, FORMAT, Section, damaged};
 use crate::command::Complete;
 use crate::cow_map::Map;
-use crate::files::{File, FileKey, Files, Quotas};
+use crate::files::{File, FileKey, Files, Quotas, Removals, Unstored};
 use crate::ids::JobId;
 use crate::job::Job;
 
 /// The quotas, and the numbers of entries and of results.
 type Head = (Quotas, u64, u64);
 
-pub(super) fn write<W: Write>(files: &Files, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+/// Since format 14: the removals, and the numbers of parents' outputs and of outputs that are not stored.
+type OutputsHead = (Removals, u64, u64);
+
+pub(super) fn write<W: Write>(files: &Files, format: u32, writer: &mut Writer<'_, W>) -> Result<(), Error> {
     let head: Head = (files.quotas, files.entries.len() as u64, files.produced.len() as u64);
     writer.section(Section::Quotas, std::iter::once((0u8, head)))?;
     writer.section(Section::Files, files.entries.iter())?;
-    writer.section(Section::Produced, files.produced())
+    writer.section(Section::Produced, files.produced())?;
+    if format < FORMAT {
+        return Ok(());
+    }
+    let head: OutputsHead = (files.removals, files.parent_outputs.len() as u64, files.unstored.len() as u64);
+    writer.section(Section::Removals, std::iter::once((0u8, head)))?;
+    writer.section(Section::ParentOutputs, files.parent_outputs.iter())?;
+    writer.section(Section::Unstored, files.unstored.iter())
 }
 
-pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>, jobs: &Map<JobId, Arc<Job>>) -> Result<Files, Error> {
+pub(super) fn read<R: Read>(
+    reader: &mut Reader<'_, R>,
+    format: u32,
+    jobs: &Map<JobId, Arc<Job>>,
+) -> Result<Files, Error> {
     let head = reader.map(Section::Quotas, 1, |head: (u8, Head)| head)?;
     let &(quotas, entries, results) = head.get(&0).ok_or_else(|| damaged("the quotas of files are missing"))?;
     let mut files = Files::default();
@@ -31,6 +45,20 @@ pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>, jobs: &Map<JobId, Arc<Jo
     }
     files.produced =
         reader.map(Section::Produced, results, |result: Arc<Complete>| ((result.job, result.attempt), result))?;
+    if format >= FORMAT {
+        read_outputs(reader, &mut files)?;
+    }
     let has_run = |result: &Arc<Complete>| jobs.get(&result.job).is_some_and(|job| job.run(result.attempt).is_some());
     if files.produced().all(has_run) { Ok(files) } else { Err(damaged("a result waits for no run")) }
+}
+
+fn read_outputs<R: Read>(reader: &mut Reader<'_, R>, files: &mut Files) -> Result<(), Error> {
+    let head = reader.map(Section::Removals, 1, |head: (u8, OutputsHead)| head)?;
+    let &(removals, parents, unstored) = head.get(&0).ok_or_else(|| damaged("the removals of files are missing"))?;
+    files.removals = removals;
+    for (parent, key) in reader.map(Section::ParentOutputs, parents, |output: (JobId, FileKey)| output)?.iter() {
+        files.set_parent_output(*parent, Some(*key));
+    }
+    files.unstored = reader.map(Section::Unstored, unstored, |output: (FileKey, Unstored)| output)?;
+    Ok(())
 }

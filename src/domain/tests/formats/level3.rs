@@ -25,6 +25,8 @@ pub(super) fn file_kind(act: &FileCommand) -> &'static str {
         FileCommand::Expire { .. } => "file expire",
         FileCommand::AcceptOutput { .. } => "file accept_output",
         FileCommand::SetQuotas(_) => "file set_quotas",
+        FileCommand::Evict { .. } => "file evict",
+        FileCommand::ForgetOutput(_) => "file forget_output",
     }
 }
 
