@@ -1,12 +1,18 @@
 //! Releases jobs whose parents have completed, fails those whose parents have not, and retries them with their parents.
 //!
-//! A new leader looks at every child once. After that it looks only at those that the journal's events concern.
+//! A new leader looks at every child once. After that it looks only at those that the journal's events concern. It
+//! remembers one parent that blocks each child, and looks again only when that one changes, or any parent fails. So the
+//! work grows with the number of links between parents and children.
 //!
 //! Invariants
 //!
 //! * A child stays in the list to look at until its command is in the log.
 //! * The state is read, and commands are sent, in bounded portions.
 
+#[cfg(test)]
+mod tests;
+
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -52,6 +58,10 @@ struct Children {
     unchecked: BTreeSet<JobId>,
     /// The portions go round, so that a child whose parent can not be read holds up no other.
     next_to_check: Option<JobId>,
+    /// For each child that waits, the position of a parent that blocks it. Earlier parents did not.
+    blockers: BTreeMap<JobId, (usize, JobId)>,
+    /// The size of `blockers` after children that left memory were last removed from it.
+    blockers_kept: usize,
 }
 
 impl Children {
@@ -60,6 +70,7 @@ impl Children {
         let journal = state.journal();
         let seen = self.seen.filter(|seen| seen + 1 >= journal.first_seq() && state.all_children().next().is_some());
         let Some(seen) = seen else {
+            self.blockers.clear();
             self.unchecked.extend(state.all_children());
             self.seen = Some(journal.last_seq());
             return false;
@@ -69,34 +80,50 @@ impl Children {
             self.seen = Some(entry.seq);
             let Event::Job { job, state: new, cause, .. } = entry.event else { continue };
             if new.is_final() || cause == Cause::Reopened {
-                self.unchecked.extend(state.children(job));
+                state.children(job).for_each(|child| self.on_parent_changed(state, child, job, new));
             }
+            self.blockers.remove(&job);
             if state.job(job).is_some_and(|job| job.spec.awaits_parents()) {
                 self.unchecked.insert(job);
             }
         }
+        if self.blockers.len() > 2 * self.blockers_kept {
+            self.blockers.retain(|child, _| state.job(*child).is_some());
+            self.blockers_kept = self.blockers.len();
+        }
         !events.is_empty()
+    }
+
+    fn on_parent_changed(&mut self, state: &State, child: JobId, parent: JobId, new: JobState) {
+        let has_failed = matches!(new, JobState::Failed | JobState::Cancelled);
+        if has_failed && state.job(child).is_some_and(|child| child.state == JobState::Pending) {
+            self.blockers.remove(&child);
+        }
+        if self.blockers.get(&child).is_none_or(|(_, blocker)| *blocker == parent) {
+            self.unchecked.insert(child);
+        }
     }
 
     async fn step(&mut self, term: &TermContext, tasks: &Tasks) -> Result<(), consensus::Error> {
         let client = &term.context.client;
-        let portion = client.read(|state| self.next_portion(state, |id| client.archived_state(id)));
+        let portion = client.read(|state| {
+            self.next_portion(state, |id| state.job(id).map(|job| job.state).or_else(|| client.archived_state(id)))
+        });
         let (mut commands, mut unreadable) = (Vec::new(), BTreeSet::new());
         for (child, verdict) in portion.due {
             let job = child.id;
-            match verdict {
-                Verdict::Wait => {}
-                Verdict::Retry => commands.push(Command::Retry { job }),
-                Verdict::Fail(parent, state) => {
-                    commands.push(Command::Child(ChildCommand::Fail { job, parent, state }))
+            let command = match verdict {
+                Verdict::Wait => continue,
+                Verdict::Retry => Ok(Command::Retry { job }),
+                Verdict::Fail(parent, state) => fail(client, &child, (parent, state), tasks).await.map(Command::Child),
+                Verdict::Release => release(client, &child, tasks).await.map(Command::Child),
+            };
+            match command {
+                Ok(command) => commands.push(command),
+                Err(error) => {
+                    warn!(%job, error, "can not read a job that this one waits for");
+                    unreadable.insert(job);
                 }
-                Verdict::Release => match release(client, &child, tasks).await {
-                    Ok(command) => commands.push(Command::Child(command)),
-                    Err(error) => {
-                        warn!(%job, error, "can not read a job that this one waits for");
-                        unreadable.insert(job);
-                    }
-                },
             }
         }
         term.record("children", commands).await?;
@@ -109,26 +136,45 @@ impl Children {
         Ok(())
     }
 
-    /// `archived` gives the state of a job in the archive.
-    fn next_portion(&mut self, state: &State, archived: impl Fn(JobId) -> Option<JobState>) -> Portion {
-        let (mut portion, mut parents) = (Portion::default(), 0);
+    /// `look_up` gives the state of a parent, in memory or in the archive.
+    fn next_portion(&mut self, state: &State, look_up: impl Fn(JobId) -> Option<JobState>) -> Portion {
+        let (mut portion, looked) = (Portion::default(), Cell::new(0));
+        let state_of = |parent| {
+            looked.set(looked.get() + 1);
+            look_up(parent)
+        };
         let next = self.next_to_check.take().unwrap_or(JobId([0; 16]));
         for &id in self.unchecked.range(next..).chain(self.unchecked.range(..next)) {
-            if parents >= PARENTS_MAX || portion.due.len() >= COMMANDS_MAX {
+            if looked.get() + portion.checked.len() >= PARENTS_MAX || portion.due.len() >= COMMANDS_MAX {
                 self.next_to_check = Some(id);
                 break;
             }
             portion.checked.push(id);
             let Some(child) = state.job(id) else { continue };
-            parents += child.spec.parents().len();
-            match child.verdict(|parent| state.job(parent).map(|parent| parent.state).or_else(|| archived(parent))) {
-                Verdict::Wait => {}
+            let earlier = self.blockers.remove(&id);
+            if let Some(blocker) = earlier.and_then(|(position, _)| next_blocker(child, position, state_of)) {
+                self.blockers.insert(id, blocker);
+                continue;
+            }
+            match child.verdict(state_of) {
+                Verdict::Wait => self.blockers.extend(next_blocker(child, 0, state_of).map(|blocker| (id, blocker))),
                 verdict @ Verdict::Fail(..) => portion.fail_with_descendants(state, child, verdict),
                 verdict => portion.due.push((Arc::clone(child), verdict)),
             }
         }
         portion
     }
+}
+
+/// The first parent from position `from` on that keeps the child as it is: an unfinished one while the child is pending,
+/// and one that has failed while the child has.
+fn next_blocker(child: &Job, from: usize, state_of: impl Fn(JobId) -> Option<JobState>) -> Option<(usize, JobId)> {
+    let blocks = |parent: Option<JobState>| match child.state {
+        JobState::Pending => parent.is_some_and(|state| !state.is_final()),
+        _ => matches!(parent, None | Some(JobState::Failed | JobState::Cancelled)),
+    };
+    let mut later = child.spec.parents().iter().copied().enumerate().skip(from);
+    later.find(|(_, parent)| blocks(state_of(*parent)))
 }
 
 #[derive(Default)]
@@ -155,6 +201,31 @@ impl Portion {
     }
 }
 
+/// The command for a child whose parent did not complete. It tells nothing about the job of another owner.
+///
+/// # Errors
+///
+/// As [`release`].
+async fn fail(
+    client: &consensus::Handle,
+    child: &Job,
+    (parent, state): (JobId, Option<JobState>),
+    tasks: &Tasks,
+) -> Result<ChildCommand, String> {
+    let known = match client.read(|state| state.job(parent).cloned()) {
+        Some(known) => Some(known),
+        None => archived(client, parent, tasks).await?,
+    };
+    let is_own = known.is_some_and(|parent| child.may_be_child_of(&parent));
+    Ok(ChildCommand::Fail { job: child.id, parent, state: state.filter(|_| is_own) })
+}
+
+async fn archived(client: &consensus::Handle, id: JobId, tasks: &Tasks) -> Result<Option<Arc<Job>>, String> {
+    let client = client.clone();
+    let archived = tasks.spawn_blocking(move || client.archived(id)).await.map_err(|error| error.to_string())?;
+    Ok(archived.map_err(|error| error.to_string())?.map(|archived| archived.job))
+}
+
 /// The command for a child whose parents have all completed.
 ///
 /// # Errors
@@ -166,10 +237,7 @@ async fn release(client: &consensus::Handle, child: &Job, tasks: &Tasks) -> Resu
         client.read(|state| parents.iter().filter_map(|id| Some((*id, Arc::clone(state.job(*id)?)))).collect());
     for &id in parents {
         if !known.contains_key(&id) {
-            let client = client.clone();
-            let archived =
-                tasks.spawn_blocking(move || client.archived(id)).await.map_err(|error| error.to_string())?;
-            known.extend(archived.map_err(|error| error.to_string())?.map(|archived| (id, archived.job)));
+            known.extend(archived(client, id, tasks).await?.map(|parent| (id, parent)));
         }
         if !known.get(&id).is_some_and(|parent| child.may_be_child_of(parent)) {
             return Ok(ChildCommand::Fail { job, parent: id, state: None });
