@@ -318,6 +318,20 @@ impl Handle {
         self.context.file_copies.record(member, index);
     }
 
+    /// Records the leader's count of the copies, which the removal of a member considers.
+    pub fn record_scarce_files(&self, scarce: crate::ScarceFiles) {
+        *self.context.file_copies.scarce.lock() = scarce;
+    }
+
+    pub fn scarce_files(&self) -> crate::ScarceFiles {
+        *self.context.file_copies.scarce.lock()
+    }
+
+    /// Records why this node cannot store files. A leader then hands over, and other leaders do not choose this node.
+    pub fn record_files_problem(&self, problem: Option<String>) {
+        *self.context.file_copies.problem.lock() = problem;
+    }
+
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.context.leadership.subscribe()
     }

@@ -40,6 +40,7 @@ mod log_store;
 mod membership;
 mod messages;
 mod network;
+mod parents;
 mod pause_detector;
 mod pipeline;
 mod proposal;
@@ -76,6 +77,7 @@ pub use membership::{Invited, even_voters};
 pub use recovery::{Findings, Segments, Survivor, found, survey};
 pub use trackers::clocks::RealTime;
 pub use trackers::elections::Candidacy;
+pub use trackers::file_copies::ScarceFiles;
 pub use trackers::hand_over::{HandedOver, Reason};
 
 use std::sync::Arc;

@@ -170,7 +170,12 @@ pub(super) async fn decide(
     let gone = change.removes_vote() && context.transport.is_gone(change.node()).await;
     let weighed = client.read(|state| {
         let news = state.members().check(&act, state.now())?;
-        if news { weigh(context, state.members(), change, gone, force) } else { Ok(vec![]) }
+        if !news {
+            return Ok(vec![]);
+        }
+        let mut warnings = weigh(context, state.members(), change, gone, force)?;
+        warnings.extend(weigh_files(context, change, force)?);
+        Ok(warnings)
     });
     let warnings = match weighed {
         Ok(warnings) => warnings,
@@ -191,6 +196,24 @@ pub(super) async fn decide(
     let until = if coming { deadline.min(clock::instant() + COMING) } else { deadline };
     let settled = wait_until_done(client, node, term, until).await?;
     Ok(Ok(Changed { settled, warnings }))
+}
+
+/// The warning for a removal while files have few copies. A member that does not answer may have the last ones, and
+/// the controller cannot wait until they are copied, so its removal then needs `force`.
+fn weigh_files(context: &NodeContext, change: &Change, force: bool) -> Result<Option<String>, MembershipError> {
+    let Change::Remove { node } = *change else { return Ok(None) };
+    let crate::ScarceFiles { below_majority, without_copy } = *context.file_copies.scarce.lock();
+    if without_copy > 0 && !force && !context.has_answered(&context.metrics(), node, ALIVE) {
+        return Err(MembershipError::Risky(format!(
+            "{without_copy} stored files are on no member that answers, and {node} may have their last copies. Start \
+             it again if you can"
+        )));
+    }
+    let warning = format!(
+        "{below_majority} stored files have fewer copies than a majority of the voters: stop no other node before \
+         `files` in /health is healthy on the leader"
+    );
+    Ok(Some(warning).filter(|_| below_majority > 0))
 }
 
 /// Waits until every voter, and the learner to be promoted, has answered this leader or had the time to do so.

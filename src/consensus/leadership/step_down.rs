@@ -3,8 +3,8 @@
 //! Every write waits for the leader's disk. If that is slow or full, the cluster is slow, or late followers can not
 //! catch up, although another member could do better. So the leader checks itself every second. If its syncs have
 //! been slower than [`crate::Options::slow_disk`] for long enough, if it can not write or serve a
-//! snapshot, or if its clock is wrong, it asks the other voters for their condition. It hands over to the one with
-//! the fastest disk that is clearly better off and has the log.
+//! snapshot or store files, or if its clock is wrong, it asks the other voters for their condition. It hands over to
+//! the one with the fastest disk that is clearly better off and has the log.
 //!
 //! Invariants
 //!
@@ -74,7 +74,8 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
 /// A reason other than a slow disk why this node should not lead.
 fn reason_to_step_down(context: &NodeContext) -> Option<Reason> {
     let snapshot = context.snapshots.problem().map(Reason::Snapshot);
-    snapshot.or_else(|| context.wall_clocks.problem().map(Reason::Clock))
+    let files = || context.file_copies.problem.lock().clone().map(Reason::Files);
+    snapshot.or_else(|| context.wall_clocks.problem().map(Reason::Clock)).or_else(files)
 }
 
 #[derive(Clone, Copy)]

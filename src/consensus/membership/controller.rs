@@ -77,11 +77,8 @@ async fn step(client: &Handle, term: u64, seen: &Metrics) {
         tracing::debug!(?target, "change of voters delayed: too few of the new voters answer");
         return;
     }
-    if let Move::SetVoters(target) = &next
-        && !joint
-        && !keeps_files(context, target)
-    {
-        tracing::debug!(?target, "change of voters delayed: the new voters still copy files");
+    if !joint && !keeps_files(context, &next) {
+        tracing::debug!(?next, "change of members delayed: the voters still copy files");
         return;
     }
     context.file_copies.reset();
@@ -120,13 +117,18 @@ fn can_commit(context: &NodeContext, seen: &Metrics, voters: &BTreeSet<NodeId>) 
     voters.iter().filter(|voter| context.has_answered(seen, **voter, ALIVE)).count() * 2 > voters.len()
 }
 
-/// Whether stored files allow the change to `target`. One that makes up for a dead voter does not wait for copies.
-fn keeps_files(context: &NodeContext, target: &BTreeSet<NodeId>) -> bool {
+/// Whether stored files allow the step. A majority of the voters must have them before a living member goes, or new
+/// voters dilute the holders. A change that makes up for a dead voter does not wait for copies.
+fn keeps_files(context: &NodeContext, next: &Move) -> bool {
     let (has_files, voters, applied) =
         context.applied.read(|state| (state.files().are_any_on_members(), state.members().voters(), state.applied()));
     let is_dead = |node: &NodeId| context.followers.silence(*node).is_some_and(|time| time >= context.dead_after());
-    let is_repair = voters.iter().any(is_dead) && voters.difference(target).all(is_dead);
-    !has_files || is_repair || context.file_copies.are_on_majority(target, applied)
+    let holders = match next {
+        Move::SetVoters(target) if !(voters.iter().any(is_dead) && voters.difference(target).all(is_dead)) => target,
+        Move::Drop(node) if context.has_answered(&context.metrics(), *node, ALIVE) => &voters,
+        _ => return true,
+    };
+    !has_files || context.file_copies.are_on_majority(holders, applied)
 }
 
 /// Records the data directory of a member, if this node knows it and the replicated state does not.

@@ -1,4 +1,4 @@
-//! Which members have all stored files. A planned change of the voters waits for that.
+//! Which members have all stored files. A change that takes a living member away waits for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,24 @@ use ciro_domain::NodeId;
 use ciro_domain::files::is_majority;
 use parking_lot::Mutex;
 
+/// Files with too few copies on the members that answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScarceFiles {
+    pub below_majority: u64,
+    /// Those of them that no member which answers has whole.
+    pub without_copy: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct FileCopies {
     /// For each member, the log index of the newest state whose files it is known to have.
     complete_through: Mutex<BTreeMap<NodeId, u64>>,
     /// The log index at which the present change began to wait.
     waits_since: Mutex<Option<u64>>,
+    /// On the leader: the result of its last count of the copies.
+    pub scarce: Mutex<ScarceFiles>,
+    /// Why this node cannot store files now.
+    pub problem: Mutex<Option<String>>,
 }
 
 impl FileCopies {

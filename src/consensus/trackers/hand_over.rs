@@ -14,6 +14,8 @@ pub enum Reason {
     Snapshot(String),
     /// Its clock differs from that of most members; with the difference.
     Clock(String),
+    /// It cannot store files; with the cause.
+    Files(String),
 }
 
 impl Reason {
@@ -25,6 +27,7 @@ impl Reason {
             Self::SlowDisk(_) => "slow_disk",
             Self::Snapshot(_) => "snapshot",
             Self::Clock(_) => "clock",
+            Self::Files(_) => "files",
         }
     }
 
@@ -32,7 +35,7 @@ impl Reason {
         match self {
             Self::Asked => "requested by an operator",
             Self::Stopping => "the node is stopping",
-            Self::SlowDisk(why) | Self::Snapshot(why) | Self::Clock(why) => why,
+            Self::SlowDisk(why) | Self::Snapshot(why) | Self::Clock(why) | Self::Files(why) => why,
         }
     }
 }

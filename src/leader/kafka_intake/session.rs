@@ -292,7 +292,13 @@ impl<'a> Session<'a> {
         commands.extend(self.note_epochs(&sent));
         let (client, term, token) = (client.clone(), duty.term, duty.tasks.token().clone());
         let answer = duty.tasks.spawn("intake commit", async move {
-            token.run_until_cancelled(client.submit_as_leader(term, commands, COMMIT_LIMIT)).await
+            let commit = async {
+                // Without an answer the records are read again, and by then the segment may be back.
+                let unreadable = |error| consensus::Error::Unknown(format!("look up a parent: {error}"));
+                let commands = client.with_ended_parents(commands).await.map_err(unreadable)?;
+                client.submit_as_leader(term, commands, COMMIT_LIMIT).await
+            };
+            token.run_until_cancelled(commit).await
         });
         self.commit = Some(Commit { sent, begun: now, answer });
     }
