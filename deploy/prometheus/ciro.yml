@@ -113,14 +113,16 @@ groups:
           runbook_url: docs/operations/disks.md#a-damaged-or-missing-segment
 
       - alert: CiroFilesInDanger
-        expr: ciro_files_missing + ciro_files_lost + ciro_files_outputs_waiting + ciro_files_bucket_failing > 0
+        expr: >-
+          ciro_files_missing + ciro_files_lost + ciro_files_outputs_waiting + ciro_files_bucket_failing > 0
+          or ciro_files_below_majority + ciro_files_outputs_unstored + ciro_files_disk_failing > 0
         for: 15m
         labels:
           severity: warning
         annotations:
           summary: Stored files need attention on {{ $labels.instance }}
-          description: Copies are missing or lost, outputs wait for room, or the bucket fails. /health has the cause.
-          runbook_url: docs/guides/files.md#on-the-nodes
+          description: Copies are missing or lost, outputs wait for room, or the disk or the bucket fails. /health has the cause.
+          runbook_url: docs/operations/stored-files.md#when-files-is-not-healthy
 
       - alert: CiroBackupFails
         expr: ciro_backup_failing == 1

@@ -448,7 +448,7 @@ pub struct LogPart {
 /// A worker may only read, and only the files of attempts that it holds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileRequest {
-    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4, 5")]
     pub body: ::core::option::Option<file_request::Body>,
 }
 /// Nested message and enum types in `FileRequest`.
@@ -466,13 +466,36 @@ pub mod file_request {
         Copy(super::super::super::job::v1::FileRef),
         #[prost(message, tag = "4")]
         CheckCopies(super::CheckCopies),
+        #[prost(message, tag = "5")]
+        Verify(super::VerifyCopy),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckCopies {}
+/// The leader asks which files the receiver lacks, and tells the result of its last count.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckCopies {
+    /// digests of files that the receiver lacked and another member has
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub offered: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// files with fewer copies than a majority of the voters
+    #[prost(uint64, tag = "2")]
+    pub below_majority: u64,
+    /// those of them that no member which answered has
+    #[prost(uint64, tag = "3")]
+    pub without_copy: u64,
+}
+/// The receiver is to read its whole copy, and to repair it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyCopy {
+    #[prost(message, optional, tag = "1")]
+    pub file: ::core::option::Option<super::super::job::v1::FileRef>,
+    /// false: only tell how far that is
+    #[prost(bool, tag = "2")]
+    pub begin: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileReply {
-    /// to copy: empty if the file is on disk, else copying, no_room or failed
+    /// To copy: empty if the file is on disk, else copying, no_room, disk_failed or failed.
+    /// To verify: intact, repaired, checking, missing or lost.
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
     /// to copy: grows while the receiver copies any file
@@ -484,4 +507,10 @@ pub struct FileReply {
     /// to link: valid for some minutes. Empty: read the file from a coordinator
     #[prost(string, tag = "4")]
     pub url: ::prost::alloc::string::String,
+    /// to check_copies: digests of the files that the receiver lacks, sorted
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub lacking: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// to check_copies: it may also lack any file after the last of these
+    #[prost(bool, tag = "6")]
+    pub lacks_more: bool,
 }

@@ -6,7 +6,7 @@
 //!
 //! The audit has an entry for each backup before its first byte is sent.
 
-use std::io;
+use std::io::{self, Write};
 
 use bytes::Bytes;
 use ciro_backup::header::Header;
@@ -14,6 +14,9 @@ use ciro_backup::write::{self, WriteLimits};
 use ciro_backup::{TOGETHER, format};
 use ciro_base::clock;
 use ciro_domain::access::Right;
+use ciro_domain::files::FileRef;
+use futures::StreamExt as _;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warp::Reply;
@@ -21,6 +24,7 @@ use warp::http::HeaderValue;
 use warp::reply::Response;
 
 use super::Api;
+use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
@@ -34,6 +38,11 @@ pub fn routes() -> Vec<Route> {
     let bytes = serde_json::json!({"type": "string", "format": "binary"});
     vec![
         Route::get(Right::Admin, "/cluster/backup", "Download a backup: the whole state at one log index", get)
+            .param(Param::new(
+                "with_files",
+                Kind::Choice(vec!["true", "false"]),
+                "true: add the bytes of the files that the nodes store.",
+            ))
             .fresh()
             .answers_raw(
                 200,
@@ -44,7 +53,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
+async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let crowded = || {
         Problem::new(Code::Overloaded, format!("{TOGETHER} backups are in progress on this node, which is the limit"))
     };
@@ -58,13 +67,32 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     let (out, parts) = mpsc::channel::<io::Result<Bytes>>(WAITING);
     let mut response = warp::reply::stream(ReceiverStream::new(parts)).into_response();
     describe(&mut response, &header);
-    let runtime = tokio::runtime::Handle::current();
+    let (runtime, shared) = (Handle::current(), api.clone());
+    let has_files = request.text("with_files") == Some("true");
     // Nobody awaits this task: it ends when the reader disconnects or the node stops.
     drop(api.tasks.spawn_blocking(move || {
-        write::send(state, &header, &segments, &pace, out, runtime);
+        let source = |file, out: &mut dyn Write| copy_file(&shared, &runtime, file, out);
+        write::send(state, &header, &segments, has_files.then_some(&source), &pace, out, runtime.clone());
         drop(place);
     }));
     Ok(response)
+}
+
+/// Writes a stored file into a backup. One that is lost or was removed ends early. Blocking.
+fn copy_file(api: &Api, runtime: &Handle, file: FileRef, out: &mut dyn Write) -> io::Result<()> {
+    let mut parts = api.context.files.read_on_members(file);
+    while let Some(part) = runtime
+        .block_on(api.tasks.token().run_until_cancelled(parts.next()))
+        .ok_or_else(|| io::Error::other("the node is stopping"))?
+    {
+        match part {
+            Ok(part) => out.write_all(&part)?,
+            Err(ciro_files::Error::Lost(_)) => break,
+            Err(_) if !api.client().read(|state| state.files().is_on_members(file.sha256)) => break,
+            Err(error) => return Err(io::Error::other(format!("read the file {}: {error}", file.sha256))),
+        }
+    }
+    Ok(())
 }
 
 fn describe(response: &mut Response, of: &Header) {

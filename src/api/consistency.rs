@@ -15,7 +15,8 @@ pub fn params() -> [Param; 3] {
         Param::new(
             "consistency",
             Kind::Choice(vec!["stale", "linearizable", "lease"]),
-            "stale (the default): this node's current state. linearizable: includes every write that was committed \
+            "stale: this node's current state. That is the default, except that a node catches up once before it says that \
+             a job or worker is unknown. linearizable: includes every write that was committed \
              before the request; a quorum confirms it. lease: the same without asking a quorum, which relies on \
              clocks; needs api.lease_reads.",
         ),

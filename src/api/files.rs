@@ -4,6 +4,7 @@
 
 mod list;
 mod upload;
+mod verify;
 
 use std::ops::Range;
 
@@ -12,6 +13,7 @@ use ciro_domain::files::{File, FileCommand, FileError, FileKey, FileRef, Kind, O
 use ciro_domain::{Digest, Rejection};
 use ciro_files::Error;
 use futures::{StreamExt as _, stream};
+use tokio::sync::oneshot;
 use warp::reply::Response;
 
 use super::access::{Need, Scope};
@@ -26,7 +28,6 @@ const PATH: &str = "/files/{sha256}";
 
 pub fn routes() -> Vec<Route> {
     let bytes = || vec![("application/octet-stream", serde_json::json!({"type": "string", "format": "binary"}))];
-    let owner = Param::new("owner", params::Kind::Cursor(&[8]), "The owner in GET /files. By default the caller.");
     let get = Route::get(Right::Submit, PATH, "Download a file of the caller", get)
         .header(RANGE)
         .header(IF_NONE_MATCH)
@@ -37,11 +38,11 @@ pub fn routes() -> Vec<Route> {
         .answers_raw(304, "The client's copy is current", vec![])
         .problems(&[Code::UnknownFile, Code::FileLost, Code::FilesUnavailable, Code::RangeBeyond, Code::Overloaded]);
     let remove = Route::delete(Need::ChangeJobs, PATH, "Remove a file that no unfinished job needs", remove)
-        .param(owner)
+        .param(owner_param())
         .answers_raw(204, "The file was removed", vec![])
         .write()
         .problems(&[Code::UnknownFile, Code::FileInUse]);
-    [vec![list::route(), get, remove], upload::routes()].concat()
+    [vec![list::route(), verify::route(), get, remove], upload::routes()].concat()
 }
 
 /// The caller's file in the path.
@@ -69,7 +70,7 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     download::answer(&request, content, async |range| body(&api, &request, key, file, range).await).await
 }
 
-/// A response with a range of a stored file. An output becomes spare when its owner has been sent its end.
+/// A response with a range of a stored file. An output becomes spare when all of it has reached its owner in one response.
 pub async fn body(
     api: &Api,
     request: &Request,
@@ -81,16 +82,21 @@ pub async fn body(
         api.context.files.probe(key.sha256, file).await?;
         return Ok(warp::reply::Reply::into_response(warp::reply::stream(stream::empty::<std::io::Result<Vec<u8>>>())));
     }
+    if api.context.files.counts_as_lost(key.sha256) {
+        // Otherwise the response could begin, and break off at the lost block.
+        api.context.files.probe(key.sha256, file).await?;
+    }
     let permit = api.downloads.take(request.caller.holder())?;
     let is_checked = file.place == Place::Members || range != (0..file.size);
-    let is_taken = range.end == file.size && key.owner == Owner::of(request.caller.source) && !file.is_spare;
+    let is_taken = range == (0..file.size) && key.owner == Owner::of(request.caller.source);
+    let arrival =
+        (is_taken && file.kind == Kind::Output && !file.is_spare).then(|| request.connection.arrival.expect());
     let mut parts = api.context.files.read(key.sha256, file, range);
     let first = parts.next().await.transpose()?;
-    let (client, limit) = (api.client().clone(), api.limits().write_deadline);
+    let shared = api.clone();
     let note = async move {
-        if is_taken && file.kind == Kind::Output {
-            // If this fails, the output only stays longer.
-            let _ = client.submit(FileCommand::Downloaded(key).into(), limit).await;
+        if let Some(arrival) = arrival {
+            shared.tasks.spawn_until_stopped("download-arrival", note_download(shared.clone(), key, arrival));
         }
         None
     };
@@ -99,10 +105,25 @@ pub async fn body(
     Ok(download::stream(api, parts.boxed(), check, permit))
 }
 
+async fn note_download(api: Api, key: FileKey, arrival: oneshot::Receiver<()>) {
+    if arrival.await.is_ok() {
+        // If this fails, the output only stays longer.
+        let _ = api.client().submit(FileCommand::Downloaded(key).into(), api.limits().write_deadline).await;
+    }
+}
+
+/// The parameter that names another client's file.
+fn owner_param() -> Param {
+    Param::new("owner", params::Kind::Cursor(&[8]), "The owner in GET /files. By default the caller.")
+}
+
+fn named_owner(request: &Request) -> Option<Owner> {
+    request.text("owner").and_then(|text| hex::decode(text).ok()?.try_into().ok()).map(Owner)
+}
+
 async fn remove(api: Api, request: Request) -> Result<Response, Problem> {
     let mut key = key(&request)?;
-    let named = request.text("owner").and_then(|text| hex::decode(text).ok()?.try_into().ok()).map(Owner);
-    if let Some(owner) = named.filter(|owner| *owner != key.owner) {
+    if let Some(owner) = named_owner(&request).filter(|owner| *owner != key.owner) {
         if request.caller.scope != Scope::All {
             return Err(FileError::Unknown(key.sha256).into());
         }
@@ -139,7 +160,7 @@ impl From<Error> for Problem {
             Error::Offset(_) => Code::UploadOffset,
             Error::Busy => Code::Overloaded,
             Error::NoRoom(_) => Code::FilesFull,
-            Error::Unavailable(_) => Code::FilesUnavailable,
+            Error::Unavailable(_) | Error::DiskFailed(_) => Code::FilesUnavailable,
             Error::Lost(_) => Code::FileLost,
         };
         Self::new(code, error.to_string())

@@ -36,7 +36,10 @@ pub fn routes() -> Vec<Route> {
         Route::get(Need::Open, "/health/live", "Liveness probe: whether the process answers", live)
             .answers::<Probe>(200, "The process is alive"),
         Route::get(Need::Open, "/health/ready", "Readiness probe: whether this node can serve requests", ready)
-            .answers::<Probe>(200, "The node has caught up with the log and knows a leader")
+            .answers::<Probe>(
+                200,
+                "The node has caught up with the log and knows a leader. A new voter also has the files",
+            )
             .problems(&[Code::NotReady]),
     ]
 }
@@ -193,21 +196,33 @@ fn storage(view: consensus::StorageView) -> Component {
     Component::new(condition, detail)
 }
 
+/// Names every problem, the worst first.
 fn files(api: &Api) -> Component {
-    let (used, quotas) = api.client().read(|state| (state.files().usage(), state.files().quotas()));
-    let problem = match api.context.files.view() {
-        ciro_files::View { bucket_error: Some(error), .. } => error,
-        ciro_files::View { outputs_without_room: outputs @ 1.., .. } => {
-            format!("{outputs} outputs of paid jobs wait for room: remove files, or raise files.store_mb")
-        }
-        ciro_files::View { lost: lost @ 1.., .. } => format!("{lost} files are lost: the log names them"),
-        ciro_files::View { missing: missing @ 1.., .. } => format!("this node has still to copy {missing} files"),
-        _ => {
-            let detail = format!("{} files, {} of {} MiB", used.files, used.bytes >> 20, quotas.total_bytes >> 20);
-            return Component::new(Condition::Healthy, detail);
-        }
-    };
-    Component::new(Condition::Degraded, problem)
+    let view = api.context.files.view();
+    let counted = |count: u64, what: &str| (count > 0).then(|| format!("{count} {what}"));
+    let (missing, mib) = (view.missing.files, view.missing.bytes.div_ceil(1 << 20));
+    let problems = [
+        view.disk_error.as_ref().map(|error| format!("this node cannot write files: {error}")),
+        view.bucket_error,
+        counted(view.lost, "files are lost: the log names them"),
+        counted(view.below_majority, "files have fewer copies than a majority of the voters: stop no node"),
+        counted(view.outputs_without_room, "outputs of paid jobs wait for room: remove files, or raise files.store_mb"),
+        counted(
+            view.unstored_outputs,
+            "outputs are only on their workers, until the disks and the limits of files allow them",
+        ),
+        (missing > 0).then(|| format!("this node has still to copy {missing} files, {mib} MiB")),
+        view.is_unchecked.then(|| "this node has not yet compared its copies with the leader's list".to_owned()),
+        view.differing_limit.map(|difference| format!("{difference}: set the same on all nodes")),
+    ];
+    let problems: Vec<String> = problems.into_iter().flatten().collect();
+    if problems.is_empty() {
+        let (used, quotas) = api.client().read(|state| (state.files().usage(), state.files().quotas()));
+        let detail = format!("{} files, {} of {} MiB", used.files, used.bytes >> 20, quotas.total_bytes >> 20);
+        return Component::new(Condition::Healthy, detail);
+    }
+    let condition = if view.disk_error.is_some() { Condition::Unhealthy } else { Condition::Degraded };
+    Component::new(condition, problems.join("; "))
 }
 
 fn mesh(api: &Api, status: &consensus::Status) -> Component {
@@ -339,8 +354,12 @@ async fn live(_api: Api, _request: Request) -> Result<Response, Problem> {
 }
 
 async fn ready(api: Api, _request: Request) -> Result<Response, Problem> {
-    if api.client().status().ready {
-        return respond::json(&Probe { status: "ready" });
+    if !api.client().status().ready {
+        return Err(Problem::new(Code::NotReady, "this node is still catching up, or knows no leader"));
     }
-    Err(Problem::new(Code::NotReady, "this node is still catching up, or knows no leader"))
+    if api.context.files.makes_first_copies() {
+        let problem = Problem::new(Code::NotReady, "this node is a new voter, and still copies the stored files");
+        return Err(problem.hint("Stop no other node until this one is ready. GET /health shows how much is left."));
+    }
+    respond::json(&Probe { status: "ready" })
 }

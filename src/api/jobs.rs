@@ -2,9 +2,11 @@
 
 mod admission;
 mod archived;
+mod batch_body;
 mod body;
 mod bulk;
 mod callback;
+mod children;
 pub(crate) mod ended;
 mod error_body;
 mod explain;
@@ -44,6 +46,12 @@ const IDEMPOTENCY_KEY: Header = Header {
     pattern: "^[!-~]{1,255}$",
     about: "Names this submission. A repeated request with the same key does not create another job, but gets the \
             first one's answer.",
+};
+
+const PREFER: Header = Header {
+    name: "Prefer",
+    pattern: "^[ -~]*$",
+    about: "With return=minimal, an accepted item has only the id and the state of its job.",
 };
 
 pub fn routes(limits: &Limits) -> Vec<Route> {
@@ -91,8 +99,9 @@ fn writes(limits: &Limits) -> Vec<Route> {
             submit::batch,
         )
         .header(IDEMPOTENCY_KEY)
+        .header(PREFER)
         .takes_raw(limits.batch_bytes, &["application/json", "application/x-ndjson"], vec![items, lines])
-        .answers::<body::BatchBody>(200, "One answer for each item, in the same order")
+        .answers::<batch_body::BatchBody>(200, "One answer for each item, in the same order")
         .write()
         .problems(&accepted),
         Route::new(Need::ChangeJobs, Method::DELETE, "/jobs/{id}", "Cancel a job that has not ended", submit::cancel)

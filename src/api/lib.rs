@@ -20,8 +20,10 @@
 
 mod access;
 mod answers;
+mod arrival;
 pub mod award;
 mod backup;
+mod catch_up;
 mod chain;
 mod cluster;
 mod consistency;
@@ -226,6 +228,7 @@ struct Api {
     elections: Arc<elections::Elections>,
     cluster_warning: Arc<separate_cluster::WarningCache>,
     access: Arc<access::Counters>,
+    catch_up: Arc<catch_up::Rounds>,
 }
 
 impl Api {
@@ -243,6 +246,7 @@ impl Api {
             elections: elections::Elections::watch(context.client.clone(), &tasks),
             cluster_warning: Arc::default(),
             access: Arc::default(),
+            catch_up: Arc::default(),
             context: Arc::new(context),
             tasks,
         }

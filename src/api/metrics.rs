@@ -125,11 +125,23 @@ fn followers(status: &Status) -> Vec<Follower> {
 }
 
 fn files(context: &Context) -> telemetry::files::Gauges {
-    let (used, quotas) = context.client.read(|state| (state.files().usage(), state.files().quotas()));
-    let ciro_files::View { missing, lost, outputs_without_room, bucket_error } = context.files.view();
-    let (stored, bytes, limit_bytes) = (used.files, used.bytes, quotas.total_bytes);
-    let is_bucket_failing = bucket_error.is_some();
-    telemetry::files::Gauges { stored, bytes, limit_bytes, missing, lost, outputs_without_room, is_bucket_failing }
+    let (used, quotas, removals) =
+        context.client.read(|state| (state.files().usage(), state.files().quotas(), state.files().removals()));
+    let view = context.files.view();
+    telemetry::files::Gauges {
+        stored: used.files,
+        bytes: used.bytes,
+        limit_bytes: quotas.total_bytes,
+        missing: view.missing.files,
+        missing_bytes: view.missing.bytes,
+        lost: view.lost,
+        below_majority: view.below_majority,
+        outputs_without_room: view.outputs_without_room,
+        unstored_outputs: view.unstored_outputs,
+        is_disk_failing: view.disk_error.is_some(),
+        is_bucket_failing: view.bucket_error.is_some(),
+        removals,
+    }
 }
 
 fn backup(context: &Context) -> gauges::Backup {

@@ -31,7 +31,10 @@ pub fn allow(context: &Context, request: &HeaderMap, response: &mut HeaderMap) {
     for (name, value) in [
         (header::VARY, "origin"),
         (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
-        (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, content-type, idempotency-key, range, x-ciro-session"),
+        (
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            "authorization, content-type, idempotency-key, prefer, range, x-ciro-session",
+        ),
         (header::ACCESS_CONTROL_EXPOSE_HEADERS, "content-range, x-ciro-session"),
         (header::ACCESS_CONTROL_MAX_AGE, "600"),
     ] {

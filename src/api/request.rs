@@ -13,7 +13,7 @@ use futures::{Stream, StreamExt};
 use warp::http::{HeaderMap, header};
 
 use super::Limits;
-use super::access::Authorized;
+use super::access::{Authorized, Connection};
 use super::params::looks_like_peer_id;
 use super::problem::{Code, Problem};
 use super::shares::{Permit, Pool};
@@ -29,6 +29,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 /// Memory for the bodies of all requests, unless a single body may be larger. Parsing them takes about as much again.
 const ROOM_BYTES: usize = 256 << 20;
 
+#[derive(Clone)]
 pub struct Request {
     pub id: String,
     pub path: Vec<(&'static str, String)>,
@@ -41,6 +42,7 @@ pub struct Request {
     /// The body of the response is not sent.
     pub is_head: bool,
     pub caller: Authorized,
+    pub connection: Arc<Connection>,
 }
 
 pub type SharedBody = Arc<tokio::sync::Mutex<UnreadBody>>;
@@ -136,6 +138,7 @@ impl Request {
             stream: None,
             is_head: false,
             caller: Authorized::anonymous(),
+            connection: Arc::default(),
         }
     }
 }

@@ -21,7 +21,7 @@ use super::problem::{Code, Problem};
 use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::Route;
 use super::shares::{Holder, Pool};
-use super::{Api, Context, consistency, origins, params, respond, session};
+use super::{Api, Context, catch_up, consistency, origins, params, respond, session};
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -102,6 +102,7 @@ impl Router {
 
     pub async fn answer(&self, mut inbound: Inbound) -> Response {
         let started = clock::instant();
+        inbound.connection.arrival.confirm();
         let id = request_id(&inbound.headers);
         let (method, head) = (inbound.method.clone(), inbound.method == Method::HEAD);
         // The span has the level of an error, so that the request id is in the log at every log level.
@@ -183,13 +184,28 @@ impl Router {
             // Only GET supports `Range` (RFC 9110, 14.2).
             Arc::make_mut(&mut headers).remove(header::RANGE);
         }
-        let mut request = Request { id: id.to_owned(), path, query, headers, body, stream, is_head, caller };
+        let connection = Arc::clone(&inbound.connection);
+        let request = Request { id: id.to_owned(), path, query, headers, body, stream, is_head, caller, connection };
         if let Some(seen) = seen {
             session::follow(&self.api, seen, route.session).await?;
         }
         if route.fresh {
             consistency::ensure(&self.api, &request).await?;
         }
+        let may_miss = route.problems.iter().any(is_unknown_id) && request.text("consistency").is_none();
+        if route.method != Method::GET || !may_miss {
+            return self.handle(route, request, inbound).await;
+        }
+        let answer = self.handle(route, request.clone(), inbound).await;
+        let is_miss = answer.as_ref().is_err_and(|problem| is_unknown_id(&problem.code));
+        if is_miss && catch_up::after_miss(&self.api, inbound.before.applied.unwrap_or(0)).await {
+            return self.handle(route, request, inbound).await;
+        }
+        answer
+    }
+
+    /// Calls the handler, on a state that is as fresh as the request demands.
+    async fn handle(&self, route: &Route, mut request: Request, inbound: &mut Inbound) -> Result<Response, Problem> {
         let client = self.api.client();
         client.read(|state| request.caller.renew(&inbound.connection, state, route.need))?;
         inbound.before.staleness_ms = client.summary().staleness_ms.unwrap_or(UNHEARD);
@@ -283,6 +299,10 @@ impl Router {
             }
         }
     }
+}
+
+fn is_unknown_id(code: &Code) -> bool {
+    matches!(code, Code::UnknownJob | Code::UnknownWorker)
 }
 
 /// The result is cached where it is used often, because encoding in base 58 takes as long as a large part of the

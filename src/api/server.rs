@@ -26,6 +26,7 @@ use warp::filters::BoxedFilter;
 use warp::reply::Response;
 
 use super::access::Connection;
+use super::arrival::Watched;
 use super::newcomers::Newcomers;
 use super::router::{self, Router};
 use super::{Certificates, Context, Limits};
@@ -169,8 +170,11 @@ where
             // The client sent nothing.
             Err(_) => return,
         };
-        let (routes, ended) = ((self.routes)(Arc::clone(&connection)), (self.ended)(connection));
-        serve_requests(stream, routes, ended, &self.limits, &self.tasks).await;
+        let (routes, ended) = ((self.routes)(Arc::clone(&connection)), (self.ended)(Arc::clone(&connection)));
+        let mut stream = Watched::new(stream);
+        if serve_requests(&mut stream, routes, ended, &self.limits, &self.tasks).await {
+            self.tasks.token().run_until_cancelled(connection.arrival.await_close(stream)).await;
+        }
     }
 
     /// Waits for the client's first byte, and for its handshake if it speaks TLS.
@@ -208,13 +212,14 @@ async fn make_room(permits: &Arc<Semaphore>, newcomers: &Newcomers) -> Option<Ow
     Arc::clone(permits).acquire_owned().await.ok()
 }
 
+/// Returns whether every response was sent to its end.
 async fn serve_requests(
-    stream: Box<dyn Stream>,
+    stream: &mut Watched<Box<dyn Stream>>,
     routes: BoxedFilter<(Response,)>,
     access_ended: impl Future<Output = ()>,
     limits: &Limits,
     tasks: &Tasks,
-) {
+) -> bool {
     let service = TowerToHyperService::new(warp::service(routes));
     let mut connection = pin!(builder(limits).serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
@@ -222,7 +227,7 @@ async fn serve_requests(
         () = tasks.token().cancelled() => None,
         () = access_ended => {
             tracing::info!("closed a connection whose caller has no access any more");
-            return;
+            return false;
         }
     };
     let ended = match ended {
@@ -232,9 +237,9 @@ async fn serve_requests(
             tokio::time::timeout(limits.drain, connection).await.unwrap_or(Ok(()))
         }
     };
-    if let Err(error) = ended {
-        tracing::debug!(%error, "connection failed");
-    }
+    let failure = ended.err().inspect(|error| tracing::debug!(%error, "connection failed"));
+    // The time limit is that of an idle connection.
+    failure.is_none_or(|error| error.is_timeout())
 }
 
 /// Lets the kernel close the connection if the client accepts no data for `stall`. Hyper has no time limit for writes,

@@ -14,6 +14,7 @@
 //!
 //! Deliberately absent: encryption and remote storage. The file is as confidential as the jobs in it.
 
+pub mod files;
 pub mod format;
 pub mod header;
 pub mod read;

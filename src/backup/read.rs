@@ -37,7 +37,7 @@ pub fn read(path: &Path) -> Result<Backup, Error> {
     if header.state_format > snapshot::FORMAT {
         return Err(Error::StateFormat { found: header.state_format, known: snapshot::FORMAT });
     }
-    // Unknown sections are checked too.
+    // Files and unknown sections are checked too.
     for section in written.sections.iter().filter(|section| !KNOWN.contains(&section.name.as_str())) {
         let mut raw = format::open(&input, section)?;
         io::copy(&mut raw, &mut io::sink()).map_err(packed)?;
@@ -103,7 +103,7 @@ impl Backup {
     ///
     /// [`Error::Section`] with the name of the unknown section.
     pub fn restorable(&self) -> Result<(), Error> {
-        let strange = |section: &&Section| !KNOWN.contains(&section.name.as_str());
+        let strange = |section: &&Section| !KNOWN.contains(&section.name.as_str()) && !section.is_of_a_file();
         match self.written.sections.iter().find(strange) {
             Some(section) => Err(Error::Section(section.name.clone())),
             None => Ok(()),

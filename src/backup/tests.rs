@@ -187,7 +187,7 @@ async fn a_backup_ends_when_its_reader_disconnects() {
     let (out, parts) = tokio::sync::mpsc::channel(1);
     drop(parts);
     let (view, runtime) = (state.clone(), tokio::runtime::Handle::current());
-    tasks.spawn_blocking(move || write::send(view, &header, &[], &pace(u64::MAX), out, runtime)).await.unwrap();
+    tasks.spawn_blocking(move || write::send(view, &header, &[], None, &pace(u64::MAX), out, runtime)).await.unwrap();
     assert_eq!(std::sync::Arc::strong_count(&state), 1, "the view is released");
 }
 

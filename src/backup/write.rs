@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::files;
 use super::format::{Codec, Writer, Written};
 use super::header::Header;
 use super::{ARCHIVE, HEADER, STATE};
@@ -61,6 +62,22 @@ pub fn write<W: Write>(
     pace: &WriteLimits,
     out: W,
 ) -> io::Result<(W, Written)> {
+    write_with(state, header, segments, None, pace, out)
+}
+
+/// As [`write()`]. With a `source` of their bytes, the backup has the stored files too.
+///
+/// # Errors
+///
+/// Also those of `source`.
+pub fn write_with<W: Write>(
+    state: impl Deref<Target = State>,
+    header: &Header,
+    segments: &[SegmentFile],
+    source: Option<files::Source<'_>>,
+    pace: &WriteLimits,
+    out: W,
+) -> io::Result<(W, Written)> {
     let mut writer = Writer::new(out)?;
     let text = serde_json::to_vec_pretty(&Header { lost_segments: lost(&state, segments), ..header.clone() })?;
     writer.section(HEADER, Codec::Stored, |out| out.write_all(&text))?;
@@ -71,12 +88,19 @@ pub fn write<W: Write>(
             other => io::Error::other(other),
         })
     })?;
+    let stored = source.map(|source| (source, files::listed(&state)));
     drop(state);
     if !segments.is_empty() {
         writer.section(ARCHIVE, Codec::Deflate, |out| {
             let mut paced = ThrottledWriter::new(out, pace, None);
             segments.iter().try_for_each(|segment| segment.copy(&mut paced))
         })?;
+    }
+    if let Some((source, listed)) = stored {
+        for file in listed {
+            let copy = |out: &mut dyn Write| source(file, &mut ThrottledWriter::new(out, pace, None));
+            writer.section(&files::section_name(file.sha256), Codec::Stored, copy)?;
+        }
     }
     writer.finish()
 }
@@ -93,13 +117,14 @@ pub fn send(
     state: Arc<State>,
     header: &Header,
     segments: &[SegmentFile],
+    source: Option<files::Source<'_>>,
     pace: &WriteLimits,
     out: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,
 ) {
     let outlet = ChannelWriter { out: out.clone(), part: Vec::with_capacity(PART), runtime };
     let begun = clock::instant();
-    match write(state, header, segments, pace, outlet) {
+    match write_with(state, header, segments, source, pace, outlet) {
         Ok((_, written)) => {
             let took_ms = begun.elapsed().as_millis();
             tracing::info!(index = header.index, bytes = written.bytes, took_ms, "backup sent");

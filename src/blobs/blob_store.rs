@@ -9,10 +9,15 @@
 //! files count as they grow. Each file counts with the disk space that it takes ([`footprint`]), which also limits the
 //! number of tiny files. Files older than the maximum age are removed as well.
 //!
-//! Invariant: files get and lose their names under the lock of the index, so every indexed file exists.
+//! Invariants
+//!
+//! * Files get and lose their names under the lock of the index, so every indexed file exists.
+//! * Only names that the store makes are ever removed, and damage alone removes nothing: see [`damage`].
 //!
 //! Deliberately absent: protection against other writers in the directory.
 
+mod damage;
+mod names;
 #[cfg(test)]
 mod tests;
 
@@ -23,16 +28,20 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_domain::{Digest, Timestamp};
+use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+
+pub use self::damage::Condition;
+use self::names::{BLOCKS, DAMAGED, DRAFT};
 
 /// Bytes of a block. Each block has its own digest.
 pub const BLOCK: u64 = 256 * 1024;
@@ -42,9 +51,6 @@ const DISK_BLOCK: u64 = 4 * 1024;
 
 /// Bytes after which a growing file is synced. One sync of gigabytes would stall all others on the disk.
 const SYNC_EVERY: u64 = 16 << 20;
-
-const DRAFT: &str = "draft";
-const BLOCKS: &str = "blocks";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -107,14 +113,13 @@ struct Entry {
     size: u64,
     since: Timestamp,
     pins: u32,
-    /// The file counts as absent, and is removed with its last pin.
-    is_damaged: bool,
+    condition: Condition,
 }
 
 impl Index {
-    fn insert(&mut self, digest: Digest, size: u64, since: Timestamp) {
+    fn insert(&mut self, digest: Digest, size: u64, since: Timestamp, condition: Condition) {
         let pins = self.remove(&digest).map_or(0, |known| known.pins);
-        self.files.insert(digest, Entry { size, since, pins, is_damaged: false });
+        self.files.insert(digest, Entry { size, since, pins, condition });
         self.by_age.insert((since, digest));
         self.used += footprint(size);
     }
@@ -146,22 +151,12 @@ impl BlobStore {
     ///
     /// # Errors
     ///
-    /// The directory cannot be created, listed or cleaned up.
+    /// The directory cannot be created or listed.
     pub fn open(directory: &Path, max_bytes: u64, max_age: Duration) -> io::Result<Self> {
         ciro_base::files::make_directory(directory)?;
         let mut index = Index::default();
-        for entry in std::fs::read_dir(directory)? {
-            let entry = entry?;
-            // Not created by the store, for example `lost+found` of a volume.
-            if entry.file_type()?.is_dir() {
-                continue;
-            }
-            let path = entry.path();
-            match whole(&path) {
-                Some((digest, size, since)) => index.insert(digest, size, since),
-                None if !is_blocks_of_a_file(&path) => std::fs::remove_file(&path)?,
-                None => {}
-            }
+        for found in names::scan(directory)? {
+            index.insert(found.digest, found.size, found.since, found.condition);
         }
         let directory = directory.to_owned();
         let inner = Inner { directory, max_bytes, max_age, drafts: AtomicU64::new(0), index: Mutex::new(index) };
@@ -186,8 +181,7 @@ impl BlobStore {
     ///
     /// The file cannot be created, or there is no space for even the smallest file.
     pub async fn draft(&self) -> Result<BlobWriter, Error> {
-        let number = self.0.drafts.fetch_add(1, Ordering::Relaxed);
-        let path = self.0.directory.join(format!("{number}.{DRAFT}"));
+        let path = self.draft_path();
         let file = File::create(&path).await?;
         let (whole, block) = (Sha256::new(), blake3::Hasher::new());
         let blocks = Vec::new();
@@ -198,12 +192,12 @@ impl BlobStore {
 
     /// Protects a file from removal as long as the pin exists. `None` if there is no such file.
     pub fn pin(&self, digest: &Digest) -> Option<Pin> {
-        self.lock().files.get_mut(digest).filter(|entry| !entry.is_damaged)?.pins += 1;
+        self.lock().files.get_mut(digest)?.pins += 1;
         Some(Pin { blobs: self.clone(), digest: *digest })
     }
 
     pub fn size(&self, digest: &Digest) -> Option<u64> {
-        self.lock().files.get(digest).filter(|entry| !entry.is_damaged).map(|entry| entry.size)
+        self.lock().files.get(digest).map(|entry| entry.size)
     }
 
     /// When the newest file was stored.
@@ -237,12 +231,6 @@ impl BlobStore {
         }
     }
 
-    /// Removes a file even if it is pinned: it counts as absent at once, and its bytes go with the last pin.
-    pub fn discard_damaged(&self, digest: &Digest) {
-        let Some(_pin) = self.pin(digest) else { return };
-        self.lock().files.entry(*digest).and_modify(|entry| entry.is_damaged = true);
-    }
-
     /// Reads `length` bytes at `offset`, and checks every block that they touch.
     ///
     /// # Errors
@@ -257,7 +245,7 @@ impl BlobStore {
         }
         let (first, last) = (offset / BLOCK, (end - 1) / BLOCK);
         let start = first * BLOCK;
-        let bytes = read_at(&pin.path(), start, ((last + 1) * BLOCK).min(size) - start).await.map_err(spoiled)?;
+        let bytes = self.read_unchecked(digest, start, ((last + 1) * BLOCK).min(size) - start).await?;
         let sums = read_at(&pin.path().with_extension(BLOCKS), first * 32, (last - first + 1) * 32).await;
         let sums = sums.map_err(spoiled)?;
         let blocks = bytes.chunks(usize::try_from(BLOCK).unwrap_or(usize::MAX));
@@ -283,6 +271,10 @@ impl BlobStore {
         if fits { Ok(()) } else { Err(Error::Full(most)) }
     }
 
+    fn draft_path(&self) -> PathBuf {
+        self.0.directory.join(format!("{}.{DRAFT}", self.0.drafts.fetch_add(1, Ordering::Relaxed)))
+    }
+
     fn path(&self, digest: &Digest) -> PathBuf {
         self.0.directory.join(hex::encode(digest.0))
     }
@@ -291,31 +283,15 @@ impl BlobStore {
     fn unlink(&self, _: &MutexGuard<'_, Index>, gone: &[Digest]) {
         for digest in gone {
             let path = self.path(digest);
-            for path in [path.with_extension(BLOCKS), path] {
-                if let Err(error) = ciro_base::files::remove(&path) {
-                    tracing::warn!(path = %path.display(), %error, "cannot remove file");
-                }
-            }
+            [path.with_extension(BLOCKS), path.with_extension(DAMAGED), path]
+                .iter()
+                .for_each(|path| names::remove(path));
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Index> {
         self.0.index.lock()
     }
-}
-
-/// Digest, size and age of a finished file.
-fn whole(path: &Path) -> Option<(Digest, u64, Timestamp)> {
-    let digest = hex::decode(path.file_name()?.to_str()?).ok()?.try_into().ok().map(Digest)?;
-    let about = path.symlink_metadata().ok()?;
-    let blocks = path.with_extension(BLOCKS).symlink_metadata().ok()?;
-    let since = about.modified().ok()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let fits = about.is_file() && blocks.len() == about.len().div_ceil(BLOCK) * 32;
-    fits.then_some((digest, about.len(), Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))))
-}
-
-fn is_blocks_of_a_file(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == BLOCKS) && whole(&path.with_extension("")).is_some()
 }
 
 async fn read_at(path: &Path, offset: u64, length: u64) -> io::Result<Vec<u8>> {
@@ -326,9 +302,12 @@ async fn read_at(path: &Path, offset: u64, length: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// An indexed file that is missing or too short counts as damaged.
+/// An indexed file that is missing, too short, or on a sector that the disk cannot read counts as damaged.
 fn spoiled(error: io::Error) -> Missing {
+    let is_bad_sector =
+        error.raw_os_error().is_some_and(|code| matches!(Errno::from_raw(code), Errno::EIO | Errno::EBADMSG));
     match error.kind() {
+        _ if is_bad_sector => Missing::Damaged,
         io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Missing::Damaged,
         _ => Missing::File(error),
     }
@@ -427,7 +406,9 @@ impl BlobWriter {
         std::fs::rename(self.path.with_extension(BLOCKS), path.with_extension(BLOCKS))?;
         std::fs::rename(&self.path, &path)?;
         index.used -= self.counted;
-        index.insert(digest, size, clock::now());
+        // The whole file replaces one that was set aside.
+        names::remove(&path.with_extension(DAMAGED));
+        index.insert(digest, size, clock::now(), Condition::Sound);
         drop(index);
         // The index counts the named file now, so the drop must not subtract it.
         self.counted = 0;
@@ -442,11 +423,8 @@ impl Drop for BlobWriter {
             self.blobs.lock().used -= self.counted;
         }
         // These paths do not exist any more if the file was kept.
-        for path in [&self.path, &self.path.with_extension(BLOCKS)] {
-            if let Err(error) = ciro_base::files::remove(path) {
-                tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file");
-            }
-        }
+        names::remove(&self.path);
+        names::remove(&self.path.with_extension(BLOCKS));
     }
 }
 
@@ -466,11 +444,8 @@ impl Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         let mut index = self.blobs.lock();
-        let Some(entry) = index.files.get_mut(&self.digest) else { return };
-        entry.pins -= 1;
-        if entry.is_damaged && entry.pins == 0 {
-            index.remove(&self.digest);
-            self.blobs.unlink(&index, &[self.digest]);
+        if let Some(entry) = index.files.get_mut(&self.digest) {
+            entry.pins -= 1;
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ciro_backup::read::{Backup, read};
 use ciro_backup::{Error, format};
+use ciro_domain::files::Usage;
 use ciro_submission::json_format::time;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
@@ -26,6 +27,9 @@ pub struct TakeArgs {
     /// stale: the node's current state; linearizable: including every write that was acknowledged before
     #[arg(long, value_name = "HOW", default_value = "linearizable", value_parser = ["stale", "linearizable"])]
     consistency: String,
+    /// Add the bytes of the files that the nodes store. Secrets and files in a bucket are never added
+    #[arg(long)]
+    with_files: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -41,9 +45,14 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
         return Err(Failure::usage("a backup is not text").hint("name a file, or redirect standard output"));
     }
     let file = BackupFile::to_write(&args.file);
-    fetch(&client, &args.consistency, file.path()).await?;
+    fetch(&client, args, file.path()).await?;
     let backup = open(&file)?;
     file.publish().map_err(|error| cannot("write", &file.name, &error))?;
+    let (_, lacking) = backup.files_included_and_lacking();
+    if lacking.files > 0 {
+        let why = if args.with_files { "they are lost, or were removed meanwhile" } else { "--with-files adds them" };
+        say(&format!("warning: the backup lacks the bytes of {}: {why}", files_and_size(lacking)));
+    }
     if is_stream(&file.name) {
         // The summary must not get into the backup's stream.
         say(&format!("the backup has {} bytes, and log index {}", backup.written.bytes, backup.header.index));
@@ -52,8 +61,9 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
     show(&backup, remote)
 }
 
-async fn fetch(client: &Client, consistency: &str, part: &Path) -> Result<(), Failure> {
-    let mut response = client.open(&format!("/cluster/backup?consistency={consistency}"), &[]).await?;
+async fn fetch(client: &Client, args: &TakeArgs, part: &Path) -> Result<(), Failure> {
+    let files = if args.with_files { "&with_files=true" } else { "" };
+    let mut response = client.open(&format!("/cluster/backup?consistency={}{files}", args.consistency), &[]).await?;
     // Only the owner may read the file, because it contains all jobs.
     let file = tokio::fs::File::options().write(true).create_new(true).mode(0o600).open(part).await;
     let mut file = file.map_err(|error| cannot("write", part, &error))?;
@@ -116,6 +126,10 @@ pub(super) fn refused(path: &Path, error: &Error) -> Failure {
     }
 }
 
+pub(super) fn files_and_size(usage: Usage) -> String {
+    format!("{} stored files ({} MiB)", usage.files, usage.bytes.div_ceil(1 << 20))
+}
+
 fn show(backup: &Backup, remote: &Remote) -> Result<(), Failure> {
     let summary = summary_of(backup);
     if remote.json { output::json(&summary) } else { output::thing(&summary) }
@@ -132,7 +146,8 @@ fn summary_of(backup: &Backup) -> Value {
             "raw_sha256": hex::encode(section.sha256.0),
         })
     };
-    let sections: Vec<Value> = backup.written.sections.iter().map(section).collect();
+    let sections: Vec<Value> = backup.written.sections.iter().filter(|it| !it.is_of_a_file()).map(section).collect();
+    let (included, lacking) = backup.files_included_and_lacking();
     let journal = backup.state.journal();
     let waiting =
         journal.cursors().map(|(sink, cursor)| (sink.as_str().to_owned(), json!(journal.count_after(cursor))));
@@ -154,6 +169,7 @@ fn summary_of(backup: &Backup) -> Value {
         "undelivered": waiting.collect::<serde_json::Map<_, _>>(),
         "chain_epoch": header.chain_epoch,
         "lost_segments": header.lost_segments,
+        "files": {"included": included, "lacking": lacking},
         "bytes": backup.written.bytes,
         "sha256": hex::encode(backup.written.sha256.0),
         "members": header.members,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ciro_base::operator_files::stdin;
 use ciro_submission::JOB_NAME_MAX;
 
+use super::client::Client;
 use super::error::{Failure, Kind};
 use super::upload::{self, Content};
 
@@ -35,6 +36,14 @@ pub enum Source {
         name: String,
         file: Arc<fs::File>,
     },
+}
+
+/// A file or a pipe, or a directory as an archive, for an upload.
+pub async fn content_of(path: &Path, client: &Client) -> Result<Content, Failure> {
+    if path.is_dir() {
+        return Content::of_directory(path, upload::size_limit(client).await).await;
+    }
+    Source::of(path)?.content(client).await
 }
 
 impl Source {
@@ -68,7 +77,8 @@ impl Source {
     }
 
     /// The input for an upload.
-    pub async fn content(&self) -> Result<Content, Failure> {
+    pub async fn content(&self, client: &Client) -> Result<Content, Failure> {
+        upload::check_size(client, self.size()?).await?;
         match self {
             Self::File(path) => Content::of_file(path).await,
             Self::Given { bytes, .. } => Content::of_bytes(bytes).await,

@@ -101,7 +101,7 @@ async fn filtered(
 
 /// The fields of a job that these commands use.
 fn summary(mut job: Value) -> Value {
-    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(["name", "error", "submitted_index"]);
+    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(["name", "error", "submitted_index", "output_stored"]);
     fields.map(|field| (field, job[field].take())).collect()
 }
 
@@ -125,6 +125,10 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     };
     if let Some((name, value)) = jobs.group().filter(|_| ids.is_empty()) {
         say(&format!("no {which} has the {name} {value:?}"));
+    }
+    if change == Change::Cancel && ids.len() > 1 {
+        // If this fails, the calls for the single jobs say why.
+        let _ = cancel_children_first(client, jobs).await;
     }
     let bar = output::progress(ids.len() as u64, doing);
     let one = async |id: &String| {
@@ -164,6 +168,22 @@ pub(super) fn first_failure(failures: Vec<Failure>, all: usize, done: &str) -> R
             let message = format!("{count} of {all} jobs were not {done}; the first error: {}", first.message);
             Err(Failure { message, ..first })
         }
+    }
+}
+
+/// Has a node cancel the jobs, which knows their children. Cancelled one by one, a child could fail with its parent
+/// before its turn.
+async fn cancel_children_first(client: &Client, jobs: &Selection) -> Result<(), Failure> {
+    let mut cursor: Option<String> = None;
+    loop {
+        let call = Call::post("/jobs/cancel").query("consistency", "linearizable").idempotent();
+        let call = match jobs.group() {
+            Some((name, value)) => call.query(name, value),
+            None => call.body(json!({"ids": jobs.ids})),
+        };
+        let answer = client.call(&cursor.iter().fold(call, |call, cursor| call.query("cursor", cursor))).await?;
+        let Some(next) = answer.body["next_cursor"].as_str() else { return Ok(()) };
+        cursor = Some(next.to_owned());
     }
 }
 

@@ -19,12 +19,12 @@ use ciro_storage::{self as storage, OpenOptions};
 use ciro_submission::json_format::time;
 use serde_json::json;
 
-use super::backup::{given, open, refused as not_usable};
+use super::backup::{files_and_size, given, open, refused as not_usable};
 use super::error::{Failure, Kind, cannot};
 use super::node_config::{refused, variables};
 use super::output::say;
 use super::start::NodeArgs;
-use super::{Remote, output};
+use super::{Remote, output, restore_files};
 
 /// The node's store, in its data directory.
 const STORE: &str = "store";
@@ -110,6 +110,9 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     let name = Digest::of(name.join(",").as_bytes());
     let state =
         backup.state.clone().restored(&sinks, header.term, name).map_err(|error| Failure::usage(error.to_string()))?;
+    let directory = config.file_options().directory;
+    restore_files::write(&backup, file.path(), &directory).await?;
+    let (included, lacking) = backup.files_included_and_lacking();
     create_store(data, identity.id(), &members, &state, (&backup, file.path())).await?;
     let told = json!({
         "node_id": identity.id().to_string(),
@@ -120,7 +123,16 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
         "state_hash": hex::encode(state.hash().0),
         "jobs": header.jobs,
         "members": members,
+        "files": {"restored": included, "lacking": lacking},
     });
+    if lacking.files > 0 {
+        say(&format!(
+            "warning: the backup lacks the bytes of {}. Before the nodes start, copy the directory `files` of an old node \
+             to {} on at least one of them",
+            files_and_size(lacking),
+            directory.display()
+        ));
+    }
     if remote.json {
         return output::json(&told);
     }
@@ -128,17 +140,19 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     output::line("\nRestore the same file with the same members on each of the other members, then start all of them.")
 }
 
-/// Checks that the data directory contains only the node's key, the rest of an interrupted attempt, and `lost+found`.
+/// Checks that the data directory contains only the node's key, stored files, the rest of an interrupted attempt, and
+/// `lost+found`.
 fn must_be_empty(data: &Path, key: &Path) -> Result<(), Failure> {
-    let known = [key.file_name(), Some(OsStr::new("lost+found"))];
+    let known = [key.file_name(), Some(OsStr::new("files")), Some(OsStr::new("lost+found"))];
     for entry in fs::read_dir(data).map_err(|error| cannot("read", data, &error))? {
         let path = entry.map_err(|error| cannot("read", data, &error))?.path();
         if path == data.join(PARTIAL_STORE) {
             fs::remove_dir_all(&path).map_err(|error| cannot("remove", &path, &error))?;
         } else if !known.contains(&path.file_name()) {
             let message = format!("{} is not empty: it holds {}", data.display(), path.display());
-            return Err(Failure::new(Kind::Refused, message)
-                .hint("restore the backup into a new data directory, which can contain only the node's key"));
+            return Err(Failure::new(Kind::Refused, message).hint(
+                "restore the backup into a new data directory, which can contain only the node's key and `files`",
+            ));
         }
     }
     Ok(())

@@ -8,10 +8,9 @@ use serde_json::json;
 use super::client::{Call, Client, fresh};
 use super::download::Wanted;
 use super::error::Failure;
-use super::files::Source;
 use super::pages::pages;
-use super::upload::{self, Content};
-use super::{Remote, output};
+use super::upload;
+use super::{Remote, files, output, verify};
 
 const COLUMNS: &[(&str, &str)] = &[
     ("sha256", "sha256"),
@@ -54,6 +53,12 @@ pub enum Command {
         #[arg(long, value_name = "ID")]
         owner: Option<String>,
     },
+    /// Have every node read its copies, and repair those that are damaged. Fails unless all copies are intact then
+    Verify {
+        /// The digests of the files; by default all files
+        #[arg(value_parser = digest)]
+        sha256: Vec<Digest>,
+    },
 }
 
 fn digest(text: &str) -> Result<Digest, &'static str> {
@@ -65,8 +70,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     match command {
         Command::List { limit } => list(&client, limit, remote).await,
         Command::Put { path } => {
-            let content =
-                if path.is_dir() { Content::of_directory(&path).await } else { Source::of(&path)?.content().await }?;
+            let content = files::content_of(&path, &client).await?;
             content.upload(&client, true).await?;
             let (sha256, size) = (content.id.sha256.to_string(), content.id.size);
             if remote.json { output::json(&json!({"sha256": sha256, "size": size})) } else { output::line(&sha256) }
@@ -75,6 +79,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             let wanted = Wanted::of_file(&client, upload::path(sha256), sha256).await?;
             wanted.write_to(&client, output.as_deref().filter(|path| *path != Path::new("-"))).await
         }
+        Command::Verify { sha256 } => verify::run(&client, &sha256, remote).await,
         Command::Remove { sha256, owner } => {
             for sha256 in sha256 {
                 let call = Call::delete(upload::path(sha256));

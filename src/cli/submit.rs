@@ -318,7 +318,7 @@ async fn submit(
     }
     let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
     let work = async {
-        let attachments = args.extras.attach(&mut spec).await?;
+        let attachments = args.extras.attach(&mut spec, client).await?;
         for attachment in &attachments {
             attachment.upload(client, true).await?;
         }

@@ -15,7 +15,7 @@ use ciro_domain::files::{FileRef, URI};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::client::{Call, Client};
+use super::client::{Call, Client, fresh};
 use super::error::{Failure, Kind, cannot};
 use super::output;
 
@@ -29,6 +29,9 @@ const PART_LIMIT: Duration = Duration::from_secs(45);
 
 /// How long a node may wait for the copies before it answers.
 const WAIT_SECS: u64 = 10;
+
+/// A smaller file is read in about the time of a question for the limit.
+const ASK_ABOVE: u64 = 16 << 20;
 
 /// Breaks in a row without progress after which an upload fails.
 const BREAKS_MAX: u32 = 5;
@@ -52,14 +55,16 @@ impl Content {
         Self::of(file).await.map_err(no_temporary)
     }
 
-    /// The directory as an archive.
-    pub async fn of_directory(path: &Path) -> Result<Self, Failure> {
+    /// The directory as an archive. Packing stops when its files exceed `limit`.
+    pub async fn of_directory(path: &Path, limit: u64) -> Result<Self, Failure> {
         let (mut file, root, bar) = (temporary()?, path.to_owned(), output::progress(1, "packing"));
-        let packed =
-            Tasks::new().spawn_blocking(move || archive::pack(&root, &mut file, u64::MAX).map(|()| file)).await;
+        let packed = Tasks::new().spawn_blocking(move || archive::pack(&root, &mut file, limit).map(|()| file)).await;
         bar.finish_and_clear();
         let file = packed.map_err(|error| Failure::because("pack a directory", &error))?;
-        let file = file.map_err(|error| Failure::usage(format!("pack {}: {error}", path.display())))?;
+        let file = file.map_err(|error| match error {
+            archive::Error::TooLarge(_) => too_large(&format!("{} has more than {limit} bytes", path.display()), limit),
+            _ => Failure::usage(format!("pack {}: {error}", path.display())),
+        })?;
         Self::of(file).await.map_err(no_temporary)
     }
 
@@ -131,6 +136,24 @@ impl Content {
         // A node that could not store the file has dropped the upload, so a repeat of the part would hide the cause.
         Ok(call.query("wait_secs", WAIT_SECS).limit(PART_LIMIT).final_on("files_full").final_on("files_unavailable"))
     }
+}
+
+/// The size of the largest file that the cluster stores. If it does not tell, the upload finds out.
+pub async fn size_limit(client: &Client) -> u64 {
+    let answer = client.call(&fresh("/files").query("limit", 1)).await;
+    answer.ok().and_then(|answer| answer.body["max_file_bytes"].as_u64()).unwrap_or(u64::MAX)
+}
+
+/// Refuses a file that is too large for the cluster, before all of it is read for its digest.
+pub async fn check_size(client: &Client, size: u64) -> Result<(), Failure> {
+    let limit = if size > ASK_ABOVE { size_limit(client).await } else { u64::MAX };
+    if size > limit { Err(too_large(&format!("the file has {size} bytes"), limit)) } else { Ok(()) }
+}
+
+/// The same failure as a node's refusal.
+fn too_large(what: &str, limit: u64) -> Failure {
+    Failure::new(Kind::Refused, format!("{what}, the limit is {limit} (file_too_large)"))
+        .hint("split the input, or ask the operator to raise files.max_file_mb")
 }
 
 pub fn path(sha256: Digest) -> String {

@@ -95,8 +95,20 @@ pub(super) fn is_final(job: &Value) -> bool {
     matches!(job["state"].as_str(), Some("completed" | "failed" | "cancelled"))
 }
 
+/// Names the jobs whose outputs are not safe from the end of their workers.
+fn warn_of_unstored(jobs: &[Value]) {
+    let unstored: Vec<&Value> = jobs.iter().filter(|job| job["output_stored"] == false).collect();
+    let Some(first) = unstored.first() else { return };
+    let others = if unstored.len() > 1 { format!(" and of {} more", unstored.len() - 1) } else { String::new() };
+    say(&format!(
+        "warning: the cluster does not store the output of job {}{others}. Only the worker has it, so fetch it soon",
+        output::cell(&first["id"])
+    ));
+}
+
 /// Returns an error unless every job completed.
 pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
+    warn_of_unstored(jobs);
     let bad: Vec<&Value> = jobs.iter().filter(|job| job["state"] != "completed").collect();
     match bad.as_slice() {
         [] => Ok(()),

@@ -1,4 +1,4 @@
-//! What only the leader does about files: quotas, expiry, the bucket's garbage, and the copies of a change of voters.
+//! What only the leader does about files: quotas, expiry, the bucket's garbage, outputs, and the count of copies.
 //!
 //! Each step is idempotent and checked by the log, so one of a deposed leader does no harm.
 
@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_base::wire::proto::mesh::v1::CheckCopies;
-use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_domain::feature_level::EXTENSIONS;
-use ciro_domain::files::{FileCommand, Object, Place, Quotas};
-use futures::future::join_all;
+use ciro_domain::files::{FileCommand, Object, Place};
 use tokio::time::sleep;
 
 use super::bucket::Bucket;
@@ -38,51 +35,33 @@ impl Files {
 
     async fn lead(&self) {
         self.0.client.wait_until(|state| state.level() >= EXTENSIONS).await;
-        tokio::join!(self.copy_outputs(), self.keep_limits(), self.collect_objects());
+        tokio::join!(
+            self.copy_outputs(),
+            self.copy_unstored(),
+            self.count_copies(),
+            self.keep_limits(),
+            self.collect_objects()
+        );
     }
 
     async fn keep_limits(&self) {
+        let leading_since = clock::instant();
         loop {
-            if let Err(error) = self.step().await {
+            if let Err(error) = self.step(leading_since.elapsed()).await {
                 tracing::debug!(%error, "limits of files not applied, will be retried");
             }
             clock::tick(PERIOD).await;
         }
     }
 
-    async fn step(&self) -> Result<(), Error> {
-        let (client, quotas) = (&self.0.client, self.quotas());
-        if client.read(|state| state.files().quotas()) != quotas {
-            self.commit(FileCommand::SetQuotas(quotas)).await?;
-        }
+    async fn step(&self, leading_for: Duration) -> Result<(), Error> {
+        let client = &self.0.client;
+        self.set_quotas(leading_for).await?;
         let now = client.log_now();
         if client.read(|state| state.expired_files(now).next().is_some()) {
             self.commit(FileCommand::Expire { most: EXPIRED_MAX }).await?;
         }
-        if client.read(|state| state.members().in_flight().is_some() && state.files().are_any_on_members()) {
-            self.check_copies().await;
-        }
         Ok(())
-    }
-
-    fn quotas(&self) -> Quotas {
-        let (configured, usual) = (self.0.options.quotas, Quotas::default().total_bytes);
-        match configured.total_bytes {
-            0 if self.0.bucket.is_some() => Quotas { total_bytes: usual, ..configured },
-            0 => Quotas { total_bytes: usual.min(self.0.disk.total_bytes / 4), ..configured },
-            _ => configured,
-        }
-    }
-
-    async fn check_copies(&self) {
-        self.0.repair.wake();
-        self.0.client.record_file_copies(self.0.mesh.id(), self.0.repair.complete_through());
-        let check = async |member| {
-            if let Some(reply) = self.ask(member, Body::CheckCopies(CheckCopies {})).await {
-                self.0.client.record_file_copies(member, reply.complete_through);
-            }
-        };
-        join_all(self.other_members().into_iter().map(check)).await;
     }
 
     /// Deletes the objects of entries that were removed. A listing finds those that an earlier leader left.

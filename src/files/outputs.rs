@@ -1,11 +1,12 @@
 //! The leader copies each large output from its worker, before the job completes.
 //!
 //! The size in a report is only the worker's word, so a job that is paid on chain never completes without the copy.
-//! Another job completes without it if its output is above the limit for a file, or the store has no room.
+//! Another job completes without it if its output is above the limit for a file, or the cluster cannot store it
+//! now. Then [`super::unstored`] copies it later. A leader whose own disk is the cause first tries to hand over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_domain::command::{Complete, Fail};
@@ -16,8 +17,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::sleep;
 
-use super::copies::is_final;
-use super::{Error, Files};
+use super::read::is_final;
+use super::{Error, Files, THIS_NODE};
 
 /// Copies at once: in all, and from one worker. Each holds up to 4 MiB.
 const COPIES_MAX: usize = 32;
@@ -32,6 +33,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// extends both.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
+/// How long outputs wait for another leader when this one cannot store them, and for the end of any other failure.
+const HAND_OVER_WAIT: Duration = Duration::from_secs(15);
+const FAILURE_WAIT: Duration = Duration::from_secs(60);
+
 const TOO_LARGE: &str = "output_too_large";
 
 type Run = (WorkerId, JobId, u32);
@@ -40,8 +45,14 @@ fn run_of(result: &Complete) -> Run {
     (result.worker, result.job, result.attempt)
 }
 
+#[derive(Default)]
+struct Tries {
+    is_fetched: bool,
+    failing_since: Option<Instant>,
+}
+
 /// How a try ended.
-enum Failure {
+pub(super) enum Failure {
     /// The attempt fails with this code and detail.
     Attempt(&'static str, String),
     Store(Error),
@@ -99,9 +110,10 @@ impl Files {
     async fn copy_output(&self, result: Arc<Complete>) -> Run {
         let has_ended = |state: &State| state.files().produced_by(result.job, result.attempt).is_none();
         let tries = async {
-            let mut is_fetched = false;
+            let mut tries = Tries::default();
             loop {
-                if let Err(error) = self.settle_output(&result, &mut is_fetched).await {
+                if let Err(error) = self.settle_output(&result, &mut tries).await {
+                    tries.failing_since.get_or_insert_with(clock::instant);
                     tracing::debug!(job = %result.job, attempt = result.attempt, %error, "output not stored yet");
                 }
                 sleep(RETRY_DELAY).await;
@@ -115,14 +127,14 @@ impl Files {
     }
 
     /// Commits what becomes of the run.
-    async fn settle_output(&self, result: &Complete, is_fetched: &mut bool) -> Result<(), Error> {
+    async fn settle_output(&self, result: &Complete, tries: &mut Tries) -> Result<(), Error> {
         let Complete { job, attempt, worker, .. } = *result;
         let Some(known) = self.0.client.read(|state| state.job(job).cloned()) else { return Ok(()) };
         let (key, is_settled) = (FileKey::of(known.source, result.output_sha256), known.spec.settlement.is_some());
-        let (code, detail) = match self.store_output(result, key, is_fetched).await {
+        let (code, detail) = match self.store_output(result, key, &mut tries.is_fetched).await {
             Ok(()) => return Ok(()),
             Err(Failure::Attempt(code, detail)) => (code, detail),
-            Err(Failure::Store(error)) if !is_for_room(&error) => return Err(error),
+            Err(Failure::Store(error)) if self.may_pass(&error, tries) => return Err(error),
             Err(Failure::Store(error)) if !is_settled => {
                 tracing::warn!(%job, %worker, %error, "an output is not stored: only its worker has it");
                 return self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await;
@@ -140,6 +152,18 @@ impl Files {
         self.commit(Command::Fail(Box::new(fail))).await
     }
 
+    /// Whether it is too early to do without the copy.
+    fn may_pass(&self, error: &Error, tries: &Tries) -> bool {
+        match error {
+            Error::NoRoom(THIS_NODE) | Error::DiskFailed(THIS_NODE) => {
+                let has_successor = self.0.client.read(|state| state.members().voters().len() > 1);
+                has_successor && self.report_problem().is_some_and(|since| since.elapsed() < HAND_OVER_WAIT)
+            }
+            _ if is_for_room(error) => false,
+            _ => tries.failing_since.is_none_or(|since| since.elapsed() < FAILURE_WAIT),
+        }
+    }
+
     /// The bytes are fetched also if this node has them for another owner, since a digest proves nothing.
     async fn store_output(&self, result: &Complete, key: FileKey, is_fetched: &mut bool) -> Result<(), Failure> {
         let (job, attempt, file) = (result.job, result.attempt, FileRef { sha256: key.sha256, size: result.kept_size });
@@ -148,17 +172,29 @@ impl Files {
         }
         self.0.client.read(|state| state.room_for_file(key, file.size)).map_err(Error::from)?;
         if !(*is_fetched && self.0.disk.confirm(file)) {
-            self.fetch_output(result, file).await?;
+            let on_room = || _ = self.0.without_room.lock().remove(&(job, attempt));
+            self.fetch_output(result.worker, file, on_room, || self.is_in_grace(result)).await?;
             *is_fetched = true;
         }
         Ok(self.store(file, |copies| FileCommand::AcceptOutput { job, attempt, copies: Some(copies) }).await?)
     }
 
-    async fn fetch_output(&self, result: &Complete, file: FileRef) -> Result<(), Failure> {
+    /// Downloads an output to this node's disk. `on_room` is called when there is room for it.
+    pub(super) async fn fetch_output(
+        &self,
+        worker: WorkerId,
+        file: FileRef,
+        on_room: impl FnOnce(),
+        is_in_grace: impl Fn() -> bool,
+    ) -> Result<(), Failure> {
         let lost = |why: String| Failure::Attempt("output_lost", why);
-        let mut draft = self.0.disk.draft(file.size).await?;
-        self.0.without_room.lock().remove(&(result.job, result.attempt));
-        let start = |offset| fetch::output(&self.0.mesh, result.worker, file.sha256, offset..file.size);
+        let draft = self.draft(file.size).await;
+        if matches!(draft, Err(Error::NoRoom(_))) {
+            self.0.disk.note_no_room_for_output(file.size);
+        }
+        let mut draft = draft?;
+        on_room();
+        let start = |offset| fetch::output(&self.0.mesh, worker, file.sha256, offset..file.size);
         let (mut parts, mut give_up) = (start(0), clock::instant() + STALL_MAX);
         while let Some(part) = parts.next().await {
             match part {
@@ -172,7 +208,7 @@ impl Files {
                     parts = start(draft.size());
                 }
             }
-            if self.is_in_grace(result) {
+            if is_in_grace() {
                 give_up = clock::instant() + STALL_MAX;
             } else if clock::instant() > give_up {
                 return Err(lost(format!("the worker sent only {} of {} bytes in time", draft.size(), file.size)));
@@ -198,6 +234,8 @@ fn is_for_room(error: &Error) -> bool {
     use FileError::{Full, OwnerFull, TooLarge};
     matches!(
         error,
-        Error::NoRoom(_) | Error::Refused(Rejection::File(TooLarge { .. } | Full { .. } | OwnerFull { .. }))
+        Error::NoRoom(_)
+            | Error::DiskFailed(_)
+            | Error::Refused(Rejection::File(TooLarge { .. } | Full { .. } | OwnerFull { .. }))
     )
 }

@@ -1,16 +1,17 @@
 //! Reading a stored file, wherever its bytes are: on this node, on another member, or in the bucket.
+//!
+//! A file can be read as long as each of its blocks is intact on some member that answers.
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use ciro_blobs::blob_store::{self, BLOCK, Missing};
+use bytes::{Bytes, BytesMut};
+use ciro_blobs::blob_store::{self, BLOCK, Condition, Missing};
 use ciro_domain::Digest;
-use ciro_domain::files::{File, Place};
-use ciro_mesh::fetch::{self, Source};
+use ciro_domain::files::{File, FileRef, Place};
+use ciro_mesh::fetch::{self, Missed, Source};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 
-use super::copies::{is_final, not_found};
 use super::{Error, Files};
 
 /// Size of a part from the bucket, where each request costs time and money.
@@ -34,24 +35,79 @@ impl Files {
         stream::iter(blob_store::parts(range, size)).map(read).buffered(ahead).boxed()
     }
 
-    /// Checks that the bytes of a file exist, by reading the first.
+    /// All parts of a file that the members keep.
+    pub fn read_on_members(&self, file: FileRef) -> Parts {
+        let files = self.clone();
+        let read = move |(offset, length)| {
+            let files = files.clone();
+            async move { files.read_or_repair(file, offset, length).await }
+        };
+        stream::iter(blob_store::parts(0..file.size, BLOCK)).map(read).buffered((AHEAD / BLOCK) as usize).boxed()
+    }
+
+    /// Checks that the bytes of a file exist: by reading one of a block that was lost, or else the first.
     ///
     /// # Errors
     ///
     /// The bytes are lost, or can not be reached now.
     pub async fn probe(&self, sha256: Digest, file: File) -> Result<(), Error> {
-        if file.size == 0 { Ok(()) } else { self.read_part(sha256, file, 0, 1).await.map(drop) }
+        let offset = self.0.inventory.lock().lost_at(sha256).unwrap_or(0);
+        if offset >= file.size { Ok(()) } else { self.read_part(sha256, file, offset, 1).await.map(drop) }
+    }
+
+    /// Whether this node has found a block of the file on no member.
+    pub fn counts_as_lost(&self, sha256: Digest) -> bool {
+        self.0.inventory.lock().lost_at(sha256).is_some()
     }
 
     pub(super) async fn read_part(&self, sha256: Digest, file: File, offset: u64, length: u32) -> Result<Bytes, Error> {
-        let Place::Bucket(object) = file.place else { return self.read_from_members(sha256, offset, length).await };
+        let Place::Bucket(object) = file.place else {
+            return self.read_from_members(FileRef { sha256, size: file.size }, offset, length).await;
+        };
         let no_bucket =
             || Error::Unavailable("the file is in a bucket, and this node has no files.s3_bucket".to_owned());
         let read = self.0.bucket.as_ref().ok_or_else(no_bucket)?.read(object, offset, length).await;
-        read.inspect_err(|error| self.note_if_lost(sha256, error))
+        match &read {
+            Ok(_) => drop(self.0.lost_objects.lock().remove(&object)),
+            Err(error @ Error::Lost(_)) if self.0.lost_objects.lock().insert(object) => {
+                tracing::warn!(%sha256, "{error}: upload it again, or remove it");
+            }
+            Err(_) => {}
+        }
+        read
     }
 
-    async fn read_from_members(&self, sha256: Digest, offset: u64, length: u32) -> Result<Bytes, Error> {
+    /// Each block that the part touches may come from another member.
+    async fn read_from_members(&self, file: FileRef, offset: u64, length: u32) -> Result<Bytes, Error> {
+        let mut bytes = BytesMut::new();
+        for (offset, piece) in blob_store::parts(offset..offset + u64::from(length), BLOCK) {
+            let read = self.read_or_repair(file, offset, piece).await?;
+            if piece == length {
+                return Ok(read);
+            }
+            bytes.extend_from_slice(&read);
+        }
+        Ok(bytes.freeze())
+    }
+
+    /// Reads within one block. If no member delivers it, the own block may be intact, and only its digest damaged.
+    async fn read_or_repair(&self, file: FileRef, offset: u64, length: u32) -> Result<Bytes, Error> {
+        let lost_at = self.0.inventory.lock().lost_at(file.sha256);
+        let read = self.read_from_any(file.sha256, offset, length).await;
+        let is_damaged = self.0.disk.blobs.condition(&file.sha256).is_some_and(|it| it != Condition::Sound);
+        match read {
+            Ok(_) if lost_at.is_some_and(|lost| lost / BLOCK == offset / BLOCK) => self.ask_again(file.sha256),
+            Err(_) if lost_at.is_none() && (is_damaged || self.0.disk.has(file)) => {
+                self.copy(file, None).await?;
+                return self.read_from_any(file.sha256, offset, length).await;
+            }
+            _ => {}
+        }
+        read
+    }
+
+    /// Reads within one block: from this node's copy, or else from the first member that has the block intact.
+    pub(super) async fn read_from_any(&self, sha256: Digest, offset: u64, length: u32) -> Result<Bytes, Error> {
         let mut is_lost = match self.read_own(sha256, offset, length).await {
             Ok(bytes) => return Ok(bytes),
             Err(missing) => !matches!(missing, Missing::File(_)),
@@ -62,16 +118,19 @@ impl Files {
                 Err(missed) => is_lost &= is_final(&missed),
             }
         }
-        Err(not_found(is_lost))
+        Err(if is_lost {
+            Error::Lost("every member")
+        } else {
+            Error::Unavailable("no member with the file is reachable".to_owned())
+        })
     }
 
-    /// Reads this node's copy. A damaged one is deleted, and copied again.
+    /// Reads this node's copy. A block that does not match its digest makes the copy suspect, and starts its repair.
     pub(super) async fn read_own(&self, sha256: Digest, offset: u64, length: u32) -> Result<Bytes, Missing> {
         let read = self.0.disk.blobs.read(&sha256, offset, length).await;
         match &read {
-            Err(Missing::Damaged) => {
-                tracing::warn!(%sha256, "this node's copy of a file is damaged: it is copied again");
-                self.0.disk.blobs.discard_damaged(&sha256);
+            Err(Missing::Damaged) if self.0.disk.blobs.suspect(&sha256) => {
+                tracing::warn!(%sha256, offset, "this node's copy of a file is damaged: it is repaired");
                 self.0.repair.wake();
             }
             Err(Missing::File(error)) => tracing::error!(%sha256, %error, "can not read a file"),
@@ -79,4 +138,29 @@ impl Files {
         }
         read
     }
+
+    /// Decides whether a suspect copy is whole. The work goes on without the caller.
+    pub(super) async fn examine_own(&self, sha256: Digest) {
+        let is_suspect = move |files: &Self| files.0.disk.blobs.condition(&sha256) == Some(Condition::Suspect);
+        if !is_suspect(self) {
+            return;
+        }
+        let files = self.clone();
+        let examine = async move {
+            let _turn = files.0.examining.lock().await;
+            let progress = |bytes| files.0.downloads.note_progress(bytes);
+            if is_suspect(&files)
+                && let Err(error) = files.0.disk.blobs.examine(&sha256, progress).await
+            {
+                files.0.disk.failed(error.into());
+            }
+        };
+        let stop = self.0.tasks.token().clone();
+        let _ = self.0.tasks.spawn("files-examine", stop.run_until_cancelled_owned(examine)).await;
+    }
+}
+
+/// Whether the peer has no intact copy.
+pub(super) fn is_final(missed: &Missed) -> bool {
+    !matches!(missed, Missed::Unreachable(_) | Missed::Busy(_))
 }

@@ -1,15 +1,14 @@
-//! Each node keeps its copies equal to the list: it copies what is missing, deletes the rest, and looks for damage.
+//! Each node keeps its copies equal to the list: it copies what is missing or damaged, and looks for damage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_blobs::blob_store::{self, BLOCK};
-use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, Place};
+use ciro_domain::{Digest, State};
 use futures::{StreamExt as _, stream};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +18,9 @@ use super::{Error, Files};
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 const COMPARE_PAUSE: Duration = Duration::from_millis(200);
 
+/// Interval of checks whether the node has caught up after its start.
+const START_POLL: Duration = Duration::from_millis(10);
+
 /// Files that are copied at once. New uploads get the other downloads.
 const COPIES_MAX: usize = 4;
 
@@ -26,14 +28,12 @@ const COPIES_MAX: usize = 4;
 const VERIFY_EVERY: Duration = Duration::from_secs(86_400);
 const VERIFY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a lost file is not asked for again.
+/// How long a lost file is not asked for again without a reason.
 const LOST_FOR: Duration = Duration::from_secs(3_600);
 
 #[derive(Default)]
 pub(super) struct Progress {
     woken: Notify,
-    missing: AtomicU64,
-    lost: Mutex<BTreeSet<Digest>>,
     complete_through: AtomicU64,
 }
 
@@ -46,31 +46,102 @@ impl Progress {
     pub fn complete_through(&self) -> u64 {
         self.complete_through.load(Ordering::Relaxed)
     }
-
-    /// Missing and lost files.
-    pub fn counts(&self) -> (u64, u64) {
-        (self.missing.load(Ordering::Relaxed), self.lost.lock().len() as u64)
-    }
 }
 
 impl Files {
-    pub(super) async fn copy_missing(self) {
-        let (progress, mut cleared) = (&self.0.repair, clock::instant());
+    /// Compares the directory with the leader's list for the first time, and then decides whose it is. `found`: the
+    /// files that it had at the start.
+    pub(super) async fn take_stock(self, found: Vec<Digest>) {
+        while !self.0.client.status().ready {
+            sleep(START_POLL).await;
+        }
+        self.0.inventory.lock().note_log_caught_up(clock::instant());
+        while self.catch_up().await.is_err() {
+            sleep(COMPARE_PAUSE).await;
+        }
+        self.compare(true).await;
+        self.0.repair.wake();
+        self.0.client.wait_until(|state| state.cluster_id() != 0).await;
+        tokio::join!(self.claim_directory(&found), self.end_first_copies());
+    }
+
+    async fn claim_directory(&self, found: &[Digest]) {
+        let state = self.0.client.view();
+        let is_any_listed = found.iter().any(|sha256| state.files().is_on_members(*sha256));
+        let (cluster, stored) = (state.origin(), found.len());
+        drop(state);
         loop {
-            if cleared.elapsed() > LOST_FOR {
-                progress.lost.lock().clear();
-                cleared = clock::instant();
-            }
             let files = self.clone();
-            let Ok((index, missing)) = self.0.tasks.spawn_blocking(move || files.missing()).await else { return };
-            // One that is just being uploaded is no reason for an alarm.
-            if missing.len() > COPIES_MAX {
-                progress.missing.store(missing.len() as u64, Ordering::Relaxed);
+            let claim = move || files.0.disk.directory.claim(cluster, stored, is_any_listed);
+            match self.0.tasks.spawn_blocking(claim).await {
+                Ok(Ok(Ok(()))) => return self.0.is_directory_own.store(true, Ordering::Relaxed),
+                Ok(Ok(Err(why))) => return drop(self.0.refusal.send_replace(Some(why))),
+                Ok(Err(error)) => drop(self.0.disk.failed(error.into())),
+                Err(_) => return,
             }
-            let copies = stream::iter(missing).map(|file| self.repair(file)).buffer_unordered(COPIES_MAX);
-            let failed = copies.filter(|is_settled| std::future::ready(!is_settled)).count().await;
-            progress.missing.store(failed as u64, Ordering::Relaxed);
-            if failed == 0 {
+            sleep(COMPARE_EVERY).await;
+        }
+    }
+
+    async fn end_first_copies(&self) {
+        while self.0.inventory.lock().makes_first_copies(clock::instant()) {
+            sleep(COMPARE_PAUSE).await;
+        }
+        if let Err(error) = self.0.disk.directory.note_first_copies_ended() {
+            tracing::debug!(%error, "the next start waits for copies again");
+        }
+    }
+
+    /// Updates the inventory. Returns the state that it was compared with. `is_current`: the node has caught up.
+    async fn compare(&self, is_current: bool) -> std::sync::Arc<State> {
+        // Otherwise the result of an older state could replace that of a newer one.
+        let _turn = self.0.comparing.lock().await;
+        let (files, state) = (self.clone(), self.0.client.view());
+        let compare = {
+            let state = state.clone();
+            move || {
+                files.forget_removed_objects(&state);
+                let lacking = files.lacking(&state);
+                files.0.inventory.lock().compare(lacking, is_current);
+            }
+        };
+        let _ = self.0.tasks.spawn_blocking(compare).await;
+        state
+    }
+
+    fn lacking(&self, state: &State) -> BTreeMap<Digest, u64> {
+        let on_members = state.files().after(None).filter(|(_, file)| file.place == Place::Members);
+        let listed = on_members.map(|(key, file)| FileRef { sha256: key.sha256, size: file.size });
+        listed.filter(|file| !self.0.disk.has(*file)).map(|file| (file.sha256, file.size)).collect()
+    }
+
+    fn forget_removed_objects(&self, state: &State) {
+        if !self.0.lost_objects.lock().is_empty() {
+            let objects = state.files().after(None).filter_map(|(_, file)| match file.place {
+                Place::Bucket(object) => Some(object),
+                Place::Members => None,
+            });
+            let listed: BTreeSet<_> = objects.collect();
+            self.0.lost_objects.lock().retain(|object| listed.contains(object));
+        }
+    }
+
+    pub(super) async fn copy_missing(self) {
+        let (progress, mut lost_asked_at) = (&self.0.repair, clock::instant());
+        loop {
+            let state = self.compare(false).await;
+            // A member that leaves may be the only one with a file that counts as lost.
+            let lost_too = state.members().in_flight().is_some() || lost_asked_at.elapsed() > LOST_FOR;
+            let (index, wanted) = (state.applied(), self.0.inventory.lock().to_copy(lost_too).collect::<Vec<_>>());
+            drop(state);
+            if lost_too {
+                lost_asked_at = clock::instant();
+            }
+            let is_complete = tokio::select! {
+                is_complete = self.copy_all(wanted) => is_complete,
+                never = self.keep_comparing() => never,
+            };
+            if is_complete {
                 progress.complete_through.store(index, Ordering::Relaxed);
             }
             sleep(COMPARE_PAUSE).await;
@@ -78,65 +149,30 @@ impl Files {
         }
     }
 
-    /// The applied index, and the files that this node lacks. Also forgets lost files that are back or removed.
-    fn missing(&self) -> (u64, BTreeSet<(Digest, u64)>) {
-        let (state, was_lost) = (self.0.client.view(), self.0.repair.lost.lock().clone());
-        let (mut missing, mut absent) = (BTreeSet::new(), BTreeSet::new());
-        for (key, file) in state.files().after(None) {
-            if self.0.disk.has(FileRef { sha256: key.sha256, size: file.size }) {
-                continue;
-            } else if was_lost.contains(&key.sha256) {
-                absent.insert(key.sha256);
-            } else if file.place == Place::Members {
-                missing.insert((key.sha256, file.size));
-            }
-        }
-        self.0.repair.lost.lock().retain(|sha256| absent.contains(sha256) || !was_lost.contains(sha256));
-        (state.applied(), missing)
-    }
-
-    /// False if the file is still to be copied.
-    async fn repair(&self, (sha256, size): (Digest, u64)) -> bool {
-        let Err(error) = self.copy(FileRef { sha256, size }, None).await else { return true };
-        tracing::debug!(%sha256, %error, "file not copied");
-        // A node that lags asks for files that were removed long ago.
-        let is_lost = matches!(error, Error::Lost(_)) && self.catch_up().await.is_ok();
-        if is_lost && self.0.client.read(|state| state.files().is_on_members(sha256)) {
-            self.note_if_lost(sha256, &error);
-        }
-        is_lost
-    }
-
-    pub(super) fn note_if_lost(&self, sha256: Digest, error: &Error) {
-        if matches!(error, Error::Lost(_)) && self.0.repair.lost.lock().insert(sha256) {
-            tracing::warn!(%sha256, "{error}: upload it again, or remove it");
-        }
-    }
-
-    pub(super) async fn delete_unnamed(self) {
+    /// Keeps the inventory current while copies take long.
+    async fn keep_comparing(&self) -> bool {
         loop {
-            sleep(self.0.options.copy_grace / 4).await;
-            self.0.uploads.drop_abandoned();
-            let (at, files) = (clock::instant(), self.clone());
-            let Ok(unnamed) = self.0.tasks.spawn_blocking(move || files.unnamed(files.0.disk.past_grace(at))).await
-            else {
-                return;
-            };
-            if !unnamed.is_empty() && self.catch_up().await.is_ok() {
-                let files = self.clone();
-                let delete =
-                    move || files.unnamed(unnamed).into_iter().for_each(|sha256| files.0.disk.delete(sha256, at));
-                let _ = self.0.tasks.spawn_blocking(delete).await;
-            }
+            sleep(COMPARE_EVERY).await;
+            self.compare(false).await;
         }
     }
 
-    fn unnamed(&self, mut digests: Vec<Digest>) -> Vec<Digest> {
-        if !digests.is_empty() {
-            let state = self.0.client.view();
-            digests.retain(|sha256| !state.files().is_on_members(*sha256));
+    /// False if a file is still to be copied.
+    async fn copy_all(&self, wanted: Vec<FileRef>) -> bool {
+        let copy = |file: FileRef| async move {
+            let copied = self.copy(file, None).await;
+            let copied = copied.inspect_err(|error| tracing::debug!(sha256 = %file.sha256, %error, "file not copied"));
+            matches!(copied, Ok(()) | Err(Error::Lost(_)))
+        };
+        let settled = stream::iter(wanted).map(copy).buffer_unordered(COPIES_MAX);
+        settled.fold(true, |all, is_settled| std::future::ready(all && is_settled)).await
+    }
+
+    /// Copies a file that counted as lost, because some member has it.
+    pub(super) fn ask_again(&self, sha256: Digest) {
+        if self.0.inventory.lock().ask_again(sha256) {
+            self.0.repair.wake();
         }
-        digests
     }
 
     pub(super) async fn verify_copies(self) {

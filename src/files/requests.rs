@@ -5,12 +5,14 @@
 use bytes::Bytes;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
-use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest};
-use ciro_blobs::blob_store::Missing;
+use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest, VerifyCopy};
+use ciro_blobs::blob_store::{Condition, Missing};
 use ciro_domain::files::{File, FileKey, Kind, Place};
 use ciro_domain::{Digest, JobId, PeerId, State, WorkerId};
 use ciro_mesh::fetch::PART_MAX;
+use tokio::time::timeout;
 
+use super::copies::ANSWER_AFTER;
 use super::{Error, Files};
 
 const GONE: &str = "gone";
@@ -26,12 +28,15 @@ impl Files {
                 FileReply { url: self.link(peer, wire::digest(&sha256)?).await, ..Default::default() }
             }
             Body::Copy(file) if is_member => self.answer_copy(peer, wire::file_from_proto(&file)?).await,
-            Body::CheckCopies(_) if is_member => {
-                self.0.repair.wake();
-                FileReply { complete_through: self.0.repair.complete_through(), ..Default::default() }
+            Body::CheckCopies(question) if is_member => self.answer_check(&question),
+            Body::Verify(VerifyCopy { file, begin }) if is_member => {
+                let code = self.verify_own(wire::file_from_proto(&file?)?, begin).await.as_str().to_owned();
+                FileReply { code, ..Default::default() }
             }
             // This node may not know a new member yet.
-            Body::Copy(_) | Body::CheckCopies(_) => FileReply { code: FAILED.to_owned(), ..Default::default() },
+            Body::Copy(_) | Body::CheckCopies(_) | Body::Verify(_) => {
+                FileReply { code: FAILED.to_owned(), ..Default::default() }
+            }
         };
         Some(wire::encode(&reply))
     }
@@ -39,16 +44,24 @@ impl Files {
     async fn serve_read(&self, peer: PeerId, is_member: bool, range: &FetchRange) -> Option<FetchReply> {
         let sha256 = wire::digest(&range.sha256).filter(|_| range.length <= PART_MAX)?;
         let read = match is_member {
-            true => self.read_own(sha256, range.offset, range.length).await.map_err(|missing| match missing {
-                Missing::File(_) => FAILED,
-                _ => GONE,
-            }),
+            true => self.read_for_member(sha256, range).await,
             false => self.read_for_worker(peer, sha256, range).await,
         };
         Some(match read {
             Ok(data) => FetchReply { data, ..FetchReply::default() },
             Err(code) => FetchReply { code: code.to_owned(), ..FetchReply::default() },
         })
+    }
+
+    /// A block counts as gone only when the copy is known to be damaged, and not just the digests of its blocks.
+    async fn read_for_member(&self, sha256: Digest, range: &FetchRange) -> Result<Bytes, &'static str> {
+        let mut read = self.read_own(sha256, range.offset, range.length).await;
+        if matches!(read, Err(Missing::Damaged)) {
+            let _ = timeout(ANSWER_AFTER, self.examine_own(sha256)).await;
+            read = self.read_own(sha256, range.offset, range.length).await;
+        }
+        let is_suspect = self.0.disk.blobs.condition(&sha256) == Some(Condition::Suspect);
+        read.map_err(|missing| if is_suspect || matches!(missing, Missing::File(_)) { FAILED } else { GONE })
     }
 
     async fn read_for_worker(

@@ -4,6 +4,8 @@
 //! are late, disks are lost, and voters are replaced. After each step every entry must have a copy, every unfinished
 //! job its inputs, and every job that has just completed its output.
 
+mod copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -65,8 +67,8 @@ fn size_of(sha256: Digest) -> u64 {
 
 impl World {
     fn new(seed: u64, grace: u64) -> Self {
-        let mut setup =
-            vec![Command::RaiseLevel { to: 2 }, Command::RaiseLevel { to: 3 }, FileCommand::SetQuotas(QUOTAS).into()];
+        let mut setup: Vec<Command> = (2..=4).map(|to| Command::RaiseLevel { to }).collect();
+        setup.push(FileCommand::SetQuotas(QUOTAS).into());
         setup.extend((1..=3).map(|n| {
             let (job_types, input_schemes) = (vec![fixtures::spec().kind], vec![SCHEME.to_owned()]);
             let capabilities =
@@ -271,9 +273,13 @@ fn play(seed: u64, grace: u64) -> [u64; 3] {
 }
 
 /// `CIRO_SIM_SEEDS` sets the number of seeds.
+fn seeds() -> u64 {
+    std::env::var("CIRO_SIM_SEEDS").map_or(40, |text| text.parse().unwrap())
+}
+
 #[test]
 fn no_file_is_lost_that_has_an_entry() {
-    let seeds = std::env::var("CIRO_SIM_SEEDS").map_or(40, |text| text.parse().unwrap());
+    let seeds = seeds();
     let seen =
         (0..seeds).map(|seed| play(seed, GRACE)).fold([0; 3], |sum, seen| [0, 1, 2].map(|at| sum[at] + seen[at]));
     println!("completed jobs, evictions, replaced voters: {seen:?}");

@@ -1,12 +1,20 @@
 //! From bytes on this node's disk to an entry in the log.
 
-use ciro_domain::files::{Copies, FileCommand, FileError, FileKey, FileRef, Kind, Object, Owner};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ciro_domain::files::{Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Object, Owner, Place};
 use ciro_domain::{Digest, Rejection};
+use tokio::time::timeout;
 
 use super::{Error, Files, LOG_LIMIT};
 
 /// How often the copies are confirmed again, because that took long or the voters have changed.
 const ROUNDS_MAX: usize = 5;
+
+/// How long a request waits for the check of a known file's copies. The check goes on, and a later request gets its
+/// result. Meanwhile the bytes that are offered are taken.
+const CHECK_WAIT: Duration = Duration::from_secs(5);
 
 impl Files {
     /// Stores the values of a job's secrets. They never go into a bucket.
@@ -16,7 +24,7 @@ impl Files {
     /// See [`Error`].
     pub async fn put_secrets(&self, owner: Owner, bytes: &[u8]) -> Result<FileRef, Error> {
         let file = FileRef { sha256: Digest::of(bytes), size: bytes.len() as u64 };
-        let mut draft = self.0.disk.draft(file.size).await?;
+        let mut draft = self.draft(file.size).await?;
         self.0.disk.write(&mut draft, bytes).await?;
         self.0.disk.keep(draft, file.sha256).await?;
         let key = FileKey { owner, sha256: file.sha256 };
@@ -25,7 +33,8 @@ impl Files {
         Ok(file)
     }
 
-    /// Starts the time of a file anew. False if it has no entry of this size, or its bytes are lost.
+    /// Starts the time of a file anew. False if it has no entry of this size, or is not known to be as safe as a
+    /// new file would be.
     ///
     /// # Errors
     ///
@@ -34,14 +43,38 @@ impl Files {
         let Some(file) = self.0.client.read(|state| state.files().get(&key)).filter(|file| file.size == size) else {
             return Ok(false);
         };
-        let renewed = async {
-            self.probe(key.sha256, file).await?;
-            self.commit(FileCommand::Renew { key, kind }).await
-        };
-        match renewed.await {
-            Err(Error::Lost(_) | Error::Refused(Rejection::File(FileError::Unknown(_)))) => Ok(false),
+        if !self.is_safe(key.sha256, file).await? {
+            return Ok(false);
+        }
+        match self.commit(FileCommand::Renew { key, kind }).await {
+            Err(Error::Refused(Rejection::File(FileError::Unknown(_)))) => Ok(false),
             renewed => renewed.map(|()| true),
         }
+    }
+
+    /// Whether the bucket has the end of the file, or a majority of the voters has intact copies.
+    async fn is_safe(&self, sha256: Digest, file: File) -> Result<bool, Error> {
+        if file.place != Place::Members {
+            let Some(last) = file.size.checked_sub(1) else { return Ok(true) };
+            return match self.read_part(sha256, file, last, 1).await {
+                Err(Error::Lost(_)) => Ok(false),
+                read => read.map(|_| true),
+            };
+        }
+        let check = async {
+            // A lost file fails here, before much of it is copied.
+            self.probe(sha256, file).await?;
+            let file = FileRef { sha256, size: file.size };
+            match self.copy(file, None).await {
+                Ok(()) => self.replicate(file).await.map(drop),
+                // The other voters may still be a majority.
+                Err(Error::NoRoom(_) | Error::DiskFailed(_)) => {
+                    self.have_majority_copy(file, BTreeSet::new()).await.map(drop)
+                }
+                Err(error) => Err(error),
+            }
+        };
+        Ok(timeout(CHECK_WAIT, check).await.is_ok_and(|checked| checked.is_ok()))
     }
 
     /// Makes a file of this node's disk durable, and commits the command that gives it its entry.

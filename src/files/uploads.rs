@@ -12,7 +12,7 @@ use ciro_domain::files::{FileCommand, FileKey, FileRef, Kind};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::copies::outcome_of;
+use super::download::outcome_of;
 use super::{Error, Files};
 
 /// Most uploads on a node, and of one owner. At the limit the one that has been idle longest is dropped.
@@ -104,9 +104,9 @@ impl Files {
     /// # Errors
     ///
     /// There is no room for the file.
-    pub fn upload_offset(&self, key: FileKey, size: u64) -> Result<u64, Error> {
+    pub async fn upload_offset(&self, key: FileKey, size: u64) -> Result<u64, Error> {
         let offset = self.0.uploads.0.lock().get(&(key, size)).map_or(0, |upload| upload.received());
-        self.check_room(key, size, offset).map(|()| offset)
+        self.check_room(key, size, offset).await.map(|()| offset)
     }
 
     /// Begins or continues the upload of a file of `size` bytes.
@@ -114,15 +114,15 @@ impl Files {
     /// # Errors
     ///
     /// There is no room for the file, or this node lacks bytes before `offset`.
-    pub fn upload(&self, key: FileKey, size: u64, offset: u64) -> Result<Upload, Error> {
-        self.check_room(key, size, offset)?;
+    pub async fn upload(&self, key: FileKey, size: u64, offset: u64) -> Result<Upload, Error> {
+        self.check_room(key, size, offset).await?;
         Ok(Upload { files: self.clone(), shared: self.0.uploads.join(key, size, offset)?, position: offset })
     }
 
-    fn check_room(&self, key: FileKey, size: u64, offset: u64) -> Result<(), Error> {
+    async fn check_room(&self, key: FileKey, size: u64, offset: u64) -> Result<(), Error> {
         let quotas = self.0.client.read(|state| state.room_for_file(key, size).map(|_| state.files().quotas()))?;
         self.0.uploads.make_room(key, quotas.total_bytes.saturating_sub(size))?;
-        self.0.disk.check_room(size.saturating_sub(offset))
+        self.make_room(size.saturating_sub(offset)).await
     }
 }
 
@@ -196,6 +196,7 @@ impl Upload {
         let Shared { key, size, .. } = *self.shared;
         let draft = self.take_draft(&mut *self.shared.draft.lock().await).await?;
         self.files.0.disk.keep(draft, key.sha256).await?;
+        self.files.0.inventory.lock().note_copied(key.sha256);
         let put = |copies| FileCommand::Put { key, size, kind: Kind::Upload, copies };
         self.files.store(FileRef { sha256: key.sha256, size }, put).await
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use ciro_base::operator_files;
 use ciro_config::{Config, JoinTargets};
 use ciro_consensus::Joining;
+use ciro_domain::NodeId;
 use ciro_domain::membership::Token;
 use tracing::warn;
 
@@ -38,6 +39,11 @@ pub(super) fn plan(config: &Config, told: bool, new: bool) -> Result<Option<Join
         }
         found => found,
     }
+}
+
+/// The other nodes that a plan names.
+pub(super) fn others(plan: Option<&JoinTargets>, own: NodeId) -> Vec<NodeId> {
+    plan.iter().flat_map(|plan| &plan.joining.peers).copied().filter(|peer| *peer != own).collect()
 }
 
 fn find(config: &Config, told: bool) -> Result<Option<JoinTargets>, Error> {

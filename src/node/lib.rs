@@ -109,7 +109,7 @@ pub async fn run(config: Config, joins: bool, password: Option<String>) -> Resul
     let mut signals = Signals::watch().map_err(Error::Signals)?;
     let groups = Groups { api: Tasks::new(), duties: Tasks::new(), mesh: Tasks::new() };
     let data_dir = config.node.data_dir.clone();
-    let raft = tokio::select! {
+    let (raft, files) = tokio::select! {
         started = start(config, joins, password, &groups) => started?,
         // The node neither leads nor serves yet. To the disk, an interrupted start is the same as a `kill -9`.
         () = signals.next() => {
@@ -117,7 +117,7 @@ pub async fn run(config: Config, joins: bool, password: Option<String>) -> Resul
             return Ok(());
         }
     };
-    let end = wait_for_end(&raft, &mut signals).await;
+    let end = wait_for_end(&raft, &files, &mut signals).await;
     stop(&groups, &raft, &mut signals).await;
     node_file::withdraw(&data_dir);
     end
@@ -129,7 +129,7 @@ async fn start(
     joins: bool,
     password: Option<String>,
     groups: &Groups,
-) -> Result<Arc<consensus::Raft>, Error> {
+) -> Result<(Arc<consensus::Raft>, ciro_files::Files), Error> {
     let identity = open_identity(&config)?;
     let id = identity.id();
     let callbacks = callbacks::open(&config).map_err(Error::Callbacks)?;
@@ -138,11 +138,10 @@ async fn start(
     if new {
         warn_of_new_directory(&config);
     }
-    let files = open_files(config.file_options(), &groups.mesh).await?;
     let plan = join::plan(&config, joins, new).map_err(Error::Join)?;
     let cluster_key = peers::key(&config)?;
-    let ignored_join: Vec<NodeId> =
-        plan.iter().filter(|_| !new).flat_map(|plan| plan.joining.peers.clone()).filter(|peer| *peer != id).collect();
+    let files = open_files(&config, new, plan.is_some() || cluster_key.is_some(), &groups.mesh).await?;
+    let ignored_join = if new { vec![] } else { join::others(plan.as_ref(), id) };
     let listening = listen(config.api.bind).await?;
 
     // This node may be elected as soon as Raft runs, so everything that leader duties need is started before.
@@ -190,7 +189,7 @@ async fn start(
         identity,
         info: node_info(&config, ignored_join, listening.1),
         limits: config.api_limits(),
-        files,
+        files: files.clone(),
         backup: start_backups(&config, raft.client(), &groups.api),
         network: config.network.name.clone(),
         kafka,
@@ -201,7 +200,7 @@ async fn start(
     };
     answers.open(context.clone(), groups.api.clone());
     start_api(&config, context, listening, &groups.api);
-    Ok(raft)
+    Ok((raft, files))
 }
 
 fn open_identity(config: &Config) -> Result<mesh::Identity, Error> {
@@ -211,8 +210,14 @@ fn open_identity(config: &Config) -> Result<mesh::Identity, Error> {
     Ok(identity)
 }
 
-async fn open_files(options: ciro_files::Options, tasks: &Tasks) -> Result<ciro_files::Opened, Error> {
-    tasks.spawn_blocking(|| ciro_files::open(options)).await?.map_err(Error::Files)
+async fn open_files(config: &Config, is_new: bool, may_join: bool, tasks: &Tasks) -> Result<ciro_files::Opened, Error> {
+    let start = match (is_new, may_join) {
+        (false, _) => ciro_files::Start::Continues,
+        (true, true) => ciro_files::Start::MayJoin,
+        (true, false) => ciro_files::Start::Founds,
+    };
+    let options = config.file_options();
+    tasks.spawn_blocking(move || ciro_files::open(options, start)).await?.map_err(Error::Files)
 }
 
 fn start_api(config: &Config, context: api::Context, (listener, address): (TcpListener, SocketAddr), tasks: &Tasks) {
@@ -351,10 +356,11 @@ async fn start_chain(config: &Config, password: Option<String>, _: &Tasks) -> Re
     }
 }
 
-/// Completes on a signal, or when Raft can not continue.
-async fn wait_for_end(raft: &consensus::Raft, signals: &mut Signals) -> Result<(), Error> {
+/// Completes on a signal, or when Raft or the store of files can not continue.
+async fn wait_for_end(raft: &consensus::Raft, files: &ciro_files::Files, signals: &mut Signals) -> Result<(), Error> {
     tokio::select! {
         () = signals.next() => Ok(()),
+        refusal = files.refused() => Err(Error::Files(refusal)),
         failure = raft.failed() => {
             error!(error = %failure, "this node must stop");
             Err(Error::Failed(failure))

@@ -1,6 +1,7 @@
 //! Stored files as users meet them: uploads, directories, variables, secrets, rights and limits.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ciro_domain::Digest;
@@ -14,6 +15,8 @@ use crate::harness::programs::{clean, coordinator, run};
 use crate::{secs, until};
 
 pub const SHORT_GRACE: (&str, &str) = ("CIRO__FILES__DELETE_AFTER_SECS", "8");
+
+pub const BLOCK: usize = 256 << 10;
 
 pub const TYPES: &str = r#"
 [jobs.twice]
@@ -67,6 +70,19 @@ pub async fn until_health(cluster: &Cluster, node: usize, status: &str, words: &
         (files["status"] == status && files["detail"].as_str()?.contains(words)).then_some(())
     })
     .await;
+}
+
+pub async fn until_copied(cluster: &Cluster, node: usize, bytes: &[u8]) {
+    let has_it = async || (fs::read(copy_on(cluster, node, bytes)).ok()? == bytes).then_some(());
+    until(secs(60), &format!("node {node} has an intact copy"), has_it).await;
+}
+
+/// Flips a bit in a file.
+pub fn damage(path: &Path, offset: usize) {
+    let file = fs::File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset as u64).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], offset as u64).unwrap();
 }
 
 /// The files below `directory` that contain `text`.
@@ -226,7 +242,8 @@ async fn an_upload_continues_after_a_break_and_a_refused_one_leaves_nothing() {
     assert_eq!(put(client, 0, &random(2_100_000)).await.code(), "file_too_large");
     assert_eq!(put_as(client, 0, &name(&file), &file[1..]).await.unwrap().code(), "digest_mismatch");
     let directory = cluster.nodes[0].dir.join("data/files");
-    assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
+    let is_empty = || fs::read_dir(&directory).unwrap().flatten().all(|it| it.metadata().is_ok_and(|it| it.len() == 0));
+    assert!(is_empty(), "only the lock and the marks are there");
 
     let mut broken = tokio::net::TcpStream::connect(cluster.api(0).trim_start_matches("http://")).await.unwrap();
     let head = format!("PUT /files/{} HTTP/1.1\r\nHost: node\r\nContent-Length: 2000000\r\n\r\n", name(&file));
@@ -248,7 +265,6 @@ async fn an_upload_continues_after_a_break_and_a_refused_one_leaves_nothing() {
     assert!(cluster.cli_fails(0, &["file", "put", &cluster.file("more", &random(2_000_000))]).contains("files_full"));
     assert_eq!((put(client, 0, b"").await.status, get(client, 0, &name(b"")).await), (201, Some((200, vec![]))));
     cluster.cli(0, &["file", "remove", &name(&file), &name(b"")]);
-    until(secs(30), "the copies are deleted", async || fs::read_dir(&directory).ok()?.next().is_none().then_some(()))
-        .await;
+    until(secs(30), "the copies are deleted", async || is_empty().then_some(())).await;
     cluster.finish().await;
 }

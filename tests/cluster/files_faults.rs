@@ -6,16 +6,11 @@ use std::time::Duration;
 use rand::Rng as _;
 use serde_json::json;
 
-use crate::files::{SHORT_GRACE, TYPES, copy_on, get, job_on, name, put, put_as, random, until_health};
+use crate::files::{SHORT_GRACE, TYPES, copy_on, get, job_on, name, put, put_as, random, until_copied, until_health};
 use crate::harness::cluster::Cluster;
 use crate::harness::links::Links;
 use crate::harness::links::Party::{Node, Worker};
 use crate::{secs, until};
-
-async fn until_copied(cluster: &Cluster, node: usize, bytes: &[u8]) {
-    let has_it = async || (fs::read(copy_on(cluster, node, bytes)).ok()? == bytes).then_some(());
-    until(secs(60), &format!("node {node} has an intact copy"), has_it).await;
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_and_damaged_copies_are_repaired_and_a_lost_file_can_be_uploaded_again() {

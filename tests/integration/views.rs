@@ -92,11 +92,11 @@ async fn the_mesh_and_the_cluster_are_shown() {
     assert_eq!(cluster.body["learners"], json!([]));
     assert!(cluster.body["storage"]["free_bytes"].as_u64() > Some(0));
 
-    assert_eq!(member["newest_level"], 3);
+    assert_eq!(member["newest_level"], 4);
     let named = node.post("/jobs", &json!({"type": "a", "payload": "", "name": "a.txt"})).await;
     assert_eq!((named.status, &named.body["name"]), (201, &json!("a.txt")), "a new cluster has the newest level");
     let raised = node.ask("POST", "/cluster/feature-level").send().await;
-    assert_eq!((raised.status, &raised.body), (200, &json!({"feature_level": 3, "raised": false})), "{}", raised.text);
+    assert_eq!((raised.status, &raised.body), (200, &json!({"feature_level": 4, "raised": false})), "{}", raised.text);
 
     let stranger = ciro_domain::PeerId([7; 32]).to_string();
     let refused = node.post("/cluster/transfer-leadership", &json!({"to": stranger})).await;
@@ -185,7 +185,7 @@ async fn pages_are_complete_and_load_nothing_from_other_servers() {
     assert!(node.get("/docs").await.text.contains("id=\"invalid_field\""), "links of problem types lead to this page");
     let document = node.get("/openapi.json").await.body;
     assert_eq!(document["openapi"], "3.1.0");
-    assert_eq!(document["paths"].as_object().map(serde_json::Map::len), Some(79));
+    assert_eq!(document["paths"].as_object().map(serde_json::Map::len), Some(80));
 }
 
 #[tokio::test]

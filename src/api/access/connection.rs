@@ -11,6 +11,7 @@ use warp::http::HeaderValue;
 
 use super::need::{Need, Scope, decide};
 use super::{Options, parse_token};
+use crate::arrival::Arrival;
 use crate::newcomers::Newcomer;
 use crate::problem::Problem;
 use crate::shares::{Holder, Permit, Pool};
@@ -40,6 +41,7 @@ pub struct Connection {
     pub newcomer: Mutex<Option<Newcomer>>,
     /// The connection's unit of the pool of connections, held by its last caller.
     permit: Mutex<Option<Permit>>,
+    pub arrival: Arrival,
 }
 
 impl Connection {

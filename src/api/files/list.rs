@@ -101,7 +101,7 @@ impl FileBody {
             client: clients.get(&key.owner).map(|name| (*name).to_owned()),
             place: if file.place == Place::Members { "nodes" } else { "bucket" },
             in_use: state.holds_file(&key),
-            spare: file.is_spare,
+            spare: state.is_spare(&file),
             expires_at: json_format::time(file.used_at.after_ms(state.files().quotas().keep_ms)),
         }
     }

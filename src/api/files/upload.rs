@@ -87,7 +87,7 @@ async fn prepare(api: Api, request: Request) -> Result<Response, Problem> {
     if files.renew(key, size, Kind::Upload).await? {
         return answer(StatusCode::OK, key, size, None);
     }
-    answer(StatusCode::OK, key, size, Some(files.upload_offset(key, size)?))
+    answer(StatusCode::OK, key, size, Some(files.upload_offset(key, size).await?))
 }
 
 async fn put(api: Api, request: Request) -> Result<Response, Problem> {
@@ -103,7 +103,7 @@ async fn put(api: Api, request: Request) -> Result<Response, Problem> {
     if api.context.files.renew(key, size, Kind::Upload).await? {
         return answer(StatusCode::OK, key, size, None);
     }
-    let mut upload = api.context.files.upload(key, size, offset)?;
+    let mut upload = api.context.files.upload(key, size, offset).await?;
     receive(&api, &request, &mut upload, size - offset).await?;
     if upload.received() < size {
         return answer(StatusCode::ACCEPTED, key, size, Some(upload.received()));

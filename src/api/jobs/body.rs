@@ -17,8 +17,8 @@ use super::requirements::RequirementsBody;
 use super::runs::RunBody;
 use crate::access::Authorized;
 use crate::award::WeightsBody;
+use crate::json_format;
 use crate::settlement::SettlementBody;
-use crate::{json_format, problem};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Job)]
@@ -125,6 +125,10 @@ pub struct JobBody {
     settlement: SettlementBody,
     /// Status of the callback to the client; null without a `callback_url`.
     pub callback: Option<CallbackBody>,
+    /// Only for a completed job with a large output. False: only its worker has the output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    output_stored: Option<bool>,
     /// history: the nodes have removed the job. It has no result and no callback any more, and texts only if the
     /// history keeps them.
     #[schema(pattern = "^(nodes|history)$")]
@@ -252,6 +256,11 @@ impl JobBody {
             awaits_chain: pending && job.awaits_chain,
             settlement: SettlementBody::of(state, job),
             callback: CallbackBody::of(job),
+            output_stored: job
+                .outcome
+                .as_ref()
+                .filter(|outcome| outcome.kept)
+                .map(|_| state.stored_output(job).is_some()),
             kept_by: "nodes",
             whole_uri: job.spec.input.uri.as_deref().map(|uri| (uri.to_owned(), job.source)),
         }
@@ -465,29 +474,4 @@ impl TransitionBody {
             worker_id: line.worker.map(|worker| worker.to_string()),
         }
     }
-}
-
-/// The answers to the items of a batch, in the same order.
-#[derive(Serialize, ToSchema)]
-#[schema(as = BatchAnswer)]
-pub struct BatchBody {
-    pub accepted: usize,
-    pub refused: usize,
-    pub results: Vec<ItemBody>,
-    pub applied_index: u64,
-}
-
-/// The answer that the item would get as a single submission.
-#[derive(Serialize, ToSchema)]
-#[schema(as = BatchItem)]
-pub struct ItemBody {
-    pub index: usize,
-    #[schema(minimum = 200, maximum = 599)]
-    pub status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub job: Option<JobBody>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub problem: Option<problem::Body>,
 }

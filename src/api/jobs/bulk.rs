@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::children;
 use super::filter::{self, Filter};
 use super::submit::CANCEL_REASON;
 use crate::access::{Need, Payer};
@@ -15,7 +16,7 @@ use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, decode, respond};
+use crate::{Api, catch_up, decode, respond};
 
 /// Jobs that one request changes.
 const JOBS_MAX: usize = 1_000;
@@ -81,7 +82,7 @@ fn named(request: &Request) -> Result<Option<Vec<JobId>>, Problem> {
     ids.map(|ids| ids.iter().map(|id| id.parse().map_err(invalid)).collect()).transpose()
 }
 
-/// The jobs that the request would change, in the order of their ids.
+/// The jobs that the request would change, in the order in which it does.
 fn matching(state: &State, request: &Request, change: Change, ids: Option<Vec<JobId>>) -> Vec<JobId> {
     let (filter, now) = (Filter::or_all_states(request), clock::now());
     let ids = ids.map(std::collections::BTreeSet::from_iter);
@@ -90,11 +91,29 @@ fn matching(state: &State, request: &Request, change: Change, ids: Option<Vec<Jo
         Change::Retry => job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now),
     };
     let jobs = state.jobs_after(after(request).map(JobId)).filter(|job| applies(job) && filter.takes(job));
-    jobs.map(|job| job.id).filter(|id| ids.as_ref().is_none_or(|ids| ids.contains(id))).collect()
+    let jobs: Vec<JobId> =
+        jobs.map(|job| job.id).filter(|id| ids.as_ref().is_none_or(|ids| ids.contains(id))).collect();
+    if change == Change::Cancel { children::children_first(state, &jobs) } else { jobs }
+}
+
+/// The cursor from which the next request finds all of these jobs.
+fn cursor_before(left: &[JobId]) -> Option<String> {
+    let first = u128::from_be_bytes(left.iter().min()?.0);
+    Some(hex::encode(first.saturating_sub(1).to_be_bytes()))
+}
+
+/// Catches up if a named job is unknown here: another node may have just accepted it.
+async fn await_named(api: &Api, request: &Request, ids: &[JobId]) {
+    let (seen, is_missed) = api.client().read(|state| (state.applied(), ids.iter().any(|id| state.job(*id).is_none())));
+    if is_missed && request.text("consistency").is_none() {
+        catch_up::after_miss(api, seen).await;
+    }
 }
 
 async fn run(api: Api, request: Request, change: Change) -> Result<Response, Problem> {
-    let (ids, view, caller) = (named(&request)?, api.client().view(), request.caller.clone());
+    let ids = named(&request)?;
+    await_named(&api, &request, ids.as_deref().unwrap_or_default()).await;
+    let (view, caller) = (api.client().view(), request.caller.clone());
     let is_dry = request.text("dry_run") == Some("true");
     let filter: Vec<String> = request.query.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let mut jobs = api.run_blocking(move || matching(&view, &request, change, ids)).await?;
@@ -102,7 +121,7 @@ async fn run(api: Api, request: Request, change: Change) -> Result<Response, Pro
     if is_dry || jobs.is_empty() {
         return respond::json(&answer);
     }
-    answer.next_cursor = (jobs.len() > JOBS_MAX).then(|| hex::encode(jobs[JOBS_MAX - 1].0));
+    answer.next_cursor = cursor_before(jobs.get(JOBS_MAX..).unwrap_or_default());
     jobs.truncate(JOBS_MAX);
     if let Some(payer) = Payer::of(&api, &caller).filter(|_| change == Change::Retry) {
         let check =
@@ -123,8 +142,14 @@ async fn run(api: Api, request: Request, change: Change) -> Result<Response, Pro
         Change::Cancel => Command::Cancel { job, reason: CANCEL_REASON.to_owned() },
         Change::Retry => Command::Retry { job },
     };
-    let replies =
-        api.client().submit_many(jobs.into_iter().map(command).collect(), api.limits().write_deadline).await?.replies;
+    let replies = api
+        .client()
+        .submit_many(jobs.iter().copied().map(command).collect(), api.limits().write_deadline)
+        .await?
+        .replies;
+    if change == Change::Retry {
+        children::await_retried(&api, jobs).await;
+    }
     let refusals = || replies.iter().filter_map(|reply| reply.as_ref().err());
     answer.refused = refusals().count();
     answer.first_refusal = refusals().next().map(ToString::to_string);

@@ -12,9 +12,10 @@ use warp::http::HeaderValue;
 use warp::reply::Response;
 
 use super::admission::admit;
-use super::body::{BatchBody, ItemBody, JobBody};
+use super::batch_body::{BatchBody, ItemBody};
+use super::body::JobBody;
 use super::read::{newest_source_of, read_job, unknown};
-use super::secrets;
+use super::{children, secrets};
 use crate::access::{Authorized, Payer};
 use crate::problem::{Code, Problem};
 use crate::request::{Request, media_type};
@@ -40,8 +41,7 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     }
     let _permit = admit(&api, &request.caller, 1)?;
     let command = command(id, secrets::store(&api, source, checked).await?, source, clock_skew_ms);
-    let (_, reply) = api.client().submit(command, api.limits().write_deadline).await?;
-    let created = created(reply)?;
+    let created = created(commit(&api, vec![command]).await?.remove(0))?;
     log_submission(id);
     trace.iter().for_each(|trace| trace.link([id]));
     let body = read_job(&api, id, JobBody::of).await?.for_caller(&request.caller);
@@ -162,11 +162,11 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     trace.iter().for_each(|trace| trace.link(accepted.clone()));
     let applied = api.client().read(State::applied);
     let client = api.client().clone();
-    let caller = request.caller.clone();
-    let job = move |id| job_body(&client, id).map(|job| job.for_caller(&caller));
-    let answer = api
-        .run_blocking(move || respond::json(&batch_body(job, applied, &request.id, &ids, refused, replies)))
-        .await??;
+    let answer = move || {
+        let show = |id| item_body(&client, id, &request);
+        respond::json(&BatchBody::of(outcomes(ids, refused, replies), show, applied, &request.id))
+    };
+    let answer = api.run_blocking(answer).await??;
     Ok(api.cluster_warning.add_to(&api.context, answer))
 }
 
@@ -208,7 +208,7 @@ async fn commit(api: &Api, commands: Vec<Command>) -> Result<Vec<Reply>, Problem
     if commands.is_empty() {
         return Ok(vec![]);
     }
-    let sent = commands.len();
+    let (sent, commands) = (commands.len(), api.client().with_ended_parents(commands).await?);
     let replies = api.client().submit_many(commands, api.limits().write_deadline).await?.replies;
     if replies.len() == sent {
         return Ok(replies);
@@ -217,40 +217,19 @@ async fn commit(api: &Api, commands: Vec<Command>) -> Result<Vec<Reply>, Problem
     Err(Problem::new(Code::OutcomeUnknown, "not every item of the batch was answered"))
 }
 
-fn batch_body(
-    job: impl Fn(JobId) -> Result<JobBody, Problem>,
-    applied_index: u64,
-    request_id: &str,
-    ids: &[JobId],
+/// For each item its job, and whether that is new. `replies` are those for the items that were not `refused`.
+fn outcomes(
+    ids: Vec<JobId>,
     refused: Vec<Option<Problem>>,
     replies: Vec<Reply>,
-) -> BatchBody {
+) -> impl Iterator<Item = Result<(JobId, bool), Problem>> {
     let mut replies = replies.into_iter();
-    let results: Vec<_> = refused
-        .into_iter()
-        .zip(ids)
-        .enumerate()
-        .map(|(index, (problem, id))| {
-            let result = match problem {
-                Some(problem) => Err(problem),
-                None => replies.next().map_or_else(
-                    || Err(Problem::new(Code::Internal, "the leader did not answer for this item")),
-                    |reply| Ok((created(reply)?, job(*id)?)),
-                ),
-            };
-            match result {
-                Ok((created, job)) => {
-                    ItemBody { index, status: if created { 201 } else { 200 }, job: Some(job), problem: None }
-                }
-                Err(problem) => {
-                    let status = problem.code.status();
-                    ItemBody { index, status, job: None, problem: Some(problem.body(request_id)) }
-                }
-            }
-        })
-        .collect();
-    let accepted = results.iter().filter(|item| item.job.is_some()).count();
-    BatchBody { accepted, refused: results.len() - accepted, results, applied_index }
+    ids.into_iter().zip(refused).map(move |(id, refused)| {
+        refused.map_or(Ok(()), Err)?;
+        let reply =
+            replies.next().ok_or_else(|| Problem::new(Code::Internal, "the leader did not answer for this item"))?;
+        Ok((id, created(reply)?))
+    })
 }
 
 type Item = Result<ValidSubmission, Problem>;
@@ -342,6 +321,7 @@ pub async fn retry(api: Api, request: Request) -> Result<Response, Problem> {
     let (_, reply) = api.client().submit(Command::Retry { job }, api.limits().write_deadline).await?;
     reply.map_err(|refusal| refused(&api, job, refusal))?;
     let body = read_job(&api, job, JobBody::of).await?.for_caller(&request.caller);
+    children::await_retried(&api, vec![job]).await;
     respond::json(&body)
 }
 
@@ -387,8 +367,16 @@ fn created(reply: Reply) -> Result<bool, Problem> {
 
 /// Blocking, because the job may be in the archive. The state is read once per job instead of through one view for all,
 /// because `apply` must copy what it changes while a view exists.
-fn job_body(client: &consensus::Handle, id: JobId) -> Result<JobBody, Problem> {
-    let body = |state: &State| state.job(id).map(|job| JobBody::of(state, job));
+fn item_body(client: &consensus::Handle, id: JobId, request: &Request) -> Result<ItemBody, Problem> {
+    let preferences = request.headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
+    let is_minimal = preferences.flat_map(|list| list.split(',')).any(|one| one.trim() == "return=minimal");
+    let body = |state: &State| {
+        let job = state.job(id)?;
+        Some(match is_minimal {
+            true => ItemBody { id: Some(id.to_string()), state: Some(job.state.as_str()), ..ItemBody::default() },
+            false => ItemBody { job: Some(JobBody::of(state, job).for_caller(&request.caller)), ..ItemBody::default() },
+        })
+    };
     if let Some(body) = client.read(body) {
         return Ok(body);
     }

@@ -59,23 +59,37 @@ async fn damaged_blocks_are_not_returned() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_gone_at_once_even_while_another_reader_has_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();
-    let digest = put(&blobs, b"bytes").await.unwrap();
-    let reader = blobs.pin(&digest).unwrap();
-    blobs.discard_damaged(&digest);
-    assert_eq!(blobs.size(&digest), None);
-    assert!(matches!(blobs.read(&digest, 0, 5).await, Err(Missing::Gone)));
-    drop(reader);
-    assert_eq!((blobs.lock().used, files(directory.path())), (0, 0));
+async fn a_damaged_file_is_set_aside_and_its_intact_blocks_stay_until_a_whole_one_replaces_it() {
+    let (directory, bytes) = (tempfile::tempdir().unwrap(), pattern(600_000));
+    let blobs = BlobStore::open(directory.path(), 2 << 20, LONG).unwrap();
+    let digest = put(&blobs, &bytes).await.unwrap();
+    std::fs::write(blobs.path(&digest), [&bytes[..300_000], &[0; 300_000]].concat()).unwrap();
+    assert!(blobs.suspect(&digest) && !blobs.suspect(&digest));
+    blobs.examine(&digest, drop).await.unwrap();
+    assert!(!blobs.path(&digest).exists());
 
-    put(&blobs, b"bytes").await.unwrap();
-    let reader = blobs.pin(&digest).unwrap();
-    blobs.discard_damaged(&digest);
-    put(&blobs, b"bytes").await.unwrap();
-    drop(reader);
-    assert_eq!(blobs.read(&digest, 0, 5).await.unwrap(), b"bytes"[..], "the new copy outlasts the old reader");
+    let blobs = BlobStore::open(directory.path(), 2 << 20, LONG).unwrap();
+    assert_eq!(blobs.condition(&digest), Some(Condition::SetAside));
+    assert_eq!(blobs.read(&digest, 0, 1_000).await.unwrap(), bytes[..1_000]);
+    assert!(matches!(blobs.read(&digest, 300_000, 1).await, Err(Missing::Damaged)));
+    put(&blobs, &bytes).await.unwrap();
+    assert_eq!((blobs.condition(&digest), files(directory.path())), (Some(Condition::Sound), 1));
+}
+
+#[tokio::test]
+async fn missing_or_damaged_digests_of_blocks_are_computed_again() {
+    for sums in [None, Some(vec![]), Some(vec![7; 96])] {
+        let (directory, bytes) = (tempfile::tempdir().unwrap(), pattern(600_000));
+        let (digest, path) = (Digest::of(&bytes), directory.path().join(hex::encode(Digest::of(&bytes).0)));
+        std::fs::write(&path, &bytes).unwrap();
+        sums.iter().for_each(|sums| std::fs::write(path.with_extension(BLOCKS), sums).unwrap());
+        let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();
+        assert!(matches!(blobs.verify(&digest).await, Err(Missing::Damaged)));
+        blobs.suspect(&digest);
+        blobs.examine(&digest, drop).await.unwrap();
+        assert_eq!(blobs.condition(&digest), Some(Condition::Sound));
+        assert_eq!(blobs.read(&digest, 0, 600_000).await.unwrap(), bytes);
+    }
 }
 
 #[tokio::test]
@@ -100,20 +114,22 @@ async fn at_the_size_limit_the_oldest_unpinned_files_are_removed() {
 }
 
 #[tokio::test]
-async fn drafts_foreign_files_and_old_files_are_removed_at_a_restart() {
+async fn a_restart_removes_drafts_and_old_files_but_no_foreign_name() {
     let directory = tempfile::tempdir().unwrap();
     let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();
     let digest = put(&blobs, b"whole").await.unwrap();
-    for name in ["7.draft", "notes.txt", &hex::encode([5; 32]), &format!("{}.blocks", hex::encode([6; 32]))] {
+    let hex = hex::encode([0xab; 32]);
+    let foreign = ["report.pdf", "report.draft", "notes.blocks", &hex.to_uppercase(), &format!("{hex}.tar"), "7"];
+    for name in foreign.into_iter().chain(["7.draft", "7.blocks", &format!("{hex}.blocks")]) {
         std::fs::write(directory.path().join(name), b"x").unwrap();
     }
+    let names = || std::fs::read_dir(directory.path()).unwrap().count();
     let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();
-    assert_eq!((files(directory.path()), blobs.size(&digest)), (1, Some(5)));
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2, "the file and its blocks");
-
+    assert_eq!((blobs.digests(), names()), (vec![digest], foreign.len() + 2));
     tokio::time::sleep(Duration::from_millis(5)).await;
     let blobs = BlobStore::open(directory.path(), 1 << 20, Duration::from_millis(1)).unwrap();
-    assert_eq!((blobs.size(&digest), files(directory.path())), (None, 0));
+    assert_eq!((blobs.size(&digest), names()), (None, foreign.len()));
+    assert!(foreign.iter().all(|name| directory.path().join(name).exists()));
 }
 
 #[test]

@@ -5,8 +5,9 @@ use std::path::Path;
 use ciro_domain::files::is_attachment_name;
 use serde_json::{Map, Value, json};
 
+use crate::client::Client;
 use crate::error::Failure;
-use crate::files::Source;
+use crate::files::content_of;
 use crate::upload::Content;
 
 #[derive(Debug, Default, clap::Args)]
@@ -49,12 +50,12 @@ impl Args {
     }
 
     /// Adds the attachments to a submission. Returns their contents, which are still to be uploaded.
-    pub async fn attach(&self, spec: &mut Map<String, Value>) -> Result<Vec<Content>, Failure> {
+    pub async fn attach(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Content>, Failure> {
         let mut contents = Vec::new();
         for argument in &self.attachments {
             let (name, path) = name_and_path(argument)?;
             let unpack = path.is_dir();
-            let content = if unpack { Content::of_directory(path).await } else { Source::of(path)?.content().await }?;
+            let content = content_of(path, client).await?;
             let file = json!({"name": name, "sha256": content.id.sha256.to_string(), "size": content.id.size, "unpack": unpack});
             super::append(spec, "files", file)?;
             contents.push(content);

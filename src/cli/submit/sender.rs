@@ -74,7 +74,7 @@ impl<'a> Sender<'a> {
         let permit = self.uploads.acquire().await;
         let content = match &payload {
             Some(bytes) => Content::of_bytes(bytes).await?,
-            None => source.content().await?,
+            None => source.content(self.client).await?,
         };
         content.upload(self.client, self.is_single).await?;
         drop(permit);
