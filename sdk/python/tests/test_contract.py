@@ -17,7 +17,8 @@ import ciro
 # The fields of answers that the package reads, by schema.
 READ = {
     "BatchAnswer": ["results", "applied_index"],
-    "BatchItem": ["index", "status", "job", "problem"],
+    "BatchItem": ["index", "status", "job", "id", "state", "problem"],
+    "FileList": ["max_file_bytes"],
     "Job": ["id", "state", "attempt", "redundancy", "error"],
     "JobResult": ["attempt", "worker_id", "output", "output_ref", "output_sha256", "duration_ms", "signature"],
     "JobStatus": ["id", "state", "applied_index"],

@@ -82,6 +82,26 @@ def test_a_failed_job_raises_with_its_code_and_the_end_of_its_log(ciro):
     assert (job.wait(), job.info()["attempt"]) == ("failed", 2)
 
 
+def test_nobody_gets_the_old_failure_of_a_child_after_the_retry_of_its_parent(ciro):
+    first = last = ciro.submit("sleep", "nonsense", retry=ONCE)
+    for _ in range(3):
+        last = ciro.submit("sum", files={"part": last})
+    assert last.wait() == "failed"
+    failed_at = last.info()["finished_at"]
+    first.retry()
+    assert last.info()["finished_at"] != failed_at
+
+
+def test_a_huge_file_or_directory_is_refused_before_it_is_read(ciro):
+    Path("tree").mkdir()
+    with Path("tree/holes").open("wb") as file:
+        file.truncate(1 << 40)
+    for path in [Path("tree/holes"), Path("tree")]:
+        with pytest.raises(ApiError) as raised:
+            ciro.submit("sum", files={"huge": path})
+        assert raised.value.code == "file_too_large"
+
+
 def test_logs_are_followed_from_before_the_start_and_through_retries(ciro):
     first = ciro.submit("sleep", "1")
     assert list(ciro.submit("cat", "a\nü\nlast", after=first).logs(follow=True)) == ["a", "ü", "last"]

@@ -114,7 +114,7 @@ class AsyncClient:
 
     async def _submit_batch(self, batch: list[bytes], key: str, earlier: list[AsyncJob]) -> list[AsyncJob]:
         """Repeats the batch until all of it has found room. Its key keeps accepted jobs from being made twice."""
-        headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": key}
+        headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": key, "Prefer": "return=minimal"}
         retries = Retries(self._transport.patience)
         while True:
             async with self._ends.listening() as is_unbroken:
@@ -122,7 +122,7 @@ class AsyncClient:
                 refused = [item for item in answer["results"] if item["status"] >= 400]
                 if not refused:
                     index = answer["applied_index"] if is_unbroken() else None
-                    return [self._accepted(item["job"], index) for item in answer["results"]]
+                    return [self._accepted(_job_of(item), index) for item in answer["results"]]
             if final := next((item for item in refused if item["problem"]["code"] not in NO_ROOM), None):
                 raise _refusal(final, answer["results"], earlier)
             await retries.wait_for_room(ApiError.of(refused[0]["status"], refused[0]["problem"]), 1)
@@ -135,12 +135,17 @@ class AsyncClient:
         return AsyncJob(self._transport, self._ends, job["id"], end)
 
 
+def _job_of(item: Any) -> Any:
+    """The id and the state of an accepted item. Nodes of version 0.2.0 answer with the whole job."""
+    return item.get("job", item)
+
+
 def _refusal(item: Any, items: list[Any], earlier: list[AsyncJob]) -> SubmissionRefused:
     index = len(earlier) + item["index"]
     problem = {**item["problem"], "detail": f"input {index}: {item['problem']['detail']}"}
     error = SubmissionRefused.of(item["status"], problem)
     error.index = index
-    error.accepted = [job.id for job in earlier] + [it["job"]["id"] for it in items if it["status"] < 400]
+    error.accepted = [job.id for job in earlier] + [_job_of(it)["id"] for it in items if it["status"] < 400]
     return error
 
 

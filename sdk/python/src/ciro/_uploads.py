@@ -22,6 +22,9 @@ _PART_BYTES = 4 << 20
 # The node answers after this time while it still copies the file to the others.
 _WAIT_SECS = 20
 
+# A smaller file is read in about the time of a question for the limit.
+_ASK_ABOVE = 16 << 20
+
 
 class Uploads:
     def __init__(self, transport: Transport) -> None:
@@ -31,12 +34,27 @@ class Uploads:
 
     async def upload(self, content: bytes | Path) -> dict[str, Any]:
         """Returns `sha256` and `size`. A directory becomes a tar archive."""
+        if isinstance(content, Path):
+            await self._check_size(content)
         with await asyncio.to_thread(_open, content) as file:
             sha256, size = await asyncio.to_thread(_digest, file)
             turn = self._turns.setdefault(sha256, asyncio.Lock())
             async with turn:
                 await self._send(file, sha256, size)
         return {"sha256": sha256, "size": size}
+
+    async def _check_size(self, path: Path) -> None:
+        """Refuses what is too large for the cluster, before all of it is packed and read for its digest."""
+        size = await asyncio.to_thread(_size, path)
+        if size <= _ASK_ABOVE:
+            return
+        try:
+            limit = (await self._transport.call("GET", "/files", {"limit": 1}))["max_file_bytes"]
+        except ApiError:
+            return  # The upload finds out.
+        if size > limit:
+            # A node refuses the size, whatever the digest, in the words that an upload would get.
+            await self._transport.call("POST", f"/files/{'0' * 64}/upload", {"size": size})
 
     async def _send(self, file: IO[bytes], sha256: str, size: int) -> None:
         call, path, retries = self._transport.call, f"/files/{sha256}", Retries(self._transport.patience)
@@ -56,6 +74,14 @@ class Uploads:
                 await retries.pause(error)
                 upload = await call("POST", f"{path}/upload", {"size": size})
                 furthest = min(furthest, upload["offset"])
+
+
+def _size(path: Path) -> int:
+    """The size of a file, or of all files in a directory."""
+    if not path.is_dir():
+        return path.stat().st_size
+    entries = (entry.lstat() for entry in path.rglob("*"))
+    return sum(about.st_size for about in entries if stat.S_ISREG(about.st_mode))
 
 
 def _open(content: bytes | Path) -> IO[bytes]:
