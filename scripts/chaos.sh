@@ -9,10 +9,11 @@
 #
 # The cluster has three nodes, three workers and two dozen clients, as processes on free ports
 # of this machine. The faults are kill -9, SIGSTOP, links cut in one or both directions, slow and
-# full disks, clocks that are an hour off, and rolling restarts, alone and two at a time. Each
-# fault occurs at least once, which takes about two minutes. Every operation is recorded. At the
+# full disks, clocks that are an hour off, rolling restarts, and stored files that are damaged,
+# removed, read-only or slow, alone and two at a time. Each fault occurs at least once, which takes
+# two to three minutes. Every operation is recorded. At the
 # end the history of each job must be linearizable, sessions must have read their own writes and
-# nothing older, and all nodes must have the same state.
+# nothing older, all nodes must have the same state, and no stored file may be lost.
 #
 # Exit code 0: no violation was found. The script runs the binaries in $CIRO_BIN_DIR, or else a
 # release build of the current sources. These variables set the defaults of the flags:

@@ -38,6 +38,7 @@ MYPY_VERSION=1.18.2
 FUZZ_SECS=100
 OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the release with feature level 1
 LEVEL2=3571be68a3af25bfc11caae9ca3c6621cdaff7b9 # the release with feature level 2
+LEVEL3=034d0ce5dc1b461600ea204a08d235ef5157d495 # version 0.2.0
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
@@ -160,9 +161,10 @@ step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuz
 
 # Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
-  local first
-  older_build "$OLDEST" && first=$BUILD && older_build "$LEVEL2" || return
-  CIRO_TEST_LEVEL1_BUILD=$first CIRO_TEST_LEVEL2_BUILD=$BUILD some_tests --test cluster -- --ignored upgrade::
+  older_build "$OLDEST" && export CIRO_TEST_LEVEL1_BUILD=$BUILD || return
+  older_build "$LEVEL2" && export CIRO_TEST_LEVEL2_BUILD=$BUILD || return
+  older_build "$LEVEL3" && export CIRO_TEST_LEVEL3_BUILD=$BUILD || return
+  some_tests --test cluster -- --ignored upgrade::
 }
 
 # older_build COMMIT: sets BUILD to the directory of its programs, built once a machine. With today's profile and flags for C,

@@ -14,6 +14,7 @@ mod load;
 mod nemesis;
 mod recorder;
 mod schedule;
+mod stored_files;
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -92,13 +93,18 @@ async fn run(length: Length) {
         .map(|number| cluster.tasks.spawn("client", load.clone().client(number, seed ^ (number as u64 + 1))))
         .collect();
     let marks = cluster.tasks.spawn("marks", marks(cluster.client.clone(), load.clone()));
+    let stop = tokio_util::sync::CancellationToken::new();
+    let files =
+        cluster.tasks.spawn("files", stored_files::client(cluster.client.clone(), FOUNDERS, seed, stop.clone()));
     let (nemesis, whole) = cause_faults(&mut cluster, &load, &length, seed).await;
     load.stop();
+    stop.cancel();
     for client in clients {
         client.await.unwrap();
     }
     cluster.heal().await;
     marks.await.unwrap();
+    stored_files::check(&cluster, &files.await.unwrap()).await;
     read_final_states(&load).await;
     let verdict = verdict(&load, &nemesis);
     println!("verdict: {verdict}");

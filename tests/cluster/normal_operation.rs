@@ -176,3 +176,17 @@ async fn an_award_can_be_verified_on_any_node() {
     }
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_one_node_has_just_accepted_is_known_on_every_other() {
+    let cluster = Cluster::start(3, 0).await;
+    for turn in 0..1_000 {
+        let job = serde_json::json!({"type": "nobody", "payload": ""});
+        let made = cluster.client.accepted(turn % 3, &format!("job-{turn}"), &job).await;
+        let route = ["", "/status", "/events", "?wait=terminal&timeout_secs=0"][turn % 4];
+        let path = format!("/jobs/{}{route}", made.body["id"].as_str().unwrap());
+        let read = cluster.client.get((turn + 1 + turn / 3 % 2) % 3, &path).await.unwrap();
+        assert_eq!(read.status, 200, "{path}: {}", read.body);
+    }
+    cluster.finish().await;
+}

@@ -10,9 +10,10 @@ use crate::harness::cluster::Cluster;
 use crate::harness::programs;
 
 /// The pages, in the order in which their commands are run.
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
     include_str!("../../docs/operations/members.md"),
     include_str!("../../docs/operations/disks.md"),
+    include_str!("../../docs/operations/stored-files.md"),
     include_str!("../../docs/operations/backup.md"),
     include_str!("../../docs/operations/upgrades.md"),
     include_str!("../../docs/operations/monitoring.md"),

@@ -5,9 +5,11 @@ use std::fs;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ciro_base::clock;
+use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::cluster::Cluster;
+use crate::harness::client::answer;
+use crate::harness::cluster::{Cluster, WITH_TOKENS};
 use crate::{secs, until};
 
 const WORKER: &str = r#"
@@ -116,18 +118,53 @@ async fn children_fail_with_their_parent_and_run_after_its_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_parent_in_the_archive_still_gives_its_output() {
-    let cluster = start(1, &[("CIRO__JOBS__HOT", "16")]).await;
-    let parent = submit_all(&cluster, "parent", vec![script("echo old")]).await.remove(0);
-    output(&cluster, 0, &parent).await;
+async fn a_parent_in_the_archive_gives_its_output_without_a_key_and_only_to_its_client() {
+    let cluster = start(1, &[("CIRO__JOBS__HOT", "16"), WITH_TOKENS]).await;
+    let keyless = answer(cluster.client.request(0, Method::POST, "/jobs").json(&script("echo old"))).await.unwrap();
+    let keyless = keyless.body["id"].as_str().unwrap().to_owned();
+    let keyed = submit_all(&cluster, "parent", vec![script("true")]).await.remove(0);
+    output(&cluster, 0, &keyless).await;
+    cluster.client.ended(0, &keyed, secs(60)).await;
     submit_all(&cluster, "later", vec![json!({"type": "noop", "payload": ""}); 300]).await;
-    until(secs(120), "the parent has left the memory", async || {
-        let oldest = cluster.client.get(0, "/jobs?state=all&order=oldest&limit=1").await?.body;
-        (oldest["jobs"][0]["id"].as_str()? != parent).then_some(())
+    until(secs(120), "the parents have left the memory", async || {
+        (cluster.client.get(0, "/status").await?.body["finished_jobs"]["archived"].as_u64()? >= 2).then_some(())
     })
     .await;
-    let child = with(script("cat $1/it"), "files", json!([{"name": "it", "output_of": parent}]));
+    let child = with(script("cat $1/it"), "files", json!([{"name": "it", "output_of": keyless}]));
     assert_eq!(output(&cluster, 0, &submit_all(&cluster, "child", vec![child]).await[0]).await, "old\n");
+
+    let stranger = cluster.client.with_token(&cluster.create_token(0, "stranger", "submit"));
+    for parent in [&keyless, &keyed] {
+        let refused = stranger.post(0, "/jobs", parent, &with(script("true"), "after", json!([parent]))).await.unwrap();
+        assert_eq!((refused.status, refused.code()), (404, "unknown_parent"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_answered_when_no_descendant_has_its_old_failure() {
+    let cluster = start(1, &[]).await;
+    let gate = cluster.file("gate", b"");
+    let root = script(&format!("[ -s {gate} ] && sleep 600"));
+    let chain = (0..5).map(|before| with(script("true"), "after", json!([format!("#{before}")])));
+    let ids = submit_all(&cluster, "chain", [root].into_iter().chain(chain).collect()).await;
+    assert_eq!(cluster.client.ended(0, &ids[5], secs(60)).await["state"], "failed");
+    fs::write(&gate, "open").unwrap();
+    let retried = answer(cluster.client.request(0, Method::POST, &format!("/jobs/{}/retry", ids[0]))).await;
+    assert_eq!(retried.unwrap().status, 200);
+    assert_eq!(cluster.client.get(0, &format!("/jobs/{}", ids[5])).await.unwrap().body["state"], "pending");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_has_a_minimal_answer_on_request_and_its_parent_and_children_are_all_cancelled_by_their_tag() {
+    let cluster = Cluster::start(1, 0).await;
+    let parent = with(script("true"), "tags", json!(["family"]));
+    let jobs = [vec![parent.clone()], vec![with(parent, "after", json!(["#0"])); 40]].concat();
+    let request = cluster.client.request(0, Method::POST, "/jobs/batch").header("prefer", "return=minimal");
+    let last = answer(request.json(&jobs)).await.unwrap().body["results"][40].take();
+    assert_eq!(last, json!({"index": 40, "status": 201, "id": last["id"].as_str().unwrap(), "state": "pending"}));
+
+    cluster.cli(0, &["job", "cancel", "--tag", "family"]);
+    assert_eq!(cluster.client.get(0, "/status").await.unwrap().body["jobs"]["cancelled"], 41);
 }
 
 /// Prints how long the log paused.
@@ -150,4 +187,29 @@ async fn a_long_chain_and_many_children_end_when_their_root_is_cancelled() {
     let metrics = cluster.client.get(0, "/metrics?format=json").await.unwrap().body;
     let slowest = &metrics["metrics"]["ciro_raft_apply_max_seconds"]["samples"];
     println!("all ended after {:?}; slowest log entry: {slowest}", begun.elapsed());
+}
+
+/// Prints the node's CPU time for a stage of n jobs that all wait for n others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: a measurement"]
+async fn a_stage_that_waits_for_a_whole_stage_completes() {
+    for size in [316, 1_000] {
+        let cluster = start(1, &[]).await;
+        let cpu_secs = async || {
+            let metrics = cluster.client.get(0, "/metrics?format=json").await.unwrap().body;
+            metrics["metrics"]["process_cpu_seconds_total"]["samples"][0]["value"].as_f64().unwrap()
+        };
+        let parents: Vec<String> = (0..size).map(|item| format!("#{item}")).collect();
+        let child = json!({"type": "noop", "payload": "", "after": parents});
+        let jobs = [vec![script("sleep 0.05"); size], vec![child; size]].concat();
+        let before = cpu_secs().await;
+        let request = cluster.client.request(0, Method::POST, "/jobs/batch").header("prefer", "return=minimal");
+        assert_eq!(answer(request.timeout(secs(300)).json(&jobs)).await.unwrap().body["accepted"], 2 * size);
+        until(secs(900), "all have completed", async || {
+            tokio::time::sleep(secs(1)).await;
+            (cluster.client.get(0, "/status").await?.body["jobs"]["completed"] == 2 * size).then_some(())
+        })
+        .await;
+        println!("{size} times {size} links: {:.1} s of CPU time", cpu_secs().await - before);
+    }
 }

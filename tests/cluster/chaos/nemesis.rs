@@ -6,6 +6,7 @@ use ciro_base::clock;
 use reqwest::Method;
 
 use super::schedule::{Event, Fault, Round, Target};
+use super::stored_files;
 use crate::harness::cluster::Cluster;
 use crate::harness::links::Party;
 use crate::{secs, until};
@@ -93,6 +94,13 @@ impl Nemesis {
             Fault::KillWorker => cluster.kill_worker(victim),
             Fault::RollingRestart => self.roll(cluster).await,
             Fault::Churn => self.admit(cluster).await,
+            Fault::DamagedBlocks => stored_files::damage_blocks(cluster, victim, FOUNDERS),
+            Fault::EmptiedFiles => {
+                cluster.kill(victim);
+                stored_files::empty(cluster, victim, FOUNDERS);
+            }
+            Fault::ReadOnlyFiles => cluster.nodes[victim].machine.read_only_files(true),
+            Fault::SlowCopies => cluster.nodes[victim].machine.slow_copies(SLOW),
         }
     }
 
@@ -100,7 +108,7 @@ impl Nemesis {
         self.note(&format!("{fault:?} {victim} ends"));
         let node = Party::Node(victim);
         match fault {
-            Fault::Kill => cluster.launch(victim),
+            Fault::Kill | Fault::EmptiedFiles => cluster.launch(victim),
             Fault::Pause => cluster.resume(victim),
             Fault::Partition | Fault::HalfPartition | Fault::Deaf | Fault::Mute => {
                 others(victim).into_iter().for_each(|other| cluster.mend_link(node, Party::Node(other)));
@@ -109,7 +117,9 @@ impl Nemesis {
             Fault::FullDisk => cluster.nodes[victim].machine.free_space(None),
             Fault::ClockAhead | Fault::ClockBehind => cluster.nodes[victim].machine.wall_clock(0),
             Fault::KillWorker => cluster.launch_worker(victim),
-            Fault::RollingRestart => {}
+            Fault::RollingRestart | Fault::DamagedBlocks => {}
+            Fault::ReadOnlyFiles => cluster.nodes[victim].machine.read_only_files(false),
+            Fault::SlowCopies => cluster.nodes[victim].machine.slow_copies(Duration::ZERO),
             Fault::Churn => self.dismiss(cluster).await,
         }
     }

@@ -44,10 +44,18 @@ pub enum Fault {
     RollingRestart,
     /// A fourth node joins, may become the leader, and is removed.
     Churn,
+    /// A block of each stored file is damaged, unless no other node has the file intact.
+    DamagedBlocks,
+    /// The node is killed, and starts again without the stored files that another node has.
+    EmptiedFiles,
+    /// No stored file can be written.
+    ReadOnlyFiles,
+    /// Every block of a stored file is read slowly.
+    SlowCopies,
 }
 
 impl Fault {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 17] = [
         Self::Kill,
         Self::Pause,
         Self::Partition,
@@ -61,6 +69,10 @@ impl Fault {
         Self::KillWorker,
         Self::RollingRestart,
         Self::Churn,
+        Self::DamagedBlocks,
+        Self::EmptiedFiles,
+        Self::ReadOnlyFiles,
+        Self::SlowCopies,
     ];
 
     /// Whether both faults may come at the same time. A rolling restart waits until each node is ready again. That
@@ -78,8 +90,8 @@ impl Fault {
     fn length(self, rng: &mut StdRng) -> u64 {
         match self {
             Self::Pause => 5_000,
-            Self::Kill | Self::KillWorker => rng.random_range(300..3_000),
-            Self::RollingRestart => 0,
+            Self::Kill | Self::KillWorker | Self::EmptiedFiles => rng.random_range(300..3_000),
+            Self::RollingRestart | Self::DamagedBlocks => 0,
             _ => rng.random_range(2_500..5_500),
         }
     }

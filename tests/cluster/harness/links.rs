@@ -32,6 +32,8 @@ type Way = (Party, Party);
 pub struct Links {
     cut: watch::Sender<BTreeSet<Way>>,
     delays: Arc<BTreeMap<Way, Duration>>,
+    /// In each direction of each connection. `None`: unlimited.
+    bytes_per_sec: Option<u32>,
     pids: Arc<Mutex<BTreeMap<u32, Party>>>,
 }
 
@@ -46,8 +48,13 @@ impl Links {
         Self {
             cut: watch::Sender::default(),
             delays: Arc::new(round_trips.iter().flat_map(ways).collect()),
+            bytes_per_sec: None,
             pids: Arc::default(),
         }
+    }
+
+    pub fn with_bandwidth(bytes_per_sec: u32) -> Self {
+        Self { bytes_per_sec: Some(bytes_per_sec), ..Self::new() }
     }
 
     /// Starts the relay in front of `node`, and returns its port.
@@ -121,7 +128,11 @@ impl Links {
             let mut buffer = vec![0; 64 * 1024];
             while let Ok(read @ 1..) = from.read(&mut buffer).await
                 && sent.send((clock::instant() + delay, buffer[..read].to_vec())).await.is_ok()
-            {}
+            {
+                if let Some(rate) = self.bytes_per_sec {
+                    tokio::time::sleep(Duration::from_secs(read as u64) / rate).await;
+                }
+            }
         };
         let writing = async move {
             while let Some((due, bytes)) = under_way.recv().await {

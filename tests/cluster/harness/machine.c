@@ -1,12 +1,16 @@
 /* A preloaded library that changes the clock and the disk that a node sees. At every call it reads
- * three native 64-bit numbers from a file in the node's directory:
+ * five native 64-bit numbers from a file in the node's directory:
  *
  *   0  milliseconds that are added to the wall clock, as if somebody had set it;
  *      monotonic clocks, timers and waits are not changed
  *   1  free disk space in bytes; negative: the real value
- *   2  milliseconds that are added to every sync of a file */
+ *   2  milliseconds that are added to every sync of a file
+ *   3  not 0: no file can be written in the directory of stored files
+ *   4  milliseconds that are added to every read of a stored file's block */
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
+#include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +31,7 @@ __attribute__((constructor)) static void map_settings(void) {
     if (!data || snprintf(path, sizeof path, "%s/../machine", data) >= (int)sizeof path) return;
     int file = open(path, O_RDONLY | O_CLOEXEC);
     if (file < 0) return;
-    void *map = mmap(NULL, 3 * sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
+    void *map = mmap(NULL, 5 * sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
     close(file);
     if (map != MAP_FAILED) settings = map;
 }
@@ -70,13 +74,29 @@ int statvfs(const char *path, struct statvfs *out) {
 
 int statvfs64(const char *path, struct statvfs64 *out) { return statvfs(path, (struct statvfs *)out); }
 
-static int late(int result) {
-    if (settings && settings[2] > 0) {
-        struct timespec more = {.tv_sec = settings[2] / 1000, .tv_nsec = settings[2] % 1000 * 1000000};
+static void delay(int setting) {
+    if (settings && settings[setting] > 0) {
+        struct timespec more = {.tv_sec = settings[setting] / 1000, .tv_nsec = settings[setting] % 1000 * 1000000};
         nanosleep(&more, NULL);
     }
+}
+
+static int late(int result) {
+    delay(2);
     return result;
 }
 
 int fsync(int file) { return late((int)syscall(SYS_fsync, file)); }
 int fdatasync(int file) { return late((int)syscall(SYS_fdatasync, file)); }
+
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    int mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0;
+    va_end(rest);
+    if (settings && strstr(path, "/data/files/")) {
+        if (settings[3] && (flags & O_ACCMODE) != O_RDONLY) return errno = EROFS, -1;
+        if (strstr(path, ".blocks") && (flags & O_ACCMODE) == O_RDONLY) delay(4);
+    }
+    return (int)syscall(SYS_openat, AT_FDCWD, path, flags, mode);
+}

@@ -27,6 +27,8 @@ impl Machine {
         self.wall_clock(0);
         self.free_space(None);
         self.slow_disk(Duration::ZERO);
+        self.read_only_files(false);
+        self.slow_copies(Duration::ZERO);
     }
 
     /// Shifts the wall clock by `ms`.
@@ -42,6 +44,16 @@ impl Machine {
     /// Makes every sync take this much longer.
     pub fn slow_disk(&self, more: Duration) {
         self.tell(2, i64::try_from(more.as_millis()).unwrap());
+    }
+
+    /// Lets every write in the directory of stored files fail, as on a volume that the kernel has remounted.
+    pub fn read_only_files(&self, is_read_only: bool) {
+        self.tell(3, is_read_only.into());
+    }
+
+    /// Makes every read of a block of a stored file take this much longer.
+    pub fn slow_copies(&self, more: Duration) {
+        self.tell(4, i64::try_from(more.as_millis()).unwrap());
     }
 
     // Written in place, because the process has mapped the file.
