@@ -323,6 +323,16 @@ impl Handle {
         *self.context.file_copies.scarce.lock() = scarce;
     }
 
+    /// Whether the removal of a member waits for a count of the copies.
+    pub fn wants_count_of_copies(&self) -> bool {
+        self.context.file_copies.count_wanted_since.lock().is_some()
+    }
+
+    /// Notes that the result of a count that `began` then was recorded.
+    pub fn note_copies_counted(&self, began: std::time::Instant) {
+        self.context.file_copies.count_wanted_since.lock().take_if(|since| *since <= began);
+    }
+
     pub fn scarce_files(&self) -> crate::ScarceFiles {
         *self.context.file_copies.scarce.lock()
     }

@@ -166,6 +166,9 @@ pub(super) async fn decide(
     // A node that is to become a voter may just have joined: it is refused only after it was silent for [`ALIVE`].
     let patience = if change.promotes() { ALIVE } else { COMING };
     hear_all(context, change, deadline.min(clock::instant() + patience)).await;
+    if matches!(change, Change::Remove { .. }) {
+        count_copies(context, deadline.saturating_duration_since(clock::instant()) / 2).await;
+    }
     // Removing a voter whose process has ended costs nothing, even if it was heard a moment ago.
     let gone = change.removes_vote() && context.transport.is_gone(change.node()).await;
     let weighed = client.read(|state| {
@@ -196,6 +199,19 @@ pub(super) async fn decide(
     let until = if coming { deadline.min(clock::instant() + COMING) } else { deadline };
     let settled = wait_until_done(client, node, term, until).await?;
     Ok(Ok(Changed { settled, warnings }))
+}
+
+/// Waits for a count of the stored files' copies that begins now. After `limit`, the last count stands.
+async fn count_copies(context: &NodeContext, limit: Duration) {
+    let (wanted, asked) = (&context.file_copies.count_wanted_since, clock::instant());
+    if !context.applied.read(|state| state.files().are_any_on_members()) {
+        *context.file_copies.scarce.lock() = crate::ScarceFiles::default();
+        return;
+    }
+    *wanted.lock() = Some(asked);
+    while wanted.lock().is_some() && asked.elapsed() < limit {
+        sleep(jitter()).await;
+    }
 }
 
 /// The warning for a removal while files have few copies. A member that does not answer may have the last ones, and

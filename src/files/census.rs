@@ -81,11 +81,14 @@ impl Files {
         let client = &self.0.client;
         let (mut census, mut counted_at) = (Census { scarce: client.scarce_files(), ..Census::default() }, None);
         loop {
-            let is_changing = client.read(|state| state.members().in_flight().is_some());
+            let is_changing =
+                client.wants_count_of_copies() || client.read(|state| state.members().in_flight().is_some());
             let is_due = is_changing || counted_at.is_none_or(|at: std::time::Instant| at.elapsed() >= COUNT_EVERY);
             if is_due && client.read(|state| state.files().are_any_on_members()) {
+                let began = clock::instant();
                 census = self.take_census(&census).await;
                 client.record_scarce_files(census.scarce);
+                client.note_copies_counted(began);
                 counted_at = Some(clock::instant());
             }
             clock::tick(COUNT_IN_CHANGE_EVERY).await;

@@ -67,6 +67,11 @@ impl Inventory {
         }
     }
 
+    /// Counts a copy as missing before the next comparison finds it so.
+    pub fn note_damaged(&mut self, file: FileRef) {
+        self.lacking.insert(file.sha256, file.size);
+    }
+
     pub fn note_copied(&mut self, sha256: Digest) {
         self.lacking.remove(&sha256);
         self.lost.remove(&sha256);

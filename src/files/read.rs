@@ -131,6 +131,8 @@ impl Files {
         match &read {
             Err(Missing::Damaged) if self.0.disk.blobs.suspect(&sha256) => {
                 tracing::warn!(%sha256, offset, "this node's copy of a file is damaged: it is repaired");
+                let size = self.0.disk.blobs.size(&sha256).unwrap_or(0);
+                self.0.inventory.lock().note_damaged(FileRef { sha256, size });
                 self.0.repair.wake();
             }
             Err(Missing::File(error)) => tracing::error!(%sha256, %error, "can not read a file"),

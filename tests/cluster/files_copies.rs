@@ -165,15 +165,20 @@ async fn a_dead_member_that_may_have_the_last_copy_is_removed_only_by_force() {
     let file = stored_on_all(&cluster, BLOCK).await;
     cluster.kill(2);
     let leader = cluster.leader().await;
-    (0..2).for_each(|node| fs::remove_file(copy_on(&cluster, node, &file)).unwrap());
-    assert_eq!(get(&cluster.client, leader, &name(&file)).await.unwrap().0, 503);
-    until_health(&cluster, leader, "degraded", "1 files have fewer copies than a majority").await;
     until(secs(60), "the leader counts the node as dead", async || {
         (cluster.client.get(leader, "/cluster").await?.body["dead_voters"] != json!([])).then_some(())
     })
     .await;
+    // The loss is noticed only a moment before the removal.
+    for node in 0..2 {
+        fs::remove_file(copy_on(&cluster, node, &file)).unwrap();
+    }
+    for node in 0..2 {
+        assert_eq!(get(&cluster.client, node, &name(&file)).await.unwrap().0, 503);
+    }
     let refused = cluster.cli_fails(leader, &["cluster", "remove", &cluster.nodes[2].id]);
     assert!(refused.contains("may have their last copies"), "{refused}");
+    until_health(&cluster, leader, "degraded", "1 files have fewer copies than a majority").await;
 
     cluster.restart(2).await;
     until_copied(&cluster, 0, &file).await;

@@ -1,6 +1,7 @@
 //! Which members have all stored files. A change that takes a living member away waits for that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use ciro_domain::NodeId;
 use ciro_domain::files::is_majority;
@@ -22,6 +23,8 @@ pub(crate) struct FileCopies {
     waits_since: Mutex<Option<u64>>,
     /// On the leader: the result of its last count of the copies.
     pub scarce: Mutex<ScarceFiles>,
+    /// Since when a removal waits for a new count.
+    pub count_wanted_since: Mutex<Option<Instant>>,
     /// Why this node cannot store files now.
     pub problem: Mutex<Option<String>>,
 }
