@@ -77,6 +77,13 @@ pub async fn until_copied(cluster: &Cluster, node: usize, bytes: &[u8]) {
     until(secs(60), &format!("node {node} has an intact copy"), has_it).await;
 }
 
+/// Whether the node's directory has more than its lock and its marks.
+pub fn has_copies(cluster: &Cluster, node: usize) -> bool {
+    let is_mark = |name: &str| name.starts_with("cluster-") || ["lock", "first-copies"].contains(&name);
+    let mut entries = fs::read_dir(cluster.nodes[node].dir.join("data/files")).unwrap();
+    entries.any(|entry| !is_mark(entry.unwrap().file_name().to_str().unwrap()))
+}
+
 /// Flips a bit in a file.
 pub fn damage(path: &Path, offset: usize) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
@@ -241,9 +248,7 @@ async fn an_upload_continues_after_a_break_and_a_refused_one_leaves_nothing() {
     until_health(&cluster, 0, "healthy", "of 3 MiB").await;
     assert_eq!(put(client, 0, &random(2_100_000)).await.code(), "file_too_large");
     assert_eq!(put_as(client, 0, &name(&file), &file[1..]).await.unwrap().code(), "digest_mismatch");
-    let directory = cluster.nodes[0].dir.join("data/files");
-    let is_empty = || fs::read_dir(&directory).unwrap().flatten().all(|it| it.metadata().is_ok_and(|it| it.len() == 0));
-    assert!(is_empty(), "only the lock and the marks are there");
+    assert!(!has_copies(&cluster, 0));
 
     let mut broken = tokio::net::TcpStream::connect(cluster.api(0).trim_start_matches("http://")).await.unwrap();
     let head = format!("PUT /files/{} HTTP/1.1\r\nHost: node\r\nContent-Length: 2000000\r\n\r\n", name(&file));
@@ -265,6 +270,6 @@ async fn an_upload_continues_after_a_break_and_a_refused_one_leaves_nothing() {
     assert!(cluster.cli_fails(0, &["file", "put", &cluster.file("more", &random(2_000_000))]).contains("files_full"));
     assert_eq!((put(client, 0, b"").await.status, get(client, 0, &name(b"")).await), (201, Some((200, vec![]))));
     cluster.cli(0, &["file", "remove", &name(&file), &name(b"")]);
-    until(secs(30), "the copies are deleted", async || is_empty().then_some(())).await;
+    until(secs(30), "the copies are deleted", async || (!has_copies(&cluster, 0)).then_some(())).await;
     cluster.finish().await;
 }

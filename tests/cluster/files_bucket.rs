@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::files::{SHORT_GRACE, TYPES, get, name, put, random, until_health};
+use crate::files::{SHORT_GRACE, TYPES, get, has_copies, name, put, random, until_health};
 use crate::harness::cluster::Cluster;
 use crate::harness::ports;
 use crate::harness::process::Process;
@@ -48,8 +48,10 @@ async fn a_bucket_has_the_files_and_its_failures_are_named() {
         cluster.kill_worker(worker);
     }
     assert_eq!(objects(root.path()).len(), 4);
-    let has_copies = |node: usize| fs::read_dir(cluster.nodes[node].dir.join("data/files")).unwrap().next().is_some();
-    until(secs(30), "the nodes keep no copies", async || (!(0..3).any(has_copies)).then_some(())).await;
+    until(secs(30), "the nodes keep no copies", async || {
+        (!(0..3).any(|node| has_copies(&cluster, node))).then_some(())
+    })
+    .await;
 
     let file = random(777);
     put(&cluster.client, 0, &file).await;
