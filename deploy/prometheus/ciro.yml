@@ -113,9 +113,7 @@ groups:
           runbook_url: docs/operations/disks.md#a-damaged-or-missing-segment
 
       - alert: CiroFilesInDanger
-        expr: >-
-          ciro_files_missing + ciro_files_lost + ciro_files_outputs_waiting + ciro_files_bucket_failing > 0
-          or ciro_files_below_majority + ciro_files_outputs_unstored + ciro_files_disk_failing > 0
+        expr: ciro_files_missing + ciro_files_lost + ciro_files_outputs_waiting + ciro_files_bucket_failing > 0 or ciro_files_below_majority + ciro_files_outputs_unstored + ciro_files_disk_failing > 0
         for: 15m
         labels:
           severity: warning
