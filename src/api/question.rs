@@ -1,4 +1,4 @@
-//! What one node asks another on [`Lane::Ask`](ciro_mesh::Lane::Ask).
+//! The questions that one node asks another on [`Lane::Ask`](ciro_mesh::Lane::Ask).
 //!
 //! The bytes are those of released versions. They have no tag: a question is known by its prefix or by its length, so a
 //! new one needs a prefix and a length other than 8 and 24.
@@ -14,7 +14,7 @@ pub enum Question {
     Job { id: JobId, applied: u64 },
     /// The tries of the callback with this event number.
     Callback { event: u64 },
-    /// What a member knows of itself. `own` is the asking node's view, in JSON.
+    /// A member's view of itself. `own` is the asking node's view, in JSON.
     View { own: Bytes },
 }
 

@@ -1,6 +1,6 @@
 //! An HTTP/1.1 server for tests.
 //!
-//! It parses requests and leaves the connection to the test, so that a test can also hang, stop in the middle of an
+//! The server parses requests and leaves the connection to the test, which can also hang, stop in the middle of an
 //! answer, or send nonsense. A request body needs a `Content-Length`.
 #![allow(clippy::unwrap_used, reason = "a failed expectation is the message of a test")]
 

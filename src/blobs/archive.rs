@@ -40,7 +40,7 @@ const DISK_BLOCK: u64 = 4 << 10;
 /// Bytes that are copied between two checks whether to stop.
 const COPY_STEP: u64 = 4 << 20;
 
-/// What the archives of one job may take together, and a way to stop their unpacking.
+/// The limit that the archives of one job share, and a way to stop their unpacking.
 pub struct Limits<'a> {
     entries_left: usize,
     stop: &'a AtomicBool,

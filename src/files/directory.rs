@@ -30,7 +30,7 @@ const UNKNOWN: &str = "cluster-unknown";
 /// Exists until a new member has made its first copies.
 const FIRST_COPIES: &str = "first-copies";
 
-/// What a node is about to do.
+/// The way in which a node starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// It has run before, or was restored.

@@ -14,7 +14,7 @@ pub enum Reason {
     Snapshot(String),
     /// Its clock differs from that of most members; with the difference.
     Clock(String),
-    /// It cannot store files; with the cause.
+    /// The node cannot store files; with the cause.
     Files(String),
 }
 
