@@ -167,7 +167,9 @@ impl Topics {
         match audience {
             Audience::Everyone => whole.clone(),
             Audience::Group(group) => IdentTopic::new(format!("{whole}/{group}")),
-            Audience::One(peer) | Audience::Worker(peer) => IdentTopic::new(format!("{whole}/{peer}")),
+            Audience::One(peer) | Audience::Worker(peer) | Audience::Private(peer) => {
+                IdentTopic::new(format!("{whole}/{peer}"))
+            }
         }
     }
 
@@ -202,6 +204,11 @@ impl Topics {
                 .into(),
         }
     }
+}
+
+/// The one peer that a topic is for. No other may subscribe to it.
+pub(super) fn addressee(topic: &TopicHash) -> Option<PeerId> {
+    topic.as_str().rsplit('/').next()?.parse().ok()
 }
 
 /// Gossipsub with the subscriptions of this node's role.

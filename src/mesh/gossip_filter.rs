@@ -3,6 +3,8 @@
 //! Gossipsub drops messages with an invalid signature or size, and only lowers the sender's score. Duplicates and
 //! messages on other topics are dropped silently too, after their signatures were checked. The mesh counts both kinds
 //! and disconnects peers that continue, so this wrapper reads the connections' events before gossipsub does.
+//!
+//! It also drops subscriptions to the topic of another peer, with which a stranger could hear of private jobs.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
@@ -104,8 +106,10 @@ impl NetworkBehaviour for Behaviour {
         self.gossip.on_swarm_event(event);
     }
 
-    fn on_connection_handler_event(&mut self, from: PeerId, id: ConnectionId, report: THandlerOutEvent<Self>) {
-        if let Report::Message { rpc, invalid_messages } = &report {
+    fn on_connection_handler_event(&mut self, from: PeerId, id: ConnectionId, mut report: THandlerOutEvent<Self>) {
+        if let Report::Message { rpc, invalid_messages } = &mut report {
+            rpc.subscriptions
+                .retain(|it| gossip::addressee(&it.topic_hash).is_none_or(|to| Some(to) == from_libp2p(&from)));
             self.note_excess(from, rpc.messages.len());
             if !invalid_messages.is_empty() {
                 let topics = invalid_messages.iter().map(|(message, _)| message.topic.clone()).collect();

@@ -161,6 +161,8 @@ pub enum Audience {
     One(PeerId),
     /// This worker, if the publisher is connected to it. A worker of an older build gets the message with its group.
     Worker(PeerId),
+    /// This worker and nobody else. The message is lost if the worker is not connected, or is of an older build.
+    Private(PeerId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -177,6 +177,6 @@ fn wider(audience: Audience) -> Option<Audience> {
         // Others forward the message.
         Audience::One(_) => Some(Audience::Everyone),
         Audience::Worker(worker) => Some(Audience::Group(wire::group(worker))),
-        Audience::Everyone | Audience::Group(_) => None,
+        Audience::Everyone | Audience::Group(_) | Audience::Private(_) => None,
     }
 }

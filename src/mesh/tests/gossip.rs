@@ -313,3 +313,43 @@ async fn messages_reach_only_their_audience() {
         "the coordinator got a message for another one"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_that_subscribes_to_the_topic_of_another_worker_hears_nothing_there() {
+    use libp2p::futures::StreamExt as _;
+    use libp2p::gossipsub::{Behaviour, Config, Event, MessageAuthenticity};
+    use libp2p::swarm::SwarmEvent;
+
+    let a = node(1, Options { listen: vec![QUIC.to_owned()], ..coordinator() }).await;
+    let mut w = node(20, worker(&[&a])).await;
+    let mut spy = libp2p::SwarmBuilder::with_new_identity()
+        .with_tokio()
+        .with_quic()
+        .with_behaviour(|key| -> Behaviour {
+            Behaviour::new(MessageAuthenticity::Signed(key.clone()), Config::default()).unwrap()
+        })
+        .unwrap()
+        .build();
+    let topics = crate::gossip::Topics::new("test");
+    // Worker 21 is not connected, and its message must not fall back to its group.
+    for audience in [Audience::Private(w.id()), Audience::Group(wire::group(id(21))), Audience::Everyone] {
+        spy.behaviour_mut().subscribe(&topics.part(Topic::Announcements, audience)).unwrap();
+    }
+    spy.dial(addresses(&[&a])[0].parse::<libp2p::Multiaddr>().unwrap()).unwrap();
+    let first_heard = async {
+        loop {
+            if let SwarmEvent::Behaviour(Event::Message { message, .. }) = spy.select_next_some().await {
+                return message.data;
+            }
+        }
+    };
+    let announce = async {
+        eventually("both are subscribed", || count(&a, Topic::Announcements, |stats| stats.mesh_peers) == 2).await;
+        for to in [w.id(), id(21)] {
+            a.handle.publish_to(Topic::Announcements, Audience::Private(to), Bytes::from_static(b"private")).unwrap();
+        }
+        assert_eq!(hear(&mut w, Topic::Announcements).await.body, "private");
+        say(&a, Topic::Announcements, b"public");
+    };
+    assert_eq!(tokio::join!(first_heard, announce).0, b"public");
+}
