@@ -4,7 +4,8 @@
 //! when a coordinator does not know the worker, and after a time without any, because the cluster may be another one.
 //!
 //! A closed cluster refuses workers that it has not admitted. Then the worker shows its invitation, if it has one, and
-//! otherwise asks again until an operator admits it.
+//! otherwise asks again until an operator admits it. An invitation that was not needed for that is shown after the
+//! registration, because it may make the worker trusted.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -83,6 +84,10 @@ impl Registrar {
         let (mut registration, mut changes) = (self.registration.subscribe(), self.register.clone());
         loop {
             self.register().await;
+            let mut backoff = backoff();
+            while !self.redeem().await && self.invitation.is_some() && backoff.failures() < FAILURES_MANY {
+                backoff.pause().await;
+            }
             let registered = |current: &Registration| *current == Registration::Registered;
             tokio::select! {
                 result = registration.wait_for(|current| !registered(current)) => if result.is_err() { return },
