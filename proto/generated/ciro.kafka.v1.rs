@@ -88,6 +88,39 @@ pub struct Job {
     /// jobs to wait for: ids, or key:KEY for an earlier record; feature level 3
     #[prost(string, repeated, tag = "28")]
     pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// if present, also when empty, results of strangers are checked; feature level 4
+    #[prost(message, optional, tag = "29")]
+    pub check: ::core::option::Option<Check>,
+}
+/// Holds the results of strangers until trusted workers have checked a sample.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Check {
+    /// the mean share of wrong results that may get through; 0.01
+    #[prost(double, optional, tag = "1")]
+    pub max_wrong: ::core::option::Option<f64>,
+    /// checks for each job; 0.15
+    #[prost(double, optional, tag = "2")]
+    pub budget: ::core::option::Option<f64>,
+    /// how long a lot takes further jobs; 3600
+    #[prost(uint32, optional, tag = "3")]
+    pub hold_secs: ::core::option::Option<u32>,
+    /// a job type that judges a result; absent = the job runs again
+    #[prost(string, optional, tag = "4")]
+    pub r#type: ::core::option::Option<::prost::alloc::string::String>,
+    /// or the arguments with which the job's image judges it
+    #[prost(string, repeated, tag = "5")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The workers that may hear of a job and run it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkerChoice {
+    #[prost(bool, optional, tag = "1")]
+    pub trusted: ::core::option::Option<bool>,
+    /// peer ids; empty = any
+    #[prost(string, repeated, tag = "2")]
+    pub only: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub except: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a job reserves on its worker.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -168,6 +201,9 @@ pub struct Requirements {
     /// 0 to 1000
     #[prost(uint32, optional, tag = "8")]
     pub min_reputation: ::core::option::Option<u32>,
+    /// needs feature level 4
+    #[prost(message, optional, tag = "9")]
+    pub workers: ::core::option::Option<WorkerChoice>,
 }
 /// In place of the policy's weights, each 0 to 100.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -242,7 +278,7 @@ pub struct JobResult {
     pub submitted_at_ms: u64,
     #[prost(uint64, tag = "16")]
     pub finished_at_ms: u64,
-    /// known is only what has a number up to 4 or from 16 on: the job went on
+    /// known is only what has a number up to 4 or 16 to 19: the job went on
     #[prost(bool, tag = "17")]
     pub details_missing: bool,
     /// (it was given another chance), or nothing is kept of it any more
@@ -253,6 +289,9 @@ pub struct JobResult {
     /// of the attempt
     #[prost(string, tag = "19")]
     pub worker_id: ::prost::alloc::string::String,
+    /// of a checked job: passed, trusted, unchecked or no_result
+    #[prost(string, tag = "20")]
+    pub check_state: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Outcome {

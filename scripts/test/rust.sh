@@ -75,6 +75,8 @@ step_stories() {
   at_a_time 2
   scripts/kafka.sh fetch && scenarios --ignored --skip chaos:: --skip chain:: --skip upgrade:: --skip files_bucket:: --skip images:: --skip shares::measure || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib sim::tests::seeds -- --exact || status=1
+  CIRO_SIM_SEEDS=500 some_tests --lib more_seeds_with_cheats || status=1
+  some_tests --lib no_cheat_gains -- --ignored || status=1
   CIRO_SIM_SEEDS=1000 some_tests --lib no_file_is_lost || status=1
   CIRO_SIM_SEEDS=30 some_tests --lib raft_keeps || status=1
   return "$status"

@@ -120,6 +120,11 @@ pub struct Authorized {
 }
 
 impl Authorized {
+    /// Whether the caller's token lets its jobs run only on trusted workers.
+    pub fn needs_trusted_workers(&self, api: &Api) -> bool {
+        self.token.as_ref().is_some_and(|token| api.client().read(|state| state.trust().is_required_for(token.id)))
+    }
+
     /// Decides again. The state that the answer is made from may be newer than the one in [`authorize`], because the
     /// request waited for its body or for a fresh state.
     ///

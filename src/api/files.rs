@@ -56,7 +56,7 @@ fn key(request: &Request) -> Result<FileKey, Problem> {
 }
 
 fn entry(api: &Api, key: FileKey) -> Option<File> {
-    api.client().read(|state| state.files().get(&key)).filter(|file| file.kind != Kind::Secrets)
+    api.client().read(|state| state.files().get(&key)).filter(|file| file.kind.is_visible())
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
@@ -144,8 +144,9 @@ impl From<FileError> for Problem {
             FileError::TooFewCopies => Code::FilesUnavailable,
             FileError::SecretsInOpenCluster => {
                 let problem = Self::new(Code::UnavailableField, error.to_string()).field("secrets");
-                return problem
-                    .hint("Any peer could become a worker and read them: ciro-coordinator worker admission closed");
+                return problem.hint(
+                    "Any peer could read them. Use --trusted or --worker, or: ciro-coordinator worker admission closed",
+                );
             }
         };
         Self::new(code, error.to_string())

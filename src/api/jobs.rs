@@ -6,6 +6,7 @@ mod batch_body;
 mod body;
 mod bulk;
 mod callback;
+mod checks;
 mod children;
 pub(crate) mod ended;
 mod error_body;
@@ -20,6 +21,7 @@ pub(crate) mod progress;
 pub(crate) mod read;
 pub mod receipt;
 mod requirements;
+mod rerun;
 mod runs;
 mod secrets;
 mod submit;
@@ -55,10 +57,10 @@ const PREFER: Header = Header {
 };
 
 pub fn routes(limits: &Limits) -> Vec<Route> {
-    [writes(limits), lists(), parts(), bulk::routes(), vec![summary::route(), types::route()]].concat()
+    [submissions(limits), changes(), lists(), parts(), bulk::routes(), vec![summary::route(), types::route()]].concat()
 }
 
-fn writes(limits: &Limits) -> Vec<Route> {
+fn submissions(limits: &Limits) -> Vec<Route> {
     let accepted = [
         Code::IdempotencyConflict,
         Code::JobForgotten,
@@ -72,6 +74,7 @@ fn writes(limits: &Limits) -> Vec<Route> {
         Code::NotYourAccount,
         Code::UnknownFile,
         Code::UnknownParent,
+        Code::CannotCheck,
         Code::FilesFull,
         Code::FilesUnavailable,
     ];
@@ -104,11 +107,20 @@ fn writes(limits: &Limits) -> Vec<Route> {
         .answers::<batch_body::BatchBody>(200, "One answer for each item, in the same order")
         .write()
         .problems(&accepted),
+        rerun::route(&accepted),
+    ]
+}
+
+fn changes() -> Vec<Route> {
+    vec![
         Route::new(Need::ChangeJobs, Method::DELETE, "/jobs/{id}", "Cancel a job that has not ended", submit::cancel)
             .param(Param::new("reason", Kind::Text(256), "Reason for the cancellation, shown in the job's history."))
-            .answers::<body::JobBody>(200, "Cancelled")
+            .answers::<body::JobBody>(
+                200,
+                "Cancelled. A job with a held result stays pending, and completes if its lot passes",
+            )
             .write()
-            .problems(&[Code::UnknownJob, Code::AlreadyFinished]),
+            .problems(&[Code::UnknownJob, Code::AlreadyFinished, Code::JobIsCheck]),
         Route::post(
             Need::ChangeJobs,
             "/jobs/{id}/retry",
@@ -120,6 +132,7 @@ fn writes(limits: &Limits) -> Vec<Route> {
         .problems(&[
             Code::UnknownJob,
             Code::AlreadyFinished,
+            Code::JobIsCheck,
             Code::DeadlinePassed,
             Code::EscrowRefunded,
             Code::UnknownFile,

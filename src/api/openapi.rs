@@ -180,7 +180,7 @@ pub fn tag(route: &Route) -> &'static str {
     match route.path.split('/').nth(1) {
         None | Some("" | "openapi.json" | "docs" | "ui") => "node",
         Some("status" | "health" | "metrics" | "events") => "node",
-        Some("access" | "tokens" | "audit" | "admission") => "access",
+        Some("access" | "tokens" | "audit" | "admission" | "trust") => "access",
         Some(segment) => segment,
     }
 }

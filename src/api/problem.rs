@@ -64,6 +64,8 @@ codes! {
     UnknownJob 404 "unknown_job" "There is no such job" "Finished jobs are deleted after some time. If the job is new, this node may lag: use ?consistency=linearizable."
     UnknownFile 404 "unknown_file" "The caller has no such file" "Upload it with PUT /files/{sha256}, as the client that submits the job. Files are removed some days after their last use."
     UnknownParent 404 "unknown_parent" "The caller has no such job to wait for" "A job can wait only for jobs of the same client that were accepted before it, and are still kept."
+    CannotCheck 409 "cannot_check" "No trusted worker can check this job" "An administrator trusts a worker that can run it: ciro-coordinator --local worker trust ID."
+    JobIsCheck 409 "job_is_check" "The job checks the result of another one" "Checks end with their lots. Cancel or retry the checked jobs instead."
     UnknownWorker 404 "unknown_worker" "There is no such worker" "GET /workers?state=all lists the workers that are registered."
     UnknownDeadLetter 404 "unknown_dead_letter" "There is no such dead letter" "GET /kafka/dead-letter-queue lists the entries."
     UnknownMember 404 "unknown_member" "There is no such member" "GET /cluster lists the members."
@@ -282,6 +284,8 @@ impl From<Rejection> for Problem {
         let code = match refusal {
             Rejection::UnknownJob(_) => Code::UnknownJob,
             Rejection::UnknownParent(_) => Code::UnknownParent,
+            Rejection::CannotCheck(_) => Code::CannotCheck,
+            Rejection::IsCheck(_) => Code::JobIsCheck,
             Rejection::UnknownWorker(_) => Code::UnknownWorker,
             Rejection::Conflict { .. } => Code::IdempotencyConflict,
             Rejection::Finished { job, state } => {

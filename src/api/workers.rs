@@ -97,6 +97,10 @@ struct WorkerBody {
     id: String,
     #[schema(pattern = "^(online|busy|draining|unhealthy|offline|banned)$")]
     state: &'static str,
+    /// Whether an administrator trusts the worker. Otherwise its capabilities are only claims.
+    trusted: bool,
+    /// Whether an operator has blocked the worker. Its state is then banned.
+    blocked: bool,
     capabilities: CapabilitiesBody,
     location: LocationBody,
     #[schema(minimum = 0, maximum = 1000)]
@@ -178,6 +182,8 @@ impl WorkerBody {
                 .collect(),
             id: worker.id.to_string(),
             state: state.worker_state(worker).as_str(),
+            trusted: worker.standing.is_trusted,
+            blocked: worker.standing.is_blocked,
             capabilities: CapabilitiesBody::of(&worker.capabilities),
             location: LocationBody::of(&worker.location),
             reputation: worker.reputation,

@@ -14,6 +14,7 @@
 pub mod alarms;
 mod backup;
 mod chain;
+pub mod checks;
 mod counters;
 pub mod database;
 pub mod files;

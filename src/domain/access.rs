@@ -77,7 +77,8 @@ pub enum AccessCommand {
     Optional,
     /// Sets what jobs from Kafka may do.
     SetKafka(KafkaRights),
-    /// Only admitted workers may take part. Workers that are registered and not banned are admitted.
+    /// Only admitted workers may take part. Registered workers are admitted unless they are banned or, from feature
+    /// level 4 on, drained.
     CloseAdmission,
     OpenAdmission,
     AdmitWorker {
@@ -100,6 +101,18 @@ pub enum AccessCommand {
         action: String,
         target: String,
     },
+    /// This and the following commands belong to [`super::trust`].
+    TrustWorker(WorkerId),
+    DistrustWorker(WorkerId),
+    BlockWorker(WorkerId),
+    PardonWorker(WorkerId),
+    /// As [`Self::InviteWorker`], and the worker becomes trusted.
+    InviteTrusted {
+        id: Digest,
+        ttl_ms: u64,
+    },
+    /// As [`Self::Create`], for a token whose jobs run only on trusted workers.
+    CreateOnlyTrusted(Box<NewToken>),
 }
 
 /// A token to create. The secret itself never reaches the log.

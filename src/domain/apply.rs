@@ -14,16 +14,19 @@
 mod access;
 mod callbacks;
 mod chain;
+mod checks;
 mod children;
 mod disconnected_runs;
 mod feature_level;
 mod files;
 mod jobs;
 mod kafka;
+mod lots;
 mod membership;
 mod permanent_failures;
 pub(super) mod retention;
 mod retry;
+mod trust;
 mod votes;
 mod workers;
 
@@ -37,6 +40,7 @@ use super::access::TokenId;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
 use super::encoding::encode;
+use super::extension::JobExtension;
 use super::feature_level::{ACCESS, EXTENSIONS, MARKET, needs};
 use super::files::FileKey;
 use super::ids::{Digest, JobId, WorkerId};
@@ -44,6 +48,7 @@ use super::index::{IndexEntries, state_index};
 use super::job::{Cause, HISTORY_MAX, Job, JobError, JobState, Transition};
 use super::journal::Event;
 use super::kafka::Partition;
+use super::lots::{BatchId, LotId};
 use super::state::{State, name_of};
 use super::time::Timestamp;
 use super::validate;
@@ -133,6 +138,7 @@ impl State {
             absorb(&mut hash, &mut buffer, &self.archive.summary());
         }
         self.absorb_files(touched, &mut hash, &mut buffer);
+        self.absorb_trust(touched, &mut hash, &mut buffer);
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
         }
@@ -152,6 +158,22 @@ impl State {
         }
         if touched.file_totals {
             absorb(hash, buffer, &(self.files.quotas, self.files.usage(), self.files.produced.len()));
+        }
+    }
+
+    fn absorb_trust(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
+        let Self { trust, lots, .. } = self;
+        if touched.access && self.level >= MARKET {
+            absorb(hash, buffer, &trust.grants);
+        }
+        for id in &touched.standings {
+            absorb(hash, buffer, &(id, trust.trusted.contains(id), trust.blocked.contains(id), trust.departed.get(id)));
+        }
+        for id in &touched.batches {
+            absorb(hash, buffer, &(id, lots.batch(*id)));
+        }
+        for id in &touched.lots {
+            absorb(hash, buffer, &(id, lots.lot(*id), lots.totals));
         }
     }
 
@@ -209,6 +231,10 @@ struct Touched {
     parent_outputs: BTreeSet<JobId>,
     /// The quotas and sums of files.
     file_totals: bool,
+    /// Keys in the lists of trusted, blocked and departed workers.
+    standings: BTreeSet<WorkerId>,
+    batches: BTreeSet<BatchId>,
+    lots: BTreeSet<LotId>,
 }
 
 impl Touched {
@@ -276,6 +302,7 @@ impl Applier<'_> {
             Command::NotReady { job, attempt, worker } => self.reopen_declined(*job, *attempt, *worker),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
+            Command::Lot(command) => self.lot_command(command),
         }
     }
 
@@ -323,7 +350,8 @@ impl Applier<'_> {
         Ok(reply)
     }
 
-    /// Ends a job. Its input is dropped, unless the job failed: then users may need it to find the cause.
+    /// Ends a job. A failed job keeps its input for a retry. From feature level 4 on a completed one does too, since its
+    /// result may turn out to be wrong.
     fn finish(
         &mut self,
         id: JobId,
@@ -333,14 +361,19 @@ impl Applier<'_> {
         change: impl FnOnce(&mut Job),
     ) -> Reply {
         let now = self.state.now;
+        let may_rerun = state == JobState::Completed && self.state.level >= MARKET;
+        let keeps_input = may_rerun && self.state.payload(id).is_some_and(|bytes| !bytes.is_empty());
         self.drop_voted_outputs(id);
         self.drop_disconnected(id, run)?;
         let reply = self.transition(id, run, cause, |job| {
             job.state = state;
             job.finished_at = Some(now);
+            if keeps_input {
+                job.spec.set_extension(JobExtension::InputKept);
+            }
             change(job);
         })?;
-        if state != JobState::Failed {
+        if state != JobState::Failed && !keeps_input {
             self.state.payloads.remove(&id);
         }
         let ended = &mut self.state.ended_total[state_index(state)];
@@ -348,6 +381,7 @@ impl Applier<'_> {
         self.release_files(id);
         self.note_output(id);
         self.create_callback(id);
+        self.after_checked_end(id)?;
         Ok(reply)
     }
 
@@ -361,11 +395,16 @@ impl Applier<'_> {
         delay_ms: Option<u64>,
     ) -> Reply {
         let job = self.state.jobs.get(&id).ok_or(Rejection::UnknownJob(id))?;
+        if job.lot().is_some() {
+            return self.waste_attempt(id, attempt, cause, error);
+        }
         let failures = job.failures.saturating_add(1);
         let retried = delay_ms.filter(|_| failures < job.failures_max());
         let next = self.state.now.after_ms(retried.unwrap_or(0));
         let change = |job: &mut Job| {
             job.failures = failures;
+            // A stranger could answer with junk where a trusted worker has failed.
+            job.spec.change_checking(|checking| checking.needs_trusted = true);
             job.error = Some(error.into());
         };
         if retried.is_none() {

@@ -25,7 +25,7 @@ impl AttemptFence {
 /// Whether the job may get another attempt in its present state.
 fn awaits_attempt(job: &Job) -> bool {
     match job.state {
-        JobState::Pending => true,
+        JobState::Pending => job.held_result().is_none(),
         JobState::Assigned | JobState::Running => job.spec.redundancy > 1,
         JobState::Completed | JobState::Failed | JobState::Cancelled => false,
     }

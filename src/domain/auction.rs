@@ -231,7 +231,7 @@ impl<'a> Market<'a> {
                 *kept = terms;
             }
         }
-        let is_proven = |worker: &WorkerId| bidders.get(worker).is_some_and(|bidder| bidder.worker.completed > 0);
+        let is_proven = |worker: &WorkerId| bidders.get(worker).is_some_and(|bidder| bidder.worker.is_proven());
         let choosy = job.redundancy() == 1 && best.keys().any(is_proven);
         let is_held = |worker: &WorkerId| choosy && !is_proven(worker);
         // Offers of new workers that are held back do not define the scale.

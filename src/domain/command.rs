@@ -16,6 +16,7 @@ use super::ids::{Digest, JobId, Price, WorkerId};
 use super::job::{JobSpec, JobState, Source};
 use super::journal::Sink;
 use super::kafka::{Ingest, Ingested, Partition};
+use super::lots::LotCommand;
 use super::membership;
 use super::reputation::Rules;
 use super::sink_backlog::Backlog;
@@ -169,6 +170,8 @@ pub enum Command {
     File(Box<FileCommand>),
     /// Releases or fails a job that waits for others.
     Child(ChildCommand),
+    /// Moves a checked batch on.
+    Lot(LotCommand),
 }
 
 impl From<FileCommand> for Command {
@@ -271,6 +274,8 @@ pub enum Applied {
     Access,
     /// The list of files was changed.
     Files,
+    /// A lot was changed.
+    Lots,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -337,6 +342,10 @@ pub enum Rejection {
     File(#[from] FileError),
     #[error("job {0}, which the job would wait for, is not known")]
     UnknownParent(JobId),
+    #[error("the job cannot be checked: {0}")]
+    CannotCheck(String),
+    #[error("job {0} is a check, which cannot be retried, and can be cancelled only after it has waited for an hour")]
+    IsCheck(JobId),
 }
 
 impl Rejection {
@@ -375,6 +384,8 @@ impl Rejection {
             Self::Access(denied) => denied.code(),
             Self::File(denied) => denied.code(),
             Self::UnknownParent(_) => "unknown_parent",
+            Self::CannotCheck(_) => "cannot_check",
+            Self::IsCheck(_) => "job_is_check",
         }
     }
 }

@@ -50,6 +50,12 @@ impl Container {
         }
     }
 
+    /// The container that judges the results of this one: see [`crate::check`].
+    #[must_use]
+    pub fn judge(&self, args: &[String]) -> Self {
+        Self { args: args.to_vec(), outputs: false, ..self.clone() }
+    }
+
     pub fn has_digest(&self) -> bool {
         self.image.contains('@')
     }

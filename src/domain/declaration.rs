@@ -79,6 +79,7 @@ impl Command {
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
             Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
             Self::File(command) => (file_level(command), Part::Files),
+            Self::Lot(_) => (MARKET, Part::Records),
         }
     }
 
@@ -123,6 +124,7 @@ impl Command {
             | Self::NoteEpochs(_)
             | Self::NotReady { .. }
             | Self::Child(_)
+            | Self::Lot(_)
             | Self::File(_) => return None,
         })
     }
@@ -173,12 +175,16 @@ fn access_level(command: &AccessCommand) -> u32 {
         Create(_) | Rotate { .. } | Revoke { .. } | Require { .. } | Optional | SetKafka(_) | Note { .. } => ACCESS,
         CloseAdmission | OpenAdmission | AdmitWorker { .. } | DismissWorker { .. } => ACCESS,
         InviteWorker { .. } | RedeemWorker { .. } => ACCESS,
+        TrustWorker(_) | DistrustWorker(_) | BlockWorker(_) | PardonWorker(_) => MARKET,
+        InviteTrusted { .. } | CreateOnlyTrusted(_) => MARKET,
     }
 }
 
 fn access_audit(command: &AccessCommand) -> Audit<'_> {
     match command {
-        AccessCommand::Create(new) => ("token_create", format!("{} {}", new.id, new.name)),
+        AccessCommand::Create(new) | AccessCommand::CreateOnlyTrusted(new) => {
+            ("token_create", format!("{} {}", new.id, new.name))
+        }
         AccessCommand::Rotate { token, .. } => ("token_rotate", token.to_string()),
         AccessCommand::Revoke { token, .. } => ("token_revoke", token.to_string()),
         AccessCommand::Require { trial_ms: None } => ("access_require", String::new()),
@@ -192,5 +198,10 @@ fn access_audit(command: &AccessCommand) -> Audit<'_> {
         AccessCommand::InviteWorker { id, .. } => ("worker_invite", id.to_string()),
         AccessCommand::RedeemWorker { worker, .. } => ("worker_join", worker.to_string()),
         AccessCommand::Note { action, target } => (action, target.clone()),
+        AccessCommand::TrustWorker(worker) => ("worker_trust", worker.to_string()),
+        AccessCommand::DistrustWorker(worker) => ("worker_distrust", worker.to_string()),
+        AccessCommand::BlockWorker(worker) => ("worker_block", worker.to_string()),
+        AccessCommand::PardonWorker(worker) => ("worker_pardon", worker.to_string()),
+        AccessCommand::InviteTrusted { id, .. } => ("worker_invite_trusted", id.to_string()),
     }
 }

@@ -113,16 +113,14 @@ impl JobSpec {
 
     pub fn add_ended_parents(&mut self, parents: Vec<EndedParent>) {
         if !parents.is_empty() {
-            let extensions = std::mem::take(&mut self.extensions).into_iter();
-            self.extensions = extensions.chain([JobExtension::EndedParents(parents.into())]).collect();
+            self.set_extension(JobExtension::EndedParents(parents.into()));
         }
     }
 
     pub(crate) fn without_ended_parents(&self) -> Self {
         let mut spec = self.clone();
         if !self.ended_parents().is_empty() {
-            let is_kept = |extension: &JobExtension| !matches!(extension, JobExtension::EndedParents(_));
-            spec.extensions = std::mem::take(&mut spec.extensions).into_iter().filter(is_kept).collect();
+            spec.remove_extensions(|extension| matches!(extension, JobExtension::EndedParents(_)));
         }
         spec
     }
@@ -159,7 +157,7 @@ impl JobSpec {
 
     /// Whether the job's command gets a directory of files.
     pub fn has_files(&self) -> bool {
-        !self.attachments().is_empty() || !self.outputs_of().is_empty()
+        !self.attachments().is_empty() || !self.outputs_of().is_empty() || self.is_judge()
     }
 
     pub fn awaits_parents(&self) -> bool {

@@ -48,7 +48,7 @@ impl Job {
     /// only the default grace, never one that the client has set.
     pub fn waits_for_worker(&self, now: Timestamp, has_ended: &dyn Fn(WorkerId) -> bool) -> bool {
         let is_given_up = |run: &Run| self.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
-        self.runs.len() >= self.redundancy()
+        self.runs.len() >= self.runs_max()
             && self.runs.iter().any(|run| self.is_in_grace(run, now) && !is_given_up(run))
     }
 }

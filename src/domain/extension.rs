@@ -13,12 +13,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::check::{Check, CheckOf, Checking};
 use super::container::Container;
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
 use super::feature_level::{EXTENSIONS, FIRST, MARKET};
 use super::files::{AcceptedInputs, Attachment, FileRef};
-use super::ids::JobId;
+use super::ids::{JobId, WorkerId};
 use super::resources::Resources;
+use super::trust::WorkerChoice;
 
 /// The memory for a parent with its index entry, or for an output with its digest.
 const PARENT_BYTES: usize = 64;
@@ -57,6 +59,17 @@ pub enum JobExtension {
     Released(Box<[ParentOutput]>),
     /// Added by the node that proposes the submission, and not kept with the job.
     EndedParents(Box<[EndedParent]>),
+    Workers(Box<WorkerChoice>),
+    Check(Box<Check>),
+    // Only `apply` adds the following ones.
+    Checking(Box<Checking>),
+    CheckOf(Box<CheckOf>),
+    /// The attempts that were awarded to trusted workers.
+    TrustedRuns(Box<[u32]>),
+    /// The runs that split votes have added to the current round.
+    ExtraRuns(u8),
+    /// The job has completed, and its inline input stays so that it can run again.
+    InputKept,
 }
 
 impl JobExtension {
@@ -71,6 +84,10 @@ impl JobExtension {
             Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
             Self::Resources(_) | Self::GpuModel(_) => "resources",
             Self::Container(_) => "image",
+            Self::Workers(_) | Self::TrustedRuns(_) => "requirements.workers",
+            Self::Check(_) | Self::Checking(_) | Self::CheckOf(_) => "check",
+            Self::ExtraRuns(_) => "redundancy",
+            Self::InputKept => "payload",
         }
     }
 
@@ -78,7 +95,8 @@ impl JobExtension {
     pub fn is_in_fingerprint(&self) -> bool {
         match self {
             Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) | Self::EndedParents(_) => false,
-            Self::After(_) | Self::OutputsOf(_) => true,
+            Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => false,
+            Self::After(_) | Self::OutputsOf(_) | Self::Workers(_) | Self::Check(_) => true,
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => true,
         }
@@ -97,6 +115,9 @@ impl JobExtension {
             Self::Env(env) => env.keys().chain(env.values()).map(text).sum(),
             Self::SecretNames(names) => names.iter().map(text).sum(),
             Self::SecretsFile(_) => size_of::<FileRef>(),
+            Self::Workers(choice) => (choice.only.len() + choice.except.len()) * size_of::<WorkerId>(),
+            Self::Check(check) => check.text_bytes(),
+            Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
         }
     }
 }
@@ -108,7 +129,8 @@ impl Extension for JobExtension {
             Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => EXTENSIONS,
             Self::After(_) | Self::OutputsOf(_) | Self::Released(_) => EXTENSIONS,
-            Self::EndedParents(_) => MARKET,
+            Self::EndedParents(_) | Self::Workers(_) | Self::Check(_) | Self::Checking(_) => MARKET,
+            Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
         }
     }
 }

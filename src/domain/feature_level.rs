@@ -28,7 +28,8 @@ pub const EXTENSIONS: u32 = 3;
 
 /// Adds stricter rules for [stored files](super::files): shares that count the new file, outputs that waiting children
 /// hold, and the list of outputs that only their workers have. A parent in the archive is known by what the submitting
-/// node found there.
+/// node found there. It also adds [trusted workers](super::trust), [checked batches](super::lots), more runs after a
+/// split vote, and a floor for [reputations](super::reputation).
 pub const MARKET: u32 = 4;
 
 /// The newest level that this build knows. It is not released, so its formats may still change.

@@ -72,6 +72,12 @@ impl FileKey {
     pub fn of(source: Source, sha256: Digest) -> Self {
         Self { owner: Owner::of(source), sha256 }
     }
+
+    /// The key of this file while it is a [held output](super::check). No caller has that owner.
+    #[must_use]
+    pub fn held(self) -> Self {
+        Self { owner: Owner(self.owner.0.map(|byte| !byte)), ..self }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +97,15 @@ pub enum Kind {
     Output,
     /// The secrets of one job. They go to its workers only, and are removed when it ends.
     Secrets,
+    /// An output that waits for the check of its lot. Only judges get it.
+    Held,
+}
+
+impl Kind {
+    /// Whether clients may list and read such files.
+    pub fn is_visible(self) -> bool {
+        matches!(self, Self::Upload | Self::Output)
+    }
 }
 
 /// Where the bytes are.
@@ -183,7 +198,9 @@ pub enum FileError {
     OwnerFull { bytes: u64, files: u64 },
     #[error("the voters have changed, and too few of them have the file")]
     TooFewCopies,
-    #[error("secrets are accepted only while the cluster is closed for unknown workers")]
+    #[error(
+        "secrets are accepted only while the cluster is closed for unknown workers, or for trusted or named workers"
+    )]
     SecretsInOpenCluster,
     #[error("the job's secrets were deleted when it ended: submit it again")]
     SecretsDeleted,

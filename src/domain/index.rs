@@ -10,13 +10,16 @@
 //! * `heads` has the first job of each flow in each class, under the flow's current slice.
 //! * A job is held by exactly the workers of its runs in force and of its disconnected runs.
 
+mod lots;
 mod queues;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::lots::{LotEntries, LotIndex};
 use super::auction::PackedEvidence;
 use super::cow_map::{Map, Set};
+use super::extension::JobExtension;
 use super::fair_queueing::{ClientShares, Flow, Owner};
 use super::files::FileKey;
 use super::ids::{JobId, WorkerId};
@@ -74,6 +77,7 @@ pub(super) struct Index {
     pub(super) awaited_outputs: Map<JobId, usize>,
     /// Each parent with each child that follows it.
     pub(super) children: Set<(JobId, JobId)>,
+    pub(super) lots: LotIndex,
 }
 
 /// The index entries of one job.
@@ -103,6 +107,7 @@ pub(super) struct IndexEntries {
     files: Vec<FileKey>,
     parents: Vec<JobId>,
     awaited_outputs: Vec<JobId>,
+    lot: Option<LotEntries>,
 }
 
 impl IndexEntries {
@@ -112,6 +117,7 @@ impl IndexEntries {
         let mut holders = job.runs_held().map(|run| run.award.worker);
         let undelivered = job.runs_in_force().filter(|run| run.award.started_at.is_none());
         let is_final = job.state.is_final();
+        let is_held = job.held_result().is_some();
         let finished = is_final.then(|| (job.finished_at.unwrap_or_default(), job.id));
         Self {
             id: job.id,
@@ -126,12 +132,13 @@ impl IndexEntries {
             resources: job.spec.resources(),
             undelivered: undelivered.map(|run| run.award.worker).collect(),
             stalled: job.vote_stalls_at().map(|at| (at, job.id)),
-            deadline: job.spec.deadline.filter(|_| !is_final).map(|deadline| (deadline, job.id)),
+            deadline: job.spec.deadline.filter(|_| !is_final && !is_held).map(|deadline| (deadline, job.id)),
             finished,
             evidenced: finished.filter(|_| job.runs.iter().any(|run| run.award.evidence.is_some())),
             evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
             bytes: weight(job),
-            ballots: if is_final { 0 } else { ballots(job) },
+            lot: LotEntries::of(job),
+            ballots: if is_final || is_held { 0 } else { ballots(job) },
             files: if is_final { vec![] } else { job.needed_files().collect() },
             parents: if job.follows_parents() { job.spec.parents().to_vec() } else { vec![] },
             awaited_outputs: if !is_final && job.spec.awaits_parents() {
@@ -149,7 +156,8 @@ impl IndexEntries {
 
 /// Whether the state keeps the job's inline input.
 pub(super) fn keeps_payload(job: &Job) -> bool {
-    job.spec.input.uri.is_none() && !matches!(job.state, JobState::Completed | JobState::Cancelled)
+    let can_be_retried = !matches!(job.state, JobState::Completed | JobState::Cancelled);
+    job.spec.input.uri.is_none() && (can_be_retried || job.spec.extensions.contains(&JobExtension::InputKept))
 }
 
 /// Approximate bytes that a job takes beyond its fixed part: input or output, text_bytes, history.
@@ -223,6 +231,7 @@ impl Index {
         self.hand_over(was, is);
         self.deliver(was, is);
         self.link(was, is);
+        self.lots.change(was.and_then(|f| f.lot), is.and_then(|f| f.lot));
         recount(&mut self.held_files, was.map_or(&[], |f| &f.files), is.map_or(&[], |f| &f.files));
         recount(
             &mut self.awaited_outputs,

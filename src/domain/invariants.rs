@@ -9,7 +9,9 @@ use crate::apply::retention::SEALED_MAX;
 use crate::chain::TRACKED_MAX;
 use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::cow_map::Map;
+use crate::extension::JobExtension;
 use crate::fair_queueing::ClientShares;
+use crate::files::Kind;
 use crate::ids::{JobId, WorkerId};
 use crate::index::Index;
 use crate::job::{Cause, HISTORY_MAX, Job, JobState};
@@ -40,6 +42,39 @@ pub fn check(state: &State) {
     check_journal(state);
     check_kafka(state);
     check_callbacks(state);
+    check_lots(state);
+}
+
+/// Batches count their lots, a closed lot has a check under way, and every held file belongs to a held result.
+fn check_lots(state: &State) {
+    let lots = state.lots();
+    for (id, batch) in lots.batches.iter() {
+        let own: Vec<_> = lots.iter().filter(|(_, lot)| lot.batch == *id).collect();
+        assert_eq!(own.len(), batch.lots as usize);
+        assert!(own.iter().map(|(_, lot)| u64::from(lot.reserved)).sum::<u64>() <= batch.used);
+        assert!(!own.is_empty() || state.index.lots.jobs_of(*id).next().is_some(), "an empty batch is kept");
+    }
+    for (id, lot) in lots.iter().filter(|(_, lot)| lot.is_closed()) {
+        let mut checks = lot.sample.iter().filter_map(|sampled| state.job(sampled.check?));
+        assert!(checks.any(|check| !check.state.is_final()), "lot {id} waits for nothing");
+        assert!(!state.index.lots.running.contains(&id), "lot {id} took a job after its sample was drawn");
+    }
+    for (key, _) in state.files().after(None).filter(|(_, file)| file.kind == Kind::Held) {
+        assert!(state.holds_file(&key), "a held output outlives its lot");
+    }
+}
+
+/// The result of a checked job counts only if a trusted worker delivered it, or its lot has ended well.
+fn check_checked(state: &State, job: &Job) {
+    let Some(checking) = job.spec.checking() else { return };
+    assert!(job.state.is_final() || state.lots().batch(checking.batch).is_some(), "{} has no batch", job.id);
+    if let Some(lot) = job.lot() {
+        assert_eq!(state.lots().lot(lot).map(|lot| lot.worker), Some(job.runs[0].award.worker));
+        assert_eq!(job.owed(&job.runs[0]), None, "the held result of {} is owed", job.id);
+    }
+    if let Some(outcome) = &job.outcome {
+        assert!(job.was_trusted(outcome.attempt) || checking.report.is_some(), "{} skipped its check", job.id);
+    }
 }
 
 fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
@@ -52,12 +87,14 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     let named = state.index.held.iter().filter(|(_, held)| held.contains(&id)).map(|(worker, _)| *worker);
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
     check_runs(state, job);
+    check_checked(state, job);
     assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_run()), "{id} runs before its parents");
     assert!(job.failures <= job.failures_max() && job.failures <= job.attempt * job.redundancy() as u32);
     assert_eq!(job.finished_at.is_some(), job.state.is_final());
     assert_eq!(job.outcome.is_some(), job.state == JobState::Completed);
     assert_eq!(state.output(id).is_some(), job.outcome.as_ref().is_some_and(|outcome| !outcome.kept));
-    let can_run_again = !matches!(job.state, JobState::Completed | JobState::Cancelled);
+    let is_kept = job.spec.extensions.contains(&JobExtension::InputKept);
+    let can_run_again = is_kept || !matches!(job.state, JobState::Completed | JobState::Cancelled);
     assert_eq!(state.payload(id).is_some(), can_run_again && job.spec.input.uri.is_none());
     assert!((1..=HISTORY_MAX).contains(&job.history.len()));
     let last = job.history.last().unwrap();
@@ -72,8 +109,10 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
 fn check_runs(state: &State, job: &Job) {
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
     assert_eq!(workers.len(), job.runs.len(), "{} runs twice on one worker", job.id);
-    assert!(job.runs.len() <= job.redundancy());
-    assert!(job.runs.iter().all(|run| run.voting.is_some() == (job.spec.redundancy > 1 || run.is_disconnected())));
+    assert!(job.runs.len() <= job.runs_max());
+    let has_votes = job.spec.redundancy > 1 || job.held_result().is_some();
+    let has_trusted_runs = job.spec.extensions.iter().any(|it| matches!(it, JobExtension::TrustedRuns(_)));
+    assert!(job.runs.iter().all(|run| run.voting.is_some() == (has_votes || run.is_disconnected())));
     assert!(job.runs.is_sorted_by(|a, b| a.attempt < b.attempt));
     assert!(job.runs.iter().all(|run| run.attempt <= job.attempt));
     let kept = state.ballots.iter().filter(|((id, _), _)| *id == job.id).count();
@@ -81,20 +120,27 @@ fn check_runs(state: &State, job: &Job) {
         assert_eq!(kept, 0, "{} is decided and its votes are kept", job.id);
     } else {
         assert_eq!(job.state, job.state_of_runs());
-        assert_eq!(job.tally(), Tally::Open, "{} could be decided", job.id);
+        // Votes that waited for a trusted run are counted again with the next vote.
+        let waits = has_trusted_runs || job.held_result().is_some();
+        assert!(waits || job.tally() == Tally::Open, "{} could be decided", job.id);
         assert_eq!(kept, job.undecided().count());
     }
     let agreeing = job.runs.iter().filter(|run| job.owed(run).is_some_and(|owed| owed == run.award.price));
     if let Some(outcome) = job.outcome.as_ref().filter(|_| job.spec.redundancy > 1) {
         let same = |run: &&Run| run.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
-        assert!(job.runs.iter().filter(same).count() >= job.quorum(), "{} has no majority", job.id);
-        assert!(agreeing.count() >= job.quorum());
+        let needed =
+            if job.runs.iter().filter(same).any(|run| job.was_trusted(run.attempt)) { 1 } else { job.quorum() };
+        let paid = job.runs.iter().filter(same).count();
+        assert!(paid >= needed, "{} has no majority", job.id);
+        assert!(paid <= job.redundancy(), "{} costs more than its escrow", job.id);
+        assert!(agreeing.count() >= needed);
     }
 }
 
 fn check_worker(state: &State, worker: &Worker) {
     let held = state.jobs_of(worker.id).map_or(0, BTreeSet::len);
     assert!(worker.reputation <= 1_000 && worker.changes.len() <= CHANGES_MAX);
+    assert_eq!(worker.standing, state.standing(worker.id));
     assert!(worker.changes.is_sorted_by_key(|change| change.at));
     assert!(held as u32 <= worker.capabilities.jobs_max(), "{} holds {held} jobs", worker.id);
     let resources = state.jobs_of(worker.id).into_iter().flatten().filter_map(|id| state.job(*id)?.spec.resources());
@@ -143,7 +189,7 @@ fn check_sums(state: &State) {
     let ended: u64 = JobState::ALL.iter().map(|state_of| state.ended_total(*state_of)).sum();
     let begun = state.submitted_total() + state.reopened_total;
     assert_eq!(ended + state.index.active.len() as u64, begun, "each job ends once for each time it began");
-    assert!(state.index.active.len() <= limits.backlog);
+    assert!(state.index.active.len() <= limits.backlog + state.held_results(), "only checks exceed the backlog");
     assert!(state.index.finished.len() <= limits.finished * 2 + limits.backlog);
     assert!(state.workers.len() <= limits.workers);
     assert!(state.index.evidence_bytes <= limits.evidence_bytes);
@@ -152,7 +198,10 @@ fn check_sums(state: &State) {
     assert!(state.idempotency_keys.iter().all(|(_, (id, _, _))| id.is_from_key() && state.job(*id).is_none()));
     assert!(state.idempotency_keys.iter().all(|(_, (id, _, _))| state.remembers(*id)));
     let voted: usize = state.ballots.iter().map(|(_, bytes)| bytes.len()).sum();
-    assert!(voted <= state.index.ballot_bytes && voted <= state.index.backlog_bytes, "votes are not counted");
+    assert!(
+        voted <= state.index.ballot_bytes + state.index.lots.bytes && voted <= state.index.backlog_bytes,
+        "votes are not counted"
+    );
     let kept: usize = state.outputs.iter().map(|(_, bytes)| bytes.len()).sum();
     assert!(kept <= state.index.finished_bytes, "outputs are not counted");
 }

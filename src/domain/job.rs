@@ -8,6 +8,7 @@
 //! Inputs and outputs are stored in [`crate::State`], apart from the job, so that a transition copies only a
 //! small record.
 
+use std::mem::discriminant;
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
@@ -69,7 +70,7 @@ impl JobState {
     }
 }
 
-/// What a client asked for. It never changes after submission, except by the [release](super::dependencies) of a job.
+/// What a client asked for. After the submission, only the [extensions](JobExtension) that `apply` adds change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct JobSpec {
@@ -109,11 +110,20 @@ serde_with_extensions!(JobSpec, settlement);
 impl JobSpec {
     /// The feature level that a cluster needs for this job.
     pub fn level(&self) -> u32 {
-        if self.has_stored_input() || self.timeout_secs > DAY_SECS {
-            EXTENSIONS
-        } else {
-            Extension::level_of(&self.extensions)
+        let level = Extension::level_of(&self.extensions);
+        if self.has_stored_input() || self.timeout_secs > DAY_SECS { level.max(EXTENSIONS) } else { level }
+    }
+
+    /// Adds an extension, or replaces the one of the same kind.
+    pub fn set_extension(&mut self, new: JobExtension) {
+        match self.extensions.iter_mut().find(|known| discriminant(*known) == discriminant(&new)) {
+            Some(known) => *known = new,
+            None => self.extensions = std::mem::take(&mut self.extensions).into_iter().chain([new]).collect(),
         }
+    }
+
+    pub fn remove_extensions(&mut self, is_removed: impl Fn(&JobExtension) -> bool) {
+        self.extensions = std::mem::take(&mut self.extensions).into_iter().filter(|it| !is_removed(it)).collect();
     }
 
     pub fn name(&self) -> Option<&str> {
@@ -286,6 +296,10 @@ pub enum Cause {
     Voted,
     /// The round ended without a majority.
     NoQuorum,
+    /// A stranger delivered a result, which waits for the check of its lot.
+    Held,
+    /// The lot of the held result did not pass.
+    Rejected,
 }
 
 impl Cause {
@@ -305,6 +319,8 @@ impl Cause {
             Self::Reopened => "reopened",
             Self::Voted => "voted",
             Self::NoQuorum => "no_quorum",
+            Self::Held => "held",
+            Self::Rejected => "rejected",
         }
     }
 
@@ -331,7 +347,7 @@ pub struct Job {
     /// Failed runs; see [`Self::failures_max`].
     pub failures: u32,
     /// Runs in force, disconnected runs and runs that have voted; after the job's end, its last runs. In the order of
-    /// their awards; at most `spec.redundancy`.
+    /// their awards; at most [`Self::runs_max`].
     pub runs: Vec<Run>,
     pub outcome: Option<Outcome>,
     pub error: Option<Box<JobError>>,

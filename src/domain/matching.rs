@@ -11,6 +11,7 @@
 //!
 //! Absent: `preferred_regions` is not a requirement. It counts in the score of an offer.
 
+use super::encoding::encode;
 use super::job::JobSpec;
 use super::reputation::FLOOR;
 use super::resources::{Resources, nominal_mb};
@@ -49,6 +50,9 @@ pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Ve
         let wanted = format!("fetches {scheme} references");
         lacking.push(misfit("input", wanted, has.input_schemes.join(", ")));
     }
+    if let Some((wanted, offered)) = spec.objection_to(worker) {
+        lacking.push(misfit("workers", wanted.to_owned(), offered.to_owned()));
+    }
     let refused = has.refused_inputs(spec).into_iter().chain(has.lacking_resources(spec));
     lacking.extend(refused.map(|(field, wanted, offered)| misfit(field, wanted, offered)));
     for Shortage { requirement, wanted, offered, unit } in shortages(spec, worker) {
@@ -73,6 +77,7 @@ pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Ve
 /// Whether [`misfits`] is empty, without building the list.
 pub fn fits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool {
     worker.capabilities.job_types.contains(&spec.kind)
+        && spec.objection_to(worker).is_none()
         && unfetchable(spec, worker).is_none()
         && worker.capabilities.refused_inputs(spec).is_empty()
         && worker.capabilities.lacking_resources(spec).is_none()
@@ -96,6 +101,7 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
     let one = [
         !worker.capabilities.job_types.contains(&spec.kind),
         unfetchable(spec, worker).is_some(),
+        spec.objection_to(worker).is_some(),
         worker.capabilities.lacking_resources(spec).is_some(),
         missing_frameworks(spec, worker).next().is_some(),
         live.is_some_and(|live| overloaded(spec, &live)),
@@ -150,6 +156,11 @@ pub fn class(spec: &JobSpec) -> Class {
     if let Some(Resources { millicpus, ram_mb, gpus }) = spec.resources() {
         let image = spec.container().map_or("", |container| &container.image);
         bytes.extend(format!("#{millicpus} {ram_mb} {gpus} {image} {}", spec.gpu_model().unwrap_or_default()).bytes());
+    }
+    // The batch is included because it decides which strangers get a lot. Writing to memory does not fail.
+    let batch = spec.checking().map(|checking| (checking.batch, checking.needs_trusted));
+    if batch.is_some() || spec.workers().is_some() {
+        let _ = encode((u8::MAX, spec.workers(), batch), &mut bytes);
     }
     let digest: [u8; 32] = blake3::hash(&bytes).into();
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))

@@ -18,6 +18,8 @@ pub(super) const LAST: PriorityKey = (u64::MAX, Timestamp(u64::MAX), u64::MAX, J
 
 pub(super) fn priority_key(job: &Job) -> PriorityKey {
     let level = (job.queued_at.0 / AGE_MS).saturating_add(u64::from(10_u8.saturating_sub(job.spec.priority)));
+    // Checks go first, because many held results wait for each.
+    let level = if job.spec.check_of().is_some() { 0 } else { level };
     (level, job.spec.deadline.unwrap_or(Timestamp(u64::MAX)), job.submitted_index, job.id)
 }
 

@@ -5,7 +5,8 @@
 //! explain the value.
 //!
 //! Below [`FLOOR`] a worker wins no jobs until its reputation has risen again. Below [`BAN_BELOW`] it is banned for
-//! a day.
+//! a day. From feature level 4 on only lost jobs can bring it there. A client or other strangers can cause every other
+//! fact, for example with a short timeout or a random output, so those end at [`SAFE_FLOOR`].
 //!
 //! [`Rules`] are part of the state. A leader with other rules in its configuration writes them to the log, so that
 //! all nodes switch at the same entry. Earlier changes keep their value.
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::auction::PackedEvidence;
 use super::container::IMAGE_UNAVAILABLE;
+use super::feature_level::MARKET;
 use super::ids::JobId;
 use super::job::Award;
 use super::time::Timestamp;
@@ -23,6 +25,9 @@ use super::worker::{REPUTATION_MAX, REPUTATION_START, Worker};
 pub const FLOOR: u32 = 100;
 
 pub const BAN_BELOW: u32 = 50;
+
+/// Far enough above [`FLOOR`] that a worker which a client has pushed down still survives a crash.
+pub const SAFE_FLOOR: u32 = 250;
 
 const BAN_MS: u64 = 24 * HOUR_MS;
 
@@ -51,7 +56,7 @@ pub enum Fact {
     Declined,
     /// The result was accepted, but came much later than the bid promised, see [`is_late`].
     Late,
-    /// Most workers that ran the same job returned another result.
+    /// Most workers that ran the same job returned another result, or a check found the result wrong.
     WrongResult,
     /// The attempt failed because of the job, according to the worker.
     FailedByJob,
@@ -201,9 +206,10 @@ pub struct Change {
 }
 
 /// Applies a fact to a worker's reputation. Not recorded if the reputation is already at its limit.
-pub(super) fn rate(worker: &mut Worker, at: Timestamp, job: JobId, fact: Fact, rules: &Rules) {
+pub(super) fn rate(worker: &mut Worker, at: Timestamp, job: JobId, fact: Fact, rules: &Rules, level: u32) {
     let delta = rules.delta(fact);
-    let value = worker.reputation.saturating_add_signed(delta.into()).min(REPUTATION_MAX);
+    let floor = if level >= MARKET && fact != Fact::Lost { SAFE_FLOOR.min(worker.reputation) } else { 0 };
+    let value = worker.reputation.saturating_add_signed(delta.into()).clamp(floor, REPUTATION_MAX);
     if value == worker.reputation && delta != 0 {
         return;
     }
@@ -220,7 +226,13 @@ pub(super) fn rate(worker: &mut Worker, at: Timestamp, job: JobId, fact: Fact, r
     }
 }
 
+/// Whether the worker is blocked, or banned for its reputation.
 pub fn is_banned(worker: &Worker, now: Timestamp) -> bool {
+    worker.standing.is_blocked || has_timed_ban(worker, now)
+}
+
+/// A timed ban is stored with the worker's registration, which therefore must stay.
+pub(super) fn has_timed_ban(worker: &Worker, now: Timestamp) -> bool {
     worker.banned_until.is_some_and(|until| until > now)
 }
 

@@ -6,7 +6,10 @@
 //! worker was found for a long time, the round ends without a decision: all its runs end, and the next round begins
 //! if the job may fail again.
 //!
-//! A job without redundancy has one run and no votes.
+//! From feature level 4 on, a round without a possible majority first gets up to [`EXTRA_RUNS_MAX`] more runs, and
+//! keeps its votes. The votes of trusted workers outweigh those of strangers.
+//!
+//! A job without redundancy has one run, and no vote except a [held result](super::check).
 //!
 //! A run is disconnected while its worker is offline. Other workers may be awarded its place;
 //! until one is, the worker may return and continue the run.
@@ -15,7 +18,7 @@
 //!
 //! * A worker has at most one run, and so one vote, per round of a job.
 //! * A vote never changes.
-//! * There are at most k runs and votes together, disconnected runs included.
+//! * There are at most [`Job::runs_max`] runs and votes together, disconnected runs included.
 //! * A run is disconnected exactly as long as its worker is offline.
 //!
 //! Absent: consequences for the workers, which `apply` decides.
@@ -26,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chain::Felt;
 use super::command::Complete;
+use super::extension::JobExtension;
 use super::ids::{Digest, Price, WorkerId};
 use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
 use super::score::Nearness;
@@ -36,12 +40,15 @@ use super::worker::Worker;
 /// other jobs with redundancy need.
 pub const STALLED_MS: u64 = 300_000;
 
+/// Runs that split votes can add to one round.
+pub const EXTRA_RUNS_MAX: u8 = 2;
+
 /// One award and its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     pub attempt: u32,
     pub award: Award,
-    /// Only with redundancy, or while disconnected.
+    /// Only with redundancy, while disconnected, or while its result is held.
     pub voting: Option<Box<RunVote>>,
 }
 
@@ -76,6 +83,24 @@ pub enum Tally {
     Hung,
 }
 
+impl Vote {
+    /// The decision that the vote asks for.
+    fn alone(&self) -> Tally {
+        match self {
+            Self::Output(outcome) => Tally::Agreed(outcome.output_sha256),
+            Self::Failure(error) => Tally::Fails(error.clone()),
+        }
+    }
+
+    fn supports(&self, tally: &Tally) -> bool {
+        match (self, tally) {
+            (Self::Output(outcome), Tally::Agreed(digest)) => outcome.output_sha256 == *digest,
+            (Self::Failure(_), Tally::Fails(_)) => true,
+            _ => false,
+        }
+    }
+}
+
 impl Run {
     pub fn vote(&self) -> Option<&Vote> {
         self.voting.as_ref()?.vote.as_ref()
@@ -103,6 +128,50 @@ impl Job {
     /// Number of workers that run the job independently.
     pub fn redundancy(&self) -> usize {
         usize::from(self.spec.redundancy.max(1))
+    }
+
+    pub fn extra_runs(&self) -> u8 {
+        let found = self.spec.extensions.iter().find_map(|extension| match extension {
+            JobExtension::ExtraRuns(runs) => Some(*runs),
+            _ => None,
+        });
+        found.unwrap_or(0)
+    }
+
+    /// Number of runs in the current round.
+    pub fn runs_max(&self) -> usize {
+        self.redundancy() + usize::from(self.extra_runs())
+    }
+
+    /// Drops the runs and votes of the current round.
+    pub(super) fn clear_round(&mut self) {
+        self.runs = Vec::new();
+        self.spec.remove_extensions(|extension| matches!(extension, JobExtension::ExtraRuns(_)));
+    }
+
+    fn trusted_runs(&self) -> &[u32] {
+        let found = self.spec.extensions.iter().find_map(|extension| match extension {
+            JobExtension::TrustedRuns(attempts) => Some(&attempts[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    /// Whether the worker of this attempt was trusted while it ran.
+    pub fn was_trusted(&self, attempt: u32) -> bool {
+        self.trusted_runs().contains(&attempt)
+    }
+
+    /// Whether the worker of the [leading run](Self::leading_run) was trusted.
+    pub fn has_trusted_worker(&self) -> bool {
+        self.leading_run().is_some_and(|run| self.was_trusted(run.attempt))
+    }
+
+    /// Also forgets the attempts that the history no longer has.
+    pub(super) fn set_trusted(&mut self, attempt: u32, is_trusted: bool) {
+        let others = self.trusted_runs().iter().copied().filter(|it| *it != attempt && self.worker_of(*it).is_some());
+        let attempts = others.chain(is_trusted.then_some(attempt)).collect();
+        self.spec.set_extension(JobExtension::TrustedRuns(attempts));
     }
 
     /// Number of equal votes that decide.
@@ -144,7 +213,7 @@ impl Job {
         !self.awaits_chain
             && !self.spec.awaits_parents()
             && !self.state.is_final()
-            && self.runs.len() - disconnected < self.redundancy()
+            && self.runs.len() - disconnected < self.runs_max()
             && self.failures.saturating_add(lost) < self.failures_max()
     }
 
@@ -206,13 +275,16 @@ impl Job {
 
     /// The amount owed to a run's worker: its bid if its result was accepted, else 0. `None` until the job has ended.
     pub fn owed(&self, run: &Run) -> Option<Price> {
-        let counts = match (&self.outcome, run.output()) {
-            _ if !self.state.is_final() => return None,
+        self.state.is_final().then(|| if self.counts(run) { run.award.price } else { Price(0) })
+    }
+
+    /// Whether the result of a run is the job's.
+    pub fn counts(&self, run: &Run) -> bool {
+        match (&self.outcome, run.output()) {
             (None, _) => false,
             (Some(accepted), Some(vote)) => vote.output_sha256 == accepted.output_sha256,
             (Some(accepted), None) => run.attempt == accepted.attempt,
-        };
-        Some(if counts { run.award.price } else { Price(0) })
+        }
     }
 
     /// The price of the job: the amount owed if it is completed, else the sum of the prices of its runs.
@@ -261,7 +333,24 @@ impl Job {
         })
     }
 
+    /// The majority of all votes decides, unless trusted workers contradict it or still could.
     pub(super) fn tally(&self) -> Tally {
+        let by_number = self.tally_by_number();
+        let trusted = || self.runs.iter().filter(|run| self.was_trusted(run.attempt) && !run.is_disconnected());
+        let votes = || trusted().filter_map(Run::vote);
+        let support = |tally: &Tally| votes().filter(|vote| vote.supports(tally)).count();
+        if by_number == Tally::Open || trusted().next().is_none() || support(&by_number) * 2 > trusted().count() {
+            return by_number;
+        }
+        if votes().count() < trusted().count() {
+            return Tally::Open;
+        }
+        let majority = votes().map(Vote::alone).find(|tally| support(tally) * 2 > votes().count());
+        // Strangers only break a tie between trusted workers.
+        majority.unwrap_or(if support(&by_number) > 0 { by_number } else { Tally::Hung })
+    }
+
+    fn tally_by_number(&self) -> Tally {
         let mut outputs: BTreeMap<Digest, usize> = BTreeMap::new();
         let (mut failures, mut failed) = (0, None);
         for vote in self.runs.iter().filter_map(Run::vote) {
@@ -279,7 +368,7 @@ impl Job {
         match (most, failed) {
             (Some((digest, votes)), _) if *votes >= self.quorum() => Tally::Agreed(*digest),
             (_, Some(error)) if failures >= self.quorum() => Tally::Fails(error.clone()),
-            _ if lead + self.redundancy().saturating_sub(cast) >= self.quorum() => Tally::Open,
+            _ if lead + self.runs_max().saturating_sub(cast) >= self.quorum() => Tally::Open,
             _ => Tally::Hung,
         }
     }

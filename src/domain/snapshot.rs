@@ -19,6 +19,7 @@
 mod access;
 mod files;
 mod stream;
+mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -62,7 +63,7 @@ const ACCESS_VERSION: u32 = 12;
 /// The format since [`EXTENSIONS`]: extensions, and the list of files.
 const FILES_VERSION: u32 = 13;
 
-/// The format since [`MARKET`], and the newest that this build reads: three more sections about files.
+/// The format since [`MARKET`], and the newest that this build reads: more sections about files, trust and lots.
 pub const FORMAT: u32 = 14;
 
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +107,12 @@ enum Section {
     Removals = 27,
     ParentOutputs = 28,
     Unstored = 29,
+    Trust = 30,
+    Trusted = 31,
+    Blocked = 32,
+    Departed = 33,
+    Batches = 34,
+    Lots = 35,
 }
 
 /// Everything that is not in the items.
@@ -180,6 +187,9 @@ impl State {
         if self.format() >= FILES_VERSION {
             files::write(&self.files, self.format(), &mut writer)?;
         }
+        if self.format() >= FORMAT {
+            trust::write(self, &mut writer)?;
+        }
         writer.end()
     }
 
@@ -233,11 +243,11 @@ impl State {
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
+        let (trust, lots) = if layout >= FORMAT { trust::read(&mut reader)? } else { Default::default() };
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let kafka = Kafka::from_parts(head.kafka_cluster, head.intake, head.published, letters, epochs);
-        check_letters(&kafka, head.journal_last_seq)?;
         let idempotency_keys =
             IdempotencyKeys::from_parts(idempotency_keys).ok_or_else(|| damaged("a forgotten job is listed twice"))?;
         let journal = Journal::from_parts(head.journal_last_seq, head.cursors, entries, head.passed)
@@ -247,10 +257,7 @@ impl State {
         let mut shares = ClientShares::from_parts(head.virtual_now, head.awards, passes);
         let index = Index::build(jobs.iter().map(|(_, job)| job), head.now, head.level, &mut shares);
         check_shares(&shares, head.shares)?;
-        check_ballots(&jobs, &ballots)?;
-        check_chain(&chain, &jobs, journal.last_seq())?;
         let callbacks = Callbacks::from_parts(notices);
-        check_rest(&callbacks, &head.members, journal.last_seq())?;
         let state = Self {
             limits,
             level: head.level,
@@ -280,9 +287,23 @@ impl State {
             access,
             archive,
             files,
+            trust,
+            lots,
             fence: head.fence,
         };
-        if state.format() == layout { Ok(state) } else { Err(damaged("its layout is not that of its level")) }
+        state.completed(layout)
+    }
+
+    /// Adds what is not stored to a state that was just read, and checks it as a whole.
+    fn completed(mut self, layout: u32) -> Result<Self, Error> {
+        self.update_all_standings();
+        let newest = self.journal.last_seq();
+        check_letters(&self.kafka, newest)?;
+        check_ballots(&self.jobs, &self.ballots)?;
+        check_chain(&self.chain, &self.jobs, newest)?;
+        check_rest(&self.callbacks, &self.members, newest)?;
+        trust::check(&self)?;
+        if self.format() == layout { Ok(self) } else { Err(damaged("its layout is not that of its level")) }
     }
 
     fn head(&self) -> Head {
@@ -411,11 +432,11 @@ fn runs_fit(job: &Job) -> bool {
     let attempts = job.runs.is_sorted_by(|a, b| a.attempt < b.attempt)
         && job.runs.last().is_none_or(|run| run.attempt <= job.attempt);
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
-    let is_redundant = job.spec.redundancy > 1;
+    let has_votes = job.spec.redundancy > 1 || job.held_result().is_some();
     attempts
         && workers.len() == job.runs.len()
-        && job.runs.len() <= job.redundancy()
-        && job.runs.iter().all(|run| run.voting.is_some() == (is_redundant || run.is_disconnected()))
+        && job.runs.len() <= job.runs_max()
+        && job.runs.iter().all(|run| run.voting.is_some() == (has_votes || run.is_disconnected()))
 }
 
 fn check_letters(kafka: &Kafka, newest: u64) -> Result<(), Error> {

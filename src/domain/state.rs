@@ -2,8 +2,8 @@
 //!
 //! Jobs, workers, payloads, outputs and the journal are stored; the indexes in [`super::index`] are computed
 //! from them. Inputs and outputs are kept apart from the jobs, so that a transition copies only a small
-//! record. An inline input stays until the job completes or is cancelled (a failed job keeps it); an output
-//! stays as long as the job does.
+//! record. Inputs and outputs stay as long as the job does. Only a cancelled job loses its input, and a job that
+//! completes below feature level 4.
 //!
 //! Invariants
 //!
@@ -28,13 +28,15 @@ use super::idempotency_keys::IdempotencyKeys;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, state_index};
 use super::job::{Job, JobState, Source};
-use super::journal::{JOURNAL_MAX, Journal, KEEP};
-use super::kafka::Kafka;
+use super::journal::{Event, JOURNAL_MAX, Journal, KEEP};
+use super::kafka::{Kafka, OutputTopic};
+use super::lots::Lots;
 use super::membership::Members;
 use super::reputation::{self, Rules, is_banned};
 use super::resources::Resources;
 use super::run::Run;
 use super::time::Timestamp;
+use super::trust::Trust;
 use super::worker::{Liveness, REPUTATION_START, Worker, WorkerState};
 
 /// Limits of the state. They are part of `apply`, so they are the same on every node.
@@ -58,7 +60,8 @@ pub struct Limits {
     pub finished: usize,
     /// Bytes of finished jobs in memory: outputs, inputs of failed jobs, text_bytes, history. Handled like `finished`.
     pub finished_bytes: usize,
-    /// Bytes of undecided votes. At the limit no further job with redundancy is started.
+    /// Bytes of undecided votes. At the limit no further job with redundancy is started. Held results may take as many
+    /// bytes, and are counted separately.
     pub ballot_bytes: usize,
     /// Bytes of award evidence of finished jobs. Beyond this the oldest evidence is dropped.
     pub evidence_bytes: usize,
@@ -125,7 +128,7 @@ pub struct State {
     pub(super) jobs: Map<JobId, Arc<Job>>,
     pub(super) payloads: Map<JobId, Arc<[u8]>>,
     pub(super) outputs: Map<JobId, Arc<[u8]>>,
-    /// Outputs of undecided jobs with redundancy, one copy of each.
+    /// Outputs of undecided jobs with redundancy, one copy of each, and held outputs.
     pub(super) ballots: Map<(JobId, Digest), Arc<[u8]>>,
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(super) workers: Map<WorkerId, Arc<Worker>>,
@@ -138,6 +141,8 @@ pub struct State {
     pub(super) access: Access,
     pub(super) archive: Archive,
     pub(super) files: Files,
+    pub(super) trust: Trust,
+    pub(super) lots: Lots,
     /// Set by the last restore from a backup.
     pub(super) fence: AttemptFence,
     pub(super) shares: ClientShares,
@@ -180,6 +185,8 @@ impl State {
             access: Access::default(),
             archive: Archive::default(),
             files: Files::default(),
+            trust: Trust::default(),
+            lots: Lots::default(),
             fence: AttemptFence::default(),
             shares: ClientShares::default(),
             index: Index::default(),
@@ -389,6 +396,16 @@ impl State {
         &self.kafka
     }
 
+    /// The topic to which an event is published. The end of a check is no result for the client.
+    pub fn output_topic(&self, event: &Event) -> Option<OutputTopic> {
+        let is_of_check = || matches!(event, Event::Job { job, .. } if self.is_check(*job));
+        OutputTopic::of(event).filter(|topic| *topic != OutputTopic::Results || !is_of_check())
+    }
+
+    fn is_check(&self, id: JobId) -> bool {
+        self.job(id).is_some_and(|job| job.spec.check_of().is_some())
+    }
+
     /// The replicated state of settlement.
     pub fn chain(&self) -> &ChainState {
         &self.chain
@@ -417,6 +434,10 @@ impl State {
     pub fn job_counts(&self) -> BTreeMap<JobState, u64> {
         let count = |state| self.index.counts[state_index(state)] + self.archive.jobs_in(state);
         JobState::ALL.into_iter().map(|state| (state, count(state))).collect()
+    }
+
+    pub fn unfinished_count(&self) -> usize {
+        self.index.active.len()
     }
 
     /// Whether any job has not ended.

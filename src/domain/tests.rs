@@ -23,5 +23,6 @@ mod resources;
 mod restore;
 mod shares;
 mod snapshots;
+mod strangers;
 mod votes;
 mod waiting_slots;

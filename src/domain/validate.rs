@@ -12,6 +12,7 @@ use super::access::{AccessCommand, Accounts, NAME_MAX as NAME_BYTES, is_name};
 use super::auction::{PackedEvidence, SEALED_MAX};
 use super::callback::CallbackOutcome;
 use super::chain::{CALLS_MAX, Call, ChainCommand, FELTS_MAX, JobStage, StageToPark};
+use super::check::{Check, Judge};
 use super::command::{Command, Complete, Fail, Submit};
 use super::dependencies::{OutputsOf, PARENTS_MAX};
 use super::disconnect_grace::GRACE_MAX_SECS;
@@ -24,6 +25,7 @@ use super::membership;
 use super::reputation::{Fact, Rules};
 use super::resources::Resources;
 use super::score::WEIGHT_MAX;
+use super::trust::NAMED_MAX;
 use super::worker::{Capabilities, Location, REPUTATION_MAX};
 
 /// Maximum length of a job type, framework, region, tag or error code.
@@ -112,6 +114,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::NotReady { .. }
         | Command::File(_)
         | Command::Child(_)
+        | Command::Lot(_)
         | Command::PassDeadline { .. }
         | Command::Retry { .. }
         | Command::RaiseLevel { .. }
@@ -122,7 +125,7 @@ pub fn command(command: &Command) -> CheckResult {
 fn access(act: &AccessCommand) -> CheckResult {
     let accounts = |accounts: &Accounts| ensure(accounts.is_sound(), || "a list of accounts is not valid".to_owned());
     match act {
-        AccessCommand::Create(new) => {
+        AccessCommand::Create(new) | AccessCommand::CreateOnlyTrusted(new) => {
             ensure(is_name(&new.name) && is_name(&new.client), || {
                 format!("a name must have 1 to {NAME_BYTES} bytes, without control characters")
             })?;
@@ -132,7 +135,9 @@ fn access(act: &AccessCommand) -> CheckResult {
         }
         AccessCommand::Rotate { grace_ms, .. } => range("grace_ms", *grace_ms, 0, TOKEN_TTL_MAX_MS),
         AccessCommand::Require { trial_ms } => range("trial_ms", trial_ms.unwrap_or(1), 1, DELAY_MAX_MS),
-        AccessCommand::InviteWorker { ttl_ms, .. } => range("ttl_ms", *ttl_ms, 1, DELAY_MAX_MS),
+        AccessCommand::InviteWorker { ttl_ms, .. } | AccessCommand::InviteTrusted { ttl_ms, .. } => {
+            range("ttl_ms", *ttl_ms, 1, DELAY_MAX_MS)
+        }
         AccessCommand::SetKafka(rights) => accounts(&rights.accounts),
         AccessCommand::Note { action, target } => {
             name("action", action)?;
@@ -259,11 +264,27 @@ fn spec(spec: &JobSpec) -> CheckResult {
     let is_parent = |job| spec.parents().binary_search(&job).is_ok();
     ensure(spec.output_parents().all(is_parent), || "an output is not that of a parent".to_owned())?;
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
+    spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
         format!("weights are not all from 0 to {WEIGHT_MAX}, or all 0")
     })?;
     retry(&spec.retry)
+}
+
+fn check(spec: &JobSpec, check: &Check) -> CheckResult {
+    ensure(spec.redundancy == 1, || "a checked job has redundancy".to_owned())?;
+    range("max_wrong", check.max_wrong_permille.into(), 0, 1_000)?;
+    range("budget", check.budget_permille.into(), 0, 1_000)?;
+    range("hold_secs", check.hold_secs.into(), 1, super::job::DAY_SECS.into())?;
+    match &check.judge {
+        Some(Judge::Type(kind)) => identifier("check.type", kind),
+        Some(Judge::Args(args)) => {
+            let judge = spec.container().map(|container| container.judge(args));
+            ensure(judge.is_some_and(|it| it.invalid_field().is_none()), || "check.args is not valid".to_owned())
+        }
+        None => Ok(()),
+    }
 }
 
 fn job_extension(extension: &JobExtension) -> CheckResult {
@@ -278,14 +299,16 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
                 && env.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= ENV_BYTES
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
-        JobExtension::SecretsFile(_) => true,
+        JobExtension::SecretsFile(_) | JobExtension::Check(_) => true,
+        JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),
         JobExtension::OutputsOf(all) => {
             let is_valid = |of: &OutputsOf| is_attachment_name(&of.name) && (of.is_directory || of.jobs.len() == 1);
             all.iter().all(is_valid) && all.iter().map(|of| of.jobs.len().max(1)).sum::<usize>() <= PARENTS_MAX
         }
-        // Only the leader's release adds it.
-        JobExtension::Released(_) => false,
+        // Only `apply` adds these.
+        JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => false,
+        JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => false,
         JobExtension::EndedParents(all) => {
             (1..=PARENTS_MAX).contains(&all.len()) && all.is_sorted_by(|a, b| a.job < b.job)
         }

@@ -8,6 +8,7 @@ use super::extension::{Extension, WorkerExtension, serde_with_extensions};
 use super::ids::WorkerId;
 use super::reputation::Change;
 use super::time::Timestamp;
+use super::trust::Standing;
 
 /// Initial reputation, to which it also returns over time.
 pub const REPUTATION_START: u32 = 500;
@@ -137,4 +138,6 @@ pub struct Worker {
     pub completed: u64,
     pub failed: u64,
     pub lost: u64,
+    #[serde(skip)]
+    pub standing: Standing,
 }

@@ -1,6 +1,7 @@
 //! The leader copies each large output from its worker, before the job completes.
 //!
 //! The size in a report is only the worker's word, so a job that is paid on chain never completes without the copy.
+//! Nor is a result held without it if a judge may have to read it.
 //! Another job completes without it if its output is above the limit for a file, or the cluster cannot store it
 //! now. Then [`super::unstored`] copies it later. A leader whose own disk is the cause first tries to hand over.
 
@@ -130,12 +131,14 @@ impl Files {
     async fn settle_output(&self, result: &Complete, tries: &mut Tries) -> Result<(), Error> {
         let Complete { job, attempt, worker, .. } = *result;
         let Some(known) = self.0.client.read(|state| state.job(job).cloned()) else { return Ok(()) };
-        let (key, is_settled) = (FileKey::of(known.source, result.output_sha256), known.spec.settlement.is_some());
+        let key = known.output_key(result.output_sha256);
+        let is_for_judge = known.lot().is_some() && known.spec.check().is_some_and(|check| check.judge.is_some());
+        let needs_copy = known.spec.settlement.is_some() || is_for_judge;
         let (code, detail) = match self.store_output(result, key, &mut tries.is_fetched).await {
             Ok(()) => return Ok(()),
             Err(Failure::Attempt(code, detail)) => (code, detail),
             Err(Failure::Store(error)) if self.may_pass(&error, tries) => return Err(error),
-            Err(Failure::Store(error)) if !is_settled => {
+            Err(Failure::Store(error)) if !needs_copy => {
                 tracing::warn!(%job, %worker, %error, "an output is not stored: only its worker has it");
                 return self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await;
             }

@@ -1,12 +1,15 @@
 //! Answers the requests of members and workers about files.
 //!
-//! A worker gets only the files of runs that it holds, and secrets only while the cluster is closed.
+//! A worker gets only the files of runs that it holds, and only while their jobs allow it. Below feature level 4,
+//! secrets need a closed cluster.
 
 use bytes::Bytes;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest, VerifyCopy};
 use ciro_blobs::blob_store::{Condition, Missing};
+use ciro_domain::check::CheckOf;
+use ciro_domain::feature_level::MARKET;
 use ciro_domain::files::{File, FileKey, Kind, Place};
 use ciro_domain::{Digest, JobId, PeerId, State, WorkerId};
 use ciro_mesh::fetch::PART_MAX;
@@ -85,7 +88,7 @@ impl Files {
     /// A part of an output that is kept with its job, in memory or in the archive.
     async fn read_output(&self, job: JobId, range: &FetchRange) -> Result<Bytes, &'static str> {
         let part = |state: &State| {
-            let rest = state.output(job)?.get(usize::try_from(range.offset).ok()?..)?;
+            let rest = state.output(job).or(state.held_output(job))?.get(usize::try_from(range.offset).ok()?..)?;
             rest.get(..range.length as usize).map(Bytes::copy_from_slice)
         };
         if let Some(part) = self.0.client.read(part) {
@@ -128,11 +131,19 @@ enum Location {
 /// The size and the location of a file that a run of this worker needs.
 fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, Location)> {
     let access = state.access();
-    let mut jobs = state.jobs_of(worker).filter(|_| access.admits(worker))?.iter().filter_map(|id| state.job(*id));
-    jobs.find_map(|job| {
+    let known = state.worker(worker)?;
+    let gives_secrets = access.is_closed() || state.level() >= MARKET;
+    let jobs = state.jobs_of(worker).filter(|_| access.admits(worker))?.iter().filter_map(|id| state.job(*id));
+    jobs.filter(|job| job.spec.objection_to(known).is_none()).find_map(|job| {
+        if let Some(&CheckOf { job: checked, claimed: Some(claimed), .. }) = job.spec.check_of()
+            && claimed.sha256 == sha256
+        {
+            let stored = state.files().get(&FileKey::of(job.source, sha256).held());
+            return Some((claimed.size, stored.map_or(Location::Parent(checked), Location::Stored)));
+        }
         if job.spec.input_files().any(|file| file.sha256 == sha256) {
             let file = state.files().get(&FileKey::of(job.source, sha256))?;
-            return (file.kind != Kind::Secrets || access.is_closed()).then_some((file.size, Location::Stored(file)));
+            return (file.kind != Kind::Secrets || gives_secrets).then_some((file.size, Location::Stored(file)));
         }
         let mut outputs = job.spec.output_parents().zip(job.spec.parent_outputs()?);
         let (parent, output) = outputs.find(|(_, output)| output.file.sha256 == sha256)?;

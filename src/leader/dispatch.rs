@@ -217,7 +217,12 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         container: job.spec.container().map(wire::container_to_proto),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
         wait_ms: *wait_ms,
-        parent_outputs: job.spec.output_attachments().map(|output| wire::attachment_to_proto(&output)).collect(),
+        parent_outputs: job
+            .spec
+            .output_attachments()
+            .chain(job.spec.claimed())
+            .map(|output| wire::attachment_to_proto(&output))
+            .collect(),
     }
 }
 

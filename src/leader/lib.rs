@@ -25,6 +25,7 @@ mod job_ends;
 mod kafka_intake;
 mod leases;
 mod log_tick;
+mod lots;
 mod market;
 mod pending_requests;
 #[cfg(feature = "kafka")]
@@ -149,6 +150,7 @@ impl LeaderTerm {
         drive(&tasks, &term, failure_detector::FailureDetector::default());
         drive(&tasks, &term, leases::Leases::default());
         drive(&tasks, &term, deadlines::Deadlines);
+        drive(&tasks, &term, lots::Lots);
         drive(&tasks, &term, reconcile::Reconcile::default());
         #[cfg(feature = "kafka")]
         tasks.spawn_until_stopped("publish", publish::run(term.clone()));

@@ -3,7 +3,7 @@
 //! One round is open at a time, and no round waits for a far worker; only jobs do ([`far_bids`]).
 //!
 //! 1. **Plan.** The [`planner`] picks jobs at the head of the queue, and workers to ask about them.
-//! 2. **Announce.** One message by gossip names all jobs of the round.
+//! 2. **Announce.** One message by gossip names all jobs of the round, unless it needs [`tailoring`].
 //! 3. **Collect.** Each asked worker answers with one message, even if it bids for nothing. The
 //!    round ends when all near ones have answered, or when its window is over.
 //! 4. **Award.** The planner picks the winners. Their awards are committed as one batch, while the
@@ -27,7 +27,9 @@ pub(super) mod redundancy;
 pub(super) mod responders;
 pub(super) mod room;
 pub(super) mod round;
-pub(super) mod untried;
+pub(super) mod tailoring;
+pub(super) mod vetting;
+pub(super) mod waiting;
 pub(super) mod waiting_slots;
 
 use std::time::Duration;
@@ -228,9 +230,13 @@ impl Market {
     fn announce(&self, round: &mut Round) -> Result<(), ciro_mesh::Error> {
         let modules = self.term.context.client.read(|state| round.modules(state));
         let message = self.auctioneer.announcement(round, modules, self.coordinators());
-        let (mesh, body) = (&self.term.context.mesh, wire::encode(&message));
-        let mut audiences = round.asked.audiences().into_iter();
-        audiences.try_for_each(|audience| mesh.publish_to(Topic::Announcements, audience, body.clone()))
+        for (audiences, message) in tailoring::messages(round, message) {
+            let body = wire::encode(&message);
+            for audience in audiences {
+                self.term.context.mesh.publish_to(Topic::Announcements, audience, body.clone())?;
+            }
+        }
+        Ok(())
     }
 
     /// Addresses of the members, for workers: as in the replicated state, and as configured.

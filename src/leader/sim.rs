@@ -9,7 +9,8 @@
 //! Real code: all of `domain`; the turns of settlement and the steps of auction rounds; the decisions of the other
 //! `leader` duties (leases, offline workers, stop orders, dispatch, publishing); `soft_state::Heartbeats`; the worker's
 //! bidder, signatures, running attempts and reserved resources. Odd seeds have graphics cards ([`cards`]), and half of the
-//! others have waiting slots.
+//! others have waiting slots. Seeds from a million on have trusted workers, [`cheats`] and checked jobs; [`batch`]
+//! measures what those cheats gain.
 //!
 //! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
 //! ([`duties`]), the mesh, execution and outbox of workers ([`workers`]), Kafka ([`broker`]) and its consumer, the
@@ -26,8 +27,10 @@
 //! CIRO_SIM_SEEDS=1000 cargo unit ciro-consensus raft_keeps                  more of real Raft
 //! ```
 
+mod batch;
 mod broker;
 mod cards;
+mod cheats;
 mod clients;
 mod contract;
 mod duties;

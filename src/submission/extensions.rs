@@ -22,7 +22,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
     let simple = [submission.name.as_deref().map(name), grace, attachments, env, secrets].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
-    simple.chain(others.map(Ok)).collect()
+    simple.chain(others.chain(super::trust::extensions(submission)?).map(Ok)).collect()
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {

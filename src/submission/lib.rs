@@ -26,6 +26,7 @@ mod resources;
 mod serialized;
 pub mod settlement;
 pub mod spec_file;
+mod trust;
 mod weights;
 
 use std::collections::BTreeMap;
@@ -48,6 +49,7 @@ pub use requirements::{RequirementsDto, RetryDto};
 use requirements::{requirements, retry};
 pub use resources::ResourcesDto;
 pub use settlement::SettlementDto;
+pub use trust::{CheckDto, WorkersDto};
 pub use weights::WeightsDto;
 
 pub use ciro_base::wire::wasm::named as named_module;
@@ -139,7 +141,8 @@ pub struct Submission {
     pub files: Option<Vec<AttachmentDto>>,
     /// Variables for the job's command, 8 KiB in all. Only workers that allow their names get the job.
     pub env: Option<BTreeMap<String, String>>,
-    /// As `env`, but never shown, and deleted when the job ends. Only in POST /jobs, and only in a closed cluster.
+    /// As `env`, but never shown, and deleted when the job ends. Only in POST /jobs, and only in a closed cluster or
+    /// for trusted or named workers.
     #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub secrets: Option<BTreeMap<String, Secret>>,
     #[serde(default, deserialize_with = "decode::object")]
@@ -155,6 +158,9 @@ pub struct Submission {
     pub workdir: Option<String>,
     /// The container's result is the directory /work/outputs. By default it is standard output.
     pub outputs: Option<bool>,
+    #[serde(default, deserialize_with = "trust::read_check")]
+    #[schema(schema_with = trust::check_schema)]
+    pub check: Option<CheckDto>,
 }
 
 /// An error in a field.
@@ -295,6 +301,7 @@ impl Submission {
             settlement: settled.terms,
             extensions,
         };
+        trust::ensure_check_fits(&spec)?;
         settlement::affordable(&spec, limits.settlement.as_ref())?;
         Ok(ValidSubmission { spec, payload, secrets: self.secrets.unwrap_or_default(), asked })
     }

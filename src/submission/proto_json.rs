@@ -9,9 +9,10 @@ use serde_json::{Map, Number, Value};
 use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
-const NUMBERS: [(&str, &[&str]); 8] = [
+const NUMBERS: [(&str, &[&str]); 9] = [
     ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs"]),
     ("input", &["size"]),
+    ("check", &["max_wrong", "budget", "hold_secs"]),
     ("files", &["size"]),
     ("price_escalation", &["every_secs"]),
     (

@@ -9,8 +9,8 @@ use super::decode::Int;
 use super::escalation::EscalationDto;
 use super::settlement::from_fields;
 use super::{
-    AttachmentDto, FieldError, InputDto, RequirementsDto, ResourcesDto, RetryDto, Submission, SubmissionLimits,
-    ValidSubmission, WeightsDto,
+    AttachmentDto, CheckDto, FieldError, InputDto, RequirementsDto, ResourcesDto, RetryDto, Submission,
+    SubmissionLimits, ValidSubmission, WeightsDto, WorkersDto,
 };
 
 /// Validates a job by the common rules for submissions.
@@ -49,6 +49,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         args: Some(job.args),
         workdir: job.workdir,
         outputs: job.outputs,
+        check: job.check.map(check_options),
     };
     (submission, job.payload.map(Vec::from))
 }
@@ -78,7 +79,18 @@ fn requirements(requirements: proto::Requirements) -> RequirementsDto {
         max_network_latency_ms: int(requirements.max_network_latency_ms),
         max_worker_load: requirements.max_worker_load,
         min_reputation: int(requirements.min_reputation),
+        workers: requirements.workers.map(workers),
     }
+}
+
+fn workers(choice: proto::WorkerChoice) -> WorkersDto {
+    let only = Some(choice.only).filter(|ids| !ids.is_empty());
+    WorkersDto { trusted: choice.trusted, only, except: Some(choice.except) }
+}
+
+fn check_options(check: proto::Check) -> CheckDto {
+    let proto::Check { max_wrong, budget, hold_secs, r#type, args } = check;
+    CheckDto { max_wrong, budget, hold_secs: int(hold_secs), r#type, args: Some(args) }
 }
 
 fn resources(resources: proto::Resources) -> ResourcesDto {

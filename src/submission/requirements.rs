@@ -32,6 +32,8 @@ pub struct RequirementsDto {
     pub max_worker_load: Option<f64>,
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 1000)]
     pub min_reputation: Option<Int>,
+    #[serde(default, deserialize_with = "super::decode::object")]
+    pub workers: Option<super::WorkersDto>,
 }
 
 /// When and how often failed attempts are repeated.

@@ -56,7 +56,11 @@ pub(super) async fn redeem(
     invitation: WorkerInvitation,
     blame: impl Fn(&'static str),
 ) -> proto::WorkerReply {
-    if client.read(|state| state.access().admits(worker)) {
+    // An invitation that gives trust is of use in an open cluster too, and this node may not know it yet.
+    if let Err(error) = client.wait_linearizable(COMMIT_LIMIT).await {
+        return undecided(&error);
+    }
+    if client.read(|state| state.access().admits(worker) && !state.trust().is_granted_by(invitation.id())) {
         return answer(&Ok(Applied::Unchanged));
     }
     // Members with an older build could not read the command.

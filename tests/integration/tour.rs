@@ -63,8 +63,8 @@ impl Things {
 
     fn path(&self, method: &str, pattern: &str) -> String {
         let id = match pattern.split('/').nth(1) {
-            // Changes need a job that has not ended.
-            Some("jobs") if method == "get" => &self.ended,
+            // Other changes than a rerun need a job that has not ended.
+            Some("jobs") if method == "get" || pattern.ends_with("/rerun") => &self.ended,
             Some("jobs") => &self.waiting,
             Some("workers") => &self.worker,
             Some("cluster") => &self.invitation,

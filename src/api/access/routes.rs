@@ -1,4 +1,4 @@
-//! `/access`, `/tokens`, `/audit` and `/admission`: who may do what, and who did what.
+//! `/access`, `/tokens`, `/audit`, `/admission` and `/trust`: who may do what, and who did what.
 //!
 //! This file has `/access`: the settings, and the caller's own rights. The other resources have a file each.
 
@@ -6,6 +6,7 @@ mod admission;
 mod audit;
 mod fields;
 mod tokens;
+mod trust;
 
 use ciro_domain::access::{AccessCommand, Accounts, Identity, KafkaRights, Right, Rights};
 use ciro_domain::{Command, State};
@@ -24,7 +25,7 @@ use crate::{Api, json_format, respond};
 const BODY_MAX: usize = 8 << 10;
 
 pub fn routes() -> Vec<Route> {
-    [settings(), tokens::routes(), audit::routes(), admission::routes()].concat()
+    [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes()].concat()
 }
 
 fn settings() -> Vec<Route> {

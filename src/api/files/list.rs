@@ -72,7 +72,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let clients =
         state.access().tokens().map(|token| (Owner::of(Source::Client(ClientId::of(&token.client))), &*token.client));
     let (clients, mut page) = (clients.collect(), Page::<_, CURSOR>::of(&request));
-    for (key, file) in entries.filter(|(_, file)| file.kind != Kind::Secrets) {
+    for (key, file) in entries.filter(|(_, file)| file.kind.is_visible()) {
         let bytes = std::array::from_fn(|at| if at < 8 { key.owner.0[at] } else { key.sha256.0[at - 8] });
         if !page.push(bytes, || FileBody::of(&state, &clients, key, file)) {
             break;

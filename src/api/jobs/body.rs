@@ -11,6 +11,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::callback::CallbackBody;
+use super::checks::CheckBody;
 use super::error_body::ErrorBody;
 use super::inputs::{self, AttachmentBody};
 use super::requirements::RequirementsBody;
@@ -47,6 +48,15 @@ pub struct JobBody {
     /// The worker that runs the job or ran it last. With redundancy, this field, `assigned_at` and `started_at`
     /// describe the run whose result counts, or the newest active run; `runs` lists all.
     worker_id: Option<String>,
+    /// Whether that worker was trusted during its run.
+    worker_trusted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check: Option<CheckBody>,
+    /// The job whose result this one checks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check_of: Option<String>,
     /// Price of the award, in the smallest unit of the token. With redundancy, the sum over the workers; after
     /// completion, only of those whose result is the job's, because the others are not paid.
     price: Option<String>,
@@ -216,6 +226,9 @@ impl JobBody {
             max_attempts: job.spec.retry.max_attempts,
             failures: job.failures,
             worker_id: run.worker.map(|worker| worker.to_string()),
+            worker_trusted: job.has_trusted_worker(),
+            check: CheckBody::of(state, job),
+            check_of: job.spec.check_of().map(|of| of.job.to_string()),
             price: job.price().map(|price| price.to_string()),
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
@@ -243,7 +256,7 @@ impl JobBody {
             secret_names: inputs::secret_names(&job.spec),
             container: inputs::container(&job.spec),
             resources: inputs::resources(&job.spec),
-            requirements: RequirementsBody::of(&job.spec.requirements),
+            requirements: RequirementsBody::of(&job.spec),
             policy: job.spec.policy.as_str(),
             weights: job.spec.weights.map(WeightsBody::of),
             retry: RetryBody::of(&job.spec.retry),
@@ -401,6 +414,10 @@ pub struct ResultBody {
     /// The worker's ed25519 key in base64.
     #[schema(content_encoding = "base64")]
     worker_public_key: String,
+    /// Of a checked job: passed, trusted, or unchecked if its batch was not repeatable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check_state: Option<&'static str>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -424,6 +441,7 @@ impl ResultBody {
             job_id: job.id.to_string(),
             attempt: outcome.attempt,
             worker_id: outcome.worker.to_string(),
+            check_state: job.check_state(),
             output_ref: output.is_none().then(reference),
             output,
             output_sha256: outcome.output_sha256.to_string(),

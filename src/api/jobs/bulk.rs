@@ -87,6 +87,7 @@ fn matching(state: &State, request: &Request, change: Change, ids: Option<Vec<Jo
     let (filter, now) = (Filter::or_all_states(request), clock::now());
     let ids = ids.map(std::collections::BTreeSet::from_iter);
     let applies = |job: &Job| match change {
+        _ if job.spec.check_of().is_some() => false,
         Change::Cancel => !job.state.is_final(),
         Change::Retry => job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now),
     };

@@ -42,6 +42,7 @@ use reasons::why_pending;
 use relaxations::ChangeBody;
 
 use super::body::TransitionBody;
+use super::checks::{self, CheckBody};
 use super::error_body::ErrorBody;
 use super::read::{read_any_job, unknown};
 use super::runs::{RunBody, progress};
@@ -56,8 +57,9 @@ pub struct Explanation {
     job_id: String,
     state: &'static str,
     attempt: u32,
-    /// A stable code: awaits_jobs, awaits_chain, worker_silent, no_workers, waiting_for_retry, no_worker_fits,
-    /// no_worker_available, waiting_for_resources, price_too_low, in_auction, assigned, running, completed, failed, cancelled.
+    /// A stable code: awaits_jobs, awaits_chain, awaits_check, worker_silent, no_workers, waiting_for_retry,
+    /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, in_auction, assigned, running,
+    /// completed, failed, cancelled.
     reason: &'static str,
     /// The reason as text.
     detail: String,
@@ -103,6 +105,9 @@ pub struct Explanation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     runs: Option<Vec<RunBody>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check: Option<CheckBody>,
     /// Why the job or its last attempt failed.
     error: Option<ErrorBody>,
     /// All changes of the job's state.
@@ -156,6 +161,10 @@ struct JobView {
     copied: Option<u64>,
     /// See [`room::shortage`].
     shortage: Option<String>,
+    check: Option<CheckBody>,
+    /// See [`checks::awaited`] and [`checks::note`].
+    awaited_check: Option<String>,
+    trust_note: Option<String>,
     applied: u64,
     now: Timestamp,
 }
@@ -165,7 +174,7 @@ impl JobView {
     fn of(state: &State, chain: Option<&ciro_chain::View>, id: JobId, now: Timestamp) -> Option<Self> {
         let job = Arc::clone(state.job(id)?);
         let now = now.max(state.now());
-        let pending = job.state == JobState::Pending;
+        let pending = job.state == JobState::Pending && job.held_result().is_none();
         let known = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
         let on_market = pending && job.next_attempt_at <= now && !job.awaits_chain && !job.spec.awaits_parents();
         Some(Self {
@@ -177,6 +186,9 @@ impl JobView {
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
             shortage: on_market.then(|| room::shortage(state, &job)).flatten(),
+            check: CheckBody::of(state, &job),
+            awaited_check: checks::awaited(state, &job),
+            trust_note: checks::note(state, &job),
             applied: state.applied(),
             job,
             now,
@@ -186,7 +198,7 @@ impl JobView {
 
 fn explain(glance: &JobView, context: &Context) -> Explanation {
     let JobView { job, now, place, .. } = glance;
-    let (pending, wanting) = (job.state == JobState::Pending, job.needs_run());
+    let (pending, wanting) = (job.state == JobState::Pending && job.held_result().is_none(), job.needs_run());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
     let crowd = Candidates::of(job, &glance.workers, &context.heartbeats, live);
@@ -198,6 +210,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         (why, _) => why,
     };
     let (reason, mut detail) = match (&heard, &glance.chain) {
+        _ if let Some(awaited) = &glance.awaited_check => (checks::AWAITS_CHECK, awaited.clone()),
         _ if !pending => why(job),
         _ if let Some(awaited) = &glance.awaited => (parents::AWAITS_JOBS, awaited.detail.clone()),
         (_, Some(chain)) => chain.clone(),
@@ -213,10 +226,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     if pending {
         detail.push_str(&room::notes(job, context.lost_bids.set_aside_for(job.id).filter(|_| leads)));
     }
-    detail.push_str(&progress(job));
-    if let Some(size) = glance.copied {
-        let _ = write!(detail, "; a run has ended, and its output of {size} bytes is being copied: see GET /health");
-    }
+    detail.push_str(&notes_on_runs(glance));
     let changes = if pending && crowd.fitting == 0 { relaxations::find(&glance.workers, live, job) } else { vec![] };
     let told = if wanting { crowd.told } else { vec![] };
     Explanation {
@@ -242,10 +252,20 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         winning_prices: bids::winning_prices(job),
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(AwardBody::of).collect()),
         runs: RunBody::all(job),
+        check: glance.check.clone(),
         error: job.error.as_deref().map(ErrorBody::of),
         history: job.history.iter().map(TransitionBody::of).collect(),
         applied_index: glance.applied,
     }
+}
+
+fn notes_on_runs(glance: &JobView) -> String {
+    let mut notes = progress(&glance.job);
+    if let Some(size) = glance.copied {
+        let _ = write!(notes, "; a run has ended, and its output of {size} bytes is being copied: see GET /health");
+    }
+    notes.extend(glance.trust_note.iter().map(|note| format!("; {note}")));
+    notes
 }
 
 fn named_module_note(module: Digest) -> String {

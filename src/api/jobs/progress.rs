@@ -20,7 +20,11 @@ pub fn of(heartbeats: &Heartbeats, job: &Job) -> Option<Progress> {
 fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
     let runs: Vec<_> = job.runs_in_force().collect();
     let of = |run: &&Run| Some((run.attempt, heartbeats.progress(run.award.worker, (job.id, run.attempt))?));
-    runs.iter().rev().find_map(of)
+    let (attempt, mut progress) = runs.iter().rev().find_map(of).filter(|_| !job.spec.is_judge())?;
+    if job.hides_attempt(attempt) {
+        progress.message.clear();
+    }
+    Some((attempt, progress))
 }
 
 /// A `progress` event of `GET /events?job=`. It has no number and is not repeated.

@@ -19,6 +19,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::checks::CheckBody;
 use super::inputs::{self, AttachmentBody};
 use super::read::read_result;
 use crate::award::{AwardBody, WeightsBody};
@@ -27,9 +28,9 @@ use crate::request::Request;
 use crate::settlement::ReceiptSettlement;
 use crate::{Api, json_format, respond};
 
-/// Incremented with every change of a receipt's contents. Format 4 adds `files`, `env` and `container`. A receipt
-/// without them has format 3, which older programs verify.
-pub const FORMAT: u32 = 4;
+/// The newest format. A receipt has the oldest one that can express it, so that older programs verify it: 3, or 4 with
+/// `files`, `env` or `container`, or 5 if the job was checked or trusted workers overruled the majority.
+pub const FORMAT: u32 = 5;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = SignedReceipt)]
@@ -68,6 +69,13 @@ struct Receipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     container: Option<inputs::ContainerBody>,
+    /// What the job asked for. Only the worker's word says that it had this, unless it is trusted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    resources: Option<inputs::ResourcesBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check: Option<CheckBody>,
     redundancy: u8,
     /// The highest accepted price of each worker's bid.
     max_price: Option<String>,
@@ -88,7 +96,7 @@ struct Receipt {
     output_size: u64,
     /// Number of awards, including failed ones.
     attempts: u32,
-    /// The runs that returned a result.
+    /// The runs that returned a result, at most `redundancy`. After a split vote, outvoted ones are left out.
     runs: Vec<ReceiptRun>,
     /// The total amount owed.
     price: String,
@@ -101,6 +109,8 @@ struct Receipt {
 struct ReceiptRun {
     attempt: u32,
     worker_id: String,
+    /// Whether the worker was trusted during the run.
+    trusted: bool,
     /// The worker's ed25519 key in base64.
     #[schema(content_encoding = "base64")]
     worker_public_key: String,
@@ -137,9 +147,8 @@ pub fn issue(state: &State, job: &Job, issuer: &Identity) -> Option<SignedReceip
 impl Receipt {
     fn of(state: &State, job: &Job) -> Option<Self> {
         let outcome = job.outcome.as_ref().filter(|_| job.state.is_final())?;
-        let is_plain = !job.spec.has_files() && job.spec.env().is_none() && job.spec.container().is_none();
         Some(Self {
-            format: if is_plain { FORMAT - 1 } else { FORMAT },
+            format: format_of(job),
             job_id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
             input_sha256: job.spec.input.sha256.to_string(),
@@ -147,6 +156,8 @@ impl Receipt {
             files: inputs::attachments(&job.spec),
             env: job.spec.env().cloned(),
             container: inputs::container(&job.spec),
+            resources: inputs::resources(&job.spec),
+            check: CheckBody::of(state, job),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
@@ -158,7 +169,7 @@ impl Receipt {
             output_sha256: outcome.output_sha256.to_string(),
             output_size: outcome.output_size,
             attempts: job.attempt,
-            runs: job.runs.iter().filter_map(|run| ReceiptRun::of(job, run)).collect(),
+            runs: ReceiptRun::all(job),
             price: job.price().unwrap_or_default().to_string(),
             settlement: ReceiptSettlement::of(state, job),
         })
@@ -172,7 +183,26 @@ impl Receipt {
     }
 }
 
+fn format_of(job: &Job) -> u32 {
+    let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
+    if is_overruled || job.spec.checking().is_some() {
+        5
+    } else if job.spec.has_files() || job.spec.env().is_some() || job.spec.container().is_some() {
+        4
+    } else {
+        3
+    }
+}
+
 impl ReceiptRun {
+    fn all(job: &Job) -> Vec<Self> {
+        let mut runs: Vec<Self> = job.runs.iter().filter_map(|run| Self::of(job, run)).collect();
+        runs.sort_by_key(|run| (!run.counts, !run.trusted));
+        runs.truncate(job.redundancy());
+        runs.sort_by_key(|run| run.attempt);
+        runs
+    }
+
     fn of(job: &Job, run: &Run) -> Option<Self> {
         let sole = job.outcome.as_ref().filter(|outcome| outcome.attempt == run.attempt);
         let result: &Outcome = run.output().or(sole)?;
@@ -181,6 +211,7 @@ impl ReceiptRun {
         Some(Self {
             attempt: run.attempt,
             worker_id: run.award.worker.to_string(),
+            trusted: job.was_trusted(run.attempt),
             worker_public_key: json_format::base64(&run.award.worker.0),
             output_sha256: result.output_sha256.to_string(),
             output_size: result.output_size,

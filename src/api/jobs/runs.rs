@@ -14,6 +14,8 @@ use crate::json_format;
 pub struct RunBody {
     attempt: u32,
     worker_id: String,
+    /// Whether the worker was trusted. Its vote then outweighs those of strangers.
+    trusted: bool,
     /// assigned and running: the run is active. voted: it returned a result or failed permanently, and waits for the
     /// other runs. agreed: its result is the job's. outvoted: the majority returned another result. failed: the worker
     /// reports that the job can not be run. cancelled: the job ended without this run. silent: the worker is not heard;
@@ -60,6 +62,7 @@ impl RunBody {
         Self {
             attempt: run.attempt,
             worker_id: award.worker.to_string(),
+            trusted: job.was_trusted(run.attempt),
             state: state(job, run),
             region: voting.map_or_else(String::new, |voting| voting.region.clone()),
             country: voting.map_or_else(String::new, |voting| voting.country.clone()),
@@ -94,7 +97,7 @@ pub fn progress(job: &Job) -> String {
     if job.spec.redundancy <= 1 || job.state.is_final() {
         return String::new();
     }
-    let (asked, quorum) = (job.redundancy(), job.quorum());
+    let (asked, quorum) = (job.runs_max(), job.quorum());
     let (votes, going) = (job.runs.iter().filter(|run| run.vote().is_some()).count(), job.runs_in_force().count());
     let missing = asked.saturating_sub(votes + going);
     format!(

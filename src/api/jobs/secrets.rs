@@ -16,7 +16,7 @@ pub async fn store(api: &Api, source: Source, mut checked: ValidSubmission) -> R
         return Ok(checked);
     }
     api.client().wait_linearizable(api.limits().read_deadline).await?;
-    if !api.client().read(|state| state.access().is_closed()) {
+    if !checked.spec.is_for_known_workers() && !api.client().read(|state| state.access().is_closed()) {
         return Err(FileError::SecretsInOpenCluster.into());
     }
     let secrets = std::mem::take(&mut checked.secrets).into_iter();

@@ -30,8 +30,11 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source);
     let trace = ClientTrace::of(&request);
     let submission_limits = api.limits().submission_limits;
-    let checked =
+    let mut checked =
         parsed(&api, request.body, move |body| Ok(Submission::from_json(body)?.check(submission_limits)?)).await?;
+    if request.caller.needs_trusted_workers(&api) {
+        checked.spec.require_trusted();
+    }
     let id = key.as_deref().map_or_else(fresh_id, |key| id_of_key(&api, source, "api", key));
     check_level(&checked.spec, level_for(&api, [&checked]).await?)?;
     let conditions = Conditions::of(&api, &request.caller);
@@ -137,7 +140,10 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
         let items: Vec<Item> = texts.iter().enumerate().map(|(index, text)| bounds.item(text, &ids[..index])).collect();
         Ok((ids, items))
     };
-    let (ids, items) = parsed(&api, request.body.clone(), parse).await?;
+    let (ids, mut items) = parsed(&api, request.body.clone(), parse).await?;
+    if request.caller.needs_trusted_workers(&api) {
+        items.iter_mut().flatten().for_each(|item| item.spec.require_trusted());
+    }
     let level = level_for(&api, items.iter().flatten()).await?;
     let stored = |checked: ValidSubmission| Ok(check_level(&checked.spec, level).map(|()| checked)?);
     let items: Vec<Item> = items.into_iter().map(|item| item.and_then(stored)).collect();
@@ -204,7 +210,7 @@ fn decide(
     decided
 }
 
-async fn commit(api: &Api, commands: Vec<Command>) -> Result<Vec<Reply>, Problem> {
+pub(super) async fn commit(api: &Api, commands: Vec<Command>) -> Result<Vec<Reply>, Problem> {
     if commands.is_empty() {
         return Ok(vec![]);
     }
@@ -289,7 +295,7 @@ fn bounded(items: usize, most: usize) -> Result<(), Problem> {
 }
 
 /// Adds to the audit that an operator changes a job of others. Clients can not fill the audit.
-async fn note_change(api: &Api, action: &str, job: JobId, caller: &Authorized) -> Result<(), Problem> {
+pub(super) async fn note_change(api: &Api, action: &str, job: JobId, caller: &Authorized) -> Result<(), Problem> {
     if !caller.has(Right::Operate) {
         return Ok(());
     }
@@ -355,7 +361,7 @@ fn fresh_id() -> JobId {
     JobId(clock::uuid().into_bytes())
 }
 
-fn created(reply: Reply) -> Result<bool, Problem> {
+pub(super) fn created(reply: Reply) -> Result<bool, Problem> {
     match reply? {
         Applied::Submitted { created, .. } => Ok(created),
         other => {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::access::{
-    ADMITTED_MAX, AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, Identity, LASTING_MS, NewToken,
-    REMEMBERED_MS, Right, TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX,
+    AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, Identity, LASTING_MS, NewToken, REMEMBERED_MS, Right,
+    TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX,
 };
 use crate::command::{Applied, Command, Rejection, Reply};
+use crate::feature_level::MARKET;
 use crate::ids::{Digest, WorkerId};
 use crate::membership::MembershipCommand;
 use crate::reputation::is_banned;
@@ -36,6 +37,8 @@ impl Applier<'_> {
         }
         match (command, caller.identity) {
             (Command::Access(AccessCommand::Note { .. }), _) | (_, Identity::Local { .. }) => Ok(()),
+            // These give no right, and belong to operators as draining does.
+            (Command::Access(AccessCommand::BlockWorker(_) | AccessCommand::PardonWorker(_)), _) => Ok(()),
             (Command::Access(_), Identity::Token(id)) => {
                 let admin = access.valid(id, now)?.rights.has(Right::Admin);
                 if admin { Ok(()) } else { Err(AccessError::NotAllowed(Right::Admin)) }
@@ -87,7 +90,9 @@ impl Applier<'_> {
             AccessCommand::OpenAdmission => return Ok(std::mem::take(&mut policy.closed)),
             AccessCommand::AdmitWorker { worker } => return self.admit(*worker),
             AccessCommand::DismissWorker { worker } => {
-                return Ok(self.state.access.admitted.remove(worker).is_some());
+                let was_admitted = self.state.access.admitted.remove(worker).is_some();
+                self.state.update_standing(*worker);
+                return Ok(was_admitted);
             }
             AccessCommand::InviteWorker { id, ttl_ms } => {
                 policy.worker_invitations.retain(|_, end| now < *end);
@@ -98,6 +103,22 @@ impl Applier<'_> {
             }
             AccessCommand::RedeemWorker { id, worker } => return self.redeem(*id, *worker),
             AccessCommand::Note { .. } => {}
+            AccessCommand::TrustWorker(worker) => return self.trust_worker(*worker),
+            AccessCommand::DistrustWorker(worker) => return Ok(self.distrust_worker(*worker)),
+            AccessCommand::BlockWorker(worker) => return self.block_worker(*worker),
+            AccessCommand::PardonWorker(worker) => self.pardon_worker(*worker),
+            &AccessCommand::InviteTrusted { id, ttl_ms } => {
+                self.change_access(&AccessCommand::InviteWorker { id, ttl_ms })?;
+                let invitations = &mut self.state.trust.grants.invitations;
+                invitations.retain(|id| self.state.access.policy.worker_invitations.contains_key(id));
+                invitations.insert(id);
+            }
+            AccessCommand::CreateOnlyTrusted(new) => {
+                self.create_token(new)?;
+                let tokens = &mut self.state.trust.grants.tokens;
+                tokens.retain(|id| self.state.access.tokens.contains(id));
+                return Ok(tokens.insert(new.id));
+            }
         }
         Ok(true)
     }
@@ -199,33 +220,36 @@ impl Applier<'_> {
         if self.state.access.policy.closed {
             return Ok(false);
         }
+        let present = self.state.workers().filter(|worker| !is_banned(worker, now));
         let present: Vec<WorkerId> =
-            self.state.workers().filter(|worker| !is_banned(worker, now)).map(|worker| worker.id).collect();
+            present.filter(|worker| !worker.draining || self.state.level < MARKET).map(|worker| worker.id).collect();
         present.into_iter().try_for_each(|worker| self.admit(worker).map(drop))?;
         self.state.access.policy.closed = true;
         Ok(true)
     }
 
     fn admit(&mut self, worker: WorkerId) -> Result<bool, AccessError> {
-        let admitted = &mut self.state.access.admitted;
-        if admitted.contains(&worker) {
-            return Ok(false);
-        }
-        if admitted.len() >= ADMITTED_MAX {
-            return Err(AccessError::ListFull { limit: ADMITTED_MAX as u64 });
-        }
-        admitted.add(worker);
-        Ok(true)
+        let is_new = super::trust::add(&mut self.state.access.admitted, worker)?;
+        self.state.update_standing(worker);
+        Ok(is_new)
     }
 
     /// A worker that is on the list already keeps its place, so it may repeat its request.
     fn redeem(&mut self, id: Digest, worker: WorkerId) -> Result<bool, AccessError> {
         let now = self.state.now;
         let access = &mut self.state.access;
-        if access.admitted.contains(&worker) {
+        let gives_trust = self.state.trust.grants.invitations.remove(&id);
+        if access.admitted.contains(&worker) && !gives_trust {
             return Ok(false);
         }
         let end = access.policy.worker_invitations.remove(&id).ok_or(AccessError::UnknownInvitation)?;
-        if end <= now { Err(AccessError::UnknownInvitation) } else { self.admit(worker) }
+        if end <= now {
+            return Err(AccessError::UnknownInvitation);
+        }
+        self.admit(worker)?;
+        if gives_trust {
+            self.trust_worker(worker)?;
+        }
+        Ok(true)
     }
 }

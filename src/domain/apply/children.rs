@@ -97,8 +97,7 @@ impl Applier<'_> {
         }
         let now = self.state.now;
         self.change(id, |job| {
-            let extensions = std::mem::take(&mut job.spec.extensions).into_iter();
-            job.spec.extensions = extensions.chain([JobExtension::Released(outputs.into())]).collect();
+            job.spec.set_extension(JobExtension::Released(outputs.into()));
             (job.queued_at, job.next_attempt_at, job.error) = (now, now, None);
         })
     }

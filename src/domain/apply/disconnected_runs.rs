@@ -8,6 +8,7 @@
 //! Otherwise the run is lost: that counts as a failure of the job, and in the worker's reputation.
 
 use super::Applier;
+use super::lots::count_waste;
 use crate::command::{Rejection, Reply};
 use crate::ids::{JobId, WorkerId};
 use crate::job::{Cause, Job, JobError};
@@ -51,12 +52,16 @@ impl Applier<'_> {
     /// Makes room for another run: if there is none, the oldest disconnected run is lost.
     pub(super) fn evict_disconnected_run(&mut self, id: JobId) -> Result<(), Rejection> {
         let job = self.job(id)?;
-        let full = job.runs.len() >= job.redundancy();
+        let full = job.runs.len() >= job.runs_max();
         let Some(run) = job.runs.iter().find(|run| full && run.is_disconnected()) else { return Ok(()) };
         let (attempt, worker) = (run.attempt, run.award.worker);
         self.count_lost(worker, id);
+        let has_fallback = self.has_trusted_fallback(self.job(id)?);
         let lost = self.change(id, |job| {
-            job.failures = job.failures.saturating_add(1);
+            match job.lot() {
+                Some(_) => job.spec.change_checking(|checking| count_waste(checking, has_fallback)),
+                None => job.failures = job.failures.saturating_add(1),
+            }
             job.runs.retain(|run| run.attempt != attempt);
         });
         lost.map(drop)

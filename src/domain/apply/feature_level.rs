@@ -26,6 +26,7 @@ impl Applier<'_> {
             self.regroup_jobs();
         }
         if to == MARKET {
+            self.state.update_all_standings();
             let children: BTreeSet<_> = self.state.all_children().collect();
             children.into_iter().for_each(|child| self.note_parent_outputs(child, &[]));
         }

@@ -125,13 +125,30 @@ impl Applier<'_> {
     }
 
     fn accept_output(&mut self, id: JobId, attempt: u32, copies: Option<&Copies>) -> Reply {
-        let source = self.current_run(id, attempt, None)?.0.source;
+        let (job, _) = self.current_run(id, attempt, None)?;
+        let kind = if job.lot().is_some() { Kind::Held } else { Kind::Output };
         let no_result = || Rejection::Invalid(format!("attempt {attempt} of job {id} has no result"));
         let result = self.state.files.produced_by(id, attempt).cloned().ok_or_else(no_result)?;
         if let Some(copies) = copies {
-            self.put_file(FileKey::of(source, result.output_sha256), result.kept_size, Kind::Output, copies)?;
+            self.put_file(job.output_key(result.output_sha256), result.kept_size, kind, copies)?;
         }
         self.accept_result(&result)
+    }
+
+    /// Gives a held output to its client. The bytes already count in the quotas.
+    pub(super) fn deliver_held_file(&mut self, held: FileKey, source: Source) {
+        let Some(file) = self.state.files.get(&held) else { return };
+        let key = FileKey::of(source, held.sha256);
+        let kind = self.state.files.get(&key).map_or(Kind::Output, |known| known.kind.max(Kind::Output));
+        self.set_unstored(key, None);
+        self.set_file(key, Some(File { kind, used_at: self.state.now, is_spare: false, ..file }));
+    }
+
+    /// Removes a held output, unless another job holds the same bytes.
+    pub(super) fn drop_held_file(&mut self, held: FileKey) {
+        if self.state.files.get(&held).is_some() && !self.state.holds_file(&held) {
+            self.set_file(held, None);
+        }
     }
 
     /// Forgets the results of runs that have ended.
@@ -145,7 +162,7 @@ impl Applier<'_> {
     /// Fails unless the job's owner has all its files.
     pub(super) fn check_files(&self, source: Source, spec: &JobSpec) -> Result<(), FileError> {
         let secrets = spec.secrets_file();
-        if secrets.is_some() && !self.state.access.is_closed() {
+        if secrets.is_some() && !self.state.access.is_closed() && !spec.is_for_known_workers() {
             return Err(FileError::SecretsInOpenCluster);
         }
         spec.input_files().try_for_each(|named @ FileRef { sha256, size }| {

@@ -49,17 +49,29 @@ impl Applier<'_> {
         }
         self.check_files(submit.source, &submit.spec)?;
         self.check_parents(submit)?;
+        self.ensure_checkable(id, &submit.spec)?;
         let bytes = submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec);
         self.room_for(submit.source, &submit.spec, bytes)?;
         // Jobs from the chain are already paid for, and later payments are read only after they are accepted.
         if submit.source != Source::Chain {
             self.room_for_client(submit.source, &submit.spec)?;
         }
+        self.insert_job(submit);
+        if submit.spec.check().is_some() {
+            self.join_batch(id)?;
+        }
+        Ok(Applied::Submitted { job: id, created: true })
+    }
+
+    pub(super) fn insert_job(&mut self, submit: &Submit) {
+        let id = submit.id;
         let job = self.new_job(submit);
         let entries = IndexEntries::of(&job, self.state.now, self.state.level);
         self.state.index.change(None, Some(&entries), &mut self.state.shares);
         self.state.jobs.insert(id, Arc::new(job));
-        self.note_parent_outputs(id, submit.spec.ended_parents());
+        if submit.spec.awaits_parents() {
+            self.note_parent_outputs(id, submit.spec.ended_parents());
+        }
         if let Some(payload) = &submit.payload {
             self.state.payloads.insert(id, Arc::from(payload.as_slice()));
         }
@@ -67,7 +79,6 @@ impl Applier<'_> {
         self.touched.jobs.insert(id);
         let event = Event::Job { job: id, state: JobState::Pending, attempt: 0, cause: Cause::Submitted, worker: None };
         self.state.journal.append(self.state.now, self.position.index, self.position.term, event);
-        Ok(Applied::Submitted { job: id, created: true })
     }
 
     /// Fails unless the backlog has room for another job with this many bytes.
@@ -144,13 +155,15 @@ impl Applier<'_> {
     }
 
     pub(super) fn cancel(&mut self, id: JobId, reason: &str) -> Reply {
-        match self.job(id)?.state {
+        let job = self.job(id)?;
+        let error = JobError { code: "cancelled".to_owned(), detail: cut(reason) };
+        match job.state {
             JobState::Cancelled => Ok(Applied::Unchanged),
             state if state.is_final() => Err(Rejection::Finished { job: id, state }),
-            _ => {
-                let error = JobError { code: "cancelled".to_owned(), detail: cut(reason) };
-                self.finish(id, None, JobState::Cancelled, Cause::Cancelled, |job| job.error = Some(error.into()))
-            }
+            _ if self.is_needed_check(job) => Err(Rejection::IsCheck(id)),
+            // The work is done. The job completes if its lot passes, and is cancelled otherwise.
+            _ if job.held_result().is_some() => self.change(id, |job| job.error = Some(error.into())),
+            _ => self.finish(id, None, JobState::Cancelled, Cause::Cancelled, |job| job.error = Some(error.into())),
         }
     }
 
@@ -190,12 +203,18 @@ impl Applier<'_> {
         let evidence = evidence.cloned();
         let lease_until = now.after_ms(lease_ms);
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
+        let is_trusted = known.standing.is_trusted;
+        let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
         self.transition(id, Some(attempt), Cause::Awarded, |job| {
             job.attempt = attempt;
             // Most jobs never have a second run.
             job.runs.reserve_exact(1);
             job.runs.push(Run { attempt, award, voting });
+            job.spec.change_checking(|checking| checking.lot = lot);
+            if is_trusted {
+                job.set_trusted(attempt, true);
+            }
             job.state = job.state_of_runs();
         })
     }
@@ -286,6 +305,9 @@ impl Applier<'_> {
         if self.job(complete.job)?.has_taken(complete) {
             return Ok(Applied::Unchanged);
         }
+        if let Some(reply) = self.fail_without_verdict(complete) {
+            return reply;
+        }
         let is_copied = complete.kept_size > 0 && self.state.level >= EXTENSIONS;
         if is_copied { self.produce(complete) } else { self.accept_result(complete) }
     }
@@ -317,7 +339,11 @@ impl Applier<'_> {
             return Err(Rejection::Invalid("output_sha256 is not of the output".to_owned()));
         }
         let to_blame = self.workers_at_fault(job, complete.worker);
+        let lot = job.lot();
         self.reconnect_run(id, complete.attempt)?;
+        if let Some(lot) = lot {
+            return self.hold_result(id, lot, outcome, &complete.output);
+        }
         if compared {
             return self.vote(id, complete.attempt, Vote::Output(outcome), &complete.output);
         }
@@ -346,9 +372,10 @@ impl Applier<'_> {
         let hopeless = !fail.retryable && self.fails_permanently(job, fail.worker);
         let more = !hopeless && failures < job.failures_max();
         let cause = if more && fail.retryable { Cause::Retry } else { Cause::Failed };
-        let error = JobError { code: fail.code.clone(), detail: cut(&fail.detail) };
+        let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
         let is_container = job.spec.container().is_some();
         let fact = if is_container { Fact::of_container_failure(&fail.code) } else { Fact::of_failure(&fail.code) };
+        let fact = fact.filter(|_| !job.spec.is_judge());
         self.reconnect_run(fail.job, fail.attempt)?;
         if !is_container || fail.code != IMAGE_UNAVAILABLE {
             self.change_worker(fail.worker, |worker| worker.failed = worker.failed.saturating_add(1));
@@ -368,9 +395,9 @@ impl Applier<'_> {
         if job.state.is_final() {
             return Err(Rejection::Finished { job: id, state: job.state });
         }
-        if job.spec.deadline.is_none_or(|deadline| deadline > self.state.now) {
+        if job.spec.deadline.is_none_or(|deadline| deadline > self.state.now) || job.held_result().is_some() {
             let stalled = job.vote_stalls_at().is_some_and(|at| at <= self.state.now);
-            return if stalled { self.end_round_undecided(id) } else { Err(Rejection::DeadlineAhead { job: id }) };
+            return if stalled { self.end_stalled_round(id) } else { Err(Rejection::DeadlineAhead { job: id }) };
         }
         let error = JobError {
             code: "deadline_exceeded".to_owned(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply, Submit};
 use crate::journal::{Event, Sink};
-use crate::kafka::{DeadLetter, Ingest, Ingested, Intake, IntakeItem, OutputTopic, Partition, QueuedDeadLetter};
+use crate::kafka::{DeadLetter, Ingest, Ingested, Intake, IntakeItem, Partition, QueuedDeadLetter};
 use crate::validate;
 
 impl Applier<'_> {
@@ -191,7 +191,7 @@ impl Applier<'_> {
         let state = &mut *self.state;
         let mut gone = vec![];
         for entry in state.journal.after_while(before, through) {
-            let Some(lane) = OutputTopic::of(&entry.event) else { continue };
+            let Some(lane) = state.output_topic(&entry.event) else { continue };
             let count = state.kafka.published.entry(lane).or_default();
             *count = count.saturating_add(1);
             if let Event::Replay { letter } = entry.event {

@@ -29,6 +29,9 @@ impl Applier<'_> {
             JobState::Pending | JobState::Assigned | JobState::Running => return Ok(Applied::Unchanged),
             state => return Err(Rejection::Finished { job: id, state }),
         }
+        if job.spec.check_of().is_some() {
+            return Err(Rejection::IsCheck(id));
+        }
         if self.is_refunded(id) {
             return Err(Rejection::Refunded { job: id });
         }
@@ -48,12 +51,13 @@ impl Applier<'_> {
         let reply = self.transition(id, None, Cause::Reopened, |job| {
             job.state = JobState::Pending;
             job.failures = 0;
-            job.runs = Vec::new();
+            job.clear_round();
             job.finished_at = None;
             job.queued_at = now;
             job.next_attempt_at = now;
             job.awaits_chain = awaits_chain;
         })?;
+        self.join_batch(id)?;
         self.state.reopened_total = self.state.reopened_total.saturating_add(1);
         Ok(reply)
     }

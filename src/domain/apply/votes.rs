@@ -8,17 +8,26 @@ use std::sync::Arc;
 
 use super::Applier;
 use super::jobs::{rounds, start};
-use crate::command::Reply;
+use crate::command::{Applied, Reply};
+use crate::extension::JobExtension;
+use crate::feature_level::MARKET;
 use crate::ids::{Digest, JobId};
 use crate::job::{Cause, Job, JobError, JobState};
-use crate::reputation::{Fact, is_late};
+use crate::matching::may_win;
+use crate::reputation::{Fact, is_banned, is_late};
 use crate::retry_delay::retry_delay_ms;
-use crate::run::{Run, Tally, Vote};
+use crate::run::{EXTRA_RUNS_MAX, Run, Tally, Vote};
 use crate::time::Timestamp;
+use crate::worker::{Liveness, Worker};
 
 impl Applier<'_> {
     /// Records the vote of a run, and decides the job if possible. `output` has the bytes of an inline output.
     pub(super) fn vote(&mut self, id: JobId, attempt: u32, vote: Vote, output: &[u8]) -> Reply {
+        self.record_vote(id, attempt, Cause::Voted, vote, output)?;
+        self.count_votes(id, Some(attempt))
+    }
+
+    pub(super) fn record_vote(&mut self, id: JobId, attempt: u32, cause: Cause, vote: Vote, output: &[u8]) -> Reply {
         let now = self.state.now;
         if let Vote::Output(outcome) = &vote
             && !outcome.kept
@@ -28,18 +37,57 @@ impl Applier<'_> {
                 self.state.ballots.insert(key, Arc::from(output));
             }
         }
-        let reply = self.transition(id, Some(attempt), Cause::Voted, |job| {
+        self.transition(id, Some(attempt), cause, |job| {
             start(job, attempt, now);
             cast(job, attempt, vote, now);
             job.state = job.state_of_runs();
-        })?;
-        match self.job(id)?.tally() {
-            Tally::Open => Ok(reply),
+        })
+    }
+
+    /// `last` is the attempt that has just voted.
+    fn count_votes(&mut self, id: JobId, last: Option<u32>) -> Reply {
+        let job = self.job(id)?;
+        let extra_runs = job.extra_runs();
+        match job.tally() {
+            Tally::Open => Ok(Applied::Job { job: id, state: job.state }),
             Tally::Agreed(digest) => self.accept_majority(id, digest),
             Tally::Fails(error) => {
-                self.finish(id, Some(attempt), JobState::Failed, Cause::Failed, |job| job.error = Some(error.into()))
+                self.finish(id, last, JobState::Failed, Cause::Failed, |job| job.error = Some(error.into()))
+            }
+            Tally::Hung
+                if self.state.level >= MARKET
+                    && extra_runs < EXTRA_RUNS_MAX
+                    && self.voters_left(job).next().is_some() =>
+            {
+                self.change(id, |job| job.spec.set_extension(JobExtension::ExtraRuns(extra_runs + 1)))
             }
             Tally::Hung => self.end_round_undecided(id),
+        }
+    }
+
+    /// The workers that could still get a run in the job's round.
+    fn voters_left(&self, job: &Job) -> impl Iterator<Item = &Arc<Worker>> {
+        let takes_jobs = |worker: &&Arc<Worker>| {
+            worker.verdict == Liveness::Online && !worker.draining && !is_banned(worker, self.state.now)
+        };
+        self.state.workers().filter(takes_jobs).filter(|it| !job.has_worker(it.id) && may_win(&job.spec, it, None))
+    }
+
+    /// Ends a round that has found no worker for a long time. From feature level 4 on it continues while it waits for a
+    /// proven worker that is only busy, and its votes count if they waited for a trusted run that has failed.
+    pub(super) fn end_stalled_round(&mut self, id: JobId) -> Reply {
+        let job = self.job(id)?;
+        let now = self.state.now;
+        let is_busy = |worker: &Arc<Worker>| worker.is_proven() && self.state.jobs_of(worker.id).is_some();
+        match job.tally() {
+            _ if self.state.level < MARKET => self.end_round_undecided(id),
+            Tally::Agreed(_) | Tally::Fails(_) => {
+                self.count_votes(id, job.runs.iter().rfind(|run| run.vote().is_some()).map(|run| run.attempt))
+            }
+            _ if job.needs_run() && self.voters_left(job).any(is_busy) => {
+                self.change(id, |job| job.next_attempt_at = now)
+            }
+            _ => self.end_round_undecided(id),
         }
     }
 
@@ -68,23 +116,24 @@ impl Applier<'_> {
 
     fn judge_vote(&mut self, id: JobId, run: &Run, agrees: bool) {
         let worker = run.award.worker;
-        let copied = run.output().filter(|vote| vote.kept).map_or(0, |vote| vote.output_size);
-        let voted_at = run.voted_at().unwrap_or_default();
-        let voted_at = self.job(id).map_or(voted_at, |job| self.without_transfers(job, copied, voted_at));
+
         self.change_worker(worker, |worker| {
             let counter = if agrees { &mut worker.completed } else { &mut worker.failed };
             *counter = counter.saturating_add(1);
         });
-        let fact = match agrees {
-            false => Fact::WrongResult,
-            true if is_late(&run.award, voted_at) => Fact::Late,
-            true => Fact::Completed,
-        };
-        self.rate(worker, id, fact);
+        self.rate(worker, id, if agrees { self.fact_of_accepted(id, run) } else { Fact::WrongResult });
+    }
+
+    /// Whether an accepted vote came in time.
+    pub(super) fn fact_of_accepted(&self, id: JobId, run: &Run) -> Fact {
+        let copied = run.output().filter(|vote| vote.kept).map_or(0, |vote| vote.output_size);
+        let voted_at = run.voted_at().unwrap_or_default();
+        let voted_at = self.job(id).map_or(voted_at, |job| self.without_transfers(job, copied, voted_at));
+        if is_late(&run.award, voted_at) { Fact::Late } else { Fact::Completed }
     }
 
     /// Ends a round without a majority: the next round follows, or the job fails.
-    pub(super) fn end_round_undecided(&mut self, id: JobId) -> Reply {
+    fn end_round_undecided(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
         let round = u32::try_from(job.redundancy()).unwrap_or(u32::MAX);
         let failures = job.failures.saturating_add(round).min(job.failures_max());
@@ -102,7 +151,7 @@ impl Applier<'_> {
         self.transition(id, None, Cause::NoQuorum, |job| {
             job.failures = failures;
             job.error = Some(error.into());
-            job.runs.clear();
+            job.clear_round();
             job.state = job.state_of_runs();
             job.next_attempt_at = next;
         })
@@ -110,7 +159,7 @@ impl Applier<'_> {
 
     /// Drops the outputs that were voted for.
     pub(super) fn drop_voted_outputs(&mut self, id: JobId) {
-        let Some(job) = self.state.jobs.get(&id).filter(|job| job.spec.redundancy > 1) else { return };
+        let Some(job) = self.state.jobs.get(&id) else { return };
         for (digest, _) in job.undecided() {
             self.state.ballots.remove(&(id, digest));
         }
@@ -119,7 +168,7 @@ impl Applier<'_> {
 
 fn cast(job: &mut Job, attempt: u32, vote: Vote, now: Timestamp) {
     let run = job.runs.iter_mut().find(|run| run.attempt == attempt);
-    if let Some(voting) = run.and_then(|run| run.voting.as_mut()) {
+    if let Some(voting) = run.map(|run| run.voting.get_or_insert_default()) {
         voting.vote = Some(vote);
         voting.waits_since = Some(now);
     }
@@ -127,7 +176,7 @@ fn cast(job: &mut Job, attempt: u32, vote: Vote, now: Timestamp) {
 
 fn no_quorum(job: &Job) -> JobError {
     let votes = job.runs.iter().filter(|run| run.vote().is_some()).count();
-    let (wanted, asked) = (job.quorum(), job.redundancy());
+    let (wanted, asked) = (job.quorum(), job.runs_max());
     let why = match job.tally() {
         Tally::Open => "and nobody was found to go on",
         _ => "and they can not agree any more",

@@ -37,7 +37,7 @@ impl Applier<'_> {
         if known.is_none() && self.state.workers.len() >= self.state.limits.workers {
             self.make_room()?;
         }
-        let was = known.as_deref().cloned().unwrap_or_else(|| Worker {
+        let mut was = known.as_deref().cloned().unwrap_or_else(|| Worker {
             id,
             capabilities: Capabilities::default(),
             location: Location::default(),
@@ -52,7 +52,9 @@ impl Applier<'_> {
             completed: 0,
             failed: 0,
             lost: 0,
+            standing: self.state.standing(id),
         });
+        self.recall_departed(&mut was);
         // Without a new payout address the earlier one stays, because jobs were awarded with it.
         let said = capabilities.payout_address.filter(Felt::is_address);
         let paid_to = said.or(was.capabilities.payout_address);
@@ -85,7 +87,7 @@ impl Applier<'_> {
     /// Removes the worker that has been offline the longest. Banned workers are kept.
     fn make_room(&mut self) -> Result<(), Rejection> {
         let gone = |worker: &&Arc<Worker>| {
-            worker.verdict == Liveness::Offline && !reputation::is_banned(worker, self.state.now)
+            worker.verdict == Liveness::Offline && !reputation::has_timed_ban(worker, self.state.now)
         };
         let offline = self.state.workers().filter(gone);
         let Some(gone) = offline.min_by_key(|worker| (worker.verdict_at, worker.id)).map(|worker| worker.id) else {
@@ -101,14 +103,16 @@ impl Applier<'_> {
     pub(super) fn unregister(&mut self, id: WorkerId) -> Reply {
         self.worker(id)?;
         self.hand_back(id, UNREGISTERED, true)?;
-        if !reputation::is_banned(self.worker(id)?, self.state.now) {
+        if !reputation::has_timed_ban(self.worker(id)?, self.state.now) {
             self.forget(id);
         }
         Ok(Applied::Worker { worker: id })
     }
 
     fn forget(&mut self, id: WorkerId) {
-        self.state.workers.remove(&id);
+        if let Some(worker) = self.state.workers.remove(&id) {
+            self.remember_departed(&worker);
+        }
         self.touched.workers.insert(id);
         self.append(Event::WorkerGone { worker: id });
     }
@@ -164,10 +168,11 @@ impl Applier<'_> {
 
     pub(super) fn rate(&mut self, id: WorkerId, job: JobId, fact: Fact) {
         let (now, rules) = (self.state.now, self.state.rules);
+        let level = self.state.level;
         let mut banned = false;
         self.change_worker(id, |worker| {
             let was = reputation::is_banned(worker, now);
-            reputation::rate(worker, now, job, fact, &rules);
+            reputation::rate(worker, now, job, fact, &rules, level);
             banned = !was && reputation::is_banned(worker, now);
         });
         if banned {
@@ -198,7 +203,7 @@ impl Applier<'_> {
         }
     }
 
-    fn worker(&self, id: WorkerId) -> Result<&Worker, Rejection> {
+    pub(super) fn worker(&self, id: WorkerId) -> Result<&Worker, Rejection> {
         self.state.workers.get(&id).map(Arc::as_ref).ok_or(Rejection::UnknownWorker(id))
     }
 
@@ -240,11 +245,11 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn held_by(&self, id: WorkerId) -> Vec<JobId> {
+    pub(super) fn held_by(&self, id: WorkerId) -> Vec<JobId> {
         self.state.jobs_of(id).into_iter().flatten().copied().collect()
     }
 
-    fn announce(&mut self, worker: WorkerId, state: WorkerState) {
+    pub(super) fn announce(&mut self, worker: WorkerId, state: WorkerState) {
         self.append(Event::Worker { worker, state });
     }
 

@@ -114,7 +114,8 @@ impl JobSpec {
         let inline = self.parent_outputs().into_iter().flatten().filter(|output| !output.is_stored);
         let sizes =
             self.input_files().map(|file| file.size).chain(inline.map(|output| output.file.size + REQUEST_BYTES));
-        sizes.map(|size| size / RATE_MIN).fold(pull_ms, u64::saturating_add)
+        let claimed = self.claimed().map(|claimed| claimed.file.size);
+        sizes.chain(claimed).map(|size| size / RATE_MIN).fold(pull_ms, u64::saturating_add)
     }
 }
 
@@ -122,7 +123,8 @@ impl Job {
     /// The files that must stay while the job is unfinished: its inputs, and the outputs that runs have voted for.
     pub(crate) fn needed_files(&self) -> impl Iterator<Item = FileKey> {
         let votes = self.runs.iter().filter_map(Run::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
-        self.spec.input_files().map(|file| file.sha256).chain(votes).map(|sha256| FileKey::of(self.source, sha256))
+        let inputs = self.spec.input_files().map(|file| FileKey::of(self.source, file.sha256));
+        inputs.chain(votes.map(|sha256| self.output_key(sha256)))
     }
 }
 

@@ -1,7 +1,10 @@
 //! What the state says about files: which are needed, which have expired, and whether another one fits.
 
+use std::sync::Arc;
+
 use super::{File, FileError, FileKey, Files, Kind, OUTPUT_SAFE_MS, Place, SECRETS_WAIT_MS};
 use crate::feature_level::MARKET;
+use crate::ids::JobId;
 use crate::job::Job;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -48,6 +51,11 @@ impl State {
         let key = FileKey::of(job.source, outcome.output_sha256);
         let file = self.files.get(&key).filter(|file| file.size == outcome.output_size && file.kind == Kind::Output)?;
         Some((key, file))
+    }
+
+    /// The inline output that a job holds for its check.
+    pub fn held_output(&self, job: JobId) -> Option<&Arc<[u8]>> {
+        self.ballots.get(&(job, self.job(job)?.held_result()?.output_sha256))
     }
 
     /// The files whose time is over at `now`.

@@ -79,6 +79,7 @@ fn kind(command: &Command) -> &'static str {
         Command::NotReady { .. } => "not_ready",
         Command::File(act) => level3::file_kind(act),
         Command::Child(act) => level3::child_kind(act),
+        Command::Lot(_) => "lot",
     }
 }
 
@@ -97,6 +98,12 @@ fn access_kind(act: &AccessCommand) -> &'static str {
         AccessCommand::InviteWorker { .. } => "access invite_worker",
         AccessCommand::RedeemWorker { .. } => "access redeem_worker",
         AccessCommand::Note { .. } => "access note",
+        AccessCommand::TrustWorker(_) => "access trust_worker",
+        AccessCommand::DistrustWorker(_) => "access distrust_worker",
+        AccessCommand::BlockWorker(_) => "access block_worker",
+        AccessCommand::PardonWorker(_) => "access pardon_worker",
+        AccessCommand::InviteTrusted { .. } => "access invite_trusted",
+        AccessCommand::CreateOnlyTrusted(_) => "access create_only_trusted",
     }
 }
 

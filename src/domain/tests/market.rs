@@ -106,12 +106,12 @@ fn a_job_may_have_its_own_weights_and_a_preferred_region() {
 fn the_history_of_a_reputation_keeps_failures_among_many_successes() {
     let state = market(0, &[1]);
     let mut known: Worker = Worker::clone(state.worker(worker(1)).unwrap());
-    rate(&mut known, Timestamp(1), job(1), Fact::WrongResult, &RULES);
+    rate(&mut known, Timestamp(1), job(1), Fact::WrongResult, &RULES, 3);
     for n in 2..=30 {
-        rate(&mut known, Timestamp(n.into()), job(n), Fact::Completed, &RULES);
+        rate(&mut known, Timestamp(n.into()), job(n), Fact::Completed, &RULES, 3);
     }
     // The rules have changed.
-    rate(&mut known, Timestamp(31), job(31), Fact::Completed, &Rules { completed: 5, ..RULES });
+    rate(&mut known, Timestamp(31), job(31), Fact::Completed, &Rules { completed: 5, ..RULES }, 3);
     let told: Vec<_> = known.changes.iter().map(|c| (c.fact, c.times, c.delta, c.job, c.value)).collect();
     let (wrong, good) = (Fact::WrongResult, Fact::Completed);
     assert_eq!(told, [(wrong, 1, -100, job(1), 400), (good, 29, 15, job(30), 835), (good, 1, 5, job(31), 840)]);

@@ -121,7 +121,10 @@ impl Auctioneer {
         // The connection to a worker that has missed a round may be dead. Other members may still reach it.
         let few = round.free_workers.len() <= BIDDERS_MIN;
         if few && round.awaited(self.term, self.seq).iter().any(|worker| self.unresponsive.has_missed(*worker)) {
-            round.asked = Recipients::default();
+            match round.asked.is_tailored {
+                true => self.planner.tailor.left_workers_out = true,
+                false => round.asked = Recipients::default(),
+            }
         }
         round.obstacle(!self.pending_awards.is_empty()).map_or(Ok(round), Err)
     }

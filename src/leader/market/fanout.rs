@@ -138,6 +138,13 @@ pub(crate) struct Recipients {
     pub permille: u32,
     /// Groups with workers that run none of the round's job types. Their receivers are addressed one by one.
     mixed: BTreeSet<u8>,
+    /// Each receiver gets a message of its own: see [`super::tailoring`].
+    pub is_tailored: bool,
+}
+
+/// How many workers to ask in place of `bidders` if a job has found no bidder in this many rounds.
+pub(super) fn widened(bidders: usize, rounds_without_bids: u32) -> usize {
+    bidders.max(BIDDERS_MIN).saturating_mul(MORE_EACH_TIME.saturating_pow(rounds_without_bids))
 }
 
 impl Recipients {
@@ -151,7 +158,7 @@ impl Recipients {
         bidders: usize,
         rounds_without_bids: u32,
     ) -> Self {
-        let wanted = bidders.max(BIDDERS_MIN).saturating_mul(MORE_EACH_TIME.saturating_pow(rounds_without_bids));
+        let wanted = widened(bidders, rounds_without_bids);
         let all = wanted.saturating_mul(5) >= free_workers.saturating_mul(4) || wanted >= connected.len();
         let has_unconnected = connected.len() < free_workers;
         let through_others = has_unconnected && rounds_without_bids >= THROUGH_OTHERS;
@@ -172,6 +179,10 @@ impl Recipients {
         }
         let permille = if receivers.len() * 4 > wanted * 5 { (wanted * 1_000).div_ceil(receivers.len()) } else { 0 };
         Self { permille: u32::try_from(permille).unwrap_or(0), groups: Some((groups, receivers)), ..Self::default() }
+    }
+
+    pub fn each(receivers: BTreeSet<WorkerId>) -> Self {
+        Self { groups: Some((vec![], receivers)), is_tailored: true, ..Self::default() }
     }
 
     /// Keeps the announcement from these workers, which could not bid.

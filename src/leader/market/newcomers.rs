@@ -1,4 +1,4 @@
-//! Trials for newcomers: workers that have never completed a job.
+//! Trials for newcomers: strangers that have never completed a job.
 //!
 //! The auction gives newcomers only jobs that proven workers do not bid for or have no room for
 //! ([`auction`](ciro_domain::auction)). In addition, once per [`TRIAL_INTERVAL`], an idle newcomer gets a
@@ -28,7 +28,7 @@ pub(super) struct NewcomerTrials {
 impl NewcomerTrials {
     /// Turns one of the jobs into a trial, if one is due: of the bids for it only a newcomer's is kept.
     pub fn hold_trial(&mut self, round: &Round, bids: &mut Vec<Bid>, now: Instant) {
-        let is_proven = |bid: &&Bid| round.free_workers.get(&bid.worker).is_some_and(|free| free.worker.completed > 0);
+        let is_proven = |bid: &&Bid| round.free_workers.get(&bid.worker).is_some_and(|free| free.worker.is_proven());
         let wanted: BTreeSet<JobId> = bids.iter().filter(is_proven).map(|bid| bid.job).collect();
         let is_fresh = |job: &&Arc<Job>| job.redundancy() == 1 && job.attempt == 0 && wanted.contains(&job.id);
         let fresh: BTreeSet<JobId> = round.jobs.iter().filter(is_fresh).map(|job| job.id).collect();
@@ -36,7 +36,7 @@ impl NewcomerTrials {
         let candidate = |bid: &Bid| {
             let worker = &round.free_workers.get(&bid.worker).filter(is_idle)?.worker;
             let broken = worker.failed.saturating_add(worker.lost);
-            (worker.completed == 0 && fresh.contains(&bid.job)).then_some((broken, bid.worker, bid.job))
+            (!worker.is_proven() && fresh.contains(&bid.job)).then_some((broken, bid.worker, bid.job))
         };
         let Some((worker, job)) = self.choose(bids.iter().filter_map(candidate), now) else { return };
         bids.retain(|bid| bid.job != job || bid.worker == worker);

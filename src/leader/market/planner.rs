@@ -21,14 +21,16 @@ use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::backfill::Backfill;
 use super::bid_signatures::VerifiedBids;
-use super::fanout::{CongestionWindow, Recipients, ResponseRate};
+use super::fanout::{CongestionWindow, Recipients, ResponseRate, widened};
 use super::far_bids::{self, Reservations};
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
 use super::room::{FreeWorker, free_worker};
 use super::round::{Round, able, kinds, runs_any};
-use super::untried::{UntriedWorkers, drop_bids_of_failed};
+use super::tailoring::Tailor;
+use super::vetting::Vetting;
+use super::waiting::{Awaited, Passes};
 use super::waiting_slots::Offers;
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
@@ -103,7 +105,8 @@ pub(crate) struct RoundPlanner {
     pub offers: Offers,
     slots: u32,
     trials: NewcomerTrials,
-    untried: UntriedWorkers,
+    passes: Passes,
+    pub(super) tailor: Tailor,
     /// The first group of workers for the next round.
     first_group: u8,
     congestion_window: CongestionWindow,
@@ -153,7 +156,12 @@ impl RoundPlanner {
         let mut free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
         self.backfill.review(state, &able, &mut free_workers, (now, at));
         self.notice_new_room(&free_workers);
-        let jobs = self.pick(state, &able, &free_workers, input);
+        let mut vetting = Vetting::of(state, &able, &taken);
+        let passes = std::mem::take(&mut self.passes);
+        let awaited = Awaited::new(state, &able, &vetting, &passes);
+        let jobs = self.pick(state, &awaited, &free_workers, input);
+        vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
+        self.passes = passes;
         if std::mem::take(&mut self.has_large) && !jobs.is_empty() {
             let mut gate = RedundancyGate::among(&able);
             let is_open = |job: &Job| !input.is_taken(state, job) && gate.may_go_on(job);
@@ -171,9 +179,9 @@ impl RoundPlanner {
             .sparing(others.iter().map(|worker| worker.id));
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
-        let awaiting_untried =
-            jobs.iter().filter(|job| self.untried.are_awaited(job, &able)).map(|job| job.id).collect();
-        Round { at, jobs, free_workers, involved, asked, awaiting_untried }
+        let mut round = Round { at, jobs, free_workers, involved, asked, vetting };
+        self.tailor.tailor(&mut round, state, widened(wanted, rounds_without_bids), input.connected);
+        round
     }
 
     /// Ends all back-offs if a worker joined or returned, since it may want jobs that the others did not.
@@ -199,7 +207,7 @@ impl RoundPlanner {
     /// Forgets back-offs that ended long ago. While there are few, those of waiting jobs are kept: in a long queue of
     /// unwanted jobs the first would otherwise count as new before the last had its turn.
     fn forget(&mut self, state: &State, now: Instant) {
-        self.untried.forget(state);
+        self.passes.forget(state);
         let few = self.backoffs.len() <= CHECKS_MAX;
         let waits = |id| state.job(id).is_some_and(|job| job.needs_run());
         self.backoffs.retain(|id, backoff| backoff.until + backoff.length > now || (few && waits(*id)));
@@ -209,7 +217,7 @@ impl RoundPlanner {
     fn pick(
         &mut self,
         state: &State,
-        able: &[&Arc<Worker>],
+        awaited: &Awaited<'_>,
         free_workers: &BTreeMap<WorkerId, FreeWorker>,
         input: &PlannerInput<'_>,
     ) -> Vec<Arc<Job>> {
@@ -224,12 +232,12 @@ impl RoundPlanner {
         if limit == 0 {
             return Vec::new();
         }
-        let (backoffs, untried, mut gate) = (&self.backoffs, &self.untried, RedundancyGate::among(able));
+        let (backoffs, mut gate) = (&self.backoffs, RedundancyGate::among(awaited.able));
         let (unfit, fitted, with_new_room) = (&mut self.unfit, &mut self.fitted, &self.with_new_room);
         let (mut checks_left, first_class, mut first_unchecked) = (CHECKS_MAX, self.first_class, None);
         let class_fits = |class, example: &Job| {
             *has_large |= example.spec.needs_more_than_a_slot();
-            let suits = |free: &FreeWorker| free.suits(example, at);
+            let suits = |free: &FreeWorker| free.suits(example, at) && awaited.accepts_for_class(example, &free.worker);
             if fitted.get(&class).and_then(|worker| free_workers.get(worker)).is_some_and(suits) {
                 checks_left = checks_left.saturating_sub(1);
                 return true;
@@ -257,7 +265,7 @@ impl RoundPlanner {
             found.is_some()
         };
         let is_due = |job: &Job| backoffs.get(&job.id).is_none_or(|backoff| backoff.is_over(job, now, at));
-        let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && untried.have_room(job, able, free_workers);
+        let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && awaited.has_room(job, free_workers);
         let wanted = |job: &Job| is_due(job) && has_bidder(job) && !input.is_taken(state, job) && gate.may_go_on(job);
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
@@ -301,9 +309,8 @@ impl RoundPlanner {
         now: Instant,
     ) -> Reservations {
         round.split_overpriced(&mut bids);
-        round.drop_bids_without_room(&mut bids);
+        round.drop_unusable_bids(&mut bids);
         self.trials.clone().hold_trial(round, &mut bids, now);
-        drop_bids_of_failed(round, &mut bids);
         far_bids::reserve(round, &bids, awaited)
     }
 
@@ -324,11 +331,10 @@ impl RoundPlanner {
         blame: &mut dyn FnMut(WorkerId),
     ) -> RoundResult {
         let overpriced = round.split_overpriced(&mut bids);
-        round.drop_bids_without_room(&mut bids);
+        round.drop_unusable_bids(&mut bids);
         self.trials.hold_trial(round, &mut bids, now);
-        drop_bids_of_failed(round, &mut bids);
         let wins = award(round, &mut bids, answers, blame);
-        self.untried.count_passes(round, answers, &wins);
+        self.passes.count(round, answers, &bids, &wins);
         self.update_backoffs(round, &bids, &wins, response_rate, now);
         RoundResult { wins, bids, overpriced }
     }
@@ -344,7 +350,9 @@ impl RoundPlanner {
     ) {
         // A job with a valid bid has won, or the room went to other jobs.
         let wanted = round.with_valid_bids(bids.iter());
-        let room_left = round.free_workers.values().map(|free| free.room as usize).sum::<usize>() > wins.len();
+        let is_usable = |free: &&FreeWorker| round.jobs.iter().any(|job| round.vetting.accepts(job, &free.worker));
+        let room_left =
+            round.free_workers.values().filter(is_usable).map(|free| free.room as usize).sum::<usize>() > wins.len();
         for job in &round.jobs {
             if wanted.contains(&job.id) || !room_left {
                 self.backoffs.remove(&job.id);

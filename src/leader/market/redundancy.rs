@@ -60,6 +60,7 @@ mod tests {
             completed: 0,
             failed: 0,
             lost: 0,
+            standing: Default::default(),
         })
     }
 

@@ -19,6 +19,7 @@ use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 use super::fanout::Recipients;
 use super::pauses::Idle;
 use super::room::FreeWorker;
+use super::vetting::Vetting;
 use super::waiting_slots;
 use crate::BidMessage;
 
@@ -39,8 +40,7 @@ pub(crate) struct Round {
     /// Workers that already run one of the jobs, or have returned a result for it.
     pub involved: Vec<Arc<Worker>>,
     pub asked: Recipients,
-    /// The jobs that wait for a worker which has not failed them: see [`super::untried`].
-    pub awaiting_untried: BTreeSet<JobId>,
+    pub vetting: Vetting,
 }
 
 /// The types of these jobs.
@@ -68,15 +68,42 @@ impl Round {
         });
         let waiting = waiting_slots::award(&self.jobs, &self.free_workers, bids, &wins);
         wins.extend(waiting);
-        wins
+        if self.vetting.earned.limits_any() { self.earned_of(wins) } else { wins }
     }
 
-    /// Removes the bids of workers that have a free slot, but not the rest of the room that the job needs.
-    pub(super) fn drop_bids_without_room(&self, bids: &mut Vec<Bid>) {
-        let jobs: BTreeMap<JobId, &Arc<Job>> = self.jobs.iter().map(|job| (job.id, job)).collect();
+    /// The awards within the slots that their workers have earned. The other jobs wait for the next round.
+    fn earned_of(&self, wins: Vec<Win>) -> Vec<Win> {
+        let jobs = self.jobs_by_id();
+        let mut earned = self.vetting.earned.clone();
+        let mut kept = Vec::new();
+        for win in wins {
+            let Some((job, free)) = jobs.get(&win.job).zip(self.free_workers.get(&win.worker)) else { continue };
+            if self.vetting.limits.get(&job.id).is_none_or(|limit| limit.accepts(job, &free.worker, &earned)) {
+                earned.take(&free.worker, 1);
+                kept.push(win);
+            }
+        }
+        kept
+    }
+
+    /// Whether a tailored round tells the worker of the job.
+    pub(super) fn offers(&self, job: &Job, worker: &Worker) -> bool {
+        self.vetting.could_run(job, worker) && self.vetting.accepts(job, worker)
+    }
+
+    fn jobs_by_id(&self) -> BTreeMap<JobId, &Arc<Job>> {
+        self.jobs.iter().map(|job| (job.id, job)).collect()
+    }
+
+    /// Removes the bids that [vetting](super::vetting) refuses, and those of workers that have a free slot, but not the
+    /// rest of the room that the job needs.
+    pub(super) fn drop_unusable_bids(&self, bids: &mut Vec<Bid>) {
+        let jobs = self.jobs_by_id();
         bids.retain(|bid| {
             let both = jobs.get(&bid.job).zip(self.free_workers.get(&bid.worker));
-            both.is_none_or(|(job, free)| free.room == 0 || free.has_room_for(job, self.at))
+            both.is_none_or(|(job, free)| {
+                (free.room == 0 || free.has_room_for(job, self.at)) && self.vetting.accepts(job, &free.worker)
+            })
         });
     }
 
@@ -130,7 +157,7 @@ impl Round {
 
     /// The jobs for which one of `bids` could win if its worker had a free slot.
     pub(super) fn with_valid_bids<'a>(&self, bids: impl Iterator<Item = &'a Bid>) -> BTreeSet<JobId> {
-        let jobs: BTreeMap<JobId, &Arc<Job>> = self.jobs.iter().map(|job| (job.id, job)).collect();
+        let jobs = self.jobs_by_id();
         let is_valid = |bid: &&Bid| {
             let both = jobs.get(&bid.job).zip(self.free_workers.get(&bid.worker));
             both.is_some_and(|(job, free)| auction::is_valid(job, bid, &Bidder { worker: &free.worker, room: 1 }))
@@ -188,7 +215,11 @@ impl Round {
     pub(crate) fn awaited(&self, term: u64, seq: u64) -> BTreeSet<WorkerId> {
         let kinds = kinds(&self.jobs);
         let asked = |worker| self.asked.includes(worker, term, seq);
-        let awaited = self.free_workers.iter().filter(|(id, free)| asked(**id) && runs_any(&free.worker, &kinds));
+        let hears_of_a_job = |worker: &Worker| match self.asked.is_tailored {
+            true => self.jobs.iter().any(|job| self.offers(job, worker)),
+            false => runs_any(worker, &kinds),
+        };
+        let awaited = self.free_workers.iter().filter(|(id, free)| asked(**id) && hears_of_a_job(&free.worker));
         awaited.map(|(id, _)| *id).collect()
     }
 
@@ -245,7 +276,11 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         client: job.spec.client_address.as_deref().unwrap_or_default().to_owned(),
         input_scheme: job.spec.input.scheme().unwrap_or_default().to_owned(),
         module: bytes::Bytes::new(),
-        attachments_size: attached.chain(outputs).map(|file| file.size).sum(),
+        attachments_size: attached
+            .chain(outputs)
+            .chain(job.spec.claimed().map(|claimed| claimed.file))
+            .map(|file| file.size)
+            .sum(),
         resources: wire::resources_to_proto(&job.spec),
         image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
     }
@@ -346,7 +381,7 @@ mod tests {
                 free_workers,
                 involved: vec![],
                 asked: Recipients::default(),
-                awaiting_untried: BTreeSet::new(),
+                vetting: Vetting::default(),
             };
             round.obstacle(awarding)
         };
@@ -390,7 +425,7 @@ mod tests {
             free_workers,
             involved,
             asked: Recipients::default(),
-            awaiting_untried: BTreeSet::new(),
+            vetting: Vetting::default(),
         };
         let told = round.announced(vec![bytes::Bytes::new(); 20], 9_000, |job| job.0[0] < 10);
         let named: Vec<u8> = round.jobs.iter().map(|job| job.id.0[0]).collect();

@@ -6,7 +6,7 @@
 //! * A job that needs a free slot closes the waiting slots of its bidders for all jobs behind it. So a stream of short
 //!   jobs does not starve it: the worker runs dry, and the slot goes to the first job in the queue.
 //! * A worker that wins a long job gets no waiting jobs until it answers again.
-//! * A worker that has never completed a job gets none.
+//! * A stranger that has never completed a job gets none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl Offers {
 
     /// Notes an answer with `bids` for the announced `jobs`. Returns the waiting slots that count.
     pub(super) fn note(&mut self, worker: &Worker, offered: u32, jobs: &[Arc<Job>], bids: &[Bid]) -> u32 {
-        let is_usable = worker.completed > 0
+        let is_usable = worker.is_proven()
             && bids.iter().any(|bid| is_short(bid.expected_ms, bid.rtt_us))
             && jobs.iter().any(|job| job.may_wait());
         self.0.insert(worker.id, if is_usable { offered } else { 0 });

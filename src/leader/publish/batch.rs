@@ -142,7 +142,7 @@ impl Batch {
         self.lost += state.journal().count_between(self.through, entry.seq.saturating_sub(1));
         self.through = entry.seq;
         self.entries += 1;
-        let Some(topic) = OutputTopic::of(&entry.event) else { return };
+        let Some(topic) = state.output_topic(&entry.event) else { return };
         let Some(fact) = fact(state, entry) else { return };
         self.bytes += RECORD_BYTES + fact.size();
         self.items.push(Item { seq: entry.seq, at: entry.at, topic, fact });

@@ -141,6 +141,7 @@ fn of_job(job: &Job, inline: Option<&[u8]>) -> proto::JobResult {
         runs: job.runs.iter().map(|run| of_run(job, run)).collect(),
         receipt: accepted.map(|outcome| of_receipt(outcome, leading)),
         submitted_at_ms: job.submitted_at.0,
+        check_state: job.check_state().unwrap_or_default().to_owned(),
         ..Default::default()
     }
 }

@@ -191,8 +191,7 @@ enum Payout {
 
 fn payout(state: &State, worker: WorkerId) -> Payout {
     let known = state.chain().payee(worker).filter(Felt::is_payable);
-    let declared = state.worker(worker).and_then(|worker| worker.capabilities.payout_address);
-    match declared.filter(Felt::is_payable) {
+    match state.payout_address(worker).filter(Felt::is_payable) {
         Some(declared) if known != Some(declared) => Payout::New(declared),
         None if known.is_none() => Payout::Unknown,
         _ => Payout::Registered,

@@ -1,7 +1,9 @@
 //! Clients that submit jobs, by the API with retries under one idempotency key and by Kafka, and an operator.
 
 use ciro_domain::chain::{ChainCommand, Confirmation, Policy, SettlementTerms, Stage};
+use ciro_domain::check::Check;
 use ciro_domain::command::{Applied, Rejection, Submit};
+use ciro_domain::extension::JobExtension;
 use ciro_domain::job::{Input, JobSpec, Requirements, Retry, Source};
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp};
 use rand::Rng as _;
@@ -44,6 +46,20 @@ impl Clients {
         for n in 200..220 {
             let mut submit = draw_submit(rng, n, Source::Api, false);
             submit.spec = JobSpec { kind: kind.to_owned(), settlement: None, redundancy: 1, ..submit.spec };
+            self.wishes.push(SimJob { submit, at, acknowledged: false });
+        }
+    }
+
+    /// Adds a batch whose results are all in the sample, in lots of one or of several.
+    pub fn add_checked(&mut self, rng: &mut StdRng) {
+        let at = rng.random_range(500..8_000);
+        let max_wrong_permille = if rng.random_bool(0.3) { 0 } else { 10 };
+        let check =
+            Check { max_wrong_permille, budget_permille: 1_000, hold_secs: rng.random_range(1..20), judge: None };
+        for n in 300..314 {
+            let mut submit = draw_submit(rng, n, Source::Api, false);
+            submit.spec = JobSpec { kind: "sha256".to_owned(), client_address: None, redundancy: 1, ..submit.spec };
+            submit.spec.set_extension(JobExtension::Check(check.clone().into()));
             self.wishes.push(SimJob { submit, at, acknowledged: false });
         }
     }
@@ -125,6 +141,7 @@ impl World {
                     }
                     Err(Rejection::Forgotten { .. }) => world.acknowledged(wish, node, job),
                     Err(refusal) if refusal.is_for_room() && !world.clients.wishes[wish].acknowledged => Some(1_000),
+                    Err(Rejection::CannotCheck(_)) => Some(1_000),
                     other => panic!("job {job} was answered with {other:?}"),
                 },
                 Outcome::NoLeader => Some(300),

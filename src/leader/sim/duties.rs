@@ -11,7 +11,8 @@ use ciro_base::wire::proto::mesh::v1::{self as proto, coordinator_request::Body}
 use ciro_consensus::Error;
 use ciro_domain::chain::{Block, ChainCommand, Felt, Transaction};
 use ciro_domain::kafka::{Ingest, IntakeItem, Item};
-use ciro_domain::{Command, WorkerId};
+use ciro_domain::{Command, Digest, WorkerId};
+use rand::Rng as _;
 use tokio::sync::oneshot;
 
 use super::broker::{PARTITION, Sent};
@@ -122,7 +123,10 @@ impl World {
             Duty::Reconcile => self.reconcile(leader),
             Duty::Dispatch => self.dispatch(leader),
             Duty::Deadlines => {
-                let commands = self.decide(leader, |_, input| overdue(input.state, input.at));
+                let mut commands = self.decide(leader, |_, input| overdue(input.state, input.at));
+                let at = self.duty_input(leader.node).at;
+                let lots = self.nodes[leader.node].state.due_lot_commands(at, 4, || Digest(self.rng.random()));
+                commands.extend(lots.into_iter().map(Command::Lot));
                 self.record(leader, duty, commands, |_, _| {});
             }
             Duty::LogTick => self.log_tick(leader),
@@ -193,9 +197,9 @@ impl World {
 
     fn open_round(&mut self, leader: Leader) {
         let round_trips = self.crew.iter().map(|hand| (hand.id, Duration::from_millis(hand.round_trip))).collect();
-        if let Some(message) = self.decide(leader, |duties, input| duties.market.open(input, &round_trips)) {
+        for (audiences, message) in self.decide(leader, |duties, input| duties.market.open(input, &round_trips)) {
             note!(self, "node {} term {} announces {} jobs", leader.node, leader.term, message.jobs.len());
-            self.announce(leader.node, leader.life, &message);
+            self.announce(leader.node, leader.life, &audiences, &message);
         }
     }
 

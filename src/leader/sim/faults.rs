@@ -30,6 +30,8 @@ pub(super) enum Defect {
     Overcommitted,
     /// Leases never expire.
     LeasesForgotten,
+    /// The results of strangers count at once.
+    StrangersUnchecked,
 }
 
 /// Rates in permille, unless stated otherwise.

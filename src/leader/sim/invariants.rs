@@ -13,6 +13,7 @@ use ciro_domain::kafka::{IntakeItem, OutputTopic};
 use ciro_domain::worker::{Liveness, WorkerState};
 use ciro_domain::{Command, JobId, JobState, LogEntry, State, WorkerId, fixtures, invariants};
 
+use super::cheats::JUNK;
 use super::faults::Defect;
 use super::workers::seal;
 use super::world::World;
@@ -28,6 +29,11 @@ struct Life {
     ended: Option<JobState>,
     completed: u32,
     settled: bool,
+    /// Runs that split votes have added.
+    extra_runs: usize,
+    is_checked: bool,
+    /// The job whose result this one checks.
+    check_of: Option<JobId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +47,14 @@ enum Stand {
 impl Life {
     /// Adds a run; false if it must not follow. If only a run of an offline worker is in the way, that run ends.
     fn award(&mut self, attempt: u32, worker: WorkerId) -> bool {
-        let full = self.runs.len() + self.votes.len() >= self.redundancy;
+        let full = self.runs.len() + self.votes.len() >= self.redundancy + self.extra_runs;
         let disconnected = self.runs.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
         if let Some(replaced) = disconnected.map(|(replaced, _)| *replaced) {
             self.runs.remove(&replaced);
         }
         let anew = self.runs.values().all(|(by, _)| *by != worker) && self.votes.values().all(|by| *by != worker);
-        let follows = attempt == self.last + 1 && anew && self.runs.len() + self.votes.len() < self.redundancy;
+        let follows =
+            attempt == self.last + 1 && anew && self.runs.len() + self.votes.len() < self.redundancy + self.extra_runs;
         self.last = attempt;
         self.runs.insert(attempt, (worker, Stand::Assigned));
         follows
@@ -69,6 +76,9 @@ pub(super) struct Checks {
     /// Registrations on chain that were dead letters at some time, by their journal entry.
     parked: BTreeMap<u64, JobId>,
     pub seen: Seen,
+    pub trusted: BTreeSet<WorkerId>,
+    /// The journal entries of the ends of checks, which Kafka does not get.
+    ends_of_checks: BTreeSet<u64>,
 }
 
 /// Counts of what happened, so that a test can assert that it did.
@@ -88,6 +98,9 @@ pub(super) struct Seen {
     /// Attempts that ran after they had waited for a slot, and those that were given back.
     pub waited: u64,
     pub given_back: u64,
+    /// Held results that were delivered, and those that were rejected.
+    pub delivered: u64,
+    pub rejected: u64,
 }
 
 impl Checks {
@@ -99,6 +112,14 @@ impl Checks {
     pub fn acknowledged(&mut self, job: JobId) {
         assert!(self.created.contains(&job), "job {job} is acknowledged, and no record has it");
         self.acknowledged.insert(job);
+    }
+
+    pub fn checked_by(&self, check: JobId) -> Option<JobId> {
+        self.lives.get(&check)?.check_of
+    }
+
+    fn is_for_kafka(&self, entry: &Entry) -> bool {
+        OutputTopic::of(&entry.event).is_some() && !self.ends_of_checks.contains(&entry.seq)
     }
 
     pub fn is_lost(&self, job: JobId) -> bool {
@@ -164,6 +185,7 @@ impl Checks {
                 self.seen.repeats += 1;
             }
             Err(refusal) if refusal.is_for_room() => assert!(!self.created.contains(&job)),
+            Err(Rejection::CannotCheck(_)) => assert!(!self.created.contains(&job)),
             other => panic!("submission of {job} came to {other:?}"),
         }
     }
@@ -174,15 +196,41 @@ impl Checks {
             self.told = entry.seq;
             if let Event::Job { job, .. } = entry.event {
                 let life = self.lives.entry(job).or_default();
+                if life.is_checked {
+                    follow_lot(life, state, &entry, &self.trusted, &mut self.seen);
+                }
                 follow(life, state, &entry, &mut self.seen);
+                if life.check_of.is_some() && life.ended.is_some() {
+                    self.ends_of_checks.insert(entry.seq);
+                }
             }
         }
     }
 }
 
+/// Checks that a stranger's result is held before it counts, and that no stranger ends a checked job.
+fn follow_lot(life: &mut Life, state: &State, entry: &Entry, trusted: &BTreeSet<WorkerId>, seen: &mut Seen) {
+    let Event::Job { job, state: now, attempt, cause, worker: Some(worker) } = entry.event else { return };
+    match cause {
+        _ if trusted.contains(&worker) => {}
+        Cause::Completed => {
+            assert_eq!(life.votes.remove(&attempt), Some(worker), "the result of job {job} was never held");
+            life.runs.insert(attempt, (worker, Stand::Started));
+            let has_passed = state.job(job).is_some_and(|job| job.check_state() == Some("passed"));
+            assert!(
+                !has_passed || state.output(job).is_some_and(|output| **output != *JUNK),
+                "junk for {job} has passed"
+            );
+            seen.delivered += 1;
+        }
+        Cause::Cancelled | Cause::DeadlinePassed => assert!(life.votes.is_empty(), "held job {job} ended unpaid"),
+        _ => assert!(!now.is_final(), "a stranger has ended job {job}"),
+    }
+}
+
 /// Applies a journal entry to the history of its job, and checks that it is allowed.
 fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
-    let Event::Job { job, state: now, attempt, cause, worker } = entry.event else { return };
+    let Event::Job { job, attempt, cause, .. } = entry.event else { return };
     let before = life.clone();
     let what =
         || format!("{job}: {cause:?} of attempt {attempt} at entry {} does not follow from {before:?}", entry.seq);
@@ -191,6 +239,8 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
         Cause::Submitted => {
             assert!(life.redundancy == 0 && life.last == 0, "{}", what());
             life.redundancy = known.map_or(1, |job| job.redundancy());
+            life.is_checked = known.is_some_and(|job| job.spec.check().is_some());
+            life.check_of = known.and_then(|job| Some(job.spec.check_of()?.job));
             life.settled = known.is_some_and(|job| job.spec.settlement.is_some());
             return;
         }
@@ -202,6 +252,13 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
         }
         _ => assert!(life.redundancy > 0 && life.ended.is_none(), "{}", what()),
     }
+    life.extra_runs = known.map_or(0, |job| job.extra_runs().into());
+    follow_run(life, state, entry, seen, what);
+}
+
+/// As [`follow`], for an entry of a job that has not ended. `what` describes a violation.
+fn follow_run(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen, what: impl Fn() -> String) {
+    let Event::Job { job, state: now, attempt, cause, worker } = entry.event else { return };
     match cause {
         Cause::Awarded => assert!(life.award(attempt, worker.unwrap()), "{}", what()),
         Cause::Started => {
@@ -214,8 +271,12 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
             life.runs.insert(attempt, (worker.unwrap(), Stand::Adrift));
             seen.lost += 1;
         }
-        Cause::Voted => {
-            assert!(life.runs.contains_key(&attempt) && life.redundancy > 1, "{}", what());
+        Cause::Rejected => {
+            assert!(life.votes.remove(&attempt).is_some(), "{}", what());
+            seen.rejected += 1;
+        }
+        Cause::Voted | Cause::Held => {
+            assert!(life.runs.contains_key(&attempt) && (life.redundancy > 1 || life.is_checked), "{}", what());
             let (by, _) = life.runs.remove(&attempt).unwrap();
             life.votes.insert(attempt, by);
             seen.voted += 1;
@@ -238,7 +299,9 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
         Cause::Failed => {
             // Or the job could not be registered on chain, and was never awarded.
             let unregistered = life.settled && life.last == 0;
-            let spoke = unregistered || life.runs.contains_key(&attempt) || life.votes.contains_key(&attempt);
+            let is_stopped = life.is_checked && life.runs.is_empty() && life.votes.is_empty();
+            let spoke =
+                unregistered || is_stopped || life.runs.contains_key(&attempt) || life.votes.contains_key(&attempt);
             assert!(spoke, "{}", what());
         }
         Cause::NoQuorum if !now.is_final() => (life.runs, life.votes) = (BTreeMap::new(), BTreeMap::new()),
@@ -268,7 +331,7 @@ fn sealed(state: &State, job: JobId, attempt: u32) {
 impl World {
     /// Checks a record that was applied for the first time, by `node`.
     pub(super) fn applied_first(&mut self, node: usize, place: usize, was: &State) {
-        let Self { nodes, log, checks, broker, .. } = self;
+        let Self { nodes, log, checks, broker, contract, .. } = self;
         let (state, entry) = (&nodes[node].state, &log.entries[place]);
         checks.seen.records += 1;
         if let Some(record) = &entry.record {
@@ -282,6 +345,10 @@ impl World {
         if checks.whole {
             invariants::check(state);
         }
+        for (job, _) in checks.lives.iter().filter(|(_, life)| life.is_checked && !life.votes.is_empty()) {
+            let is_paid = contract.settled().keys().any(|(of, stage, _)| (of, *stage) == (job, Stage::Settle));
+            assert!(state.output(*job).is_none() && !is_paid, "the held result of job {job} is visible or paid");
+        }
         for job in &checks.acknowledged {
             assert!(state.remembers(*job), "job {job} was acknowledged, and is gone at index {}", state.applied());
         }
@@ -289,7 +356,7 @@ impl World {
         // Most records do not move the cursor.
         let passed = if from == to { vec![] } else { was.journal().after(from.unwrap_or(0), usize::MAX) };
         for entry in passed {
-            if Some(entry.seq) <= to && OutputTopic::of(&entry.event).is_some() {
+            if Some(entry.seq) <= to && checks.is_for_kafka(&entry) {
                 assert!(broker.taken.contains_key(&entry.seq), "the cursor passed entry {}, Kafka lacks it", entry.seq);
             }
         }
@@ -303,7 +370,7 @@ impl World {
         let asked = self.clients.wishes.iter().all(|wish| wish.acknowledged);
         let fed = state.kafka().intake().map(|(_, intake)| intake.next).next().unwrap_or(0) == self.clients.fed();
         let unpublished =
-            |entry: &Entry| OutputTopic::of(&entry.event).is_some() && !self.broker.taken.contains_key(&entry.seq);
+            |entry: &Entry| self.checks.is_for_kafka(entry) && !self.broker.taken.contains_key(&entry.seq);
         let told = !state
             .journal()
             .after(state.journal().cursor(Sink::Kafka).unwrap_or(0), usize::MAX)

@@ -5,13 +5,14 @@ use std::ops::Range;
 
 use ciro_base::clock;
 
+use super::cheats::FIRST_SEED;
 use super::faults::Defect;
 use super::{Report, play};
 
 /// Number of seeds by default; `scripts/test.sh --all` runs a thousand.
 const SEEDS: u64 = 300;
 
-fn number(name: &str) -> Option<u64> {
+pub(super) fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
@@ -30,6 +31,24 @@ fn more_seeds() {
     if number("CIRO_SIM_SEED").is_none() && number("CIRO_SIM_SEEDS").is_none() {
         hold(SEEDS / 2, SEEDS / 2);
     }
+}
+
+#[test]
+fn more_seeds_with_cheats() {
+    let (mut delivered, mut rejected) = (0, 0);
+    for seed in FIRST_SEED..FIRST_SEED + number("CIRO_SIM_SEEDS").unwrap_or(40) {
+        let Report { broken, seen, .. } = play(seed, None, false);
+        assert!(broken.is_none(), "{}", tell(seed, None));
+        delivered += seen.delivered;
+        rejected += seen.rejected;
+    }
+    println!("of the held results, {delivered} were delivered and {rejected} rejected");
+    assert!(delivered > 0 && rejected > 0);
+}
+
+#[test]
+fn a_result_that_skips_its_check_is_found() {
+    found(Defect::StrangersUnchecked, FIRST_SEED..FIRST_SEED + 20, "was never held");
 }
 
 #[test]

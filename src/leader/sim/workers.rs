@@ -4,6 +4,7 @@
 //! them.
 
 mod slots;
+mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use ciro_domain::chain::Felt;
 use ciro_domain::command::{Complete, Fail};
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp, WorkerId};
+use ciro_mesh::Audience;
 use ciro_mesh::Identity;
 use ciro_worker::bidder::{self, JobTypeTerms, WorkerCapacity};
 use ciro_worker::{AssignmentAnswer, RunningAttempts};
@@ -24,10 +26,12 @@ use rand::rngs::StdRng;
 use tokio::sync::oneshot::Receiver;
 
 use super::cards::{self, SimCards};
+use super::cheats::{Act, Cheat, JUNK};
 use super::faults::Defect;
 use super::log::Outcome;
 use super::world::{NODES, START, World, note};
 use crate::sim_duties::Key;
+use crate::sim_duties::is_for;
 
 /// A simulated worker.
 pub(super) struct SimWorker {
@@ -54,6 +58,7 @@ pub(super) struct SimWorker {
     capabilities: Capabilities,
     terms: BTreeMap<String, JobTypeTerms>,
     region: &'static str,
+    cheat: Option<Cheat>,
 }
 
 impl SimWorker {
@@ -98,6 +103,7 @@ impl SimWorker {
             sending: BTreeSet::new(),
             capabilities,
             terms: kinds.iter().map(|kind| ((*kind).to_owned(), terms.clone())).collect(),
+            cheat: None,
             region: ["north", "south"][usize::from(n % 2)],
         }
     }
@@ -146,7 +152,8 @@ impl World {
                 location,
                 version: "1.0.0".to_owned(),
             };
-            let commands = (2..=command.level()).map(|to| Command::RaiseLevel { to }).chain([command]).collect();
+            let mut commands = self.introduction(worker);
+            commands.extend((2..=command.level()).map(|to| Command::RaiseLevel { to }).chain([command]));
             self.submit(node, None, commands, move |world, outcome| {
                 let done = matches!(outcome, Outcome::Done(ref replies) if replies.last().is_some_and(Result::is_ok));
                 let hand = &mut world.crew[worker];
@@ -203,9 +210,12 @@ impl World {
         }
     }
 
-    /// Sends an announcement to every worker.
-    pub(super) fn announce(&mut self, node: usize, life: u32, message: &proto::Announcement) {
+    /// Sends an announcement to the workers.
+    pub(super) fn announce(&mut self, node: usize, life: u32, to: &[Audience], message: &proto::Announcement) {
         for worker in 0..self.crew.len() {
+            if self.has_strangers() && !is_for(to, self.crew[worker].id) {
+                continue;
+            }
             let message = message.clone();
             self.post_far(worker, "announce", move |world| {
                 let Some(bids) = world.bid(worker, &message) else { return };
@@ -380,8 +390,9 @@ impl World {
     fn run_ends(&mut self, worker: usize, life: u32, key: Key) {
         let (fails, retryable) = (self.chance(self.faults.failure), self.chance(800));
         let wrong = self.chance(self.faults.wrong);
+        let act = self.act(worker, key.0);
         let hand = &mut self.crew[worker];
-        if hand.life != life {
+        if hand.life != life || act == Act::Stall {
             return;
         }
         let Some(mut stop) = hand.stops.remove(&key) else { return };
@@ -392,11 +403,15 @@ impl World {
             return;
         }
         let ((job, attempt), by) = (key, hand.id);
-        let report = if fails {
+        let report = if fails || act == Act::Fail {
             let (code, detail) = ("exit_code".to_owned(), "exited with 1".to_owned());
             Command::Fail(Box::new(Fail { job, attempt, worker: by, code, detail, retryable }))
         } else {
-            let output = if wrong { vec![key.1.to_be_bytes()[3], by.0[0]] } else { output(job) };
+            let output = match act {
+                Act::Invent => JUNK.to_vec(),
+                _ if wrong => vec![key.1.to_be_bytes()[3], by.0[0]],
+                _ => output(self.checks.checked_by(job).unwrap_or(job)),
+            };
             let digest = Digest::of(&output);
             Command::Complete(Box::new(Complete {
                 job,

@@ -102,6 +102,9 @@ impl World {
         if seed % 4 == 2 {
             world.add_short_jobs();
         }
+        if seed >= super::cheats::FIRST_SEED {
+            world.add_strangers(seed % 2 == 1);
+        }
         world.begin();
         world
     }

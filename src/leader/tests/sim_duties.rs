@@ -12,6 +12,7 @@ use super::failure_detector::{FailureDetector, Need};
 use super::leases::{self, Leases};
 use super::market::auctioneer::{Auctioneer, Decision, OpenRound};
 use super::market::planner::PlannerInput;
+use super::market::tailoring;
 pub(crate) use super::publish::sim::{Publisher, SimBatch as Records};
 pub(crate) use super::settle::sim as settle;
 use super::{BidMessage, reconcile};
@@ -19,6 +20,7 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::worker::Worker;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
+use ciro_mesh::Audience;
 
 pub(crate) type Key = (JobId, u32);
 
@@ -61,7 +63,7 @@ impl Market {
         &mut self,
         input: &DutyInput<'_>,
         round_trips: &BTreeMap<WorkerId, Duration>,
-    ) -> Option<proto::Announcement> {
+    ) -> Vec<(Vec<Audience>, proto::Announcement)> {
         let DutyInput { now, at, state, heartbeats } = *input;
         self.auctioneer.seq += 1;
         let planned = self.auctioneer.plan(heartbeats, now, |planner, fresh, pending_awards| {
@@ -80,15 +82,18 @@ impl Market {
             };
             planner.plan(state, &input)
         });
-        let mut round = planned.ok()?;
+        let Ok(mut round) = planned else { return vec![] };
         self.note_rooms(state);
         if self.overcommits {
             round.free_workers.values_mut().for_each(|free| free.room += 1);
         }
         let modules = round.modules(state);
         let message = self.auctioneer.announcement(&mut round, modules, vec![]);
-        self.open = Some(self.auctioneer.begin(round, now, &|worker| round_trips[&worker]));
-        Some(message)
+        let messages = tailoring::messages(&round, message);
+        audit_privacy(state, &messages);
+        self.open =
+            Some(self.auctioneer.begin(round, now, &|worker| round_trips.get(&worker).copied().unwrap_or_default()));
+        messages
     }
 
     pub fn receive(&mut self, worker: WorkerId, bids: proto::Bids, now: Instant) {
@@ -128,6 +133,22 @@ impl Market {
     /// Notes that a commit of awards was answered or has failed.
     pub fn end_commit(&mut self, commit_id: u64) {
         self.auctioneer.pending_awards.end_commit(commit_id);
+    }
+}
+
+/// Whether a worker gets a message. Only a message for one worker alone is kept from the others.
+pub(crate) fn is_for(audiences: &[Audience], worker: WorkerId) -> bool {
+    !matches!(audiences, [Audience::Private(to) | Audience::Worker(to)] if *to != worker)
+}
+
+/// Asserts that a job which chooses its workers is announced to no other.
+fn audit_privacy(state: &State, messages: &[(Vec<Audience>, proto::Announcement)]) {
+    for (audiences, message) in messages {
+        let jobs = message.jobs.iter().filter_map(|open| state.job(ciro_base::wire::job_id(&open.id)?));
+        for job in jobs.filter(|job| job.spec.workers().is_some()) {
+            let [Audience::Private(to)] = audiences[..] else { panic!("job {} is announced to {audiences:?}", job.id) };
+            assert_eq!(job.spec.objection_to(state.worker(to).unwrap()), None, "{to} hears of job {}", job.id);
+        }
     }
 }
 

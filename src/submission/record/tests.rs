@@ -59,6 +59,30 @@ fn json_and_protobuf_result_in_the_same_job() {
 }
 
 #[test]
+fn a_check_and_a_choice_of_workers_are_the_same_in_protobuf_and_json() {
+    let [one, other] = [1, 2].map(|n| ciro_domain::PeerId([n; 32]).to_string());
+    let mut json: serde_json::Value = serde_json::from_str(BODY).unwrap();
+    json["check"] = serde_json::json!({"maxWrong": 0.05, "budget": 1, "holdSecs": "60", "type": "judge"});
+    json["requirements"] = serde_json::json!({"workers": {"trusted": true, "only": [one], "except": [other]}});
+    let workers = Some(proto::WorkerChoice { trusted: Some(true), only: vec![one], except: vec![other] });
+    let check = proto::Check {
+        max_wrong: Some(0.05),
+        budget: Some(1.0),
+        hold_secs: Some(60),
+        r#type: Some("judge".into()),
+        args: vec![],
+    };
+    let record = proto::Job {
+        check: Some(check),
+        requirements: Some(proto::Requirements { workers, ..Default::default() }),
+        ..job()
+    };
+    let spec = read(&record.encode_to_vec(), &[]).unwrap().spec;
+    assert_eq!(spec, read(json.to_string().as_bytes(), &[]).unwrap().spec);
+    assert!(spec.check().unwrap().sample_size() == 8 && spec.is_for_known_workers());
+}
+
+#[test]
 fn every_field_of_protobuf_is_used() {
     let full = proto::Job {
         r#type: "a".to_owned(),
@@ -73,6 +97,7 @@ fn every_field_of_protobuf_is_used() {
         deadline: Some("2030-01-01T00:00:00Z".to_owned()),
         timeout_secs: Some(60),
         requirements: Some(proto::Requirements {
+            workers: None,
             min_cpu_cores: Some(2),
             min_ram_gb: Some(1.5),
             min_gpu_memory_gb: Some(2.0),

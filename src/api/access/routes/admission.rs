@@ -64,7 +64,7 @@ struct AdmissionBody {
 #[serde(deny_unknown_fields)]
 #[schema(as = AdmissionChange)]
 struct AdmissionRequest {
-    /// true: only admitted workers may take part. Those that are registered and not banned are admitted.
+    /// true: only admitted workers may take part. Registered ones are admitted unless they are banned or drained.
     closed: bool,
 }
 
@@ -75,11 +75,13 @@ struct InvitationRequest {
     /// Validity in seconds.
     #[schema(value_type = u32, default = 3600, minimum = 1, maximum = 2_592_000)]
     ttl_secs: Int,
+    /// The worker also becomes trusted. Needs feature level 4.
+    trusted: bool,
 }
 
 impl Default for InvitationRequest {
     fn default() -> Self {
-        Self { ttl_secs: Int(TTL_SECS.into()) }
+        Self { ttl_secs: Int(TTL_SECS.into()), trusted: false }
     }
 }
 
@@ -109,7 +111,13 @@ async fn invite(api: Api, request: Request) -> Result<Response, Problem> {
         if request.body.is_empty() { Default::default() } else { decode::json(&request.body)? };
     let ttl_ms = within("ttl_secs", wish.ttl_secs, 1, TTL_MAX_SECS)? * 1_000;
     let invitation = WorkerInvitation(rand::random());
-    api.write(Command::Access(AccessCommand::InviteWorker { id: invitation.id(), ttl_ms })).await?;
+    let id = invitation.id();
+    let invite = if wish.trusted {
+        AccessCommand::InviteTrusted { id, ttl_ms }
+    } else {
+        AccessCommand::InviteWorker { id, ttl_ms }
+    };
+    api.write(Command::Access(invite)).await?;
     respond::with_status(StatusCode::CREATED, &Invited { invitation: invitation.to_string() })
 }
 

@@ -3,6 +3,7 @@
 //! The node draws the secret. The answer shows it once, and the log gets only its digest.
 
 use ciro_domain::access::{AccessCommand, NewToken, Token, TokenId, TokenSecret};
+use ciro_domain::trust::Trust;
 use ciro_domain::{Command, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -81,6 +82,9 @@ struct TokenRequest {
     /// Validity in seconds, by default a year; 0: for ever.
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 3_153_600_000_i64)]
     ttl_secs: Option<Int>,
+    /// All jobs of the token run only on trusted workers. Needs feature level 4.
+    #[serde(default)]
+    only_trusted: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -94,6 +98,7 @@ struct TokenBody {
     client: String,
     accounts: Vec<String>,
     rate: Option<u32>,
+    only_trusted: bool,
     #[schema(format = DateTime)]
     created_at: String,
     #[schema(format = DateTime)]
@@ -130,12 +135,12 @@ impl Default for Rotation {
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {
     // `apply` waits while the state is read, so the texts of up to 10 000 tokens are made afterwards.
-    let (tokens, now): (Vec<_>, _) =
-        api.client().read(|state| (state.access().tokens().cloned().collect(), state.now()));
-    respond::json(&TokenList { tokens: tokens.iter().map(|token| body(token, now)).collect() })
+    let (tokens, trust, now): (Vec<_>, _, _) =
+        api.client().read(|state| (state.access().tokens().cloned().collect(), state.trust().clone(), state.now()));
+    respond::json(&TokenList { tokens: tokens.iter().map(|token| body(token, &trust, now)).collect() })
 }
 
-fn body(token: &Token, now: Timestamp) -> TokenBody {
+fn body(token: &Token, trust: &Trust, now: Timestamp) -> TokenBody {
     TokenBody {
         id: token.id.to_string(),
         name: token.name.to_string(),
@@ -148,6 +153,7 @@ fn body(token: &Token, now: Timestamp) -> TokenBody {
         client: token.client.to_string(),
         accounts: account_names(&token.accounts),
         rate: token.rate,
+        only_trusted: trust.is_required_for(token.id),
         created_at: json_format::time(token.created_at),
         expires_at: token.expires_at.map(json_format::time),
     }
@@ -155,8 +161,9 @@ fn body(token: &Token, now: Timestamp) -> TokenBody {
 
 async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let secret = TokenSecret { id: TokenId(rand::random()), secret: rand::random() };
-    let new = decode::json::<TokenRequest>(&request.body)?.check(&secret)?;
-    api.write(Command::Access(AccessCommand::Create(Box::new(new)))).await?;
+    let wanted: TokenRequest = decode::json(&request.body)?;
+    let create = if wanted.only_trusted { AccessCommand::CreateOnlyTrusted } else { AccessCommand::Create };
+    api.write(Command::Access(create(Box::new(wanted.check(&secret)?)))).await?;
     respond::with_status(StatusCode::CREATED, &created(&api, &secret)?)
 }
 
@@ -185,7 +192,8 @@ impl TokenRequest {
 
 /// The token as it is in the state now, with the secret that was just drawn.
 fn created(api: &Api, secret: &TokenSecret) -> Result<Created, Problem> {
-    let token = api.client().read(|state| state.access().token(secret.id).map(|token| body(token, state.now())));
+    let token =
+        api.client().read(|state| state.access().token(secret.id).map(|token| body(token, state.trust(), state.now())));
     let token = token.ok_or_else(|| Problem::new(Code::Conflict, "the token was removed meanwhile"))?;
     Ok(Created { secret: secret.to_string(), token })
 }

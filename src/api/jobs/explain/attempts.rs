@@ -21,8 +21,9 @@ pub struct AttemptBody {
     ended_at: Option<String>,
     /// assigned or running while the attempt is active. Then how it ended: completed, failed, declined, lease_expired,
     /// worker_lost, deadline_passed or cancelled. With redundancy also voted, except for the run whose vote decided.
+    /// With a check also held and rejected.
     #[schema(
-        pattern = "^(assigned|running|completed|voted|failed|declined|lease_expired|worker_lost|deadline_passed|cancelled)$"
+        pattern = "^(assigned|running|completed|voted|held|rejected|failed|declined|lease_expired|worker_lost|deadline_passed|cancelled)$"
     )]
     outcome: &'static str,
     /// The error of the attempt that failed last, unless something else went wrong since. Errors of earlier attempts
@@ -63,6 +64,7 @@ fn sets_error(cause: Cause) -> bool {
         | Cause::WorkerLost
         | Cause::DeadlinePassed
         | Cause::Cancelled
+        | Cause::Rejected
         | Cause::NoQuorum => true,
         Cause::Submitted
         | Cause::Awarded
@@ -70,6 +72,7 @@ fn sets_error(cause: Cause) -> bool {
         | Cause::Completed
         | Cause::Declined
         | Cause::Reopened
+        | Cause::Held
         | Cause::Voted => false,
     }
 }
@@ -110,10 +113,14 @@ impl AttemptBody {
             Cause::DeadlinePassed => "deadline_passed",
             Cause::Cancelled => "cancelled",
             Cause::Voted => "voted",
+            Cause::Held => "held",
+            Cause::Rejected => "rejected",
             Cause::Submitted | Cause::Reopened | Cause::NoQuorum => return,
         };
         // The run ended with its vote. Whether the vote decided the job is only known from a later line.
-        if self.outcome == "voted" && matches!(line.cause, Cause::Completed | Cause::Failed) {
+        if matches!(self.outcome, "voted" | "held")
+            && matches!(line.cause, Cause::Completed | Cause::Failed | Cause::Rejected)
+        {
             self.outcome = outcome;
         }
         self.end(outcome, line.at);

@@ -34,6 +34,7 @@ impl<'a> Reasons<'a> {
         let is_too_low = |round| bids::too_low(job, &round, self.now).is_some();
         match job.state {
             JobState::Pending if job.spec.awaits_parents() => Some(parents::AWAITS_JOBS),
+            JobState::Pending if job.held_result().is_some() => Some(crate::jobs::checks::AWAITS_CHECK),
             JobState::Pending if job.awaits_chain => Some("awaits_chain"),
             JobState::Pending if silent_worker(job, self.now).is_some() => Some("worker_silent"),
             JobState::Pending if job.next_attempt_at > self.now => Some("waiting_for_retry"),

@@ -129,9 +129,22 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
         let unknown = Problem::new(Code::UnknownAttempt, detail);
         return if is_final { Err(unknown) } else { Ok((Some(attempt), Source::Later(unknown))) };
     }
+    if job.hides_attempt(attempt) {
+        return hidden(job, attempt).map(|source| (Some(attempt), source));
+    }
     let forgotten = || Problem::new(Code::NoLog, format!("the job's history no longer has attempt {attempt}"));
     let worker = job.worker_of(attempt).ok_or_else(forgotten)?;
     let is_online = state.worker(worker).is_some_and(|worker| worker.verdict != Liveness::Offline);
     let is_held = job.run(attempt).is_some();
     Ok((Some(attempt), Source::Worker { worker, attempt, is_held, is_online }))
+}
+
+/// A log has the standard output, which the client of a checked job gets only when it pays for it.
+fn hidden(job: &Job, attempt: u32) -> Result<Source, Problem> {
+    if job.lot().is_some() && job.runs.iter().any(|run| run.attempt == attempt) {
+        let detail = format!("a stranger has attempt {attempt}, so its log is shown when its lot has passed the check");
+        return Ok(Source::Later(Problem::new(Code::NotFinished, detail)));
+    }
+    let whose = if job.spec.is_judge() { "a judge" } else { "a stranger's run that does not count" };
+    Err(Problem::new(Code::NoLog, format!("the log of {whose} is not shown")))
 }

@@ -115,7 +115,7 @@ fn of_attempt(job: JobId, parent: u64, attempt: &AttemptTimes) -> [Span; 2] {
     };
     let mut run = part(Name::Run(attempt.number), "run", attempt.awarded_at..attempt.ended_at);
     run.attributes.extend(attempt.worker.map(|worker| ("ciro.worker.id", worker.to_string())));
-    let has_failed = !matches!(attempt.ended_by, Cause::Completed | Cause::Voted | Cause::Cancelled);
+    let has_failed = !matches!(attempt.ended_by, Cause::Completed | Cause::Voted | Cause::Held | Cause::Cancelled);
     run.error = has_failed.then(|| attempt.ended_by.as_str().to_owned());
     [part(Name::Wait(attempt.number), "wait", attempt.queued_at..attempt.awarded_at), run]
 }

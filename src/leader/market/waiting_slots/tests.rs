@@ -29,8 +29,8 @@ fn winners(workers: &[(u32, u32)], expected_ms: &[u32]) -> Vec<Option<u8>> {
             bids.push(Bid { job, attempt: 1, worker, price, expected_ms, load_permille: 0, rtt_us: None });
         }
     }
-    let (involved, asked, awaiting_untried) = (vec![], Recipients::default(), BTreeSet::new());
-    let round = Round { at: state.now(), jobs, free_workers, involved, asked, awaiting_untried };
+    let (involved, asked, vetting) = (vec![], Recipients::default(), Default::default());
+    let round = Round { at: state.now(), jobs, free_workers, involved, asked, vetting };
     let wins = round.award(&bids);
     round.jobs.iter().map(|job| wins.iter().find(|win| win.job == job.id).map(|win| win.worker.0[0])).collect()
 }

@@ -58,7 +58,7 @@ impl Story {
     fn round_without(&mut self, unwanted: u8) -> Vec<u8> {
         let round = plan(&mut self.planner, &self.state, self.now);
         let mut bids = round.jobs.iter().filter(|job| job.id.0[0] != unwanted).map(|job| bid(job.id)).collect();
-        round.drop_bids_without_room(&mut bids);
+        round.drop_unusable_bids(&mut bids);
         let assign = |Win { job, attempt, worker, price, .. }| {
             self.apply(Command::Assign { job, attempt, worker, price, lease_ms: 9, evidence: None });
             job.0[0]

@@ -1,0 +1,140 @@
+//! The check of a job, as clients see it. Nothing here shows a held output or its digest.
+
+use ciro_domain::check::{Checking, Judge, LotReport};
+use ciro_domain::feature_level::MARKET;
+use ciro_domain::lots::{IDLE_MS, Lot, LotId};
+use ciro_domain::matching::may_win;
+use ciro_domain::{Job, State};
+use ciro_submission::json_format::fraction;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+pub const AWAITS_CHECK: &str = "awaits_check";
+
+#[derive(Clone, Serialize, ToSchema)]
+#[schema(as = Check)]
+pub struct CheckBody {
+    /// no_result: there is nothing to check. held: a stranger's result waits for its lot. passed: that lot has passed.
+    /// trusted: a trusted worker ran the job. unchecked: the batch was not repeatable.
+    #[schema(pattern = "^(no_result|held|passed|trusted|unchecked)$")]
+    state: &'static str,
+    /// The options. They are null in the history if the judge had `args`.
+    max_wrong: Option<f64>,
+    budget: Option<f64>,
+    hold_secs: Option<u32>,
+    r#type: Option<String>,
+    args: Option<Vec<String>>,
+    lot: Option<LotBody>,
+    /// The workers whose results for this job were rejected.
+    rejected_workers: Vec<String>,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+#[schema(as = Lot)]
+struct LotBody {
+    id: u64,
+    results: u32,
+    /// The results that checks have confirmed.
+    sample: u32,
+    /// The trusted workers that ran the checks.
+    checkers: Vec<String>,
+    /// The price of the checks of the whole lot.
+    cost: String,
+    /// The job that checks this very result, if it is in the sample.
+    check: Option<String>,
+}
+
+impl CheckBody {
+    /// `None` unless the job is checked.
+    pub fn of(state: &State, job: &Job) -> Option<Self> {
+        let Checking { lot, rejected, report, .. } = job.spec.checking()?;
+        let check = job.spec.check();
+        let judge = check.and_then(|check| check.judge.as_ref());
+        let so_far = held_in(state, job).map(|(id, lot)| lot.report(job.id, state.held_count_in(id), false));
+        Some(Self {
+            state: job.check_state()?,
+            max_wrong: check.map(|check| fraction(check.max_wrong_permille)),
+            budget: check.map(|check| fraction(check.budget_permille)),
+            hold_secs: check.map(|check| check.hold_secs),
+            r#type: if let Some(Judge::Type(kind)) = judge { Some(kind.clone()) } else { None },
+            args: if let Some(Judge::Args(args)) = judge { Some(args.clone()) } else { None },
+            lot: lot.zip(report.as_ref().or(so_far.as_ref())).map(|(id, report)| LotBody::of(id, report)),
+            rejected_workers: rejected.iter().map(ToString::to_string).collect(),
+        })
+    }
+}
+
+impl LotBody {
+    fn of(id: LotId, report: &LotReport) -> Self {
+        Self {
+            id,
+            results: report.results,
+            sample: report.sample,
+            checkers: report.checkers.iter().map(ToString::to_string).collect(),
+            cost: report.cost.to_string(),
+            check: report.check.map(|check| check.to_string()),
+        }
+    }
+}
+
+fn held_in<'a>(state: &'a State, job: &Job) -> Option<(LotId, &'a Lot)> {
+    let id = job.held_result().and(job.lot())?;
+    Some((id, state.lots().lot(id)?))
+}
+
+/// What a held result waits for. `None` unless the job has one.
+pub fn awaited(state: &State, job: &Job) -> Option<String> {
+    let (id, lot) = held_in(state, job)?;
+    let mut checks = lot.sample.iter().filter_map(|sampled| state.job(sampled.check?));
+    let next = match checks.find(|check| !check.state.is_final()) {
+        Some(check) => {
+            format!(
+                "{} of {} checks have passed, and check {} is {}",
+                lot.confirmed(),
+                lot.sample.len(),
+                check.id,
+                check.state.as_str()
+            )
+        }
+        None => {
+            format!("a sample is checked when the lot is full, or the worker has been idle for {} s", IDLE_MS / 1_000)
+        }
+    };
+    let cancelled = if job.error.is_some() { "; the job was cancelled, but completes if the lot passes" } else { "" };
+    Some(format!(
+        "the result of worker {} is held in lot {id} with {} in all; {next}{cancelled}",
+        lot.worker,
+        state.held_count_in(id)
+    ))
+}
+
+/// What trust and checks add to the explanation of a job.
+pub fn note(state: &State, job: &Job) -> Option<String> {
+    let checking = job.spec.checking();
+    if let Some(of) = job.spec.check_of() {
+        return Some(format!("this job checks the result of job {} in lot {}", of.job, of.lot));
+    }
+    if let Some(LotReport { has_passed, results, sample, cost, .. }) = checking.and_then(|it| it.report.as_ref()) {
+        return Some(match has_passed {
+            true => {
+                format!("trusted workers confirmed {sample} of the {results} results of its lot, for a price of {cost}")
+            }
+            false => "it is not checked, because two trusted runs of a job of its batch gave different outputs".into(),
+        });
+    }
+    if job.needs_run() {
+        let Some(checking) = checking else { return note_on_new_workers(state, job) };
+        let why = state.lots().place_new_stranger(checking.batch, state.holds_too_many_bytes()).err()?;
+        return Some(format!("no further stranger gets jobs of this batch, because {why}"));
+    }
+    job.has_trusted_worker().then(|| "the worker is trusted".to_owned())
+}
+
+/// Says why a job may wait although a new worker has free slots.
+fn note_on_new_workers(state: &State, job: &Job) -> Option<String> {
+    let (proven, new): (Vec<_>, Vec<_>) =
+        state.workers().filter(|it| may_win(&job.spec, it, None)).partition(|it| it.is_proven());
+    let is_limited = state.level() >= MARKET && !state.access().is_closed() && !proven.is_empty() && !new.is_empty();
+    is_limited
+        .then(|| "a worker that has completed nothing gets at most 2 jobs at a time, and no last attempt".to_owned())
+}

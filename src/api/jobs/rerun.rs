@@ -1,0 +1,87 @@
+//! `POST /jobs/{id}/rerun`: submits a completed job again, for other workers than those whose result counts.
+//!
+//! The new job's id follows from the old one's, so a repeated request makes no second job.
+
+use ciro_domain::command::Submit;
+use ciro_domain::extension::JobExtension;
+use ciro_domain::job::Source;
+use ciro_domain::{Command, Digest, Job, JobId, JobSpec, State};
+use ciro_submission::check_level;
+use warp::reply::Response;
+
+use super::admission::admit;
+use super::body::JobBody;
+use super::read::{read_job, read_result};
+use super::submit::{commit, created, note_change};
+use crate::access::{Need, Payer};
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, respond};
+
+/// `refusals` are those of any submission.
+pub(super) fn route(refusals: &[Code]) -> Route {
+    Route::post(Need::ChangeJobs, "/jobs/{id}/rerun", "Run a completed job again on other workers", rerun)
+        .param(Param::new("tag", Kind::Text(64), "The only tag of the new job; by default rerun."))
+        .answers::<JobBody>(201, "The new job. It has no deadline, and is paid for like any other")
+        .answers::<JobBody>(200, "The job that an earlier request has made")
+        .located()
+        .write()
+        .problems(refusals)
+        .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::UnavailableField, Code::JobIsCheck])
+}
+
+async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
+    let old = request.job()?;
+    let caller = &request.caller;
+    let tag = request.text("tag").unwrap_or("rerun");
+    api.client().wait_linearizable(api.limits().read_deadline).await?;
+    let level = api.client().read(State::level);
+    let mut submit = read_result(&api, old, |state, job, _| submission(state, job, tag, level)).await??;
+    if caller.needs_trusted_workers(&api) {
+        submit.spec.require_trusted();
+    }
+    Payer::of(&api, caller).map_or(Ok(()), |payer| payer.check(&submit.spec))?;
+    note_change(&api, "job_rerun", old, caller).await?;
+    let id = submit.id;
+    let _permit = admit(&api, caller, 1)?;
+    let is_new = created(commit(&api, vec![Command::Submit(submit.into())]).await?.remove(0))?;
+    let body = read_job(&api, id, JobBody::of).await?.for_caller(caller);
+    respond::created_or_ok(is_new, &format!("/jobs/{id}"), &body)
+}
+
+fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit, Problem> {
+    let spec = spec_for_others(job, tag);
+    check_level(&spec, level)?;
+    if spec.check_of().is_some() {
+        return Err(Problem::new(Code::JobIsCheck, format!("job {} is a check, which cannot run again", job.id)));
+    }
+    let is_inline = spec.input.uri.is_none();
+    let payload = state.payload(job.id).map(|bytes| bytes.to_vec());
+    let choice = spec.workers().cloned().unwrap_or_default();
+    let obstacle = if job.source == Source::Chain {
+        "its payment on chain is spent"
+    } else if is_inline && payload.is_none() && spec.input.size > 0 {
+        "it completed below feature level 4, so its input is not kept"
+    } else if !choice.only.is_empty() && choice.only.iter().all(|worker| choice.except.contains(worker)) {
+        "it names no other worker"
+    } else {
+        let id = JobId::from_key("rerun", &job.id.to_string());
+        let payload = is_inline.then(|| payload.unwrap_or_default());
+        return Ok(Submit { id, spec, payload, fingerprint: Digest::of(&id.0), source: job.source });
+    };
+    let detail = format!("job {} cannot run again: {obstacle}", job.id);
+    Err(Problem::new(Code::UnavailableField, detail).hint("Submit it as a new job, with requirements.workers.except."))
+}
+
+fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
+    use JobExtension::{Checking, ExtraRuns, InputKept, Released, TrustedRuns};
+    let mut spec = JobSpec { deadline: None, tags: vec![tag.to_owned()], ..job.spec.clone() };
+    spec.remove_extensions(|it| matches!(it, Released(_) | Checking(_) | TrustedRuns(_) | ExtraRuns(_) | InputKept));
+    let mut choice = spec.workers().cloned().unwrap_or_default();
+    choice.except.extend(job.runs.iter().filter(|run| job.counts(run)).map(|run| run.award.worker));
+    choice.except.sort_unstable();
+    spec.set_extension(JobExtension::Workers(choice.into()));
+    spec
+}

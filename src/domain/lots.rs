@@ -1,0 +1,257 @@
+//! Batches and lots: how results of strangers are checked by sample.
+//!
+//! A *batch* is the unfinished checked jobs of one client, type, image and [`Check`]. A *lot* is the jobs of a batch
+//! that one stranger has won. Its results are held until it closes. Only then is a sample drawn, so the worker cannot
+//! know which results are checked. If one of them is wrong, no result of the lot counts.
+//!
+//! With a share w of wrong results, a lot passes a sample of n with a probability below (1 − w)^n. So a cheat saves w of
+//! its work and loses more than that of its pay, whatever its past and however many keys it has.
+//!
+//! Invariants
+//!
+//! * A job enters a lot with its award, and a lot closes only when none of its jobs runs.
+//! * A batch's `used` is the sum of the reservations of its lots and the completed checks of its ended lots.
+//! * A batch exists as long as it has an unfinished job or a lot.
+
+mod queries;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::check::{Check, LotReport};
+use super::cow_map::Map;
+use super::encoding::encode;
+use super::ids::{Digest, JobId, Price, WorkerId};
+use super::job::{JobSpec, Source};
+use super::time::Timestamp;
+use super::worker::Worker;
+
+/// Most awards in one lot.
+pub const LOT_MAX: u32 = 1_000;
+
+/// A lot closes when its worker has had no job of the batch for this long, in milliseconds.
+pub const IDLE_MS: u64 = 10_000;
+
+pub type BatchId = Digest;
+pub type LotId = u64;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LotCommand {
+    /// The lot takes no more jobs.
+    Seal(LotId),
+    /// Draws the sample with `seed`, which no worker may know before, and starts the first check.
+    Close { lot: LotId, seed: Digest },
+    /// Fails a waiting job of a batch that is not repeatable.
+    StopJob(JobId),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lots {
+    pub(super) batches: Map<BatchId, Arc<Batch>>,
+    pub(super) lots: Map<LotId, Arc<Lot>>,
+    pub(super) totals: Totals,
+}
+
+/// Counts since the cluster began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    /// Also the id of the newest lot.
+    pub opened: u64,
+    pub passed: Count,
+    pub rejected: Count,
+    pub unchecked: Count,
+    /// The completed checks of ended lots, and their price.
+    pub checks: u64,
+    pub cost: Price,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    pub lots: u64,
+    pub results: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    pub check: Check,
+    /// Jobs since the batch began.
+    pub jobs: u64,
+    /// The part of the budget that is spent or reserved, in checks.
+    pub used: u64,
+    /// Whether a trusted worker has won one of the jobs. That shows that `max_price` can pay for checks.
+    pub has_trusted_award: bool,
+    /// Two trusted runs of one job gave different outputs.
+    pub is_stopped: bool,
+    pub(super) lots: u32,
+    /// For each stranger, the lot that takes its next job.
+    pub(super) filling: BTreeMap<WorkerId, LotId>,
+    /// The strangers whose lots were rejected.
+    pub(super) excluded: BTreeSet<WorkerId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lot {
+    pub batch: BatchId,
+    pub worker: WorkerId,
+    pub opened_at: Timestamp,
+    /// The time of the last award or result.
+    pub active_at: Timestamp,
+    pub awards: u32,
+    /// Its part of the batch's budget, in checks.
+    pub reserved: u32,
+    /// Empty until the lot closes.
+    pub sample: Vec<Sampled>,
+    pub(super) seed: Digest,
+    /// The completed checks, their price and their workers.
+    pub checks: u32,
+    pub cost: Price,
+    pub(super) checkers: BTreeSet<WorkerId>,
+}
+
+/// A result in the sample of a lot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sampled {
+    pub job: JobId,
+    /// Its latest check, once that is submitted.
+    pub check: Option<JobId>,
+    pub finding: Finding,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Finding {
+    Unknown,
+    Right,
+    /// One check contradicts the result. A check can be wrong too, so it is repeated.
+    Doubted {
+        by: WorkerId,
+        output: Digest,
+    },
+    Repeating {
+        output: Digest,
+    },
+}
+
+/// Why a worker cannot get a job of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoPlace {
+    #[error("the batch is not repeatable")]
+    Stopped,
+    #[error("its results for this batch were rejected")]
+    Excluded,
+    #[error("no trusted worker has taken a job of this batch at its price yet")]
+    NoTrustedAward,
+    #[error("the batch's budget for checks does not cover another lot")]
+    NoBudget,
+    #[error("the cluster holds too many unchecked outputs")]
+    TooManyBytes,
+}
+
+pub(super) fn batch_id(source: Source, spec: &JobSpec) -> BatchId {
+    let image = spec.container().map(|container| &container.image);
+    let mut bytes = Vec::new();
+    // Writing to memory does not fail.
+    let _ = encode((source, &spec.client_address, &spec.kind, image, spec.check()), &mut bytes);
+    Digest::of(&bytes)
+}
+
+impl Lots {
+    pub fn batch(&self, id: BatchId) -> Option<&Arc<Batch>> {
+        self.batches.get(&id)
+    }
+
+    pub fn lot(&self, id: LotId) -> Option<&Arc<Lot>> {
+        self.lots.get(&id)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (LotId, &Arc<Lot>)> {
+        self.lots.iter().map(|(id, lot)| (*id, lot))
+    }
+
+    pub fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    /// The checks that an award of this job to this worker must reserve. `is_full`: no more outputs can be held.
+    ///
+    /// # Errors
+    ///
+    /// The worker cannot get the job now.
+    pub fn place(&self, spec: &JobSpec, worker: &Worker, is_full: bool) -> Result<u32, NoPlace> {
+        match spec.checking().and_then(|checking| self.batch(checking.batch)) {
+            Some(batch) if batch.is_stopped => Err(NoPlace::Stopped),
+            Some(batch) if !worker.standing.is_trusted => self.place_stranger(batch, worker.id, is_full),
+            _ => Ok(0),
+        }
+    }
+
+    /// As [`Self::place`], for a stranger that has no lot in the batch.
+    ///
+    /// # Errors
+    ///
+    /// No further lot can open now.
+    pub fn place_new_stranger(&self, batch: BatchId, is_full: bool) -> Result<u32, NoPlace> {
+        self.batch(batch).map_or(Ok(0), |batch| self.place_stranger(batch, WorkerId::default(), is_full))
+    }
+
+    fn place_stranger(&self, batch: &Batch, worker: WorkerId, is_full: bool) -> Result<u32, NoPlace> {
+        if is_full {
+            return Err(NoPlace::TooManyBytes);
+        }
+        if batch.excluded.contains(&worker) {
+            return Err(NoPlace::Excluded);
+        }
+        if !batch.has_trusted_award && batch.check.needs_trusted_runs() {
+            return Err(NoPlace::NoTrustedAward);
+        }
+        let lot = batch.filling.get(&worker).and_then(|id| self.lot(*id));
+        let needed = batch.reservation(lot.map_or(0, |lot| lot.reserved));
+        if u64::from(needed) <= batch.budget_left() { Ok(needed) } else { Err(NoPlace::NoBudget) }
+    }
+}
+
+impl Batch {
+    /// The checks that the client allows for the batch.
+    pub fn budget(&self) -> u64 {
+        self.jobs.saturating_mul(self.check.budget_permille.into()) / 1_000
+    }
+
+    pub(super) fn budget_left(&self) -> u64 {
+        self.budget().saturating_sub(self.used)
+    }
+
+    /// The checks that one more job adds to a lot that has `reserved`. A lot reserves its sample and one repeat when it
+    /// opens, or many small lots would use up the budget. A budget of one check for each job covers lots of any size.
+    fn reservation(&self, reserved: u32) -> u32 {
+        let sample = self.check.sample_size();
+        match self.check.budget_permille {
+            _ if self.check.covers_every_result() => 0,
+            1_000.. => u32::from(reserved < sample),
+            _ => (sample + 1).saturating_sub(reserved),
+        }
+    }
+}
+
+impl Lot {
+    pub fn is_closed(&self) -> bool {
+        !self.sample.is_empty()
+    }
+
+    /// What was checked so far, for one job of a lot with this many results.
+    pub fn report(&self, job: JobId, results: usize, has_passed: bool) -> LotReport {
+        LotReport {
+            has_passed,
+            results: u32::try_from(results).unwrap_or(LOT_MAX),
+            sample: u32::try_from(self.confirmed()).unwrap_or(LOT_MAX),
+            checkers: self.checkers.iter().copied().collect(),
+            cost: self.cost,
+            check: self.sample.iter().find(|sampled| sampled.job == job).and_then(|sampled| sampled.check),
+        }
+    }
+
+    /// Number of results that checks have confirmed.
+    pub fn confirmed(&self) -> usize {
+        self.sample.iter().filter(|sampled| sampled.finding == Finding::Right).count()
+    }
+}

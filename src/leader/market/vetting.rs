@@ -1,0 +1,198 @@
+//! Which workers may win a job besides meeting its requirements.
+//!
+//! A broken or dishonest worker answers at once, so it is always idle. If its bids only cost more, it would get every
+//! job while the others are busy. So the leader has a [`Doubt`] about some workers, and their bids do not count while a
+//! worker with less doubt is there, busy or not. [`super::waiting`] finds that worker.
+//!
+//! A stranger also needs a place in a [lot](ciro_domain::lots) for a checked job. The log enforces that too.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ciro_domain::chain::Felt;
+use ciro_domain::feature_level::MARKET;
+use ciro_domain::lots::Lots;
+use ciro_domain::matching::may_win;
+use ciro_domain::resources::Room;
+use ciro_domain::{Job, JobId, State, Worker, WorkerId};
+
+/// Jobs that a stranger may hold beyond the number that it has completed.
+const UNEARNED_JOBS: u64 = 2;
+
+/// New workers together hold at most one in this many unfinished jobs, or [`UNEARNED_JOBS`].
+const NEW_SHARE: u64 = 10;
+
+/// The reasons not to give a job to a worker. Earlier fields weigh more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Doubt {
+    /// How many runs of the job may be of the same owner, by payout address or because both keys are new.
+    same_owner: usize,
+    /// The worker has failed the job, or has run the check that this job repeats.
+    has_tried: bool,
+    unearned: Unearned,
+}
+
+/// Whether the job is more than the worker has earned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Unearned {
+    #[default]
+    No,
+    ForProven,
+    ForNew,
+}
+
+/// The most doubt that a job accepts, and the strangers that have runs of it.
+#[derive(Clone, Default)]
+pub(super) struct Limit {
+    pub doubt: Doubt,
+    voters: Vec<Voter>,
+}
+
+#[derive(Clone)]
+struct Voter {
+    payout_address: Option<Felt>,
+    is_new: bool,
+}
+
+/// How many more jobs strangers may get.
+#[derive(Clone, Default)]
+pub(super) struct EarnedSlots {
+    /// Only the workers that have not earned all their slots.
+    left: BTreeMap<WorkerId, u64>,
+    left_for_new: u64,
+}
+
+/// What a round knows about the workers that may win its jobs.
+#[derive(Default)]
+pub(crate) struct Vetting {
+    pub(super) earned: EarnedSlots,
+    /// The jobs that wait for a worker with less doubt than others may have.
+    pub(super) limits: BTreeMap<JobId, Limit>,
+    lots: Lots,
+    holds_too_many_bytes: bool,
+}
+
+impl Limit {
+    /// A limit that accepts no doubt.
+    pub fn strictest(state: &State, job: &Job) -> Self {
+        let compares = job.redundancy() > 1 && state.level() >= MARKET;
+        let runs = job.runs.iter().filter(|run| compares && !run.is_disconnected() && !job.was_trusted(run.attempt));
+        let voter = |id| Voter {
+            payout_address: state.payout_address(id),
+            is_new: !state.worker(id).is_some_and(|worker| worker.is_proven()),
+        };
+        Self { doubt: Doubt::default(), voters: runs.map(|run| voter(run.award.worker)).collect() }
+    }
+
+    /// Whether the job's past sets it apart from the others of its class.
+    pub fn is_particular(&self, job: &Job) -> bool {
+        !self.voters.is_empty() || job.failed_attempts().next().is_some() || repeated_worker(job).is_some()
+    }
+
+    fn same_owner(&self, worker: &Worker) -> usize {
+        let address = worker.capabilities.payout_address;
+        let same_address = self.voters.iter().filter(|voter| address.is_some() && voter.payout_address == address);
+        let also_new = self.voters.iter().filter(|voter| voter.is_new && !worker.is_proven());
+        if worker.standing.is_trusted { 0 } else { same_address.count() + also_new.count() }
+    }
+
+    pub fn accepts(&self, job: &Job, worker: &Worker, earned: &EarnedSlots) -> bool {
+        self.doubt_about(job, worker, earned.judge(worker, is_last_attempt(job))) <= self.doubt
+    }
+
+    /// Whether the worker could get another job of this job's class.
+    pub fn accepts_for_class(&self, worker: &Worker, earned: &EarnedSlots) -> bool {
+        Doubt { unearned: earned.judge(worker, false), ..Doubt::default() } <= self.doubt
+    }
+
+    /// The doubt about a worker as one to wait for. Nobody's slots are limited for the sake of a new worker.
+    pub fn doubt_to_await(&self, job: &Job, worker: &Worker, earned: &EarnedSlots) -> Doubt {
+        self.doubt_about(job, worker, earned.judge(worker, true))
+    }
+
+    fn doubt_about(&self, job: &Job, worker: &Worker, unearned: Unearned) -> Doubt {
+        let has_tried = job.has_failed_on(worker.id) || repeated_worker(job) == Some(worker.id);
+        Doubt { same_owner: self.same_owner(worker), has_tried, unearned }
+    }
+}
+
+fn repeated_worker(job: &Job) -> Option<WorkerId> {
+    job.spec.check_of()?.repeats
+}
+
+/// Whether a stranger's failure would end the job.
+fn is_last_attempt(job: &Job) -> bool {
+    let lost = job.runs.iter().filter(|run| run.is_disconnected()).count();
+    job.spec.check().is_none() && job.failures as usize + lost + 1 >= job.failures_max() as usize
+}
+
+impl EarnedSlots {
+    /// Nothing is limited in a closed cluster, or while no worker is proven.
+    fn of(state: &State, able: &[&Arc<Worker>], taken: &BTreeMap<WorkerId, Room>) -> Self {
+        let mut earned = Self::default();
+        if state.level() < MARKET || state.access().is_closed() || !able.iter().any(|worker| worker.is_proven()) {
+            return earned;
+        }
+        earned.left_for_new = (state.unfinished_count() as u64 / NEW_SHARE).max(UNEARNED_JOBS);
+        for worker in state.workers().filter(|worker| !worker.standing.is_trusted) {
+            let most = worker.completed.saturating_add(UNEARNED_JOBS);
+            if worker.is_proven() && most >= worker.capabilities.jobs_max().into() {
+                continue;
+            }
+            let held = u64::from(state.held_count(worker) + taken.get(&worker.id).map_or(0, |room| room.slots));
+            earned.left.insert(worker.id, most);
+            earned.take(worker, held);
+        }
+        earned
+    }
+
+    pub fn limits_any(&self) -> bool {
+        !self.left.is_empty()
+    }
+
+    pub fn take(&mut self, worker: &Worker, jobs: u64) {
+        if let Some(left) = self.left.get_mut(&worker.id) {
+            *left = left.saturating_sub(jobs);
+        }
+        if !worker.is_proven() {
+            self.left_for_new = self.left_for_new.saturating_sub(jobs);
+        }
+    }
+
+    fn judge(&self, worker: &Worker, needs_proven: bool) -> Unearned {
+        match self.left.get(&worker.id) {
+            Some(0) if worker.is_proven() => Unearned::ForProven,
+            Some(&left) if !worker.is_proven() && (needs_proven || left.min(self.left_for_new) == 0) => {
+                Unearned::ForNew
+            }
+            _ => Unearned::No,
+        }
+    }
+}
+
+impl Vetting {
+    /// `taken`: the room of uncommitted awards.
+    pub(super) fn of(state: &State, able: &[&Arc<Worker>], taken: &BTreeMap<WorkerId, Room>) -> Self {
+        Self {
+            earned: EarnedSlots::of(state, able, taken),
+            limits: BTreeMap::new(),
+            lots: state.lots().clone(),
+            holds_too_many_bytes: state.holds_too_many_bytes(),
+        }
+    }
+
+    /// False if the job is checked, and the worker can get no lot for it.
+    pub(super) fn has_place(&self, job: &Job, worker: &Worker) -> bool {
+        self.lots.place(&job.spec, worker, self.holds_too_many_bytes).is_ok()
+    }
+
+    /// Whether the log would accept an award, given room.
+    pub(super) fn could_run(&self, job: &Job, worker: &Worker) -> bool {
+        may_win(&job.spec, worker, None) && !job.has_worker(worker.id) && self.has_place(job, worker)
+    }
+
+    /// Whether a bid of this worker counts for a job of the round.
+    pub(super) fn accepts(&self, job: &Job, worker: &Worker) -> bool {
+        self.has_place(job, worker) && self.limits.get(&job.id).is_none_or(|it| it.accepts(job, worker, &self.earned))
+    }
+}

@@ -1,0 +1,57 @@
+//! Trusted workers and cheats among the simulated workers.
+
+use ciro_domain::access::AccessCommand;
+use ciro_domain::feature_level::MARKET;
+use ciro_domain::{Command, JobId};
+use ciro_mesh::Identity;
+use rand::Rng as _;
+
+use super::SimWorker;
+use crate::sim::cheats::{Act, Cheat};
+use crate::sim::faults::Defect;
+use crate::sim::world::{World, note};
+
+/// The first workers are trusted. The third is an honest stranger.
+const TRUSTED: usize = 2;
+
+impl World {
+    /// Makes all workers after the third cheat, and adds checked jobs.
+    pub(in crate::sim) fn add_strangers(&mut self, has_cards: bool) {
+        self.crew.push(SimWorker::new(9, &mut self.rng, has_cards));
+        for hand in &mut self.crew[TRUSTED + 1..] {
+            hand.cheat = Some(Cheat::ALL[self.rng.random_range(0..Cheat::ALL.len())]);
+        }
+        self.checks.trusted = self.crew[..TRUSTED].iter().map(|hand| hand.id).collect();
+        self.clients.add_checked(&mut self.rng);
+    }
+
+    pub(in crate::sim) fn has_strangers(&self) -> bool {
+        !self.checks.trusted.is_empty()
+    }
+
+    /// What the operator does before a worker registers.
+    pub(super) fn introduction(&self, worker: usize) -> Vec<Command> {
+        let is_trusted = worker < TRUSTED || self.defect == Some(Defect::StrangersUnchecked);
+        let trust = is_trusted.then_some(Command::Access(AccessCommand::TrustWorker(self.crew[worker].id)));
+        (2..=MARKET).map(|to| Command::RaiseLevel { to }).chain(trust).filter(|_| self.has_strangers()).collect()
+    }
+
+    pub(super) fn act(&mut self, worker: usize, job: JobId) -> Act {
+        let hand = &self.crew[worker];
+        let Some(cheat) = hand.cheat else { return Act::Compute };
+        let is_proven = self.nodes[0].state.worker(hand.id).is_some_and(|known| known.is_proven());
+        if cheat == Cheat::ChangingKeys && !self.is_quiet() && self.chance(300) {
+            self.after(1_000, "new key", move |world| world.change_key(worker));
+        }
+        cheat.act(job, is_proven, &mut self.rng)
+    }
+
+    fn change_key(&mut self, worker: usize) {
+        note!(self, "worker {worker} leaves, and takes a new key");
+        self.worker_crashes(worker);
+        self.submit(0, None, vec![Command::UnregisterWorker { worker: self.crew[worker].id }], |_, _| {});
+        let hand = &mut self.crew[worker];
+        hand.identity = Identity::from_secret(self.rng.random());
+        hand.id = hand.identity.id();
+    }
+}
