@@ -44,6 +44,7 @@ impl Columns {
         let mut encoder = Encoder { rows, columns: Vec::new() };
         encoder.add_job();
         encoder.add_run();
+        encoder.add_trust();
         encoder.add_texts();
         Self(encoder.columns)
     }
@@ -115,6 +116,16 @@ impl<'a> Encoder<'a> {
             row.job.error.as_ref().filter(|_| !is_completed(row)).map(|error| row::text(&error.code, usize::MAX))
         });
         self.add_as("price", "::numeric", |row| row.job.price().filter(|_| is_completed(row)).map(|it| it.to_string()));
+    }
+
+    fn add_trust(&mut self) {
+        self.add("trusted", Type::BOOL_ARRAY, |row| Some(row.job.was_trusted(row.attempt.as_ref()?.number)));
+        self.add("check_state", Type::TEXT_ARRAY, |row| row.job.check_state());
+        self.add("lot", Type::INT8_ARRAY, |row| match row.job.spec.check_of() {
+            Some(of) => Some(bigint(of.lot)),
+            None => row.job.spec.checking().filter(|checking| checking.report.is_some())?.lot.map(bigint),
+        });
+        self.add("check_of", Type::UUID_ARRAY, |row| Some(Uuid::from_bytes(row.job.spec.check_of()?.job.0)));
     }
 
     fn add_texts(&mut self) {

@@ -60,7 +60,7 @@ impl Row {
                 .as_ref()
                 .filter(|_| include.input_uri)
                 .map(|uri| text(uri, include.bytes_max)),
-            input: payload.filter(|_| include.input),
+            input: payload.filter(|_| include.input && job.outcome.is_none()),
             output: output.filter(|_| include.output),
             record,
             job,

@@ -9,7 +9,11 @@ use super::connection::{Connection, get, in_schema};
 use super::error::{Error, Kind};
 
 /// In order, numbered from 1: the SQL, and the number of the first migration that a build must know to write after it.
-const MIGRATIONS: &[(&str, i32)] = &[(include_str!("migrations/001.sql"), 1), (include_str!("migrations/002.sql"), 1)];
+const MIGRATIONS: &[(&str, i32)] = &[
+    (include_str!("migrations/001.sql"), 1),
+    (include_str!("migrations/002.sql"), 1),
+    (include_str!("migrations/003.sql"), 1),
+];
 
 const MIGRATIONS_TABLE: &str = "\
 create table if not exists ciro.migrations (
