@@ -12,7 +12,7 @@ pub enum Command {
     /// Show which workers may take part, or open or close the cluster for unknown ones
     Admission {
         /// open: every worker may take part; closed: only admitted ones. Closing admits all workers that are registered
-        /// and not banned
+        /// and neither banned nor drained
         #[arg(value_parser = ["open", "closed"])]
         state: Option<String>,
     },
@@ -21,6 +21,9 @@ pub enum Command {
         /// How long the invitation is valid: a number and s, m, h or d
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
         valid: u64,
+        /// The worker also becomes trusted, in an open cluster too
+        #[arg(long)]
+        trusted: bool,
     },
     /// Admit a worker to a closed cluster
     Admit {
@@ -44,8 +47,10 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
             };
             show(&client.call(&call).await?.body, remote)
         }
-        Command::Invite { valid } => {
-            let call = Call::post("/admission/invitations").body(json!({ "ttl_secs": valid }));
+        Command::Invite { valid, trusted } => {
+            let body =
+                if trusted { json!({ "ttl_secs": valid, "trusted": true }) } else { json!({ "ttl_secs": valid }) };
+            let call = Call::post("/admission/invitations").body(body);
             let answer = client.call(&call).await?.body;
             if remote.json {
                 return output::json(&answer);
@@ -53,7 +58,16 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
             output::line(answer["invitation"].as_str().unwrap_or_default())
         }
         Command::Admit { id } => client.call(&Call::post(path(&id)).idempotent()).await.map(drop),
-        Command::Dismiss { id } => client.call(&Call::delete(path(&id))).await.map(drop),
+        Command::Dismiss { id } => {
+            let admission = client.call(&Call::get("/admission")).await;
+            client.call(&Call::delete(path(&id))).await?;
+            if admission.is_ok_and(|answer| answer.body["closed"] == false) {
+                output::say(&format!(
+                    "the cluster is open, so this has no effect now: `worker block {id}` keeps it out"
+                ));
+            }
+            Ok(())
+        }
     }
 }
 

@@ -57,6 +57,8 @@ pub enum Command {
     CancelAll(job_filters::BulkArgs),
     /// Retry all failed jobs that match filters
     RetryAll(job_filters::BulkArgs),
+    /// Run the completed jobs of a worker again on other workers, as new jobs
+    Rerun(super::rerun::Args),
     /// Count waiting and failed jobs by their reasons
     Summary,
     /// Wait until jobs have ended; exit code 5 unless all completed
@@ -149,6 +151,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::CancelAll(args) => job_filters::change_all(&client, "/jobs/cancel", &args, remote).await,
         Command::RetryAll(args) => job_filters::change_all(&client, "/jobs/retry", &args, remote).await,
         Command::Summary => show(&client, &Call::get("/jobs/summary"), remote).await,
+        Command::Rerun(args) => super::rerun::run(args, &client, remote).await,
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;

@@ -35,7 +35,10 @@ These checks are made, in this order:
   format    the file is a receipt
   issuer    the issuing node signed the receipt
   results   each worker signed its result: job, attempt and digest of the output
-  majority  more than half of the required workers have the same output
+  majority  more than half of the required workers have the same output, or
+            most of the trusted ones
+  trust     if workers were trusted or the job was checked: a trusted worker
+            ran it, or its lot has passed
   awards    each award follows from the recorded bids, its price is within the
             job's offer, and the winner signed its bid
   payment   each worker whose result counts gets the price of its bid
@@ -43,7 +46,8 @@ These checks are made, in this order:
   output    the given output file has the digest in the receipt
 
 Other claims depend on the issuing node, so require a node that you trust with --issuer: that the cluster's log \
-contains the job; its times, exit codes, type and input; that no bids are missing, and why better bids were rejected. \
+contains the job; who was trusted and what was checked; its times, exit codes, type and input; \
+that no bids are missing, and why better bids were rejected. \
 Transactions can be looked up on chain. Only the newest finished jobs have evidence of their awards; the output says \
 if it is missing.";
 
@@ -145,6 +149,9 @@ fn check(shown: &Value, issuer: Option<PeerId>, files: &[(&'static str, Digest)]
     run_check(&mut checks, "issuer", || issued(shown, issuer));
     run_check(&mut checks, "results", || results(receipt));
     run_check(&mut checks, "majority", || majority(receipt));
+    if !receipt["check"].is_null() || trusted_votes(receipt).0 > 0 {
+        run_check(&mut checks, "trust", || trust(receipt));
+    }
     run_check(&mut checks, "awards", || awards(receipt));
     run_check(&mut checks, "payment", || payment(receipt));
     for (name, digest) in files {
@@ -224,10 +231,37 @@ fn majority(receipt: &Value) -> Result<String, String> {
         return Err("there are more results than runs".to_owned());
     }
     let needed = asked / 2 + 1;
+    let (confirming, trusted) = trusted_votes(receipt);
+    if agreeing < needed && confirming * 2 > trusted {
+        return Ok(format!("{confirming} of {trusted} trusted workers overrule the others with {accepted}"));
+    }
     if agreeing < needed {
         return Err(format!("{agreeing} of {asked} workers agree, but {needed} are required"));
     }
     Ok(format!("{agreeing} of {asked} workers agree on {accepted}"))
+}
+
+/// The results of trusted workers: how many count, and how many there are.
+fn trusted_votes(receipt: &Value) -> (usize, usize) {
+    let trusted = runs(receipt).unwrap_or_default().iter().filter(|run| run["trusted"] == true);
+    (trusted.clone().filter(|run| run["counts"] == true).count(), trusted.count())
+}
+
+fn trust(receipt: &Value) -> Result<String, String> {
+    if trusted_votes(receipt).0 > 0 {
+        return Ok("the issuer says that a trusted worker delivered the result".to_owned());
+    }
+    let lot = &receipt["check"]["lot"];
+    let checkers = lot["checkers"].as_array().map_or(0, Vec::len);
+    let [id, results, sample] = ["id", "results", "sample"].map(|field| lot[field].as_u64().unwrap_or(0));
+    if receipt["check"]["state"] != "passed" || checkers == 0 || !(1..=results).contains(&sample) {
+        return Err("the job asked for a check, but this result of a stranger has passed none".to_owned());
+    }
+    let cost: Price = stated(lot, "cost")?;
+    let this = if lot["check"].is_null() { "not this one" } else { "also this one" };
+    Ok(format!(
+        "the issuer says that {checkers} trusted workers confirmed {sample} of the {results} results of lot {id}, {this}, for a price of {cost}"
+    ))
 }
 
 fn awards(receipt: &Value) -> Result<String, String> {

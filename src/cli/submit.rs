@@ -5,6 +5,7 @@ mod container;
 mod extras;
 mod parents;
 mod sender;
+mod trust;
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -96,6 +97,8 @@ pub struct JobArgs {
     /// Number of workers that run the job independently, 1 to 5; more than half must return the same output
     #[arg(long, value_name = "COUNT")]
     redundancy: Option<u64>,
+    #[command(flatten)]
+    trust: trust::Args,
     /// Only workers with this many cores; reserves nothing
     #[arg(long, value_name = "COUNT")]
     min_cpu_cores: Option<u64>,
@@ -173,6 +176,7 @@ impl JobArgs {
         self.extras.add_variables(&mut spec)?;
         self.container.add_to(&mut spec)?;
         self.parents.add_to(&mut spec)?;
+        self.trust.add_to(&mut spec)?;
         merge(&mut spec, "retry", [("max_attempts", self.max_attempts.map(Value::from))])?;
         let requirements = [
             ("min_cpu_cores", self.min_cpu_cores.map(Value::from)),

@@ -79,6 +79,9 @@ pub struct CreateArgs {
     /// Most requests per second on each node. By default there is no limit
     #[arg(long, value_name = "NUMBER")]
     rate: Option<u32>,
+    /// All jobs of the token run only on trusted workers
+    #[arg(long)]
+    only_trusted: bool,
 }
 
 /// Parses a duration to seconds. 0 stands for `never`.
@@ -96,10 +99,14 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let path = |id: &str| format!("/tokens/{}", segment(id_of(id)));
     match command {
         Command::Create(args) => {
-            let body = json!({
+            let mut body = json!({
                 "name": args.name, "rights": args.can, "client": args.client, "accounts": args.charge,
                 "rate": args.rate, "ttl_secs": args.expires,
             });
+            // Nodes of earlier versions refuse the field.
+            if args.only_trusted {
+                body["only_trusted"] = true.into();
+            }
             issue(&client, &Call::post("/tokens").body(body), remote).await
         }
         Command::List => rows(&client, &fresh("/tokens"), "tokens", COLUMNS, remote).await,

@@ -109,6 +109,12 @@ fn warn_of_unstored(jobs: &[Value]) {
 /// Returns an error unless every job completed.
 pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     warn_of_unstored(jobs);
+    let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
+    if unchecked > 0 {
+        say(&format!(
+            "warning: {unchecked} results are not checked, because their jobs are not repeatable: use --check-with"
+        ));
+    }
     let bad: Vec<&Value> = jobs.iter().filter(|job| job["state"] != "completed").collect();
     match bad.as_slice() {
         [] => Ok(()),

@@ -19,6 +19,7 @@ const COLUMNS: &[(&str, &str)] = &[
     ("heartbeat", "last_heartbeat_at"),
     ("version", "version"),
     ("free", "free"),
+    ("trust", "trust"),
 ];
 
 const STATES: &[&str] = &["online", "busy", "draining", "unhealthy", "offline", "banned", "all"];
@@ -60,6 +61,8 @@ pub enum Command {
     },
     #[command(flatten)]
     Admission(admission::Command),
+    #[command(flatten)]
+    Trust(super::trust::Command),
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
@@ -77,6 +80,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             if !remote.json {
                 workers.items.iter_mut().for_each(mark_unavailable);
                 workers.items.iter_mut().for_each(summarize_free);
+                workers.items.iter_mut().for_each(name_trust);
             }
             if remote.json || !by_region {
                 return workers.show("workers", COLUMNS, remote);
@@ -92,6 +96,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Get { id } => Call::get(path(&id, "")),
         Command::Drain { id } => Call::post(path(&id, "/drain")).idempotent(),
         Command::Resume { id } => Call::post(path(&id, "/resume")).idempotent(),
+        Command::Trust(command) => return super::trust::run(command, &client, remote).await,
         Command::Admission(command) => return admission::run(command, &client, remote).await,
     };
     let answer = client.call(&call).await?;
@@ -108,11 +113,17 @@ fn mark_unavailable(worker: &mut Value) {
     }
 }
 
+fn name_trust(worker: &mut Value) {
+    let name = ["trusted", "blocked"].into_iter().find(|flag| worker[*flag] == true);
+    worker["trust"] = name.unwrap_or("stranger").into();
+}
+
 /// Puts the free resources into one cell.
 fn summarize_free(worker: &mut Value) {
     let free = &worker["free"];
     let (Some(cpus), Some(ram_mb)) = (free["cpus"].as_f64(), free["ram_mb"].as_f64()) else { return };
     let gpus = match worker["capabilities"]["gpu_count"].as_u64() {
+        Some(all @ 1..) if worker["trusted"] != true => format!(", {}/{all} GPUs (claimed)", free["gpus"]),
         Some(all @ 1..) => format!(", {}/{all} GPUs", free["gpus"]),
         _ => String::new(),
     };

@@ -294,6 +294,7 @@ const ISSUERS_WORD: &[&str] = &[
     "runs/*/duration_ms",
     "runs/*/exit_code",
     "runs/*/output_size",
+    "runs/*/trusted",
     "settlement",
     "submitted_at",
     "type",

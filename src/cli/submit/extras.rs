@@ -19,7 +19,7 @@ pub struct Args {
     /// A variable that the job type allows; repeat the option for several
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
-    /// A secret, whose value is that of your environment variable NAME. Only in closed clusters
+    /// A secret, whose value is that of your environment variable NAME. Needs --trusted, --worker or a closed cluster
     #[arg(long = "secret", value_name = "NAME")]
     secrets: Vec<String>,
 }
