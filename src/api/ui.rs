@@ -37,9 +37,10 @@ macro_rules! files {
     };
 }
 
-static FILES: [File; 20] = files!(
+static FILES: [File; 21] = files!(
     "access.js" "api.js" "app.js" "chart.js" "cluster.js" "connections.js" "dom.js" "format.js" "history.js" "icon.svg"
-    "job.js" "job-log.js" "job-market.js" "jobs.js" "overview.js" "parts.js" "style.css" "submit.js" "worker.js" "workers.js"
+    "job.js" "job-check.js" "job-log.js" "job-market.js" "jobs.js" "overview.js" "parts.js" "style.css" "submit.js"
+    "worker.js" "workers.js"
 );
 
 pub fn routes() -> Vec<Route> {

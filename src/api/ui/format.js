@@ -102,6 +102,7 @@ const REASONS = {
   price_too_low: "the price is too low",
   awaits_jobs: "waits for other jobs",
   awaits_chain: "waits for its registration on chain",
+  awaits_check: "its result waits for a check",
   worker_silent: "its worker is silent",
 };
 

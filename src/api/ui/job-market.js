@@ -28,6 +28,7 @@ export function waiting({
   queue_position_exact,
 }) {
   if (reason === "awaits_jobs") return awaited(awaited_jobs);
+  if (reason === "awaits_check") return null;
   const lack = (/** @type {Api["Misfit"]} */ { requirement, wanted, offered }) =>
     h(
       "div",

@@ -3,6 +3,7 @@
 import { Refusal, get, optional, orNull, request, send, urlOf } from "./api.js";
 import { h } from "./dom.js";
 import { between, bytes, clock, count, duration, sentence, short, time, withShortIds, words } from "./format.js";
+import { checkCard } from "./job-check.js";
 import { jobLog } from "./job-log.js";
 import { market, waiting } from "./job-market.js";
 import {
@@ -56,6 +57,7 @@ export function jobPage({ id, query, draw }) {
           "div",
           {},
           output(job, preview),
+          checkCard(job),
           card("Details", details(job)),
           inputs(job),
           h("details.card", {}, h("summary", {}, "JSON"), h("pre", { tabindex: 0 }, JSON.stringify(job, null, 2))),
@@ -264,6 +266,8 @@ function details(job) {
       ],
     ],
     ["Priority", `${job.priority} of 10`],
+    ["Trusted worker", job.worker_id && (job.worker_trusted ? "yes" : "no")],
+    ["Checks job", job.check_of && shortId(job.check_of, "jobs")],
     ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
     ["Price", job.state === "completed" && count(job.price)],
     ["Highest price", count(job.max_price)],

@@ -19,7 +19,7 @@ import {
   state,
   table,
 } from "./parts.js";
-import { place, slots, types } from "./workers.js";
+import { place, slots, trust, types } from "./workers.js";
 
 const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Price"].includes(name));
 
@@ -52,7 +52,11 @@ export function workerPage({ id }) {
     );
     const key = (/** @type {Job} */ job) => job.id;
     return () => [
-      heading(["Worker ", h("span.id", {}, short(id)), " ", state(worker.state)], copyButton(id, "Copy id"), button),
+      heading(
+        ["Worker ", h("span.id", {}, short(id)), " ", state(worker.state), " ", h("span.tag", {}, trust(worker))],
+        copyButton(id, "Copy id"),
+        button,
+      ),
       problems.length > 0 &&
         h(
           "section.card.alarm",
@@ -64,7 +68,7 @@ export function workerPage({ id }) {
         {},
         card("Reserved", reserved(worker)),
         card("Earned", earned(worker, earnings, orNull(history)?.rows[0])),
-        card("Machine", machine(worker, health)),
+        card(worker.trusted ? "Machine" : "Machine, as claimed", machine(worker, health)),
       ),
       card(
         "Running jobs",
@@ -101,7 +105,10 @@ function reserved(worker) {
     ["Slots", slots(worker)],
     ["Cores", bar(cores, has.cpu_cores, `${+cores.toFixed(2)} of ${has.cpu_cores}`)],
     ["Memory", bar(memory, has.ram_gb * 1024, `${+(memory / 1024).toFixed(1)} of ${bytes(has.ram_gb * 2 ** 30)}`)],
-    ["Cards", has.gpu_count ? bar(cards, has.gpu_count, `${cards} of ${has.gpu_count}`) : "none"],
+    [
+      worker.trusted ? "GPUs" : "GPUs, as claimed",
+      has.gpu_count ? bar(cards, has.gpu_count, `${cards} of ${has.gpu_count}`) : "none",
+    ],
     ["Model", has.gpu_count > 0 && [foreign(has.gpu_model), `, ${bytes(has.gpu_memory_gb * 2 ** 30)}`]],
   ]);
 }

@@ -24,17 +24,21 @@ export function types({ capabilities, unavailable }) {
   return capabilities.job_types.map((type) => h("span.tag", {}, one(type)));
 }
 
+/** @param {Api["Worker"]} worker */
+export const trust = ({ trusted, blocked }) => (trusted ? "trusted" : blocked ? "blocked" : "stranger");
+
 /** @type {Column<Api["Worker"]>[]} */
 const COLUMNS = [
   { name: "Worker", cell: (worker) => shortId(worker.id, "workers") },
   { name: "State", cell: (worker) => state(worker.state) },
+  { name: "Trust", kind: "extra", cell: trust },
   { name: "Slots in use", cell: slots },
   { name: "Job types", kind: "text", cell: (worker) => h("span.clamp", {}, types(worker)) },
   {
-    name: "Cards",
+    name: "GPUs",
     kind: "extra",
-    cell: ({ capabilities: has }) =>
-      has.gpu_count > 0 && h("span.clip", {}, `${has.gpu_count} × `, foreign(has.gpu_model)),
+    cell: ({ capabilities: has, trusted }) =>
+      has.gpu_count > 0 && h("span.clip", {}, `${trusted ? "" : "claims "}${has.gpu_count} × `, foreign(has.gpu_model)),
   },
   { name: "Region", kind: "extra", cell: (worker) => h("span.clip", {}, place(worker)) },
   { name: "Reputation", kind: "number.extra", cell: (worker) => worker.reputation },
