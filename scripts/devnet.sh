@@ -244,6 +244,16 @@ allow_images() {
   say "the workers run images with $1: ciro-coordinator job run --image busybox -- echo hello"
 }
 
+# The network's own workers are trusted. Those that somebody adds to it are strangers.
+trust_workers() {
+  local dir
+  while read -r dir; do
+    wait_until "$READY_SECS" "$dir" -- test -s "$dir/data/worker.json"
+    "$(bin ciro-coordinator)" --local="$RUN/node-1/data" worker trust "$(jq -r .worker_id "$dir/data/worker.json")" \
+      2>>"$RUN/setup.log" || warn "${dir##*/} is not trusted: see $RUN/setup.log"
+  done < <(members worker)
+}
+
 runs_images() { grep -q '^images = ' "$RUN/worker.toml"; }
 
 prepare() { # NODES WORKERS: directories, keys, ports
@@ -332,6 +342,7 @@ up() {
   wait_until "$READY_SECS" "${dirs[@]}" -- all_ready
   [ "$secure" = no ] || first_token
   [ "$workers" = 0 ] || wait_until "$READY_SECS" "${dirs[@]}" -- workers_online "$workers"
+  trust_workers
   ! is_observed || start_observers
   trap - EXIT
   tell_of_slow_disk
