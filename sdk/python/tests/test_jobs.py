@@ -30,6 +30,13 @@ def test_bytes_texts_and_files_of_any_size_are_inputs(ciro):
     assert ciro.job(result.job_id).info()["name"] == "large"
 
 
+def test_a_checked_map_needs_a_trusted_worker_that_fits(ciro):
+    results = list(ciro.map("cat", ["a", "b"], check=True).results())
+    assert [ciro.job(result.job_id).info()["check"]["state"] for result in results] == ["trusted", "trusted"]
+    with pytest.raises(CiroError, match="no trusted worker"):
+        ciro.map("cat", ["a", "b"], check={"type": "missing_judge"})
+
+
 def test_a_directory_goes_in_and_comes_out(ciro):
     Path("tree/deep/empty").mkdir(parents=True)
     Path("tree/deep/text").write_text("hello")

@@ -16,6 +16,7 @@ import shutil
 import tarfile
 import tempfile
 import uuid
+import warnings
 from pathlib import Path, PurePosixPath
 from typing import IO, Any
 
@@ -50,6 +51,8 @@ class AsyncResult(ResultFields):
         self.size = answer["output_ref"]["size"] if self._inline is None else len(self._inline)
         if self._inline is not None:
             self._check(hashlib.sha256(self._inline).hexdigest())
+        if answer.get("check_state") == "unchecked":
+            warnings.warn("a result is not checked, because its batch is not repeatable: name a judge", stacklevel=1)
 
     async def read(self) -> bytes:
         """The whole output, in memory."""

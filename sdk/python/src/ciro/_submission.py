@@ -38,7 +38,7 @@ class JobOptions(TypedDict, total=False):
     workdir: str
     outputs: bool
     resources: Mapping[str, float | str]
-    requirements: Mapping[str, float | Sequence[str]]
+    requirements: Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
     priority: int
     timeout_secs: int
     disconnect_grace_secs: int
@@ -49,6 +49,7 @@ class JobOptions(TypedDict, total=False):
     weights: Mapping[str, int]
     retry: Mapping[str, float]
     redundancy: int
+    check: bool | Mapping[str, float | str | Sequence[str]]
     tags: Sequence[str]
     name: str
     client_address: str
