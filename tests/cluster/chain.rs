@@ -20,4 +20,5 @@ mod registration;
 mod reorg;
 mod restore;
 mod reverted_calls;
+mod strangers;
 mod submission_only;

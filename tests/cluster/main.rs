@@ -65,6 +65,7 @@ mod script_ports;
 mod secrets;
 mod shares;
 mod slow_disks;
+mod strangers;
 mod traces;
 mod upgrade;
 mod waiting_slots;

@@ -1,0 +1,106 @@
+//! Checked batches.
+
+use super::*;
+use crate::harness::postgres::Postgres;
+
+async fn until_held(cluster: &Cluster) -> Value {
+    let held = async || cluster.list("state=pending").await.into_iter().find(|job| job["reason"] == "awaits_check");
+    until(secs(60), "a result is held", held).await
+}
+
+/// Kills the leader when a result is held, and again when the first lot has ended.
+async fn survives_cheats_and_killed_leaders(count: usize, strangers_of_each_kind: usize) {
+    let mut cluster = Cluster::start(3, 0).await;
+    cluster.trusted(2, &config(10, "sleep 0.05; cat")).await;
+    cluster.strangers(strangers_of_each_kind, &config(10, HONEST)).await;
+    let cheats = cluster.strangers(strangers_of_each_kind, &config(1, JUNK)).await;
+    cluster.submit_batch("batch", count, json!({"check": true})).await;
+    until_held(&cluster).await;
+    let first = cluster.leader().await;
+    cluster.kill(first);
+    cluster.restart(first).await;
+    let is_rated = async || {
+        (cluster.read("/metrics?format=json").await["metrics"]["ciro_checks_total"]["samples"][0]["value"].as_f64()?
+            > 0.0)
+            .then_some(())
+    };
+    until(secs(240), "a lot has ended", is_rated).await;
+    let second = cluster.leader().await;
+    cluster.kill(second);
+
+    let jobs = cluster.until_ended("batch", secs(240)).await;
+    assert_eq!(jobs.len(), count);
+    cluster.assert_right(&jobs).await;
+    let paid = cluster.list("state=completed").await.len();
+    let rejected = jobs.iter().filter(|job| job["check"]["rejected_workers"] != json!([])).count();
+    println!("{count} jobs: {paid} paid runs, {rejected} jobs with rejected results");
+    assert!(paid * 100 <= count * 115 && rejected > 0);
+    for cheat in cheats {
+        assert_eq!(cluster.read(&format!("/workers/{cheat}/earnings")).await["amount"], "0");
+    }
+    let passed = jobs.iter().find(|job| job["check"]["state"] == "passed").unwrap();
+    assert!(cluster.verified(passed).await.contains("trusted workers confirmed"));
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_is_right_despite_a_cheat_and_killed_leaders() {
+    survives_cheats_and_killed_leaders(600, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_batch_is_right_despite_a_cheat_and_killed_leaders"]
+async fn two_thousand_jobs_are_right_despite_cheats_and_killed_leaders() {
+    survives_cheats_and_killed_leaders(2_000, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_output_reaches_its_judge_and_nobody_else() {
+    let mut cluster = Cluster::start(1, 0).await;
+    cluster.strangers(1, &config(1, "size=$(cat); yes proof | head -c $size")).await;
+    let options = ["job", "submit", "--type", "work", "--check-with", "judge", "--max-wrong", "0", "--payload"];
+    assert!(cluster.cli_fails(0, &[&options[..], &["6"]].concat()).contains("no trusted worker"));
+    let judge = "[jobs.judge]\ncommand = ['sh', '-c', 'head -n 1 $0/claimed >&2; \
+                 [ $(wc -c <$0/claimed) = $(cat) ] && echo right || echo wrong', '{files}']\n";
+    let trusted = cluster.trusted(1, judge).await.remove(0);
+    for size in [0, 6, 1_500_000] {
+        cluster.cli(0, &["worker", "drain", &trusted]);
+        cluster.cli(0, &[&options[..], &[&size.to_string()]].concat());
+        let job = until_held(&cluster).await;
+        let id = job["id"].as_str().unwrap();
+        for part in ["result", "output", "receipt", "logs?format=json&stream=stdout"] {
+            assert_eq!(cluster.part_of(&job, part).await["code"], "not_finished", "{part}");
+        }
+        assert_eq!(cluster.read("/files").await["files"], json!([]));
+        assert!(cluster.cli(0, &["job", "explain", id]).contains("is held in lot"));
+        let check = until(secs(30), "there is a check", async || cluster.list("type=judge").await.pop()).await;
+        let shown = json!([job, check, cluster.part_of(&job, "explain").await]).to_string();
+        cluster.cli(0, &["job", "cancel-all", "--state", "all"]);
+
+        cluster.cli(0, &["worker", "resume", &trusted]);
+        assert_eq!(cluster.client.ended(0, id, secs(60)).await["check"]["state"], "passed");
+        assert_eq!(cluster.client.output(0, id, None).await.unwrap().1.len(), size);
+        assert!(!shown.contains(cluster.part_of(&job, "result").await["output_sha256"].as_str().unwrap()));
+        assert_eq!(cluster.part_of(&check, "logs?format=json").await["code"], "no_log");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outputs_that_never_agree_stop_the_batch_and_the_history_says_so() {
+    let postgres = Postgres::start(&[]);
+    let mut cluster = postgres.cluster(1, &[]).await;
+    cluster.trusted(1, &config(10, "sleep 0.3; date +%N")).await;
+    let stranger = cluster.strangers(1, &config(1, "sleep 0.3; date +%N")).await.remove(0);
+    cluster.submit_batch("clock", 500, json!({"check": {"hold_secs": 1}})).await;
+    let jobs = cluster.until_ended("clock", secs(60)).await;
+    assert!(jobs.iter().any(|job| job["error"]["code"] == "not_repeatable"));
+    let unchecked = jobs.iter().find(|job| job["worker_id"] == stranger).unwrap();
+    assert_eq!(cluster.part_of(unchecked, "result").await["check_state"], "unchecked");
+    assert_eq!(cluster.reputation(&stranger).await, 500);
+
+    let kinds = "select string_agg(distinct concat_ws(' ', coalesce(check_state, 'check'), trusted, lot is not null), ', ') \
+             from ciro.jobs where state = 'completed' and (check_of is null) = (check_state is not null)";
+    postgres.until_shows(kinds, "check t t, trusted t f, unchecked f t").await;
+    cluster.finish().await;
+}
