@@ -46,5 +46,6 @@ step_examples() {
   need_tools ffmpeg python3 && debug_programs || return
   python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv || return
   export PATH=$CIRO_BIN_DIR:$PATH
+  examples/check/run.sh "$ROOT/run/check" || return
   examples/transcode/run.sh "$ROOT/run/transcode" && examples/embeddings/run.sh "$ROOT/run/embeddings"
 }
