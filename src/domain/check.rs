@@ -97,7 +97,7 @@ pub struct Checking {
     pub report: Option<LotReport>,
 }
 
-/// What was checked of the lot in which a result was delivered.
+/// The checks of the lot in which a result was delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LotReport {
     /// False if the results were delivered unchecked, because the batch is not repeatable.

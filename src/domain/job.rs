@@ -70,7 +70,7 @@ impl JobState {
     }
 }
 
-/// What a client asked for. After the submission, only the [extensions](JobExtension) that `apply` adds change.
+/// A client's request. After the submission, only the [extensions](JobExtension) that `apply` adds change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct JobSpec {

@@ -238,7 +238,7 @@ impl Lot {
         !self.sample.is_empty()
     }
 
-    /// What was checked so far, for one job of a lot with this many results.
+    /// The checks so far, for one job of a lot with this many results.
     pub fn report(&self, job: JobId, results: usize, has_passed: bool) -> LotReport {
         LotReport {
             has_passed,

@@ -82,7 +82,7 @@ fn held_in<'a>(state: &'a State, job: &Job) -> Option<(LotId, &'a Lot)> {
     Some((id, state.lots().lot(id)?))
 }
 
-/// What a held result waits for. `None` unless the job has one.
+/// The reason why a held result waits. `None` unless the job has one.
 pub fn awaited(state: &State, job: &Job) -> Option<String> {
     let (id, lot) = held_in(state, job)?;
     let mut checks = lot.sample.iter().filter_map(|sampled| state.job(sampled.check?));
@@ -108,7 +108,7 @@ pub fn awaited(state: &State, job: &Job) -> Option<String> {
     ))
 }
 
-/// What trust and checks add to the explanation of a job.
+/// A note on trust and checks for the explanation of a job.
 pub fn note(state: &State, job: &Job) -> Option<String> {
     let checking = job.spec.checking();
     if let Some(of) = job.spec.check_of() {

@@ -69,7 +69,7 @@ struct Receipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     container: Option<inputs::ContainerBody>,
-    /// What the job asked for. Only the worker's word says that it had this, unless it is trusted.
+    /// The job's demands. Only the worker's word says that it met them, unless it is trusted.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     resources: Option<inputs::ResourcesBody>,
