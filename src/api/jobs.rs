@@ -10,6 +10,7 @@ mod checks;
 mod children;
 pub(crate) mod ended;
 mod error_body;
+mod events_body;
 mod explain;
 mod filter;
 pub(crate) mod inputs;
@@ -254,7 +255,7 @@ fn parts() -> Vec<Route> {
         logs::route(),
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)
             .fresh()
-            .answers::<body::JobEvents>(200, "All changes of the job's state, oldest first")
+            .answers::<events_body::JobEvents>(200, "All changes of the job's state, oldest first")
             .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/explain", "Explain why a job is in its current state", explain::get)
             .fresh()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_base::soft_state::Progress;
 use ciro_domain::archive::Archived;
-use ciro_domain::job::{Cause, Job, Outcome, Retry, Source, Transition};
+use ciro_domain::job::{Cause, Job, Outcome, Retry, Source};
 use ciro_domain::{State, WorkerId};
 use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
@@ -449,47 +449,6 @@ impl ResultBody {
             duration_ms: outcome.duration_ms,
             signature: json_format::base64(&outcome.signature),
             worker_public_key: json_format::base64(&outcome.worker.0),
-        }
-    }
-}
-
-#[derive(Serialize, ToSchema)]
-pub struct JobEvents {
-    #[schema(format = "uuid")]
-    pub job_id: String,
-    pub events: Vec<TransitionBody>,
-    pub applied_index: u64,
-}
-
-/// One change of a job's state.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Transition)]
-pub struct TransitionBody {
-    index: u64,
-    term: u64,
-    #[schema(format = DateTime)]
-    at: String,
-    state: &'static str,
-    attempt: u32,
-    cause: CauseBody,
-    worker_id: Option<String>,
-}
-
-/// The cause of a change.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Cause, value_type = String)]
-struct CauseBody(Cause);
-
-impl TransitionBody {
-    pub fn of(line: &Transition) -> Self {
-        Self {
-            index: line.index,
-            term: line.term,
-            at: json_format::time(line.at),
-            state: line.state.as_str(),
-            attempt: line.attempt,
-            cause: CauseBody(line.cause),
-            worker_id: line.worker.map(|worker| worker.to_string()),
         }
     }
 }

@@ -41,9 +41,9 @@ pub use reasons::Reasons;
 use reasons::why_pending;
 use relaxations::ChangeBody;
 
-use super::body::TransitionBody;
 use super::checks::{self, CheckBody};
 use super::error_body::ErrorBody;
+use super::events_body::TransitionBody;
 use super::read::{read_any_job, unknown};
 use super::runs::{RunBody, progress};
 use crate::award::AwardBody;

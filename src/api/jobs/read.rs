@@ -8,7 +8,8 @@ use ciro_domain::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
-use super::body::{JobBody, JobEvents, JobStatus, ResultBody, TransitionBody};
+use super::body::{JobBody, JobStatus, ResultBody};
+use super::events_body::{JobEvents, TransitionBody};
 use super::{ended, progress};
 use crate::consistency::{self, ReadAt};
 use crate::problem::{Code, Problem};
