@@ -91,6 +91,9 @@ pub struct Job {
     /// if present, also when empty, results of strangers are checked; feature level 4
     #[prost(message, optional, tag = "29")]
     pub check: ::core::option::Option<Check>,
+    /// pay for the time used, not the whole bid; feature level 4
+    #[prost(bool, optional, tag = "30")]
+    pub metered: ::core::option::Option<bool>,
 }
 /// Holds the results of strangers until trusted workers have checked a sample.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -292,6 +295,9 @@ pub struct JobResult {
     /// of a checked job: passed, trusted, unchecked or no_result
     #[prost(string, tag = "20")]
     pub check_state: ::prost::alloc::string::String,
+    /// due to all workers; a metered job may owe without a result
+    #[prost(string, tag = "21")]
+    pub owed: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Outcome {

@@ -87,6 +87,22 @@ pub struct OpenJob {
     pub resources: ::core::option::Option<super::super::job::v1::Resources>,
     #[prost(string, tag = "16")]
     pub image: ::prost::alloc::string::String,
+    /// absent from coordinators of version 0.2.0 and earlier
+    #[prost(message, optional, tag = "17")]
+    pub payment: ::core::option::Option<Payment>,
+}
+/// How a job pays.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Payment {
+    /// it is paid on chain
+    #[prost(bool, tag = "1")]
+    pub settled: bool,
+    /// it pays bid * time used / timeout; only for workers with the feature `metered`
+    #[prost(bool, tag = "2")]
+    pub metered: bool,
+    /// the client that its token names; empty without a token
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
 }
 /// Worker to coordinators: the answer to one announcement, also when it is empty. A worker does not answer if it is
 /// not asked, runs none of the announced types, or has neither a free slot nor an offer of waiting slots.
@@ -281,6 +297,9 @@ pub struct Failure {
     pub retryable: bool,
     #[prost(uint64, tag = "5")]
     pub duration_ms: u64,
+    /// the job is metered and caused the failure itself, so the worker asks to be paid for duration_ms
+    #[prost(bool, tag = "6")]
+    pub is_metered: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Leave {}
@@ -368,6 +387,11 @@ pub struct Assignment {
     /// Outputs of earlier jobs. A name may have one directory in it. An output that is a directory is unpacked.
     #[prost(message, repeated, tag = "16")]
     pub parent_outputs: ::prost::alloc::vec::Vec<super::super::job::v1::Attachment>,
+    #[prost(message, optional, tag = "17")]
+    pub payment: ::core::option::Option<Payment>,
+    /// of the worker's bid
+    #[prost(bytes = "bytes", tag = "18")]
+    pub price: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

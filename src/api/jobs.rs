@@ -245,7 +245,7 @@ fn parts() -> Vec<Route> {
         Route::get(
             Need::SeeJobs,
             "/jobs/{id}/receipt",
-            "Get the receipt of a completed job, which can be verified without a node",
+            "Get the receipt of a completed or metered job, which can be verified without a node",
             receipt::get,
         )
         .fresh()

@@ -17,7 +17,7 @@ pub use files::{
     attachment_from_proto, attachment_to_proto, file_from_proto, file_to_proto, parent_output_from_proto, variable,
 };
 pub use mesh::{
-    GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, reach, refused,
+    GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, reach, refused,
     signed_bids, signed_result,
 };
 pub use resources::{container_from_proto, container_to_proto, resources_from_proto, resources_to_proto};

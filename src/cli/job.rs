@@ -97,7 +97,7 @@ pub enum Command {
         /// The job's id
         id: String,
     },
-    /// Print the receipt of a completed job in JSON; `ciro-coordinator verify` checks it without any node
+    /// Print the receipt of a completed or metered job in JSON; `ciro-coordinator verify` checks it without any node
     #[command(args(idle(&["json"])))]
     Receipt {
         /// The job's id

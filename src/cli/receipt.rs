@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_api::receipt;
 use ciro_base::text_input::decode;
 use ciro_base::{operator_files, wire};
-use ciro_domain::{Digest, JobId, PeerId, Price, WorkerId, auction};
+use ciro_domain::{Digest, JobId, PeerId, Price, WorkerId, auction, metering};
 use ciro_mesh as mesh;
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ These checks are made, in this order:
             ran it, or its lot has passed
   awards    each award follows from the recorded bids, its price is within the
             job's offer, and the winner signed its bid
-  payment   each worker whose result counts gets the price of its bid
+  payment   each worker whose result counts gets the price of its bid, or its metered part
   input     the given input file has the digest in the receipt
   output    the given output file has the digest in the receipt
 
@@ -147,10 +147,12 @@ fn check(shown: &Value, issuer: Option<PeerId>, files: &[(&'static str, Digest)]
     let mut checks = vec![];
     run_check(&mut checks, "format", || format(shown));
     run_check(&mut checks, "issuer", || issued(shown, issuer));
-    run_check(&mut checks, "results", || results(receipt));
-    run_check(&mut checks, "majority", || majority(receipt));
-    if !receipt["check"].is_null() || trusted_votes(receipt).0 > 0 {
-        run_check(&mut checks, "trust", || trust(receipt));
+    if award_without_result(receipt).is_none() {
+        run_check(&mut checks, "results", || results(receipt));
+        run_check(&mut checks, "majority", || majority(receipt));
+        if !receipt["check"].is_null() || trusted_votes(receipt).0 > 0 {
+            run_check(&mut checks, "trust", || trust(receipt));
+        }
     }
     run_check(&mut checks, "awards", || awards(receipt));
     run_check(&mut checks, "payment", || payment(receipt));
@@ -174,6 +176,12 @@ fn format(shown: &Value) -> Result<String, String> {
     }
     let job: JobId = stated(receipt, "job_id")?;
     let kind = receipt["type"].as_str().ok_or("it has no type")?;
+    if award_without_result(receipt).is_some() {
+        if runs(receipt).is_ok() || stated::<Digest>(receipt, "output_sha256")? != Digest::default() {
+            return Err("it names an output, although the job ended without a result".to_owned());
+        }
+        return Ok(format!("job {job} of type {kind} has no result: it ended with {}", receipt["metered"]["end"]));
+    }
     let runs = runs(receipt)?;
     Ok(format!("job {job} of type {kind}, {} results", runs.len()))
 }
@@ -271,12 +279,8 @@ fn awards(receipt: &Value) -> Result<String, String> {
         stated::<Price>(receipt, "max_price")?;
     }
     let (mut judged, mut gone, mut passed_over) = (0, 0, 0);
-    for run in runs(receipt)? {
-        let shown = &run["award"];
-        if shown["worker_id"] != run["worker_id"] || shown["attempt"] != run["attempt"] {
-            return Err("an award belongs to another run".to_owned());
-        }
-        let attempt = number(&run["attempt"]).ok_or("a result has no attempt")?;
+    for shown in listed_awards(receipt)? {
+        let attempt = number(&shown["attempt"]).ok_or("an award has no attempt")?;
         let max_price = award::ceiling(receipt, shown).ok_or("it has no valid price_escalation or times")?;
         let deal = AwardTerms { job, attempt, max_price, weights };
         if shown["evidence"].is_null() {
@@ -303,7 +307,43 @@ fn awards(receipt: &Value) -> Result<String, String> {
     Ok(format!("{judged} awards follow from the recorded bids, and the winners signed theirs{better}{kept}"))
 }
 
+fn listed_awards(receipt: &Value) -> Result<Vec<&Value>, String> {
+    if let Some(award) = award_without_result(receipt) {
+        return Ok(vec![award]);
+    }
+    let runs = runs(receipt)?;
+    if runs.iter().any(|run| ["worker_id", "attempt"].iter().any(|field| run["award"][field] != run[field])) {
+        return Err("an award belongs to another run".to_owned());
+    }
+    Ok(runs.iter().map(|run| &run["award"]).collect())
+}
+
+/// The award of a metered job that was cancelled or failed.
+fn award_without_result(receipt: &Value) -> Option<&Value> {
+    Some(&receipt["metered"]["award"]).filter(|award| !award.is_null())
+}
+
+fn metered_payment(receipt: &Value) -> Result<String, String> {
+    let used_ms: u64 = number(&receipt["metered"]["used_ms"]).ok_or("it has no used_ms")?;
+    let timeout_secs: u32 = number(&receipt["metered"]["timeout_secs"]).ok_or("it has no timeout_secs")?;
+    let [award] = listed_awards(receipt)?[..] else { return Err("a metered job has only one run".to_owned()) };
+    let bid: Price = stated(award, "price")?;
+    let due = metering::charge(bid, used_ms, timeout_secs);
+    for run in runs(receipt).unwrap_or_default() {
+        if run["duration_ms"].as_u64() < Some(used_ms) || run["owed"] != receipt["price"] {
+            return Err("the bill contradicts the duration or the amount of the run".to_owned());
+        }
+    }
+    match stated::<Price>(receipt, "price")? {
+        price if price == due => Ok(format!("{due} for {used_ms} ms, at a bid of {bid} for {timeout_secs} s")),
+        price => Err(format!("the worker is owed {due}, not {price}")),
+    }
+}
+
 fn payment(receipt: &Value) -> Result<String, String> {
+    if !receipt["metered"].is_null() {
+        return metered_payment(receipt);
+    }
     let mut sum: u128 = 0;
     for run in runs(receipt)? {
         let (owed, price): (Price, Price) = (stated(run, "owed")?, stated(&run["award"], "price")?);

@@ -82,6 +82,10 @@ pub struct JobArgs {
     /// The highest price to pay, in the smallest unit of the token
     #[arg(long, value_name = "AMOUNT")]
     max_price: Option<String>,
+    /// Pay for the time that the job uses, also if it is cancelled or fails. By default a completed job pays the
+    /// whole bid, which a worker with hourly prices calculates for the timeout
+    #[arg(long)]
+    metered: bool,
     /// The job fails if it is not complete by then, RFC 3339
     #[arg(long, value_name = "TIME")]
     deadline: Option<String>,
@@ -159,6 +163,7 @@ impl JobArgs {
         set("type", self.kind.clone().map(Value::from));
         set("priority", self.priority.map(Value::from));
         set("max_price", self.max_price.clone().map(Value::from));
+        set("metered", self.metered.then_some(Value::Bool(true)));
         set("deadline", self.deadline.clone().map(Value::from));
         set("timeout_secs", self.timeout_secs.map(Value::from));
         set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));

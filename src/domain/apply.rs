@@ -23,6 +23,7 @@ mod jobs;
 mod kafka;
 mod lots;
 mod membership;
+mod metering;
 mod permanent_failures;
 pub(super) mod retention;
 mod retry;
@@ -281,6 +282,7 @@ impl Applier<'_> {
             Command::Decline { job, attempt, worker } => self.decline(*job, *attempt, *worker),
             Command::Complete(complete) => self.complete(complete),
             Command::Fail(fail) => self.fail(fail),
+            Command::FailAfter { fail, duration_ms } => self.fail_after(fail, *duration_ms),
             Command::PassDeadline { job } => self.pass_deadline(*job),
             Command::Delivered { sink, through } => self.delivered(*sink, *through),
             Command::ForgetSink { sink } => self.forget_sink(*sink),

@@ -172,6 +172,11 @@ pub enum Command {
     Child(ChildCommand),
     /// Moves a checked batch on.
     Lot(LotCommand),
+    /// As [`Self::Fail`], with the run time that the worker asks a metered job to pay for.
+    FailAfter {
+        fail: Box<Fail>,
+        duration_ms: u64,
+    },
 }
 
 impl From<FileCommand> for Command {

@@ -79,7 +79,7 @@ impl Command {
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
             Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
             Self::File(command) => (file_level(command), Part::Files),
-            Self::Lot(_) => (MARKET, Part::Records),
+            Self::Lot(_) | Self::FailAfter { .. } => (MARKET, Part::Records),
         }
     }
 
@@ -125,6 +125,7 @@ impl Command {
             | Self::NotReady { .. }
             | Self::Child(_)
             | Self::Lot(_)
+            | Self::FailAfter { .. }
             | Self::File(_) => return None,
         })
     }

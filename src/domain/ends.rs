@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::archive::{Archived, FINAL};
+use super::extension::JobExtension;
 use super::ids::{JobId, WorkerId};
 use super::job::{Cause, Job, JobState, Transition};
 use super::state::State;
@@ -155,7 +156,10 @@ impl Job {
         earlier.iter().enumerate().filter(|(_, line)| line.state.is_final()).map(move |(place, end)| {
             let history = earlier[..=place].to_vec();
             let reopened = history.iter().rfind(|line| line.cause == Cause::Reopened);
+            let mut spec = self.spec.clone();
+            spec.remove_extensions(|extension| matches!(extension, JobExtension::UsedMs(_)));
             Self {
+                spec,
                 state: end.state,
                 attempt: end.attempt,
                 queued_at: reopened.map_or(self.submitted_at, |line| line.at),

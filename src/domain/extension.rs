@@ -61,6 +61,8 @@ pub enum JobExtension {
     EndedParents(Box<[EndedParent]>),
     Workers(Box<WorkerChoice>),
     Check(Box<Check>),
+    /// The job pays for the time that it uses: see [`super::metering`].
+    Metered,
     // Only `apply` adds the following ones.
     Checking(Box<Checking>),
     CheckOf(Box<CheckOf>),
@@ -70,6 +72,8 @@ pub enum JobExtension {
     ExtraRuns(u8),
     /// The job has completed, and its inline input stays so that it can run again.
     InputKept,
+    /// The time that a metered job pays for. Added when it ends.
+    UsedMs(u64),
 }
 
 impl JobExtension {
@@ -88,17 +92,18 @@ impl JobExtension {
             Self::Check(_) | Self::Checking(_) | Self::CheckOf(_) => "check",
             Self::ExtraRuns(_) => "redundancy",
             Self::InputKept => "payload",
+            Self::Metered | Self::UsedMs(_) => "metered",
         }
     }
 
     /// Whether two submissions that differ in it are different jobs.
     pub fn is_in_fingerprint(&self) -> bool {
         match self {
-            Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) | Self::EndedParents(_) => false,
+            Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) | Self::EndedParents(_) | Self::UsedMs(_) => false,
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => false,
             Self::After(_) | Self::OutputsOf(_) | Self::Workers(_) | Self::Check(_) => true,
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
-            Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => true,
+            Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) | Self::Metered => true,
         }
     }
 
@@ -118,6 +123,7 @@ impl JobExtension {
             Self::Workers(choice) => (choice.only.len() + choice.except.len()) * size_of::<WorkerId>(),
             Self::Check(check) => check.text_bytes(),
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
+            Self::Metered | Self::UsedMs(_) => 0,
         }
     }
 }
@@ -131,6 +137,7 @@ impl Extension for JobExtension {
             Self::After(_) | Self::OutputsOf(_) | Self::Released(_) => EXTENSIONS,
             Self::EndedParents(_) | Self::Workers(_) | Self::Check(_) | Self::Checking(_) => MARKET,
             Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
+            Self::Metered | Self::UsedMs(_) => MARKET,
         }
     }
 }

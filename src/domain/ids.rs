@@ -29,6 +29,13 @@ pub struct Digest(pub [u8; 32]);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Price(pub u128);
 
+/// Sums stop at the highest amount.
+impl std::iter::Sum for Price {
+    fn sum<I: Iterator<Item = Self>>(amounts: I) -> Self {
+        Self(amounts.map(|amount| amount.0).fold(0, u128::saturating_add))
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     #[error("not a peer id: expected base58 like 12D3KooW… of an ed25519 key")]

@@ -40,6 +40,7 @@ pub mod kafka;
 pub mod lots;
 pub mod matching;
 pub mod membership;
+pub mod metering;
 pub mod price_limit;
 pub mod queue;
 mod queue_key;

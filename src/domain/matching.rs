@@ -3,8 +3,8 @@
 //! [`misfits`] lists each unmet requirement with the wanted and the offered value. [`fits`] only says whether there
 //! are any, which is faster for many jobs and workers.
 //!
-//! To win a job, a worker also needs a payout address if the job is settled on chain ([`obstacles`], [`may_win`]).
-//! Only the auction checks this.
+//! To win a job, a worker must also accept the way in which the job pays ([`obstacles`], [`may_win`]). Only the
+//! auction checks this.
 //!
 //! Capabilities are declared at registration. The current load ([`CurrentLoad`]) comes from a bid or a measurement;
 //! without it only the capabilities are checked.
@@ -13,9 +13,13 @@
 
 use super::encoding::encode;
 use super::job::JobSpec;
+use super::metering;
 use super::reputation::FLOOR;
 use super::resources::{Resources, nominal_mb};
 use super::worker::Worker;
+
+/// The feature of workers that take only jobs which are settled on chain.
+pub const ONLY_SETTLED: &str = "only_settled";
 
 /// A requirement that a worker does not meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,12 +90,11 @@ pub fn fits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool 
         && live.is_none_or(|live| !overloaded(spec, &live) && !too_far(spec, &live))
 }
 
-/// Everything that prevents `worker` from winning a job: unmet requirements, and a missing payout address.
+/// Everything that prevents `worker` from winning a job: unmet requirements, and the way in which the job pays.
 pub fn obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Vec<UnmetRequirement> {
     let mut found = misfits(spec, worker, live);
-    if !is_payable(spec, worker) {
-        let (wanted, offered) = ("an account on chain to be paid to".to_owned(), "none".to_owned());
-        found.push(UnmetRequirement { requirement: "payout_address", wanted, offered });
+    if let Some((requirement, wanted, offered)) = payment_obstacle(spec, worker) {
+        found.push(UnmetRequirement { requirement, wanted: wanted.to_owned(), offered: offered.to_owned() });
     }
     found
 }
@@ -106,7 +109,7 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
         missing_frameworks(spec, worker).next().is_some(),
         live.is_some_and(|live| overloaded(spec, &live)),
         live.is_some_and(|live| too_far(spec, &live)),
-        !is_payable(spec, worker),
+        payment_obstacle(spec, worker).is_some(),
     ];
     let refused_inputs = worker.capabilities.refused_inputs(spec).len();
     shortages(spec, worker).count() + refused_inputs + one.into_iter().filter(|lacks| *lacks).count()
@@ -114,11 +117,21 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
 
 /// Whether [`obstacles`] is empty, without building the list.
 pub fn may_win(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool {
-    is_payable(spec, worker) && fits(spec, worker, live)
+    payment_obstacle(spec, worker).is_none() && fits(spec, worker, live)
 }
 
-fn is_payable(spec: &JobSpec, worker: &Worker) -> bool {
-    spec.settlement.is_none() || worker.capabilities.payout_address.is_some_and(|address| address.is_address())
+/// The requirement, and its wanted and offered values.
+fn payment_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(&'static str, &'static str, &'static str)> {
+    let has = &worker.capabilities;
+    if spec.settlement.is_some() && !has.payout_address.is_some_and(|address| address.is_address()) {
+        Some(("payout_address", "an account on chain to be paid to", "none"))
+    } else if spec.settlement.is_none() && has.has_feature(ONLY_SETTLED) {
+        Some(("settlement", "a worker that takes unsettled jobs", "price.only_settled"))
+    } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
+        Some(("metered", "prices by the hour", "none"))
+    } else {
+        None
+    }
 }
 
 /// Digest of everything that [`may_win`] reads of a job: jobs of one class suit the same workers.
@@ -148,6 +161,7 @@ pub fn class(spec: &JobSpec) -> Class {
     }
     // A job without these adds nothing, so it keeps the class that earlier feature levels gave it.
     bytes.extend(spec.has_files().then_some(b'f'));
+    bytes.extend(spec.is_metered().then_some(b'm'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {
         bytes.push(mark);

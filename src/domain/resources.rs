@@ -138,7 +138,7 @@ impl Capabilities {
 
     /// See [`FEATURE`]. False below the feature level that stores features.
     pub fn reserves(&self) -> bool {
-        self.features().iter().any(|feature| feature == FEATURE)
+        self.has_feature(FEATURE)
     }
 
     /// Why even an idle worker could not reserve the job's resources: the field, the wanted and the offered value.

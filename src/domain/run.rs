@@ -32,6 +32,7 @@ use super::command::Complete;
 use super::extension::JobExtension;
 use super::ids::{Digest, Price, WorkerId};
 use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
+use super::metering;
 use super::score::Nearness;
 use super::time::Timestamp;
 use super::worker::Worker;
@@ -273,9 +274,25 @@ impl Job {
         self.runs.iter().find(|run| Some(run.attempt) == accepted).or_else(newest)
     }
 
-    /// The amount owed to a run's worker: its bid if its result was accepted, else 0. `None` until the job has ended.
+    /// The amount owed to a run's worker: the metered part of its bid, or all of it if its result was accepted, else 0.
+    /// `None` until the job has ended.
     pub fn owed(&self, run: &Run) -> Option<Price> {
-        self.state.is_final().then(|| if self.counts(run) { run.award.price } else { Price(0) })
+        self.state.is_final().then(|| match self.used_ms() {
+            Some(used_ms) => metering::charge(run.award.price, used_ms, self.spec.timeout_secs),
+            None if self.counts(run) => run.award.price,
+            None => Price(0),
+        })
+    }
+
+    /// The workers that the job pays, with their amounts, which may be 0.
+    pub fn shares(&self) -> impl Iterator<Item = (WorkerId, Price)> {
+        let billed = self.runs.iter().filter(|run| self.counts(run) || self.used_ms().is_some());
+        billed.filter_map(|run| Some((run.award.worker, self.owed(run)?)))
+    }
+
+    /// The amount owed to all workers. `None` until the job has ended.
+    pub fn total_owed(&self) -> Option<Price> {
+        self.state.is_final().then(|| self.shares().map(|(_, amount)| amount).sum())
     }
 
     /// Whether the result of a run is the job's.
@@ -287,12 +304,10 @@ impl Job {
         }
     }
 
-    /// The price of the job: the amount owed if it is completed, else the sum of the prices of its runs.
+    /// The sum of the bids of the job's runs; after completion, only of those whose result counts.
     pub fn price(&self) -> Option<Price> {
-        let completed = self.state == JobState::Completed;
-        let part = |run: &Run| if completed { self.owed(run).unwrap_or_default() } else { run.award.price };
-        let sum = || self.runs.iter().map(|run| part(run).0).fold(0, u128::saturating_add);
-        (!self.runs.is_empty()).then(|| Price(sum()))
+        let runs = self.runs.iter().filter(|run| self.state != JobState::Completed || self.counts(run));
+        (!self.runs.is_empty()).then(|| runs.map(|run| run.award.price).sum())
     }
 
     /// How close a worker is to those that already run the job. `paid_to` returns the payout account of a worker.

@@ -76,7 +76,7 @@ pub fn command(command: &Command) -> CheckResult {
         }
         Command::Renew { lease_ms, .. } => range("lease_ms", *lease_ms, 1, LEASE_MAX_MS),
         Command::Complete(complete) => self::complete(complete),
-        Command::Fail(fail) => self::fail(fail),
+        Command::Fail(fail) | Command::FailAfter { fail, .. } => self::fail(fail),
         Command::Ingest(ingest) => self::ingest(ingest),
         Command::SeekIntake { partition, next } | Command::MarkPartitionStuck { partition, next } => {
             self::partition(partition)?;
@@ -264,6 +264,7 @@ fn spec(spec: &JobSpec) -> CheckResult {
     let is_parent = |job| spec.parents().binary_search(&job).is_ok();
     ensure(spec.output_parents().all(is_parent), || "an output is not that of a parent".to_owned())?;
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
+    ensure(!spec.is_metered() || spec.redundancy == 1, || "a metered job has redundancy".to_owned())?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
@@ -299,7 +300,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
                 && env.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= ENV_BYTES
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
-        JobExtension::SecretsFile(_) | JobExtension::Check(_) => true,
+        JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),
         JobExtension::OutputsOf(all) => {
@@ -309,6 +310,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         // Only `apply` adds these.
         JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => false,
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => false,
+        JobExtension::UsedMs(_) => false,
         JobExtension::EndedParents(all) => {
             (1..=PARENTS_MAX).contains(&all.len()) && all.is_sorted_by(|a, b| a.job < b.job)
         }

@@ -51,6 +51,10 @@ impl Capabilities {
         found.unwrap_or_default()
     }
 
+    pub fn has_feature(&self, name: &str) -> bool {
+        self.features().iter().any(|feature| feature == name)
+    }
+
     /// Removes the extensions that a cluster at this feature level can not store.
     pub fn limit_to_level(&mut self, level: u32) {
         self.extensions = self.extensions.iter().filter(|extension| extension.level() <= level).cloned().collect();

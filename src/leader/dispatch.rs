@@ -99,6 +99,7 @@ pub(super) struct Item {
     lease_ms: u64,
     file_max_bytes: u64,
     wait_ms: u32,
+    payment: proto::Payment,
 }
 
 pub(super) async fn run(term: TermContext) {
@@ -162,6 +163,7 @@ pub(super) fn choose(
             lease_ms,
             file_max_bytes,
             wait_ms: state.wait_ms(award),
+            payment: wire::payment(state, job),
         };
         pack(batches, award.worker, item, most, due == Due::Doubtful);
     }
@@ -194,7 +196,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment } = item;
     let input = &job.spec.input;
     proto::Assignment {
         attempt: Some(wire::attempt_ref(job.id, *attempt)),
@@ -217,6 +219,8 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         container: job.spec.container().map(wire::container_to_proto),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
         wait_ms: *wait_ms,
+        payment: Some(payment.clone()),
+        price: job.run(*attempt).map(|run| wire::price_to_bytes(run.award.price)).unwrap_or_default(),
         parent_outputs: job
             .spec
             .output_attachments()

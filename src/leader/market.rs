@@ -228,8 +228,8 @@ impl Market {
 
     /// Announces the round, and removes the jobs that do not fit into the message.
     fn announce(&self, round: &mut Round) -> Result<(), ciro_mesh::Error> {
-        let modules = self.term.context.client.read(|state| round.modules(state));
-        let message = self.auctioneer.announcement(round, modules, self.coordinators());
+        let details = self.term.context.client.read(|state| round.details(state));
+        let message = self.auctioneer.announcement(round, details, self.coordinators());
         for (audiences, message) in tailoring::messages(round, message) {
             let body = wire::encode(&message);
             for audience in audiences {

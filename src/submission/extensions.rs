@@ -20,9 +20,19 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let attachments = submission.files.as_deref().and_then(|all| files::attachments(all).transpose());
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
-    let simple = [submission.name.as_deref().map(name), grace, attachments, env, secrets].into_iter().flatten();
+    let metered = (submission.metered == Some(true)).then(|| metered(submission));
+    let simple =
+        [submission.name.as_deref().map(name), grace, attachments, env, secrets, metered].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     simple.chain(others.chain(super::trust::extensions(submission)?).map(Ok)).collect()
+}
+
+fn metered(submission: &Submission) -> Result<JobExtension, FieldError> {
+    if submission.redundancy.is_some_and(|runs| runs.0 > 1) {
+        let hint = Some("To protect a metered job against wrong results, use trusted workers or check.");
+        return Err(FieldError { hint, ..invalid("metered", "metered cannot be combined with redundancy".to_owned()) });
+    }
+    Ok(JobExtension::Metered)
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {

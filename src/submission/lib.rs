@@ -161,6 +161,8 @@ pub struct Submission {
     #[serde(default, deserialize_with = "trust::read_check")]
     #[schema(schema_with = trust::check_schema)]
     pub check: Option<CheckDto>,
+    /// Pay bid × time used ÷ timeout, also if the job is cancelled or fails by itself. Needs feature level 4.
+    pub metered: Option<bool>,
 }
 
 /// An error in a field.

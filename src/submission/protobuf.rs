@@ -50,6 +50,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         workdir: job.workdir,
         outputs: job.outputs,
         check: job.check.map(check_options),
+        metered: job.metered,
     };
     (submission, job.payload.map(Vec::from))
 }

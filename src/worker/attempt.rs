@@ -226,6 +226,7 @@ fn failure_to_proto(failure: Failure, duration_ms: u64) -> proto::Failure {
         exit_code: failure.exit_code,
         retryable: failure.retryable,
         duration_ms,
+        is_metered: false,
     }
 }
 

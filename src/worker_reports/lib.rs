@@ -23,7 +23,7 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
 use ciro_domain::command::{Applied, Complete, Fail, Rejection, Reply};
-use ciro_domain::feature_level::EXTENSIONS;
+use ciro_domain::feature_level::{EXTENSIONS, MARKET};
 use ciro_domain::worker::Liveness;
 use ciro_domain::{Command, Digest, State, WorkerId, validate};
 use ciro_mesh as mesh;
@@ -183,6 +183,8 @@ async fn take_reports(
         Command::NotReady { job, attempt, worker } => {
             client.read(|state| state.not_ready_command(job, attempt, worker))
         }
+        // Only a dishonest worker claims this. Members with an older build could not read the command.
+        Command::FailAfter { fail, .. } if client.read(State::level) < MARKET => Command::Fail(fail),
         report => report,
     });
     let committed = submit(client, open.collect(), COMMIT_LIMIT.saturating_sub(begun.elapsed())).await;
@@ -223,12 +225,15 @@ fn parse_report(worker: WorkerId, report: proto::Report) -> Option<Command> {
         }
         Outcome::Failure(failure) => {
             let sane = failure.code.len() <= CODE_MAX && failure.detail.len() <= DETAIL_MAX;
-            let proto::Failure { code, detail, retryable, .. } = failure;
+            let proto::Failure { code, detail, retryable, is_metered, duration_ms, .. } = failure;
             sane.then(|| match code.as_str() {
                 // Not the job's fault, so it does not use up an attempt.
                 STOPPING => Command::Decline { job, attempt, worker },
                 wire::NOT_READY => Command::NotReady { job, attempt, worker },
-                _ => Command::Fail(Box::new(Fail { job, attempt, worker, code, detail, retryable })),
+                _ => {
+                    let fail = Box::new(Fail { job, attempt, worker, code, detail, retryable });
+                    if is_metered { Command::FailAfter { fail, duration_ms } } else { Command::Fail(fail) }
+                }
             })
         }
     };

@@ -54,7 +54,7 @@ pub(super) fn check(state: &State, report: &Command) -> ReportCheck {
                 check_attempt(state, job, attempt, worker)
             }
         }
-        Command::Fail(fail) => {
+        Command::Fail(fail) | Command::FailAfter { fail, .. } => {
             let Fail { job, attempt, worker, .. } = **fail;
             check_attempt(state, job, attempt, worker)
         }

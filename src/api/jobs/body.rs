@@ -60,6 +60,14 @@ pub struct JobBody {
     /// Price of the award, in the smallest unit of the token. With redundancy, the sum over the workers; after
     /// completion, only of those whose result is the job's, because the others are not paid.
     price: Option<String>,
+    /// The amount that is due to the job's workers. Null until the job has ended.
+    owed: Option<String>,
+    /// Whether the job pays price × time used ÷ timeout.
+    metered: bool,
+    /// The time that a metered job pays for, once it has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    used_ms: Option<u64>,
     max_price: Option<String>,
     /// How the offered price rises to `max_price` while the job waits.
     price_escalation: Option<EscalationBody>,
@@ -215,6 +223,7 @@ impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
         let run = Run::of(job);
         let pending = job.state == ciro_domain::JobState::Pending;
+        let has_large_output = job.outcome.as_ref().is_some_and(|outcome| outcome.kept);
         Self {
             id: job.id.to_string(),
             reason: None,
@@ -230,6 +239,9 @@ impl JobBody {
             check: CheckBody::of(state, job),
             check_of: job.spec.check_of().map(|of| of.job.to_string()),
             price: job.price().map(|price| price.to_string()),
+            owed: job.total_owed().map(|owed| owed.to_string()),
+            metered: job.spec.is_metered(),
+            used_ms: job.used_ms(),
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
             lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
@@ -269,11 +281,7 @@ impl JobBody {
             awaits_chain: pending && job.awaits_chain,
             settlement: SettlementBody::of(state, job),
             callback: CallbackBody::of(job),
-            output_stored: job
-                .outcome
-                .as_ref()
-                .filter(|outcome| outcome.kept)
-                .map(|_| state.stored_output(job).is_some()),
+            output_stored: has_large_output.then(|| state.stored_output(job).is_some()),
             kept_by: "nodes",
             whole_uri: job.spec.input.uri.as_deref().map(|uri| (uri.to_owned(), job.source)),
         }

@@ -1,4 +1,4 @@
-//! `GET /jobs/{id}/receipt`: a proof of a completed job that its client keeps.
+//! `GET /jobs/{id}/receipt`: a proof of a completed job, or of the bill of a metered one, that its client keeps.
 //!
 //! A receipt contains everything that is needed to check a result without any node: what was requested, each result
 //! with its worker's signature over job, attempt and output digest, each award with the winner's signed bid, and what
@@ -21,7 +21,7 @@ use warp::reply::Response;
 
 use super::checks::CheckBody;
 use super::inputs::{self, AttachmentBody};
-use super::read::read_result;
+use super::read::{read_job, read_result};
 use crate::award::{AwardBody, WeightsBody};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
@@ -29,7 +29,7 @@ use crate::settlement::ReceiptSettlement;
 use crate::{Api, json_format, respond};
 
 /// The newest format. A receipt has the oldest one that can express it, so that older programs verify it: 3, or 4 with
-/// `files`, `env` or `container`, or 5 if the job was checked or trusted workers overruled the majority.
+/// `files`, `env` or `container`, or 5 if the job was checked or metered, or trusted workers overruled the majority.
 pub const FORMAT: u32 = 5;
 
 #[derive(Serialize, ToSchema)]
@@ -76,6 +76,9 @@ struct Receipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     check: Option<CheckBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    metered: Option<Metered>,
     redundancy: u8,
     /// The highest accepted price of each worker's bid.
     max_price: Option<String>,
@@ -91,6 +94,7 @@ struct Receipt {
     queued_at: String,
     #[schema(format = DateTime)]
     finished_at: Option<String>,
+    /// All zeros if a metered job ended without a result.
     output_sha256: String,
     /// In bytes.
     output_size: u64,
@@ -103,6 +107,18 @@ struct Receipt {
     /// The settlement on chain at the time of the receipt; null if the job is not settled. Anyone can check the
     /// transactions there.
     settlement: Option<ReceiptSettlement>,
+}
+
+/// The job owes bid × `used_ms` ÷ timeout, rounded up.
+#[derive(Serialize, ToSchema)]
+#[schema(as = ReceiptMetered)]
+struct Metered {
+    used_ms: u64,
+    timeout_secs: u32,
+    /// completed, or the code of the job's error.
+    end: String,
+    /// Only if the job has no result, and `runs` is therefore empty.
+    award: Option<AwardBody>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -125,29 +141,31 @@ struct ReceiptRun {
     signature: String,
     /// Whether the output of this run is the job's output.
     counts: bool,
-    /// The price of the bid if the run counts, otherwise 0.
+    /// The price of the bid, or its metered part, if the run counts; otherwise 0.
     owed: String,
     award: AwardBody,
 }
 
 pub(super) async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let receipt = read_result(&api, id, |state, job, _| {
-        Receipt::of(state, job).ok_or_else(|| Problem::new(Code::NoResult, format!("job {id} has no result")))
-    })
-    .await??;
+    let receipt = match read_job(&api, id, Receipt::of).await {
+        Ok(Some(receipt)) => Some(receipt),
+        // The error of this read says why there is none.
+        _ => read_result(&api, id, |state, job, _| Receipt::of(state, job)).await?,
+    };
+    let receipt = receipt.ok_or_else(|| Problem::new(Code::NoResult, format!("job {id} has no result")))?;
     respond::json(&receipt.signed_by(&api.context.identity))
 }
 
-/// A receipt for a completed job, signed by `issuer`. `None` if the job has no result.
+/// A receipt that `issuer` has signed. `None` if the job is not billed.
 pub fn issue(state: &State, job: &Job, issuer: &Identity) -> Option<SignedReceipt> {
     Receipt::of(state, job).map(|receipt| receipt.signed_by(issuer))
 }
 
 impl Receipt {
     fn of(state: &State, job: &Job) -> Option<Self> {
-        let outcome = job.outcome.as_ref().filter(|_| job.state.is_final())?;
-        Some(Self {
+        let outcome = job.outcome.as_ref();
+        job.is_billed().then(|| Self {
             format: format_of(job),
             job_id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
@@ -158,6 +176,7 @@ impl Receipt {
             container: inputs::container(&job.spec),
             resources: inputs::resources(&job.spec),
             check: CheckBody::of(state, job),
+            metered: Metered::of(job),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
@@ -166,11 +185,11 @@ impl Receipt {
             submitted_at: json_format::time(job.submitted_at),
             queued_at: json_format::time(job.queued_at),
             finished_at: job.finished_at.map(json_format::time),
-            output_sha256: outcome.output_sha256.to_string(),
-            output_size: outcome.output_size,
+            output_sha256: outcome.map(|outcome| outcome.output_sha256).unwrap_or_default().to_string(),
+            output_size: outcome.map_or(0, |outcome| outcome.output_size),
             attempts: job.attempt,
             runs: ReceiptRun::all(job),
-            price: job.price().unwrap_or_default().to_string(),
+            price: job.total_owed().unwrap_or_default().to_string(),
             settlement: ReceiptSettlement::of(state, job),
         })
     }
@@ -185,12 +204,23 @@ impl Receipt {
 
 fn format_of(job: &Job) -> u32 {
     let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
-    if is_overruled || job.spec.checking().is_some() {
+    if is_overruled || job.spec.checking().is_some() || job.spec.is_metered() {
         5
     } else if job.spec.has_files() || job.spec.env().is_some() || job.spec.container().is_some() {
         4
     } else {
         3
+    }
+}
+
+impl Metered {
+    fn of(job: &Job) -> Option<Self> {
+        Some(Self {
+            used_ms: job.used_ms()?,
+            timeout_secs: job.spec.timeout_secs,
+            end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
+            award: job.runs.first().filter(|_| job.outcome.is_none()).map(AwardBody::of),
+        })
     }
 }
 

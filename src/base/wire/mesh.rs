@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ciro_domain::{Digest, JobId, PeerId, WorkerId, bid_proof};
+use ciro_domain::job::Source;
+use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId, bid_proof};
 use prost::Message;
 
 use super::proto::mesh::v1 as proto;
@@ -24,6 +25,16 @@ pub fn attempt_ref(job: JobId, attempt: u32) -> proto::AttemptRef {
 pub fn parse_attempt(from: Option<&proto::AttemptRef>) -> Option<(JobId, u32)> {
     let from = from?;
     Some((super::job_id(&from.job)?, from.attempt))
+}
+
+/// How a job pays, as workers are told.
+pub fn payment(state: &State, job: &Job) -> proto::Payment {
+    let client = if let Source::Client(client) = job.source { state.access().client_name(client) } else { None };
+    proto::Payment {
+        settled: job.spec.settlement.is_some(),
+        metered: job.spec.is_metered(),
+        client: client.unwrap_or_default().to_owned(),
+    }
 }
 
 /// The part of an answer that applies to all of its bids.

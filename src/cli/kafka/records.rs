@@ -105,6 +105,8 @@ fn job_result(result: &proto::JobResult) -> Value {
         "submitted_at": moment(result.submitted_at_ms),
         "finished_at": moment(result.finished_at_ms),
         "details_missing": result.details_missing,
+    "check_state": text(&result.check_state),
+    "owed": text(&result.owed),
     })
 }
 

@@ -13,6 +13,7 @@ use ciro_domain::apply::Position;
 use ciro_domain::auction::{self, Bid, Bidder, PackedEvidence, Win};
 use ciro_domain::bid_proof::{Head, Leaf, Proof, Tree};
 use ciro_domain::command::{Complete, LogEntry, Submit};
+use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::job::{Input, JobSpec, Source};
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, Job, JobId, Price, State, Timestamp, fixtures};
@@ -346,5 +347,36 @@ fn a_dishonest_issuer_can_not_forge_a_majority_or_a_price() {
         [("lowest_cost", Some("awards")), ("balanced", None)].into_iter().collect();
     for (policy, found) in names {
         assert_eq!(changed(&|receipt| receipt["policy"] = json!(policy)), found, "{policy}");
+    }
+}
+
+#[test]
+fn a_metered_job_that_was_cancelled_has_a_receipt_whose_bill_is_verified() {
+    let mut state = State::default();
+    let (mut registration, mut submission) = (register(1), submit(1));
+    if let (Command::RegisterWorker { capabilities, .. }, Command::Submit(job)) = (&mut registration, &mut submission) {
+        capabilities.extensions = [WorkerExtension::Features(vec!["metered".to_owned()])].into();
+        job.spec.set_extension(JobExtension::Metered);
+        job.spec.timeout_secs = 10;
+    }
+    apply(&mut state, (2..=4).map(|to| Command::RaiseLevel { to }).chain([registration, submission]).collect());
+    let win = award(&mut state);
+    apply(&mut state, vec![Command::Started { job: JOB, attempt: 1, worker: win.worker }]);
+    apply(&mut state, vec![Command::Cancel { job: JOB, reason: String::new() }]);
+    let honest = json!(issue(&state, state.job(JOB).unwrap(), &issuer()).unwrap());
+    assert_eq!(honest["receipt"]["price"], win.price.0.div_ceil(10).to_string());
+
+    let first_failure = |shown: &Value| check(shown, None, &[]).iter().find(|it| it.found.is_err()).map(|it| it.name);
+    assert_eq!(first_failure(&honest), None);
+    let forgeries = [
+        ("/price", json!(win.price), "payment"),
+        ("/metered/award/price", json!("999"), "awards"),
+        ("/output_sha256", json!(Digest::of(b"no worker signed this")), "format"),
+    ];
+    for (field, value, found_by) in forgeries {
+        let mut forged = honest.clone();
+        *forged["receipt"].pointer_mut(field).unwrap() = value;
+        forged["issuer"]["signature"] = BASE64.encode(issuer().sign(&statement(&forged["receipt"]))).into();
+        assert_eq!(first_failure(&forged), Some(found_by));
     }
 }

@@ -13,7 +13,7 @@ use crate::chain::{
 };
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::JobId;
-use crate::job::{Job, JobState};
+use crate::job::Job;
 use crate::journal::Sink;
 
 impl Applier<'_> {
@@ -140,10 +140,9 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Refuses to refund jobs that were reopened or completed since.
+    /// Refuses to refund jobs that were reopened or billed since.
     fn check_refunds(&self, items: &[JobStage]) -> Result<(), Rejection> {
-        let lost = |state: JobState| matches!(state, JobState::Failed | JobState::Cancelled);
-        let goes_on = |item: &&JobStage| self.state.jobs.get(&item.job).is_some_and(|job| !lost(job.state));
+        let goes_on = |item: &&JobStage| self.state.jobs.get(&item.job).is_some_and(|job| !job.is_refundable());
         match items.iter().filter(|item| item.stage == Stage::Refund).find(goes_on) {
             Some(item) => Err(not_planned(format!("job {} was reopened", item.job))),
             None => Ok(()),

@@ -118,7 +118,7 @@ impl Applier<'_> {
         let Some(outcome) = &check.outcome else { return self.end_lot(id, LotEnd::Unconfirmed(check.id)) };
         self.change_lot(id, |lot| {
             lot.checks += 1;
-            lot.cost = Price(lot.cost.0.saturating_add(check.price().unwrap_or_default().0));
+            lot.cost = Price(lot.cost.0.saturating_add(check.total_owed().unwrap_or_default().0));
             lot.checkers.insert(outcome.worker);
         });
         let confirms = match check.spec.is_judge() {
@@ -219,6 +219,7 @@ impl Applier<'_> {
             Some(output) => drop(self.state.outputs.insert(id, output)),
             None => self.deliver_held_file(key, source),
         }
+        self.meter(id, outcome.duration_ms)?;
         self.finish(id, Some(outcome.attempt), JobState::Completed, Cause::Completed, |job| {
             job.runs.iter_mut().for_each(|run| run.voting = None);
             job.error = None;

@@ -163,7 +163,10 @@ impl Applier<'_> {
             _ if self.is_needed_check(job) => Err(Rejection::IsCheck(id)),
             // The work is done. The job completes if its lot passes, and is cancelled otherwise.
             _ if job.held_result().is_some() => self.change(id, |job| job.error = Some(error.into())),
-            _ => self.finish(id, None, JobState::Cancelled, Cause::Cancelled, |job| job.error = Some(error.into())),
+            _ => {
+                self.meter_interrupted(id)?;
+                self.finish(id, None, JobState::Cancelled, Cause::Cancelled, |job| job.error = Some(error.into()))
+            }
         }
     }
 
@@ -351,6 +354,7 @@ impl Applier<'_> {
         if !kept {
             self.state.outputs.insert(id, Arc::from(complete.output.as_slice()));
         }
+        self.meter(id, complete.duration_ms)?;
         let reply = self.finish(id, Some(complete.attempt), JobState::Completed, Cause::Completed, |job| {
             start(job, complete.attempt, now);
             job.error = None;
@@ -373,6 +377,17 @@ impl Applier<'_> {
         let more = !hopeless && failures < job.failures_max();
         let cause = if more && fail.retryable { Cause::Retry } else { Cause::Failed };
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
+        self.count_failure(fail)?;
+        // With redundancy a single worker cannot end a job.
+        if is_redundant && !fail.retryable {
+            return self.vote(fail.job, fail.attempt, Vote::Failure(error), &[]);
+        }
+        self.attempt_failed(fail.job, fail.attempt, cause, error, more.then_some(delay))
+    }
+
+    /// Adds a reported failure to the record of its worker.
+    pub(super) fn count_failure(&mut self, fail: &Fail) -> Result<(), Rejection> {
+        let job = self.job(fail.job)?;
         let is_container = job.spec.container().is_some();
         let fact = if is_container { Fact::of_container_failure(&fail.code) } else { Fact::of_failure(&fail.code) };
         let fact = fact.filter(|_| !job.spec.is_judge());
@@ -383,11 +398,7 @@ impl Applier<'_> {
         if let Some(fact) = fact {
             self.rate(fail.worker, fail.job, fact);
         }
-        // With redundancy a single worker cannot end a job.
-        if is_redundant && !fail.retryable {
-            return self.vote(fail.job, fail.attempt, Vote::Failure(error), &[]);
-        }
-        self.attempt_failed(fail.job, fail.attempt, cause, error, more.then_some(delay))
+        Ok(())
     }
 
     pub(super) fn pass_deadline(&mut self, id: JobId) -> Reply {
@@ -403,6 +414,7 @@ impl Applier<'_> {
             code: "deadline_exceeded".to_owned(),
             detail: format!("the deadline passed while the job was {}", job.state.as_str()),
         };
+        self.meter_interrupted(id)?;
         self.finish(id, None, JobState::Failed, Cause::DeadlinePassed, |job| job.error = Some(error.into()))
     }
 

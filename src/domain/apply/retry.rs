@@ -4,8 +4,8 @@
 //! attempts stay stale. The history continues as well, so that workers which failed the job are still known. The
 //! command is idempotent: an unfinished job stays as it is.
 //!
-//! A job whose deadline has passed cannot be retried. The other failed jobs ([`Job::is_dead`]) are listed by
-//! `dead=true`.
+//! A job whose deadline has passed cannot be retried, nor can a metered job that has paid for its failure. The other
+//! failed jobs ([`Job::is_dead`]) are listed by `dead=true`.
 
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
@@ -14,9 +14,11 @@ use crate::index::{keeps_payload, text_bytes};
 use crate::job::{Cause, Job, JobState};
 
 impl Job {
-    /// Whether the job failed for another reason than its deadline.
+    /// Whether the job failed for another reason than its deadline, and was not billed.
     pub fn is_dead(&self) -> bool {
-        self.state == JobState::Failed && self.history.last().is_none_or(|line| line.cause != Cause::DeadlinePassed)
+        self.state == JobState::Failed
+            && !self.is_billed()
+            && self.history.last().is_none_or(|line| line.cause != Cause::DeadlinePassed)
     }
 }
 
@@ -25,7 +27,7 @@ impl Applier<'_> {
         let now = self.state.now;
         let job = self.job(id)?;
         match job.state {
-            JobState::Failed => {}
+            JobState::Failed if !job.is_billed() => {}
             JobState::Pending | JobState::Assigned | JobState::Running => return Ok(Applied::Unchanged),
             state => return Err(Rejection::Finished { job: id, state }),
         }

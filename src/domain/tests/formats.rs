@@ -80,6 +80,7 @@ fn kind(command: &Command) -> &'static str {
         Command::File(act) => level3::file_kind(act),
         Command::Child(act) => level3::child_kind(act),
         Command::Lot(_) => "lot",
+        Command::FailAfter { .. } => "fail_after",
     }
 }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use ciro_base::soft_state::Heartbeats;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
@@ -23,7 +22,7 @@ use super::pauses::Idle;
 use super::pending_awards::{PendingAwards, add_taken};
 use super::planner::{RoundPlanner, RoundResult};
 use super::responders::{PendingResponses, UnresponsiveWorkers};
-use super::round::{INVENTED, LATE, Round, check_round, parse};
+use super::round::{INVENTED, JobDetails, LATE, Round, check_round, parse};
 use super::waiting_slots::is_long;
 use crate::BidMessage;
 use crate::leases::millis;
@@ -133,7 +132,7 @@ impl Auctioneer {
     pub fn announcement(
         &self,
         round: &mut Round,
-        modules: Vec<Bytes>,
+        details: Vec<JobDetails>,
         coordinators: Vec<String>,
     ) -> proto::Announcement {
         let mut message = proto::Announcement {
@@ -146,7 +145,7 @@ impl Auctioneer {
             ..Default::default()
         };
         let room = ANNOUNCEMENT_BYTES.saturating_sub(prost::Message::encoded_len(&message));
-        message.jobs = round.announced(modules, room, |job| self.planner.was_unwanted(job));
+        message.jobs = round.announced(details, room, |job| self.planner.was_unwanted(job));
         message
     }
 

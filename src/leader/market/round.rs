@@ -182,24 +182,26 @@ impl Round {
         overpriced
     }
 
-    /// For each job, the module that its payload names but does not contain; else empty.
-    pub(crate) fn modules(&self, state: &State) -> Vec<bytes::Bytes> {
-        let named = |job: &Arc<Job>| state.payload(job.id).and_then(|payload| wire::wasm::named(payload));
-        let bytes = |digest: Digest| bytes::Bytes::copy_from_slice(&digest.0);
-        self.jobs.iter().map(|job| named(job).map(bytes).unwrap_or_default()).collect()
+    pub(crate) fn details(&self, state: &State) -> Vec<JobDetails> {
+        let details = |job: &Arc<Job>| JobDetails {
+            module: state.payload(job.id).and_then(|payload| wire::wasm::named(payload)),
+            payment: wire::payment(state, job),
+        };
+        self.jobs.iter().map(details).collect()
     }
 
-    /// The jobs as announced, each with its module, in `room` bytes. Jobs that do not fit are removed from the round.
+    /// The jobs as announced, each with its details, in `room` bytes. Jobs that do not fit are removed from the round.
     /// Jobs that were `unwanted` before take at most half, so that a few with long texts do not keep others out.
     pub(crate) fn announced(
         &mut self,
-        modules: Vec<bytes::Bytes>,
+        details: Vec<JobDetails>,
         mut room: usize,
         unwanted: impl Fn(JobId) -> bool,
     ) -> Vec<proto::OpenJob> {
         let (mut room_again, mut announced) = (room / 2, Vec::with_capacity(self.jobs.len()));
-        for (job, module) in std::mem::take(&mut self.jobs).into_iter().zip(modules) {
-            let open = proto::OpenJob { module, ..open_job(&job, self.at) };
+        for (job, JobDetails { module, payment }) in std::mem::take(&mut self.jobs).into_iter().zip(details) {
+            let module = module.map(|digest| bytes::Bytes::copy_from_slice(&digest.0)).unwrap_or_default();
+            let open = proto::OpenJob { module, payment: Some(payment), ..open_job(&job, self.at) };
             let size = prost::Message::encoded_len(&open) + FIELD_BYTES;
             let again = if unwanted(job.id) { size } else { 0 };
             if size <= room && again <= room_again {
@@ -250,6 +252,14 @@ impl Round {
     }
 }
 
+/// The parts of a job's announcement that are read from the state.
+#[derive(Clone, Default)]
+pub(crate) struct JobDetails {
+    /// The module that the payload names but does not contain.
+    module: Option<Digest>,
+    payment: proto::Payment,
+}
+
 /// Workers that accept jobs now, with or without room.
 pub(super) fn able<'a>(state: &'a State, fresh: &BTreeSet<WorkerId>) -> impl Iterator<Item = &'a Arc<Worker>> {
     let takes = |worker: &&Arc<Worker>| {
@@ -276,6 +286,7 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         client: job.spec.client_address.as_deref().unwrap_or_default().to_owned(),
         input_scheme: job.spec.input.scheme().unwrap_or_default().to_owned(),
         module: bytes::Bytes::new(),
+        payment: None,
         attachments_size: attached
             .chain(outputs)
             .chain(job.spec.claimed().map(|claimed| claimed.file))
@@ -427,7 +438,7 @@ mod tests {
             asked: Recipients::default(),
             vetting: Vetting::default(),
         };
-        let told = round.announced(vec![bytes::Bytes::new(); 20], 9_000, |job| job.0[0] < 10);
+        let told = round.announced(vec![JobDetails::default(); 20], 9_000, |job| job.0[0] < 10);
         let named: Vec<u8> = round.jobs.iter().map(|job| job.id.0[0]).collect();
         assert_eq!(named, [0, 1, 2, 3, 10, 11, 12, 13]);
         assert!(told.iter().map(|open| open.id[0]).eq(named), "the round is what was announced");

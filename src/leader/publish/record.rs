@@ -142,6 +142,7 @@ fn of_job(job: &Job, inline: Option<&[u8]>) -> proto::JobResult {
         receipt: accepted.map(|outcome| of_receipt(outcome, leading)),
         submitted_at_ms: job.submitted_at.0,
         check_state: job.check_state().unwrap_or_default().to_owned(),
+        owed: job.total_owed().unwrap_or_default().to_string(),
         ..Default::default()
     }
 }

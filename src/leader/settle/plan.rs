@@ -18,7 +18,7 @@ use ciro_domain::chain::{Call, ChainState, ESCROW_LOW, JobStage, Stage, StageToP
 use ciro_domain::journal::{Entry, Event, Sink};
 use ciro_domain::{Job, JobId, State, Timestamp};
 
-use super::stage_calls::{SettlementContext, StageRequest, StageResult, id_was_reused, is_unsuccessful};
+use super::stage_calls::{SettlementContext, StageRequest, StageResult, id_was_reused};
 
 /// Entries that are read under one lock of the state.
 const READ_BATCH: usize = 256;
@@ -311,7 +311,7 @@ fn retry_item(state: &State, context: &SettlementContext, retry: &StageToRetry, 
     // A job that has ended need not be reserved.
     let reserves =
         item.stage == Stage::Register && item.calls.first().is_some_and(|call| calls::payment(call).is_none());
-    if job.is_some_and(|job| id_was_reused(chain, job)) || reserves && job.is_none_or(is_unsuccessful) {
+    if job.is_some_and(|job| id_was_reused(chain, job)) || reserves && job.is_none_or(Job::is_refundable) {
         return RetryResult::Idle(item);
     }
     if is_behind(chain, &item) {
@@ -321,7 +321,7 @@ fn retry_item(state: &State, context: &SettlementContext, retry: &StageToRetry, 
         let reason = format!("reverted {tries} times, finally alone, although the estimate succeeds: {}", retry.reason);
         return park(item, KEEPS_REVERTING, reason);
     }
-    if item.stage == Stage::Refund && job.is_some_and(|job| !is_unsuccessful(job)) {
+    if item.stage == Stage::Refund && job.is_some_and(|job| !job.is_refundable()) {
         return park(item, REOPENED, "the job was retried, so its escrow is not refunded".to_owned());
     }
     if item.stage == Stage::Assign && is_settled(chain, item.job) {
@@ -358,7 +358,7 @@ fn is_settled(chain: &ChainState, job: JobId) -> bool {
 /// Whether a registration would only lock escrow, because no refund would follow.
 fn is_stranded(chain: &ChainState, job: &Job) -> bool {
     let refund = |retry: &StageToRetry| retry.item.job == job.id && retry.item.stage == Stage::Refund;
-    is_unsuccessful(job) && !chain.retries().any(|retry| refund(retry))
+    job.is_refundable() && !chain.retries().any(|retry| refund(retry))
 }
 
 /// Whether entries after this one may have something to settle.
@@ -370,8 +370,12 @@ pub(super) fn may_have_items(state: &State, after: u64) -> bool {
 
 fn stage_request<'a>(state: &'a State, entry: &Entry) -> Option<StageRequest<'a>> {
     let (job, stage) = Stage::of(&entry.event)?;
-    let Event::Job { worker, .. } = entry.event else { return None };
-    Some(StageRequest { seq: entry.seq, stage, job: state.job(job)?, worker })
+    let Event::Job { worker, attempt, .. } = entry.event else { return None };
+    let job = state.job(job)?;
+    // An earlier end of the job, before a retry by command, has a lower attempt than the metered run.
+    let is_metered_end = job.used_ms().is_some() && job.runs.iter().all(|run| run.attempt <= attempt);
+    let stage = if stage == Stage::Refund && is_metered_end { Stage::Settle } else { stage };
+    Some(StageRequest { seq: entry.seq, stage, job, worker })
 }
 
 fn behind() -> String {

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use ciro_chain::calls::{self, Outcome};
 use ciro_chain::{ContractVersion, Share};
 use ciro_domain::chain::{Call, ChainState, Felt, JobStage, Stage, U256};
-use ciro_domain::job::{JobState, Source};
+use ciro_domain::job::Source;
 use ciro_domain::{Job, State, WorkerId};
 
 /// Code of a payment that is parked until the worker names its address.
@@ -73,14 +73,14 @@ impl SettlementContext {
         }
         match request.stage {
             Stage::Register if job.source != Source::Chain => self.register(request),
-            Stage::Register if is_unsuccessful(job) => StageResult::Nothing,
+            Stage::Register if job.is_refundable() => StageResult::Nothing,
             Stage::Register => single_call(request, calls::reserve_job(contract, id_of(chain, job))),
             Stage::Assign => match request.worker {
                 Some(worker) => single_call(request, calls::assign_job_to_worker(contract, id_of(chain, job), worker)),
                 None => StageResult::Nothing,
             },
             Stage::Settle => self.settle(state, request),
-            Stage::Refund if is_unsuccessful(job) => {
+            Stage::Refund if job.is_refundable() => {
                 single_call(request, calls::cancel_job(contract, id_of(chain, job)))
             }
             Stage::Refund => StageResult::Nothing,
@@ -105,15 +105,14 @@ impl SettlementContext {
 
     fn settle(&self, state: &State, request: StageRequest) -> StageResult {
         let job = request.job;
-        let Some(accepted) = job.outcome.as_ref().filter(|_| job.state == JobState::Completed) else {
+        let Some(worker) = job.leading_run().filter(|_| job.is_billed()).map(|run| run.award.worker) else {
             return StageResult::Nothing;
         };
-        let outcome = Outcome {
-            worker: accepted.worker,
-            output: accepted.output_sha256,
-            seconds: accepted.duration_ms.div_ceil(1_000),
-        };
-        let shares = shares(job, accepted.attempt);
+        // A metered job may pay without a result. Its digest is then zero.
+        let output = job.outcome.as_ref().map(|accepted| accepted.output_sha256).unwrap_or_default();
+        let duration_ms = job.used_ms().or(job.outcome.as_ref().map(|accepted| accepted.duration_ms));
+        let outcome = Outcome { worker, output, seconds: duration_ms.unwrap_or(0).div_ceil(1_000) };
+        let shares = shares(job, worker);
         let call = calls::settle_job(self.contract, id_of(state.chain(), job), &outcome, &shares);
         let mut item = item(request, vec![call]);
         item.payees = paid_workers(job).into_iter().map(|worker| (worker, UNKNOWN_ADDRESS)).collect();
@@ -206,17 +205,14 @@ pub(super) fn can_be_paid(state: &State, item: &JobStage) -> bool {
 
 /// The workers to pay, each with the price of its run. The worker of the accepted result is included even if its price
 /// is 0, so that the contract accepts the result from a worker whose assignment it has not seen.
-fn shares(job: &Job, accepted: u32) -> Vec<Share> {
-    let owed = job.runs.iter().filter_map(|run| Some((run, job.owed(run)?.0)));
-    owed.filter(|(run, amount)| *amount > 0 || run.attempt == accepted)
-        .map(|(run, amount)| Share { worker: run.award.worker, amount })
-        .collect()
+fn shares(job: &Job, accepted: WorkerId) -> Vec<Share> {
+    let paid = job.shares().filter(|(worker, amount)| amount.0 > 0 || *worker == accepted);
+    paid.map(|(worker, amount)| Share { worker, amount: amount.0 }).collect()
 }
 
-/// The workers that are paid for a completed job. Those that are paid nothing need no address.
+/// The workers that are paid for a job. Those that are paid nothing need no address.
 fn paid_workers(job: &Job) -> BTreeSet<WorkerId> {
-    let Some(accepted) = &job.outcome else { return BTreeSet::new() };
-    shares(job, accepted.attempt).iter().filter(|share| share.amount > 0).map(|share| share.worker).collect()
+    job.shares().filter(|(_, amount)| amount.0 > 0).map(|(worker, _)| worker).collect()
 }
 
 fn has_payee(item: &JobStage, worker: WorkerId) -> bool {
@@ -233,11 +229,6 @@ fn id_of(chain: &ChainState, job: &Job) -> U256 {
 pub(super) fn id_was_reused(chain: &ChainState, job: &Job) -> bool {
     let is_known = chain.settlement(job.id).is_some_and(|settlement| settlement.chain_job.is_some());
     job.source == Source::Chain && !is_known
-}
-
-/// Whether the job has failed or was cancelled. An operator may still retry it.
-pub(super) fn is_unsuccessful(job: &Job) -> bool {
-    matches!(job.state, JobState::Failed | JobState::Cancelled)
 }
 
 fn item(request: StageRequest, calls: Vec<Call>) -> JobStage {

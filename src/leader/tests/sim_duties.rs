@@ -87,8 +87,8 @@ impl Market {
         if self.overcommits {
             round.free_workers.values_mut().for_each(|free| free.room += 1);
         }
-        let modules = round.modules(state);
-        let message = self.auctioneer.announcement(&mut round, modules, vec![]);
+        let details = round.details(state);
+        let message = self.auctioneer.announcement(&mut round, details, vec![]);
         let messages = tailoring::messages(&round, message);
         audit_privacy(state, &messages);
         self.open =

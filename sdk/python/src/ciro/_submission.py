@@ -44,6 +44,7 @@ class JobOptions(TypedDict, total=False):
     disconnect_grace_secs: int
     deadline: datetime.datetime | str
     max_price: int | str
+    metered: bool
     price_escalation: Mapping[str, int | str]
     policy: str
     weights: Mapping[str, int]

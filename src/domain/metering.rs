@@ -1,0 +1,76 @@
+//! Metered jobs, which pay for the time that they use: bid × time used ÷ timeout.
+//!
+//! Such a job also pays when a cancel, its deadline, its timeout or its own exit code ends it. An attempt that is lost,
+//! or that fails because of its worker, is free.
+//!
+//! Invariants
+//!
+//! * The amount owed never exceeds the bid.
+//! * The time used is recorded once, when the job ends. A job that has it never runs again.
+//! * A metered job has no redundancy, so it has at most one run.
+
+use crate::extension::JobExtension;
+use crate::{Job, JobSpec, JobState, Price};
+
+/// The feature of workers that bid for metered jobs.
+pub const FEATURE: &str = "metered";
+
+/// Whether a metered job pays for an attempt that failed with this code: its timeout, or an end with an exit code.
+pub fn is_paid_failure(code: &str) -> bool {
+    matches!(code, "timeout" | "exit_code" | "signal" | "out_of_memory")
+}
+
+/// The part of a bid that is due for `used_ms`, rounded up.
+pub fn charge(bid: Price, used_ms: u64, timeout_secs: u32) -> Price {
+    let timeout_ms = u128::from(timeout_secs.max(1)) * 1_000;
+    let used_ms = u128::from(used_ms).min(timeout_ms);
+    // The bid is divided first, because the product could overflow.
+    Price(bid.0 / timeout_ms * used_ms + (bid.0 % timeout_ms * used_ms).div_ceil(timeout_ms))
+}
+
+impl JobSpec {
+    pub fn is_metered(&self) -> bool {
+        self.extensions.contains(&JobExtension::Metered)
+    }
+}
+
+impl Job {
+    /// The time that a metered job pays for, once it has ended.
+    pub fn used_ms(&self) -> Option<u64> {
+        self.spec.extensions.iter().find_map(|extension| match extension {
+            JobExtension::UsedMs(ms) => Some(*ms),
+            _ => None,
+        })
+    }
+
+    /// Whether the job has ended with a payment, which may be 0. Such a job has a receipt.
+    pub fn is_billed(&self) -> bool {
+        self.state == JobState::Completed || self.used_ms().is_some()
+    }
+
+    /// Whether the job has ended without a payment, so that its escrow goes back.
+    pub fn is_refundable(&self) -> bool {
+        self.state.is_final() && !self.is_billed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_tenth_of_the_timeout_costs_a_tenth_of_the_bid() {
+        assert_eq!(charge(Price(2_000), 360_000, 3_600), Price(200));
+        assert_eq!([0, 1].map(|ms| charge(Price(2_000), ms, 3_600)), [Price(0), Price(1)]);
+    }
+
+    proptest! {
+        #[test]
+        fn the_charge_grows_with_the_time_up_to_the_bid(bid: u128, ms in 0..700_000_000_u64, secs in 1..604_801_u32) {
+            let [less, more, all] = [ms, ms + 1, u64::MAX].map(|ms| charge(Price(bid), ms, secs).0);
+            prop_assert!(less <= more && more <= all && all == bid);
+        }
+    }
+}
