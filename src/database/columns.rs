@@ -44,6 +44,7 @@ impl Columns {
         let mut encoder = Encoder { rows, columns: Vec::new() };
         encoder.add_job();
         encoder.add_run();
+        encoder.add_bill();
         encoder.add_trust();
         encoder.add_texts();
         Self(encoder.columns)
@@ -115,7 +116,12 @@ impl<'a> Encoder<'a> {
         self.add("error_code", Type::TEXT_ARRAY, |row| {
             row.job.error.as_ref().filter(|_| !is_completed(row)).map(|error| row::text(&error.code, usize::MAX))
         });
-        self.add_as("price", "::numeric", |row| row.job.price().filter(|_| is_completed(row)).map(|it| it.to_string()));
+    }
+
+    fn add_bill(&mut self) {
+        self.add_as("price", "::numeric", |row| row.price().map(|price| price.to_string()));
+        self.add_as("shares", "::jsonb", Row::shares);
+        self.add("used_ms", Type::INT8_ARRAY, |row| row.job.used_ms().map(bigint));
     }
 
     fn add_trust(&mut self) {

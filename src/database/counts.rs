@@ -12,6 +12,13 @@ use tokio_postgres::types::Type;
 use super::connection::{Connection, Parameter, bigint, get, get_count, get_time, time, timestamp};
 use super::error::Error;
 
+const INSERT: &str = "insert into ciro.hourly (kind, hour, name, completed, failed, cancelled, awarded, wait_ms, run_ms, run_ms_max, price)";
+
+/// The values of the columns from `completed` to `run_ms_max`.
+const COUNTS: &str = "count(*) filter (where state = 'completed'), count(*) filter (where state = 'failed'),
+    count(*) filter (where state = 'cancelled'), count(run_ms), coalesce(sum(wait_ms), 0), coalesce(sum(run_ms), 0),
+    coalesce(max(run_ms), 0)";
+
 /// Which counts to read.
 pub struct CountQuery<'a> {
     /// `all`, `type`, `client`, `worker`, `error` or `failure`.
@@ -47,24 +54,30 @@ impl Connection {
         let Some(row) = rows.first() else { return Ok(None) };
         let (start, changed_at) = (get_time(row, "hour")?, get::<&str>(row, "changed_at")?);
         let hour = format!("to_timestamp({})", start.0 / 1_000);
+        let in_hour = format!(
+            "ended_at >= {hour} and ended_at < to_timestamp({}) and replaced_at is null",
+            start.0 / 1_000 + 3_600
+        );
         // The mark stays if rows changed meanwhile.
         let sql = format!(
             "delete from ciro.hourly where kind in ('all', 'type', 'client', 'worker', 'error', 'failure') and hour = {hour};
-            insert into ciro.hourly (kind, hour, name, completed, failed, cancelled, awarded, wait_ms, run_ms, run_ms_max, price)
-            select case 0 when grouping(type) then 'type' when grouping(client) then 'client'
-                    when grouping(worker_id) then 'worker' when grouping(error_code) then 'error'
-                    when grouping(failure) then 'failure' else 'all' end,
-                {hour}, coalesce(type, client, worker_id, error_code, failure, ''),
-                count(*) filter (where state = 'completed'), count(*) filter (where state = 'failed'),
-                count(*) filter (where state = 'cancelled'), count(run_ms), coalesce(sum(wait_ms), 0),
-                coalesce(sum(run_ms), 0), coalesce(max(run_ms), 0), coalesce(sum(price), 0)
-            from ciro.job_ends, lateral (
-                select case state when 'failed' then concat_ws(' ', type || ':', error_code, exit_code) end
-            ) as named (failure)
-            where ended_at >= {hour} and ended_at < to_timestamp({end}) and replaced_at is null
-            group by grouping sets ((), (type), (client), (worker_id), (error_code), (failure)) having count(*) > 0;
-            delete from ciro.stale_hours where hour = {hour} and changed_at = '{changed_at}'",
-            end = start.0 / 1_000 + 3_600,
+             {INSERT}
+             select case 0 when grouping(type) then 'type' when grouping(client) then 'client'
+                           when grouping(error_code) then 'error' when grouping(failure) then 'failure' else 'all' end,
+                    {hour}, coalesce(type, client, error_code, failure, ''), {COUNTS}, coalesce(sum(price), 0)
+             from ciro.job_ends, lateral (
+                 select case state when 'failed' then concat_ws(' ', type || ':', error_code, exit_code) end
+             ) as named (failure)
+             where {in_hour}
+             group by grouping sets ((), (type), (client), (error_code), (failure))
+             having count(*) > 0;
+             {INSERT}
+             select 'worker', {hour}, coalesce(share.key, worker_id, ''), {COUNTS},
+                    coalesce(sum(coalesce(share.value::numeric, price)), 0)
+             from ciro.job_ends left join lateral jsonb_each_text(shares) as share on true
+             where {in_hour}
+             group by 3;
+             delete from ciro.stale_hours where hour = {hour} and changed_at = '{changed_at}'"
         );
         self.script(&sql).await.map(|()| Some(start))
     }

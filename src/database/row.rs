@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ciro_domain::archive::Archived;
 use ciro_domain::ends::{AttemptTimes, EndKey};
 use ciro_domain::job::{Cause, EXIT_CODE_PREFIX, JobError, Source, Transition};
-use ciro_domain::{Job, JobState};
+use ciro_domain::{Job, JobState, Price};
 use serde_json::json;
 
 /// Stands in an old job for a text that the history does not have.
@@ -69,6 +69,17 @@ impl Row {
 
     pub fn key(&self) -> EndKey {
         EndKey::of(&self.job)
+    }
+
+    /// The amount owed. `None` if the job is not billed.
+    pub fn price(&self) -> Option<Price> {
+        self.job.total_owed().filter(|_| self.job.is_billed())
+    }
+
+    /// Each worker's amount as a JSON object, if several are paid.
+    pub(super) fn shares(&self) -> Option<String> {
+        let shares = self.job.shares().map(|(worker, amount)| (worker.to_string(), amount.to_string()));
+        (self.job.shares().count() > 1).then(|| shares.collect::<serde_json::Value>().to_string())
     }
 
     /// About as many bytes as are sent for it.

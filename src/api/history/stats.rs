@@ -40,7 +40,7 @@ struct StatsBody {
     complete_until: String,
 }
 
-/// Each job counts once, with its last end.
+/// Each job counts once, with its last end. By worker, a job with redundancy counts for each worker that it pays.
 #[derive(Serialize, ToSchema)]
 #[schema(as = HistoryCount)]
 struct CountBody {
@@ -56,7 +56,7 @@ struct CountBody {
     wait_ms_mean: Option<i64>,
     run_ms_mean: Option<i64>,
     run_ms_max: Option<i64>,
-    /// Owed to workers for the completed jobs, in the smallest unit of the token.
+    /// Owed to workers, in the smallest unit of the token.
     price: String,
 }
 
