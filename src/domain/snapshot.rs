@@ -18,6 +18,7 @@
 
 mod access;
 mod files;
+mod section;
 mod stream;
 mod trust;
 
@@ -50,6 +51,7 @@ use super::reputation::Rules;
 use super::state::{LIMITS, Limits, State};
 use super::time::Timestamp;
 use super::worker::Worker;
+use section::Section;
 use stream::{Reader, Writer};
 
 const MAGIC: [u8; 8] = *b"ciro-sm\n";
@@ -74,45 +76,6 @@ pub enum Error {
     Version { found: u32, known: u32 },
     #[error("snapshot is damaged: {0}")]
     Damaged(String),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Section {
-    Head = 1,
-    Workers = 2,
-    Jobs = 3,
-    Payloads = 4,
-    Outputs = 5,
-    Journal = 6,
-    End = 7,
-    Retired = 8,
-    Shares = 9,
-    Ballots = 10,
-    Letters = 11,
-    TrackedNonces = 12,
-    Retries = 13,
-    Parked = 14,
-    Settlements = 15,
-    Payees = 16,
-    Recent = 17,
-    Notices = 18,
-    Segments = 19,
-    Access = 20,
-    Tokens = 21,
-    Admitted = 22,
-    Audit = 23,
-    Quotas = 24,
-    Files = 25,
-    Produced = 26,
-    Removals = 27,
-    ParentOutputs = 28,
-    Unstored = 29,
-    Trust = 30,
-    Trusted = 31,
-    Blocked = 32,
-    Departed = 33,
-    Batches = 34,
-    Lots = 35,
 }
 
 /// Everything that is not in the items.
