@@ -65,6 +65,16 @@ struct StatusBody {
     #[schema(format = DateTime)]
     started_at: String,
     uptime_secs: u64,
+    /// The token in which jobs are paid. Null without a chain, and below feature level 4.
+    currency: Option<CurrencyBody>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Currency)]
+struct CurrencyBody {
+    symbol: String,
+    /// One token is 10^decimals of the unit in which the API writes amounts.
+    decimals: u32,
 }
 
 /// Where finished jobs are stored.
@@ -137,6 +147,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         journal_cursors: state.journal().cursors().map(|(sink, cursor)| (sink.as_str(), cursor)).collect(),
         staleness_ms: status.staleness_ms,
         ready: status.ready,
+        currency: state.currency().map(|it| CurrencyBody { symbol: it.symbol().to_owned(), decimals: it.decimals() }),
         started_at: super::json_format::time(info.started),
         uptime_secs: clock::now().since(info.started) / 1_000,
     });

@@ -3,6 +3,7 @@
 use ciro_base::telemetry::alarms::DutyAlarm;
 use ciro_domain::Timestamp;
 use ciro_domain::chain::{Block, Felt, U256};
+use ciro_domain::currency::Currency;
 
 use super::options::ContractVersion;
 
@@ -41,6 +42,7 @@ pub struct Contract {
     /// This and the following are known for this project's contract only, and `None` otherwise.
     pub paused: Option<bool>,
     pub token: Option<Felt>,
+    pub currency: Option<Currency>,
     pub fee_recipient: Option<Felt>,
     /// The fee, in hundredths of a percent of each payment.
     pub fee_bps: Option<u16>,

@@ -103,6 +103,12 @@ impl Reader<'_> {
         Some(*first)
     }
 
+    /// A token's symbol: a short string in older contracts, and a `ByteArray` without full words in newer ones.
+    pub(super) fn symbol(&mut self) -> Option<String> {
+        let ([word] | [Felt::ZERO, word, _]) = std::mem::take(&mut self.0) else { return None };
+        String::from_utf8(word.text().to_vec()).ok()
+    }
+
     pub(super) fn number(&mut self) -> Option<u64> {
         self.felt()?.to_u64()
     }

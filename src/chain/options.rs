@@ -6,6 +6,7 @@ use std::time::Duration;
 use ciro_base::secret::Secret;
 use ciro_domain::Price;
 use ciro_domain::chain::{Confirmation, Felt, Policy};
+use ciro_domain::currency::Currency;
 use serde::Deserialize;
 
 /// The version of the contract, which determines what it can do.
@@ -93,6 +94,8 @@ pub struct Options {
     pub default_max_price: Option<Price>,
     /// The maximum escrow for a job that is submitted here, in the payment token's smallest unit.
     pub max_escrow: Option<u128>,
+    /// The token with which amounts of the configuration were converted. Settlement pauses if the contract has another.
+    pub assumed_currency: Option<Currency>,
     /// Whether jobs may name a client that is charged for them, up to its limit.
     pub charge_clients: bool,
     /// Whether jobs that others submit to the contract are run.

@@ -59,6 +59,8 @@ names! {
     IS_COORDINATOR "is_coordinator" [0x0037_36a9_88d5_394a, 0xeec8_a9f3_425b_e7f3, 0xf98f_8014_1c74_5869, 0x6e8d_0d91_78da_7277];
     TOTAL_ESCROW "total_escrow" [0x02d2_6973_afc1_0806, 0xbd3b_176c_ffbc_5d29, 0x2601_48cb_25b2_9644, 0xd2fc_0556_8289_1a16];
     BALANCE_OF "balance_of" [0x035a_73cd_311a_05d4, 0x6ded_a634_c5ee_045d, 0xb92f_811b_4e74_bca4, 0x437f_cb53_02b7_af33];
+    SYMBOL "symbol" [0x0216_b05c_387b_ab9a, 0xc319_18a3_e616_72f4, 0x6186_01f3_c598_a2f3, 0xf271_0f37_053e_1ea4];
+    DECIMALS "decimals" [0x004c_4fb1_ab06_8f60, 0x39d5_780c_68dd_0fa2, 0xf874_2cce_b342_6d19, 0x6677_78ca_7f35_18a9];
     ALLOWANCE "allowance" [0x01e8_88a1_026b_19c8, 0xc0b5_7c72_d63e_d173, 0x7106_aa10_0341_05b9, 0x80ba_117b_d0c2_9fe1];
     IS_VALID_SIGNATURE "is_valid_signature" [0x0284_2086_2938_116c, 0xb3bb_dbed_ee07_451c, 0xcc54_d4e9_412d_bef7, 0x1142_ad19_80a3_0941];
     JOB_SUBMITTED "JobSubmitted" [0x006d_5553_5e1d_8608, 0x2976_7849_1890_3388, 0xf9bc_d278_baa5_451b, 0x4437_8853_c34d_33c9];

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use super::amounts;
 use super::error::Failure;
-use super::output::{self, at, cell};
+use super::output::{self, at, cell, counted};
 use super::terminal_text::indented;
 
 const ATTEMPTS: &[(&str, &str)] = &[
@@ -62,12 +63,13 @@ fn table(title: &str, items: &[Value], columns: &[(&str, &str)]) -> Result<(), F
 fn sentences(answer: &Value) -> Vec<String> {
     let first = format!("Job {} is {}.", cell(&answer["job_id"]), cell(&answer["state"]));
     let changes = items(answer, "changes").iter().map(|change| sentence(&cell(&change["detail"])));
+    let detail = sentence(&indented(answer["detail"].as_str().unwrap_or_default()));
     let told = [
         Some(first),
-        Some(sentence(&indented(answer["detail"].as_str().unwrap_or_default()))),
+        Some(if answer["reason"] == "price_too_low" { amounts::in_text(&detail) } else { detail }),
         award(answer),
         queue_position(answer),
-        price(answer),
+        price(answer).map(|text| amounts::in_text(&text)),
     ];
     told.into_iter().flatten().chain(changes).chain(leader(answer)).collect()
 }
@@ -79,13 +81,9 @@ fn sentence(clause: &str) -> String {
     format!("{first}{}.", letters.as_str().trim_end_matches('.'))
 }
 
-fn counted(count: u64, what: &str) -> String {
-    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
-}
-
 /// What the job costs. The runs of a job with redundancy have prices of their own.
 fn award(answer: &Value) -> Option<String> {
-    let price = at(answer, "award.price").as_str().filter(|_| answer["runs"].is_null())?;
+    let price = at(answer, "award.price").as_str().filter(|_| answer["runs"].is_null()).map(amounts::in_text)?;
     let bids = at(answer, "award.evidence.bids").as_u64().map(|bids| format!(", from {}", counted(bids, "bid")));
     Some(format!("Its price is {price}{}.", bids.unwrap_or_default()))
 }

@@ -1,4 +1,4 @@
-//! `job wait`, `job cancel` and `job retry`, for jobs that are named by their ids, by a tag or by their client.
+//! `job wait`, `cost`, `cancel` and `retry`, for jobs that are named by their ids, by a tag or by their client.
 //!
 //! A tag or a client stands for the jobs that have it when the command begins, however many they are.
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
+use super::bill::{self, Bill};
 use super::client::{Call, Client, fresh, job_path};
 use super::error::{Failure, Kind};
 use super::output::{self, say};
@@ -102,7 +103,7 @@ async fn filtered(
 /// The fields of a job that these commands use.
 fn summary(mut job: Value) -> Value {
     let fields = COLUMNS.iter().map(|(_, field)| *field).chain(["name", "error", "submitted_index", "output_stored"]);
-    fields.map(|field| (field, job[field].take())).collect()
+    fields.chain(bill::FIELDS).map(|field| (field, job[field].take())).collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -204,6 +205,18 @@ async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
     Ok(client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?.body)
 }
 
+pub async fn cost(client: &Client, jobs: &Selection, remote: &Remote) -> Result<(), Failure> {
+    let mut all = match jobs.group() {
+        Some(group) => all_of(client, group, remote).await?,
+        None => vec![],
+    };
+    for id in &jobs.ids {
+        all.push(client.call(&fresh(&job_path(id))).await?.body);
+    }
+    let bill = Bill::of(&all, client).await?;
+    if remote.json { output::json(&json!(bill)) } else { output::line(&bill.sentence(&std::io::stdout())) }
+}
+
 pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
     let (mut ended, waiting): (Vec<Value>, Vec<_>) = match jobs.group() {
         Some(group) => {
@@ -233,6 +246,13 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
     }
     if is_interrupted {
         return Err(Failure::new(Kind::Interrupted, format!("interrupted; {} of {all} jobs have ended", ended.len())));
+    }
+    // The exit code tells how the jobs ended, also if their bill cannot be read.
+    if jobs.group().is_some()
+        && failures.is_empty()
+        && let Ok(bill) = Bill::of(&ended, client).await
+    {
+        say(&bill.sentence(&std::io::stderr()));
     }
     failures.into_iter().next().map_or_else(|| judge(&ended), Err)
 }

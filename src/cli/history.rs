@@ -91,10 +91,12 @@ async fn stats(args: &StatsArgs, remote: &Remote) -> Result<(), Failure> {
         [("by", &args.by), ("name", &args.name), ("step", &args.step), ("since", &args.since), ("until", &args.until)];
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
     let call = given.fold(Call::get("/history/stats"), |call, (name, value)| call.query(name, value));
-    let answer = remote.client()?.call(&call).await?.body;
+    let client = remote.client()?;
+    let answer = client.call(&call).await?.body;
     if remote.json {
         return output::json(&answer);
     }
+    super::currency::use_for_display(&client).await;
     let mut rows = answer["rows"].as_array().cloned().unwrap_or_default();
     let length = match args.step.as_deref() {
         Some("month") => "2030-01".len(),

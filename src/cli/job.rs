@@ -59,6 +59,8 @@ pub enum Command {
     RetryAll(job_filters::BulkArgs),
     /// Run the completed jobs of a worker again on other workers, as new jobs
     Rerun(super::rerun::Args),
+    /// Add up what jobs owe, including the checks of their results
+    Cost(Selection),
     /// Count waiting and failed jobs by their reasons
     Summary,
     /// Wait until jobs have ended; exit code 5 unless all completed
@@ -128,8 +130,18 @@ pub struct ListArgs {
     all: bool,
 }
 
+impl Command {
+    fn shows_amounts(&self) -> bool {
+        use Command::{Cost, Explain, Get, List, Run, Submit, Wait};
+        matches!(self, Run(_) | Submit(_) | Get { .. } | List(_) | Cost(_) | Wait { .. } | Explain { .. })
+    }
+}
+
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
+    if !remote.json && command.shows_amounts() {
+        super::currency::use_for_display(&client).await;
+    }
     match command {
         Command::Run(args) => super::run::run(*args, &client, remote).await,
         Command::Submit(args) => submit::run(*args, &client, remote).await,
@@ -152,6 +164,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::RetryAll(args) => job_filters::change_all(&client, "/jobs/retry", &args, remote).await,
         Command::Summary => show(&client, &Call::get("/jobs/summary"), remote).await,
         Command::Rerun(args) => super::rerun::run(args, &client, remote).await,
+        Command::Cost(jobs) => groups::cost(&client, &jobs, remote).await,
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;

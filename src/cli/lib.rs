@@ -6,15 +6,18 @@
 
 mod access;
 mod admission;
+mod amounts;
 mod audit;
 mod award;
 mod backup;
 mod backup_file;
+mod bill;
 mod call;
 mod chain;
 mod client;
 mod cluster;
 mod credential;
+mod currency;
 #[cfg(feature = "kafka")]
 mod dev_broker;
 mod download;

@@ -8,6 +8,7 @@ use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value};
 
+use super::amounts;
 use super::error::{Failure, printable};
 use super::terminal_text::indented;
 
@@ -52,7 +53,8 @@ fn format_table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
 /// Writes a list with one row per item. Each column is a path into the item, such as `award.price`.
 pub fn list(items: &[Value], columns: &[(&str, &str)]) -> Result<(), Failure> {
     let headings: Vec<&str> = columns.iter().map(|(heading, _)| *heading).collect();
-    let rows = items.iter().map(|item| columns.iter().map(|(_, path)| short(at(item, path))).collect()).collect();
+    let text = |item, path| amounts::of_field(path, at(item, path)).unwrap_or_else(|| short(at(item, path)));
+    let rows = items.iter().map(|item| columns.iter().map(|(_, path)| text(item, path)).collect()).collect();
     table(&headings, fit(rows, terminal_width()))
 }
 
@@ -164,7 +166,10 @@ fn flatten(path: String, value: &Value, rows: &mut Vec<Vec<String>>) {
             }
         }
         Value::String(text) if path == "error.detail" => rows.push(vec![path, indented(text).replace('\t', " ")]),
-        leaf => rows.push(vec![path, cell(leaf)]),
+        leaf => {
+            let text = amounts::of_field(&path, leaf).unwrap_or_else(|| cell(leaf));
+            rows.push(vec![path, text]);
+        }
     }
 }
 
@@ -225,6 +230,10 @@ pub(super) fn duration(seconds: u64) -> String {
 
 pub(super) fn milliseconds(ms: u64) -> String {
     if ms < 1_000 { format!("{ms} ms") } else { duration(ms / 1_000) }
+}
+
+pub(super) fn counted(count: u64, what: &str) -> String {
+    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 
 #[cfg(test)]

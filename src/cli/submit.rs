@@ -79,7 +79,7 @@ pub struct JobArgs {
     /// From 1 (lowest) to 10 (highest)
     #[arg(long)]
     priority: Option<u64>,
-    /// The highest price to pay, in the smallest unit of the token
+    /// The highest price to pay: such as 0.5STRK, or a whole number in the token's smallest unit
     #[arg(long, value_name = "AMOUNT")]
     max_price: Option<String>,
     /// Pay for the time that the job uses, also if it is cancelled or fails. By default a completed job pays the
@@ -327,6 +327,7 @@ async fn submit(
     }
     let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
     let work = async {
+        super::currency::resolve(&mut spec, client).await?;
         let attachments = args.extras.attach(&mut spec, client).await?;
         for attachment in &attachments {
             attachment.upload(client, true).await?;

@@ -115,6 +115,15 @@ pub(super) const MAX_ESCROW: Key = word(
          Empty: no limit but the account's balance.",
 );
 
+pub(super) const TOKEN_DECIMALS: Key = integer(
+    "blockchain.token_decimals",
+    0,
+    38,
+    18,
+    "Amounts in this section can also be written in tokens, such as 0.5 STRK. Those in the payment token are \
+     converted with this many decimals. Settlement pauses if the token's symbol or decimals differ.",
+);
+
 pub(super) const CHARGE_CLIENTS: Key = flag(
     "blockchain.charge_clients",
     OFF,

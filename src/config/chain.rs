@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use ciro_chain::ContractVersion;
 use ciro_domain::Price;
 use ciro_domain::chain::{Confirmation, Felt, Policy};
+use ciro_domain::currency::{Amount, Currency};
 use serde::{Deserialize, Deserializer, de};
 
 use super::{Config, Environment, Secret, unless_empty};
@@ -34,19 +35,20 @@ pub struct Blockchain {
     pub settlement: Settlement,
     pub confirmation: Confirmation,
     #[serde(deserialize_with = "optional")]
-    pub default_max_price: Option<Price>,
+    pub default_max_price: Option<Amount>,
     #[serde(deserialize_with = "optional")]
-    pub max_escrow: Option<u128>,
+    pub max_escrow: Option<Amount>,
+    pub token_decimals: u32,
     pub charge_clients: bool,
     pub accept_contract_jobs: bool,
     #[serde(deserialize_with = "optional")]
-    pub min_contract_job_payment: Option<u128>,
+    pub min_contract_job_payment: Option<Amount>,
     pub batch_calls: usize,
     pub batch_wait_ms: u64,
     #[serde(deserialize_with = "optional")]
-    pub max_fee: Option<u128>,
+    pub max_fee: Option<Amount>,
     #[serde(deserialize_with = "optional")]
-    pub max_spend_per_hour: Option<u128>,
+    pub max_spend_per_hour: Option<Amount>,
     pub tip: u64,
     pub replace_after_secs: u64,
     pub watch_blocks: u64,
@@ -85,6 +87,34 @@ impl Blockchain {
             }
         }
         endpoints
+    }
+
+    /// The payment token, if an amount of this section names it.
+    pub fn assumed_currency(&self) -> Option<Currency> {
+        let symbol = self.payments().into_iter().find_map(|(_, amount)| amount?.symbol())?;
+        Currency::new(symbol, self.token_decimals)
+    }
+
+    /// An amount of this section in the payment token's smallest unit. Validation has refused those that have none.
+    pub fn payment(&self, amount: Option<&Amount>) -> Option<u128> {
+        Some(amount?.resolve(self.assumed_currency().as_ref()).ok()?.0)
+    }
+
+    /// As [`Self::payment`], for the fee token.
+    pub fn fee(&self, amount: Option<&Amount>) -> Option<u128> {
+        Some(amount?.resolve(Some(&Currency::strk())).ok()?.0)
+    }
+
+    pub fn default_max_price(&self) -> Option<Price> {
+        self.payment(self.default_max_price.as_ref()).map(Price)
+    }
+
+    fn payments(&self) -> [(&'static str, Option<&Amount>); 3] {
+        [
+            ("blockchain.default_max_price", self.default_max_price.as_ref()),
+            ("blockchain.max_escrow", self.max_escrow.as_ref()),
+            ("blockchain.min_contract_job_payment", self.min_contract_job_payment.as_ref()),
+        ]
     }
 
     pub fn has_keystore(&self) -> bool {
@@ -135,7 +165,13 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
             "can not be combined with blockchain.keystore; set one of them".to_owned(),
         );
     }
-    if let (Some(price), Some(most)) = (chain.default_max_price, chain.max_escrow)
+    let fees = [
+        ("blockchain.max_fee", chain.max_fee.as_ref()),
+        ("blockchain.max_spend_per_hour", chain.max_spend_per_hour.as_ref()),
+    ];
+    check_amounts(&fees, Some(&Currency::strk()), refuse);
+    check_amounts(&chain.payments(), chain.assumed_currency().as_ref(), refuse);
+    if let (Some(price), Some(most)) = (chain.default_max_price(), chain.payment(chain.max_escrow.as_ref()))
         && price.0 > most
     {
         let reason =
@@ -144,6 +180,18 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     }
     if chain.enabled {
         needed(config, refuse);
+    }
+}
+
+fn check_amounts(
+    amounts: &[(&str, Option<&Amount>)],
+    currency: Option<&Currency>,
+    refuse: &mut impl FnMut(&str, String),
+) {
+    for (key, amount) in amounts {
+        if let Some(Err(problem)) = amount.map(|amount| amount.resolve(currency)) {
+            refuse(key, problem);
+        }
     }
 }
 
@@ -292,7 +340,7 @@ mod tests {
         assert_eq!(chain.chain_id.unwrap().to_string(), "0x534e5f5345504f4c4941");
         assert_eq!(chain.endpoints().iter().map(|url| url.expose()).collect::<Vec<_>>(), ["http://a", "http://b"]);
         assert_eq!((chain.max_fee, chain.follow_from_block), (Some(u128::MAX), Some(17)));
-        assert_eq!(chain.default_max_price, Some(Price(5)));
+        assert_eq!(chain.default_max_price(), Some(Price(5)));
         let hex = load(&[("chain_id", "0x534e5f5345504f4c4941")]).unwrap().blockchain;
         assert_eq!(hex.chain_id, chain.chain_id);
         let many = (0..9).map(|n| format!("http://{n}")).collect::<Vec<_>>().join(",");
@@ -302,6 +350,13 @@ mod tests {
     #[test]
     fn the_default_price_may_not_exceed_the_maximal_escrow() {
         assert!(load(&[("default_max_price", "5"), ("max_escrow", "5")]).is_ok());
+        let in_tokens =
+            |most| load(&[("default_max_price", "0.5 USDC"), ("token_decimals", "6"), ("max_escrow", most)]);
+        assert_eq!(
+            ["500000", "1 usdc", "499999", "1 STRK"].map(|most| in_tokens(most).is_ok()),
+            [true, true, false, false]
+        );
+        assert!(load(&[("max_fee", "1 USDC")]).unwrap_err().contains("expected STRK"));
         let refused = load(&[("default_max_price", "6"), ("max_escrow", "5")]).unwrap_err();
         assert!(
             refused.contains("blockchain.default_max_price: is 6, more than blockchain.max_escrow (5)"),

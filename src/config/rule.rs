@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use ciro_base::operator_files;
 use ciro_domain::PeerId;
 use ciro_domain::chain::Felt;
+use ciro_domain::currency::Amount;
 use ciro_domain::membership::Token;
 
 use super::Environment;
@@ -76,8 +77,8 @@ pub(super) fn chain_id(text: &str) -> Checked {
 }
 
 pub(super) fn amount(text: &str) -> Checked {
-    let fits = text.is_empty() || (text.bytes().all(|b| b.is_ascii_digit()) && text.parse::<u128>().is_ok());
-    ensure(fits, "expected a whole number in quotes, below 2^128, or empty for none")
+    let fits = text.is_empty() || text.parse::<Amount>().is_ok();
+    ensure(fits, "expected a whole number in quotes, below 2^128, an amount such as \"0.5 STRK\", or empty for none")
 }
 
 pub(super) fn block_number(text: &str) -> Checked {

@@ -230,6 +230,7 @@ const KEYS: &[Key] = &[
     blockchain_keys::CONFIRMATION,
     blockchain_keys::DEFAULT_MAX_PRICE,
     blockchain_keys::MAX_ESCROW,
+    blockchain_keys::TOKEN_DECIMALS,
     blockchain_keys::CHARGE_CLIENTS,
     blockchain_keys::ACCEPT_CONTRACT_JOBS,
     blockchain_keys::MIN_CONTRACT_JOB_PAYMENT,

@@ -12,6 +12,7 @@
 //!   state or workers goes through [`Applier::transition`], which also writes history and journal.
 
 mod access;
+mod accounts;
 mod callbacks;
 mod chain;
 mod checks;
@@ -140,6 +141,9 @@ impl State {
         }
         self.absorb_files(touched, &mut hash, &mut buffer);
         self.absorb_trust(touched, &mut hash, &mut buffer);
+        for id in &touched.accounts {
+            absorb(&mut hash, &mut buffer, &(id, self.accounts.workers.get(id), self.accounts.dues.len()));
+        }
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
         }
@@ -190,6 +194,9 @@ impl State {
             absorb(hash, buffer, &(retry.item.seq, retry.tries));
         }
         absorb(hash, buffer, &self.chain.parked_len());
+        if let Some(currency) = self.currency() {
+            absorb(hash, buffer, currency);
+        }
     }
 }
 
@@ -236,6 +243,7 @@ struct Touched {
     standings: BTreeSet<WorkerId>,
     batches: BTreeSet<BatchId>,
     lots: BTreeSet<LotId>,
+    accounts: BTreeSet<WorkerId>,
 }
 
 impl Touched {
@@ -305,6 +313,7 @@ impl Applier<'_> {
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),
+            Command::SetCurrency(currency) => self.set_currency(currency.as_ref()),
         }
     }
 
@@ -382,6 +391,7 @@ impl Applier<'_> {
         *ended = ended.saturating_add(1);
         self.release_files(id);
         self.note_output(id);
+        self.book_end(id);
         self.create_callback(id);
         self.after_checked_end(id)?;
         Ok(reply)

@@ -303,6 +303,11 @@ impl Settlement {
         self.payments.iter().fold(0, |sum, payment| sum.saturating_add(payment.amount))
     }
 
+    /// The transaction that has paid the job's workers.
+    pub(super) fn paid_by(&self) -> Option<Felt> {
+        self.links.iter().find(|link| link.stage == Stage::Settle && link.confirmation.is_some()).map(|link| link.hash)
+    }
+
     /// Blocks with transactions of the job that are accepted on L2, but not on L1.
     pub(super) fn blocks_on_l2(&self) -> impl Iterator<Item = Block> {
         let on_l2 = self.links.iter().filter(|link| link.confirmation == Some(Confirmation::AcceptedL2));

@@ -10,6 +10,7 @@ use super::archive::Retain;
 use super::auction::PackedEvidence;
 use super::callback::CallbackOutcome;
 use super::chain::ChainCommand;
+use super::currency::Currency;
 use super::dependencies::ChildCommand;
 use super::files::{FileCommand, FileError};
 use super::ids::{Digest, JobId, Price, WorkerId};
@@ -177,6 +178,8 @@ pub enum Command {
         fail: Box<Fail>,
         duration_ms: u64,
     },
+    /// The payment token, as the leader has read it from the chain.
+    SetCurrency(Option<Currency>),
 }
 
 impl From<FileCommand> for Command {

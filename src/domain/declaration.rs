@@ -72,6 +72,7 @@ impl Command {
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
+            Self::SetCurrency(_) => (MARKET, Part::Settlement),
             Self::Retain(_) => (FIRST, Part::Archive),
             Self::Member(command) => (member_level(command), Part::Members),
             Self::ByClient { command, .. } => (command.level().max(ACCESS), command.part()),
@@ -126,6 +127,7 @@ impl Command {
             | Self::Child(_)
             | Self::Lot(_)
             | Self::FailAfter { .. }
+            | Self::SetCurrency(_)
             | Self::File(_) => return None,
         })
     }

@@ -5,6 +5,7 @@
 //! outside, such as the time, arrives in the [`command::LogEntry`].
 
 pub mod access;
+pub mod accounts;
 pub mod apply;
 pub mod archive;
 mod attempt_fence;
@@ -18,6 +19,7 @@ pub mod clearing;
 pub mod command;
 pub mod container;
 mod cow_map;
+pub mod currency;
 pub mod declaration;
 pub mod dependencies;
 pub mod disconnect_grace;

@@ -17,6 +17,7 @@
 //! * Indexes are not stored, but computed from the records.
 
 mod access;
+mod accounts;
 mod files;
 mod section;
 mod stream;
@@ -65,7 +66,7 @@ const ACCESS_VERSION: u32 = 12;
 /// The format since [`EXTENSIONS`]: extensions, and the list of files.
 const FILES_VERSION: u32 = 13;
 
-/// The format since [`MARKET`], and the newest that this build reads: more sections about files, trust and lots.
+/// The format since [`MARKET`], and the newest that this build reads: more sections about files, trust, lots and accounts.
 pub const FORMAT: u32 = 14;
 
 #[derive(Debug, thiserror::Error)]
@@ -152,6 +153,7 @@ impl State {
         }
         if self.format() >= FORMAT {
             trust::write(self, &mut writer)?;
+            accounts::write(&self.accounts, &mut writer)?;
         }
         writer.end()
     }
@@ -207,6 +209,7 @@ impl State {
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= FORMAT { trust::read(&mut reader)? } else { Default::default() };
+        let accounts = if layout >= FORMAT { accounts::read(&mut reader)? } else { Default::default() };
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
@@ -252,6 +255,7 @@ impl State {
             files,
             trust,
             lots,
+            accounts,
             fence: head.fence,
         };
         state.completed(layout)

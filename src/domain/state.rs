@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::access::{Access, ClientId, Token};
+use super::accounts::Accounts;
 use super::archive::Archive;
 use super::attempt_fence::AttemptFence;
 use super::callback::Callbacks;
@@ -143,6 +144,7 @@ pub struct State {
     pub(super) files: Files,
     pub(super) trust: Trust,
     pub(super) lots: Lots,
+    pub(super) accounts: Accounts,
     /// Set by the last restore from a backup.
     pub(super) fence: AttemptFence,
     pub(super) shares: ClientShares,
@@ -187,6 +189,7 @@ impl State {
             files: Files::default(),
             trust: Trust::default(),
             lots: Lots::default(),
+            accounts: Accounts::default(),
             fence: AttemptFence::default(),
             shares: ClientShares::default(),
             index: Index::default(),

@@ -115,6 +115,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::File(_)
         | Command::Child(_)
         | Command::Lot(_)
+        | Command::SetCurrency(_)
         | Command::PassDeadline { .. }
         | Command::Retry { .. }
         | Command::RaiseLevel { .. }

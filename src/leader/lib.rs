@@ -16,6 +16,7 @@ mod chain_error;
 mod chain_events;
 mod children;
 mod completed_elsewhere;
+mod currency;
 mod deadlines;
 mod dispatch;
 mod failure_detector;
@@ -151,6 +152,7 @@ impl LeaderTerm {
         drive(&tasks, &term, leases::Leases::default());
         drive(&tasks, &term, deadlines::Deadlines);
         drive(&tasks, &term, lots::Lots);
+        drive(&tasks, &term, currency::CurrencyDuty);
         drive(&tasks, &term, reconcile::Reconcile::default());
         #[cfg(feature = "kafka")]
         tasks.spawn_until_stopped("publish", publish::run(term.clone()));

@@ -116,6 +116,7 @@ fn options() -> Options {
         confirmation: Confirmation::AcceptedL2,
         default_max_price: Some(Price(40)),
         max_escrow: None,
+        assumed_currency: None,
         charge_clients: false,
         accept_contract_jobs: true,
         min_contract_job_payment: None,
@@ -137,6 +138,7 @@ fn small(number: u128) -> U256 {
 
 pub(crate) fn own() -> LocalView {
     let contract = chain::Contract {
+        currency: None,
         address: felt(CONTRACT),
         class_hash: felt(0xc1a55),
         generation: ContractVersion::Full,

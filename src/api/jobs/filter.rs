@@ -17,7 +17,7 @@ use crate::json_format;
 use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
 
-pub(super) fn params() -> [Param; 12] {
+pub(super) fn params() -> [Param; 13] {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     let callbacks = vec!["not_due", "waiting", "delivered", "given_up"];
     [
@@ -40,6 +40,7 @@ pub(super) fn params() -> [Param; 12] {
         Param::new("error", Kind::Text(64), "Only jobs whose last error has this code."),
         Param::new("exit_code", Kind::Integer { min: 0, max: 255 }, "Only jobs whose command failed with this code."),
         Param::new("callback", Kind::Choice(callbacks), "Only jobs whose callback is in this state."),
+        Param::new("checks", Kind::Choice(vec!["true"]), "Only jobs that check the result of another."),
         Param::new("since", Kind::Time, "Only jobs submitted at or after this time."),
         Param::new("until", Kind::Time, "Only jobs that ended before this time."),
     ]
@@ -57,6 +58,7 @@ pub(super) struct Filter {
     worker: Option<Option<WorkerId>>,
     client: Option<String>,
     tag: Option<String>,
+    only_checks: bool,
     since: Option<Timestamp>,
     until: Option<Timestamp>,
     /// Only jobs that failed and whose deadline has not passed at this time.
@@ -88,6 +90,7 @@ impl Filter {
             worker: request.worker_filter("worker"),
             client: owned("client").map(|client| address(&client).unwrap_or(client)),
             tag: owned("tag"),
+            only_checks: request.text("checks") == Some("true"),
             since: request.text("since").and_then(json_format::parse_time),
             until: request.text("until").and_then(json_format::parse_time),
         }
@@ -106,6 +109,7 @@ impl Filter {
             && self.exit_code.is_none_or(|code| exit_code() == Some(code))
             && self.callback.as_ref().is_none_or(|state| CallbackBody::of(job).is_some_and(|it| it.state == state))
             && self.scope.lists(job.source)
+            && (!self.only_checks || job.spec.check_of().is_some())
             && self.dead.is_none_or(|now| job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now))
             && self.kind.as_ref().is_none_or(|kind| *kind == job.spec.kind)
             && self.client.as_ref().is_none_or(|client| is_of_client(job, client))

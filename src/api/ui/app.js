@@ -2,6 +2,7 @@
 //
 // Nothing streams, because a browser opens only six connections to a node for all its tabs. A hidden tab asks nothing.
 
+import { setCurrency } from "./amounts.js";
 import { accessPage } from "./access.js";
 import * as api from "./api.js";
 import { clusterPage } from "./cluster.js";
@@ -78,6 +79,7 @@ async function loadHeader() {
   const [wasKnown, member] = [api.me !== null, api.otherMember()];
   try {
     const status = await api.status();
+    setCurrency(status.currency);
     const [health] = await Promise.all([api.get("/health"), api.identify()]);
     [header, needsLogin] = [{ status, health, at: Date.now() }, false];
     if (!wasKnown || member !== api.otherMember()) reloadPage();

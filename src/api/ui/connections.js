@@ -1,5 +1,6 @@
 // Kafka, the chain, callbacks and the database: their states, alarms, and what waits for a decision.
 
+import { STRK, amount } from "./amounts.js";
 import { get, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, bytes, count, duration, time, withShortIds, words } from "./format.js";
@@ -84,8 +85,8 @@ function chainCard(chain) {
     [
       ["Chain", chain.chain_id && `${chain.chain_id}, block ${count(chain.block_number)}`],
       ["Contract", h("span.id", {}, chain.job_manager_address)],
-      ["Balance", chain.balance && `${count(chain.balance)} fri`],
-      ["Fees this hour", `${count(chain.fees.spent_this_hour)} fri`],
+      ["Balance", amount(chain.balance, STRK)],
+      ["Fees this hour", amount(chain.fees.spent_this_hour, STRK)],
       ["Events to settle", count(chain.unsettled)],
       ["Transactions pending", count(chain.pending_transactions)],
       ["Parked stages", count(chain.parked)],

@@ -1,5 +1,6 @@
 // Statistics from the database: jobs by day or hour, and by type, client, worker or error.
 
+import { amount } from "./amounts.js";
 import { Refusal, get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
@@ -129,7 +130,7 @@ function columns(by, since) {
     },
     { name: "Mean wait", kind: "number.extra", cell: (row) => duration(row.wait_ms_mean) },
     { name: "Mean run", kind: "number.extra", cell: (row) => duration(row.run_ms_mean) },
-    { name: "Price", kind: "number", cell: (row) => count(row.price) },
+    { name: "Price", kind: "number", cell: (row) => amount(row.price) },
   ];
 }
 

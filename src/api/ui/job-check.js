@@ -1,6 +1,6 @@
 // The check of a job: how far it is, what was checked of its lot, and what that cost.
 
-import { count } from "./format.js";
+import { amount } from "./amounts.js";
 import { card, facts, shortId } from "./parts.js";
 
 /** @type {Record<string, string>} */
@@ -26,7 +26,7 @@ export function checkCard({ check }) {
       ["Judge", check.type],
       ["Lot", lot && `${lot.sample} of its ${lot.results} results confirmed`],
       ["Checked by", workers(lot?.checkers ?? [])],
-      ["Cost of the lot's checks", lot && count(lot.cost)],
+      ["Cost of the lot's checks", lot && amount(lot.cost)],
       ["Check of this result", lot?.check && shortId(lot.check, "jobs")],
       ["Rejected results of", workers(check.rejected_workers)],
     ]),

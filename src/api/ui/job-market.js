@@ -1,7 +1,8 @@
 // The market of one job: what workers lack while it waits, and who bid what when it was awarded.
 
+import { amount } from "./amounts.js";
 import { h } from "./dom.js";
-import { count, duration, sentence, several, words } from "./format.js";
+import { duration, sentence, several, words } from "./format.js";
 import { bar, card, foreign, note, shortId, state, table } from "./parts.js";
 
 /** @param {Api["AwaitedJob"][]} jobs */
@@ -54,11 +55,11 @@ export function waiting({
   const bids = [
     { name: "Bidder", cell: (bid) => shortId(bid.worker_id, "workers") },
     { name: "Why not", kind: "text", cell: (bid) => bid.detail },
-    { name: "Price", kind: "number", cell: (bid) => count(bid.price) },
+    { name: "Price", kind: "number", cell: (bid) => amount(bid.price) },
   ];
   const advice = [
     ...changes.map(({ detail }) => sentence(detail)),
-    ...(price?.would_do ? [`A price of ${count(price.would_do)} would be enough`] : []),
+    ...(price?.would_do ? [`A price of ${amount(price.would_do)} would be enough`] : []),
   ];
   return card(
     "Why it waits",
@@ -104,7 +105,7 @@ function outcome(offer, winner, winningPrice) {
     "close to another run": offer.near !== "apart",
   }).flatMap(([text, isWorse]) => (isWorse ? [text] : []));
   const change = winningPrice
-    ? `It would have won at a price of about ${count(winningPrice)}.`
+    ? `It would have won at a price of about ${amount(winningPrice)}.`
     : "No price would have won.";
   return [`Lost: ${worse.join(", ") || "nearly equal"}. `, h("span.dim", {}, change)];
 }
@@ -121,14 +122,14 @@ export function market(job, { award, winning_prices }) {
       note(
         "The bids of this award are no longer kept. ",
         shortId(award.worker_id, "workers"),
-        ` won at a price of ${count(award.price)}.`,
+        ` won at a price of ${amount(award.price)}.`,
       ),
     );
   const { offers, bids } = award.evidence;
   /** @type {Column<Api["Offer"]>[]} */
   const columns = [
     { name: "Bidder", cell: (offer) => shortId(offer.worker_id, "workers") },
-    { name: "Price", kind: "number", cell: (offer) => count(offer.price) },
+    { name: "Price", kind: "number", cell: (offer) => amount(offer.price) },
     { name: "Reputation", kind: "number.extra", cell: (offer) => offer.reputation },
     {
       name: "Round trip",

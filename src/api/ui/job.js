@@ -1,5 +1,6 @@
 // One job: its reason first, then its attempts, log, market, files and fields.
 
+import { amount, withAmounts } from "./amounts.js";
 import { Refusal, get, optional, orNull, request, send, urlOf } from "./api.js";
 import { h } from "./dom.js";
 import { between, bytes, clock, count, duration, sentence, short, time, withShortIds, words } from "./format.js";
@@ -111,7 +112,7 @@ function summary({ error, state, kept_by }, why, { progress, progress_message })
   return h(
     state === "failed" ? "section.card.alarm" : "section.card",
     {},
-    h("p.lead", {}, foreign(sentence(withShortIds(detail)))),
+    h("p.lead", {}, foreign(sentence(withShortIds(why.reason === "price_too_low" ? withAmounts(detail) : detail)))),
     state === "running" &&
       progress != null &&
       h("p", {}, h("progress", { value: progress, "aria-label": "Progress" }), " ", foreign(progress_message)),
@@ -269,8 +270,11 @@ function details(job) {
     ["Trusted worker", job.worker_id && (job.worker_trusted ? "yes" : "no")],
     ["Checks job", job.check_of && shortId(job.check_of, "jobs")],
     ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
-    ["Price", job.state === "completed" && count(job.price)],
-    ["Highest price", count(job.max_price)],
+    ["Owed", amount(job.owed)],
+    ["Metered", job.metered && job.price && `${amount(job.price)} for the whole timeout`],
+    ["Time paid for", job.used_ms != null && duration(job.used_ms)],
+    ["Bill", job.used_ms != null && download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), `${job.id}.receipt.json`)],
+    ["Highest price", amount(job.max_price)],
     ["Submitted", `${time(job.submitted_at)}, by ${job.source}`],
     ["Deadline", time(job.deadline)],
     ["Ended", time(job.finished_at)],

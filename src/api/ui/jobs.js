@@ -1,5 +1,6 @@
 // The list of jobs: tabs, filters, groups by reason, and changes to many jobs at once.
 
+import { amount } from "./amounts.js";
 import { Refusal, get, optional, orNull, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, between, count, duration, isStuck, reason, several, short, words } from "./format.js";
@@ -63,7 +64,7 @@ export const JOB_COLUMNS = [
   },
   { name: "Client", kind: "extra", cell: (job) => h("span.clip", {}, foreign(job.client ?? job.client_address)) },
   { name: "Worker", kind: "extra", cell: (job) => shortId(job.worker_id, "workers") },
-  { name: "Price", kind: "number.extra", cell: (job) => job.state === "completed" && count(job.price) },
+  { name: "Price", kind: "number.extra", cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed ?? job.price) },
   {
     name: "Time",
     kind: "number",

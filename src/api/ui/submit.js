@@ -1,5 +1,6 @@
 // The form for a new job.
 
+import { symbol, toUnits } from "./amounts.js";
 import { Refusal, get, send } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, several } from "./format.js";
@@ -65,6 +66,8 @@ function otherFields({ type, image, args, env, priority, max_price, tags, more }
   } catch (error) {
     throw invalid("more", `The further fields are not JSON: ${/** @type {Error} */ (error).message}`);
   }
+  if (max_price && toUnits(max_price) === null)
+    throw invalid("max_price", `Write a whole number${symbol() ? `, or an amount such as 0.5 ${symbol()}` : ""}.`);
   if (lines(env).some((line) => !line.includes("="))) throw invalid("env", "Write each parameter as NAME=value.");
   return {
     type: type || (image ? "container" : ""),
@@ -72,7 +75,7 @@ function otherFields({ type, image, args, env, priority, max_price, tags, more }
     ...(args && { args: lines(args) }),
     ...(env && { env: Object.fromEntries(lines(env).map((line) => line.split(/=(.*)/, 2))) }),
     ...(priority && { priority: Number(priority) }),
-    ...(max_price && { max_price }),
+    ...(max_price && { max_price: toUnits(max_price) }),
     ...(tags && {
       tags: tags
         .split(",")
@@ -173,7 +176,7 @@ export function submitPage({ draw }) {
               "div.filters",
               {},
               input("Priority", "priority", { type: "number", min: 1, max: 10, placeholder: 5 }),
-              input("Highest price", "max_price", { inputmode: "numeric", placeholder: "any" }),
+              input("Highest price", "max_price", { placeholder: symbol() ? `such as 0.5 ${symbol()}` : "any" }),
               input("Tags", "tags", { placeholder: "a, b" }),
             ),
             input(

@@ -1,5 +1,6 @@
 // One worker: its machine and what is reserved of it, its earnings, its reputation, and its jobs.
 
+import { amount } from "./amounts.js";
 import { get, optional, orNull, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, bytes, count, duration, several, short, time, words } from "./format.js";
@@ -67,7 +68,7 @@ export function workerPage({ id }) {
         "div.columns",
         {},
         card("Reserved", reserved(worker)),
-        card("Earned", earned(worker, earnings, orNull(history)?.rows[0])),
+        card("Earnings", earned(worker, earnings, orNull(history)?.rows[0])),
         card(worker.trusted ? "Machine" : "Machine, as claimed", machine(worker, health)),
       ),
       card(
@@ -118,16 +119,16 @@ function reserved(worker) {
  * @param {Api["Earnings"]} earnings
  * @param {Maybe<Api["HistoryCount"]>} history
  */
-function earned(worker, { amount, jobs, since }, history) {
+function earned(worker, { amount: recent, jobs, since, totals }, history) {
   return [
-    h("p.figure", {}, count(amount)),
-    note(
-      since
-        ? `for ${several(jobs, "job")} since ${time(since)}, in the smallest unit of the payment token`
-        : "It has completed none of the jobs in memory.",
-    ),
+    totals && [h("p.figure", {}, amount(totals.paid)), note("paid on chain, before the contract's fee")],
     facts([
-      ["In the history", history && `${count(history.price)} for ${several(history.completed, "job")}`],
+      ["Owed", amount(totals?.owed)],
+      ["Of that parked", totals?.parked !== "0" && amount(totals?.parked)],
+      ["Held for checks", amount(totals?.held)],
+      ["Unsettled, not paid", amount(totals?.unsettled)],
+      ["Recent jobs", since ? `${amount(recent)} for ${several(jobs, "job")} since ${time(since)}` : "none"],
+      ["In the history", history && `${amount(history.price)} for ${several(history.completed, "job")}`],
       ["Paid to", worker.payout_address ? h("span.id", {}, worker.payout_address) : "no account"],
     ]),
   ];

@@ -1,7 +1,8 @@
-//! `GET /workers/{id}/earnings`: the prices of a worker's results, for the jobs in memory.
+//! `GET /workers/{id}/earnings`: the amounts of a worker's jobs in memory, and the totals of its key.
 
 use ciro_domain::access::Right;
-use ciro_domain::{JobState, State, WorkerId};
+use ciro_domain::feature_level::MARKET;
+use ciro_domain::{State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -26,17 +27,46 @@ struct Earnings {
     /// The end of the first of these jobs.
     #[schema(format = DateTime)]
     since: Option<String>,
+    /// Also of the jobs that have left memory. Null below feature level 4.
+    totals: Option<Totals>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = EarningTotals)]
+struct Totals {
+    /// For results that wait for their check.
+    held: String,
+    /// For settled jobs whose payment has not landed.
+    owed: String,
+    /// The part of `owed` whose payments are parked.
+    parked: String,
+    /// On chain, before the contract's fee.
+    paid: String,
+    /// For jobs without settlement, which the cluster does not pay.
+    unsettled: String,
+}
+
+fn totals(state: &State, worker: WorkerId) -> Totals {
+    let account = state.account(worker);
+    Totals {
+        held: state.held_amount(worker).to_string(),
+        owed: account.owed.to_string(),
+        parked: state.parked_amount(worker).to_string(),
+        paid: account.paid.to_string(),
+        unsettled: account.unsettled.to_string(),
+    }
 }
 
 fn earnings(state: &State, worker: WorkerId) -> Earnings {
     let (mut jobs, mut amount, mut since) = (0, 0_u128, None);
-    for job in state.jobs_after(None).filter(|job| job.state == JobState::Completed) {
+    for job in state.jobs_after(None).filter(|job| job.is_billed()) {
         for owed in job.runs.iter().filter(|run| run.award.worker == worker).filter_map(|run| job.owed(run)) {
             (jobs, amount) = (jobs + 1, amount.saturating_add(owed.0));
             since = since.into_iter().chain(job.finished_at).min();
         }
     }
-    Earnings { jobs, amount: amount.to_string(), since: since.map(json_format::time) }
+    let totals = (state.level() >= MARKET).then(|| totals(state, worker));
+    Earnings { jobs, amount: amount.to_string(), since: since.map(json_format::time), totals }
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {

@@ -114,7 +114,8 @@ impl Probe {
             self.looked = Some((clock::instant(), head));
             let trouble = match found {
                 Ok(details) => {
-                    let trouble = trouble(&details, self.handle.options().generation);
+                    let trouble = trouble(&details, self.handle.options().generation)
+                        .or_else(|| self.other_token(&details.contract));
                     view.contract = Some(details.contract);
                     view.account = Some(details.account);
                     trouble
@@ -126,6 +127,20 @@ impl Probe {
             view.last_error = trouble;
         }
         Ok(view)
+    }
+
+    /// Says so if the limits in the configuration are written in another token than the contract's.
+    fn other_token(&self, contract: &Contract) -> Option<String> {
+        let assumed = self.handle.options().assumed_currency.as_ref()?;
+        let is_same = contract.currency.as_ref().is_some_and(|actual| actual.matches(assumed));
+        (!is_same).then(|| {
+            format!(
+                "the contract's token is not {} with {} decimals: correct the amounts in [blockchain], or \
+                 blockchain.token_decimals",
+                assumed.symbol(),
+                assumed.decimals()
+            )
+        })
     }
 
     fn is_due(&self, head: Block) -> bool {
@@ -192,6 +207,7 @@ impl Probe {
             capabilities: if generation == ContractVersion::Full { ALL } else { SUBMISSION },
             paused: None,
             token: None,
+            currency: None,
             fee_recipient: None,
             fee_bps: None,
             min_payment: None,
@@ -204,6 +220,9 @@ impl Probe {
             let settings = handle.settings().await?;
             contract.paused = Some(settings.paused);
             contract.token = Some(settings.token);
+            let known =
+                handle.view().contract.filter(|known| known.token == contract.token).and_then(|known| known.currency);
+            contract.currency = if known.is_some() { known } else { handle.currency(settings.token).await? };
             contract.fee_recipient = Some(settings.fee_recipient);
             contract.fee_bps = Some(settings.fee_bps);
             contract.min_payment = Some(settings.min_payment);

@@ -2,6 +2,7 @@
 
 use ciro_domain::WorkerId;
 use ciro_domain::chain::{Felt, U256};
+use ciro_domain::currency::Currency;
 use starknet_core::types::{FunctionCall, StarknetError};
 use starknet_providers::{Provider as _, ProviderError};
 
@@ -135,6 +136,17 @@ impl Handle {
         let balance = self.balance(token, account).await?;
         let allowance = self.allowance(token, account, contract).await?;
         Ok(Token { balance, allowance })
+    }
+
+    /// The symbol and decimals of a token. `None` if it has none that amounts can be written with.
+    pub(super) async fn currency(&self, token: Felt) -> Result<Option<Currency>, Error> {
+        let symbol = self.ask_at(token, selectors::SYMBOL, &[], |felts| felts.symbol()).await;
+        let decimals = self.ask_at(token, selectors::DECIMALS, &[], |felts| felts.number()?.try_into().ok()).await;
+        match (symbol, decimals) {
+            (Ok(symbol), Ok(decimals)) => Ok(Currency::new(&symbol, decimals)),
+            (Err(error), _) | (_, Err(error)) if error.is_retryable() => Err(error),
+            _ => Ok(None),
+        }
     }
 
     pub(super) async fn settings(&self) -> Result<Settings, Error> {

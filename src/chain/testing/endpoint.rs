@@ -28,6 +28,7 @@ pub fn options(endpoints: &[&Endpoint]) -> Options {
         confirmation: Confirmation::AcceptedL2,
         default_max_price: None,
         max_escrow: None,
+        assumed_currency: None,
         charge_clients: false,
         accept_contract_jobs: true,
         min_contract_job_payment: None,

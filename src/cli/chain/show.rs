@@ -142,6 +142,9 @@ pub enum Letters {
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
+    if !remote.json && matches!(command, Command::Job { .. } | Command::Events { .. }) {
+        crate::currency::use_for_display(&client).await;
+    }
     match command {
         Command::Status => status(&client, "/blockchain/status", NODES, &[], remote).await,
         Command::Transactions(args) => transactions(&client, &args, remote).await,

@@ -208,7 +208,11 @@ impl Applier<'_> {
         let Some(for_l1) = self.state.jobs.get(&job).map(|job| counts_on_l1(job)) else { return };
         let known = self.state.chain.settlements.get(&job);
         let mut settlement = known.map(|known| Settlement::clone(known)).unwrap_or_default();
+        let was_paid = settlement.paid_by().is_some();
         change(&mut settlement);
+        if was_paid && settlement.paid_by().is_none() {
+            self.unbook_payment(job);
+        }
         self.state.chain.set_settlement(job, settlement, for_l1);
         self.touched.settlements.insert(job);
     }

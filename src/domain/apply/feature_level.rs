@@ -27,6 +27,7 @@ impl Applier<'_> {
         }
         if to == MARKET {
             self.state.update_all_standings();
+            self.open_accounts();
             let children: BTreeSet<_> = self.state.all_children().collect();
             children.into_iter().for_each(|child| self.note_parent_outputs(child, &[]));
         }

@@ -37,4 +37,7 @@ pub(super) enum Section {
     Departed = 33,
     Batches = 34,
     Lots = 35,
+    Currency = 36,
+    Accounts = 37,
+    Dues = 38,
 }

@@ -103,6 +103,7 @@ pub(super) fn reread(state: &State) -> State {
     assert_eq!(read.kafka, state.kafka);
     assert_eq!(read.chain, state.chain);
     assert_eq!(read.files, state.files);
+    assert_eq!(read.accounts, state.accounts);
     assert_eq!(read.callbacks, state.callbacks);
     read
 }

@@ -68,7 +68,7 @@ class AsyncClient:
         self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]
     ) -> AsyncJob:
         """Returns when the cluster has the job on disk. A later call with the same `key` returns the same job."""
-        common = await common_fields(type, options, self._uploads)
+        common = await common_fields(type, options, self._uploads, self._transport)
         headers = {"Content-Type": "application/json", "Idempotency-Key": key or str(uuid.uuid4())}
         job = await self._transport.call("POST", "/jobs", body=await self._submission(common, input), headers=headers)
         return self.job(job["id"])
@@ -89,7 +89,7 @@ class AsyncClient:
         """
         if isinstance(inputs, str | bytes | os.PathLike):
             raise TypeError("map takes several inputs, such as a list; submit takes one")
-        common, jobs = await common_fields(type, options, self._uploads), list[AsyncJob]()
+        common, jobs = await common_fields(type, options, self._uploads, self._transport), list[AsyncJob]()
         prefix = hashlib.sha256(key.encode()).hexdigest() if key else uuid.uuid4().hex
         async with contextlib.aclosing(self._batches(common, inputs)) as batches:
             async for batch in batches:

@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeAlias, TypedDict
 
+from ._amounts import resolve_amounts
+from ._transport import Transport
 from ._uploads import Uploads
 
 # A larger input is uploaded as a file.
@@ -58,13 +60,12 @@ class JobOptions(TypedDict, total=False):
     settlement: str | Mapping[str, str]
 
 
-async def common_fields(kind: str, options: JobOptions, uploads: Uploads) -> dict[str, Any]:
+async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transport: Transport) -> dict[str, Any]:
     """A submission without its input."""
     fields: dict[str, Any] = {"type": kind, **options}
     if isinstance(deadline := options.get("deadline"), datetime.datetime):
         fields["deadline"] = deadline.astimezone().isoformat()
-    if "max_price" in options:
-        fields["max_price"] = str(options["max_price"])
+    await resolve_amounts(fields, transport)
     if "after" in options:
         fields["after"] = _ids("after", options["after"])
     if "files" in options:

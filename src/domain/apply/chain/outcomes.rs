@@ -96,6 +96,9 @@ impl Applier<'_> {
             if item.stage == Stage::Register {
                 self.release_job(item.job, landed.confirmation)?;
             }
+            if item.stage == Stage::Settle {
+                self.book_payment(item.job, transaction.hash);
+            }
         }
         Ok(())
     }

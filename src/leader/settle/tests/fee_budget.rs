@@ -116,6 +116,7 @@ fn a_token_of_whatever_make_that_has_too_little_blames_who_pays() {
 
 fn view() -> View {
     let contract = Contract {
+        currency: None,
         address: Felt::from(1u64),
         class_hash: Felt::from(2u64),
         generation: ContractVersion::Full,

@@ -1,0 +1,46 @@
+// Amounts in the payment token, such as "0.138 STRK". The rules are those of domain/currency.rs.
+
+import { count } from "./format.js";
+
+/** The token in which Starknet takes its fees. */
+export const STRK = { symbol: "STRK", decimals: 18 };
+
+/** @type {Maybe<Api["Currency"]>} */
+let currency = null;
+
+/** @param {Maybe<Api["Currency"]>} known */
+export function setCurrency(known) {
+  currency = known;
+}
+
+export const symbol = () => currency?.symbol;
+
+/**
+ * Long fractions are rounded up, to six significant digits and at least four decimals.
+ * @param {Maybe<string>} units
+ */
+export function amount(units, token = currency) {
+  if (units == null || !token) return count(units);
+  const step = 10n ** BigInt(Math.max(0, Math.min(units.length - 6, token.decimals - 4)));
+  const digits = String(((BigInt(units) + step - 1n) / step) * step).padStart(token.decimals + 1, "0");
+  const point = digits.length - token.decimals;
+  const fraction = digits.slice(point).replace(/0+$/, "");
+  return `${digits.slice(0, point)}${fraction && "."}${fraction}\u00a0${token.symbol}`;
+}
+
+/**
+ * Formats every word of a sentence that is a whole number.
+ * @param {string} text
+ */
+export const withAmounts = (text) => text.replace(/(?<= )\d+(?=[ ,;]|$)/g, (units) => amount(units) ?? units);
+
+/**
+ * The smallest units of an amount that somebody typed, or null if it is not valid. A plain integer stays as it is.
+ * @param {string} text
+ */
+export function toUnits(text) {
+  if (/^\d+$/.test(text.trim())) return text.trim();
+  const [, whole, fraction = "", name] = /^(?=\.?\d)(\d*)(?:\.(\d*?)0*)?\s*([a-z]\S*)$/i.exec(text.trim()) ?? [];
+  if (!currency || name?.toLowerCase() !== currency.symbol.toLowerCase()) return null;
+  return fraction.length > currency.decimals ? null : String(BigInt(whole + fraction.padEnd(currency.decimals, "0")));
+}

@@ -1,0 +1,38 @@
+//! Amounts in tokens, such as `0.138 STRK`, for terminals. JSON and pipes always get plain integers.
+
+use std::io::IsTerminal;
+use std::sync::OnceLock;
+
+use ciro_domain::Price;
+use ciro_domain::currency::{self, Currency};
+use serde_json::Value;
+
+/// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
+const FIELDS: [&str; 8] = ["price", "max_price", "owed", "paid", "amount", "cost", "start", "step"];
+
+/// Set by the commands that show amounts, if they have a terminal.
+static CURRENCY: OnceLock<Currency> = OnceLock::new();
+
+pub(super) fn set_currency(currency: Currency) {
+    CURRENCY.get_or_init(|| currency);
+}
+
+/// An amount as it is written to `stream`.
+pub(super) fn show(amount: Price, stream: &impl IsTerminal) -> String {
+    currency::show(amount, CURRENCY.get().filter(|_| stream.is_terminal()))
+}
+
+/// A text for standard output in which every word that is a whole number is an amount.
+pub(super) fn in_text(text: &str) -> String {
+    let word = |word: &str| {
+        let (digits, rest) = word.split_at(word.trim_end_matches([' ', ',', ';', '.']).len());
+        digits.parse().map_or_else(|_| word.to_owned(), |amount| show(amount, &std::io::stdout()) + rest)
+    };
+    text.split_inclusive(' ').map(word).collect()
+}
+
+/// The value at a dotted path for standard output, if it is an amount.
+pub(super) fn of_field(path: &str, value: &Value) -> Option<String> {
+    CURRENCY.get().and(path.rsplit('.').next()).filter(|name| FIELDS.contains(name))?;
+    Some(show(value.as_str()?.parse().ok()?, &std::io::stdout()))
+}

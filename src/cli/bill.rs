@@ -1,0 +1,84 @@
+//! Adds up what jobs owe, including the checks of their results. It needs no right beyond seeing the jobs.
+
+use std::collections::HashSet;
+use std::io::IsTerminal;
+
+use ciro_domain::Price;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::amounts;
+use super::client::{Client, fresh};
+use super::error::Failure;
+use super::output::counted;
+use super::pages::pages;
+use super::wait::is_final;
+
+/// The fields of a job that a bill reads, besides those in a list of jobs.
+pub(super) const FIELDS: [&str; 3] = ["owed", "check", "check_of"];
+
+#[derive(Serialize)]
+pub(super) struct Bill {
+    /// Jobs that have ended, without checks.
+    jobs: usize,
+    /// For these jobs and for all checks.
+    owed: Price,
+    checks: usize,
+    owed_for_checks: Price,
+    unfinished_jobs: usize,
+    /// The bids of the unfinished jobs that have a worker.
+    awarded: Price,
+}
+
+impl Bill {
+    pub async fn of(jobs: &[Value], client: &Client) -> Result<Self, Failure> {
+        let found = checks_of(jobs, client).await?;
+        let mut seen = HashSet::new();
+        let all = jobs.iter().chain(&found).filter(|job| seen.insert(job["id"].as_str()));
+        let (ended, unfinished): (Vec<&Value>, Vec<&Value>) = all.partition(|job| is_final(job));
+        let checks = ended.iter().copied().filter(|job| job["check_of"].is_string());
+        Ok(Self {
+            jobs: ended.len() - checks.clone().count(),
+            owed: ended.iter().copied().filter_map(owed).sum(),
+            checks: checks.clone().count(),
+            owed_for_checks: checks.filter_map(owed).sum(),
+            unfinished_jobs: unfinished.len(),
+            awarded: unfinished.iter().filter_map(|job| amount(&job["price"])).sum(),
+        })
+    }
+
+    /// One line for `stream`.
+    pub fn sentence(&self, stream: &impl IsTerminal) -> String {
+        let [owed, for_checks, awarded] =
+            [self.owed, self.owed_for_checks, self.awarded].map(|amount| amounts::show(amount, stream));
+        let mut text = format!("{owed} owed for {}", counted(self.jobs as u64, "job"));
+        if self.checks > 0 {
+            text += &format!(", including {for_checks} for {}", counted(self.checks as u64, "check"));
+        }
+        if self.unfinished_jobs > 0 {
+            text +=
+                &format!("; {}, with bids of {awarded} so far", counted(self.unfinished_jobs as u64, "unfinished job"));
+        }
+        text
+    }
+}
+
+/// Checks have no tags, so they are found by the jobs that they checked.
+async fn checks_of(jobs: &[Value], client: &Client) -> Result<Vec<Value>, Failure> {
+    let checked = jobs.iter().filter(|job| job["check"].is_object());
+    let Some(since) = checked.clone().filter_map(|job| job["submitted_at"].as_str()).min() else { return Ok(vec![]) };
+    let ids: HashSet<_> = checked.map(|job| job["id"].as_str()).collect();
+    let call = fresh("/jobs").query("state", "all").query("checks", "true").query("since", since);
+    let mut checks = pages(client, &call, "jobs", usize::MAX).await?.items;
+    checks.retain(|check| ids.contains(&check["check_of"].as_str()));
+    Ok(checks)
+}
+
+/// Nodes of version 0.2.0 have no `owed`. There, a completed job owes its price.
+fn owed(job: &Value) -> Option<Price> {
+    amount(&job["owed"]).or_else(|| amount(&job["price"]).filter(|_| job["state"] == "completed"))
+}
+
+fn amount(value: &Value) -> Option<Price> {
+    value.as_str()?.parse().ok()
+}

@@ -1,0 +1,46 @@
+//! Asks the cluster for its payment token, to read and show amounts such as `0.138 STRK`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use ciro_domain::currency::{Amount, Currency};
+use serde_json::{Map, Value};
+
+use super::amounts;
+use super::client::{Call, Client};
+use super::error::Failure;
+
+/// If no node answers in this time, amounts stay integers, and the command's own request reports the trouble.
+const DISPLAY_WAIT: Duration = Duration::from_secs(3);
+
+/// The fields of a submission that are amounts, each with a JSON pointer into it.
+const AMOUNTS: [(&str, &str); 3] = [("max_price", ""), ("price_escalation", "/start"), ("price_escalation", "/step")];
+
+/// Lets the output of this command show amounts in tokens, if somebody reads it on a terminal.
+pub(super) async fn use_for_display(client: &Client) {
+    if (std::io::stdout().is_terminal() || std::io::stderr().is_terminal())
+        && let Ok(Ok(Some(currency))) = tokio::time::timeout(DISPLAY_WAIT, fetch(client)).await
+    {
+        amounts::set_currency(currency);
+    }
+}
+
+/// Converts the amounts of a submission that name a token. The node judges all others.
+pub(super) async fn resolve(spec: &mut Map<String, Value>, client: &Client) -> Result<(), Failure> {
+    for (field, pointer) in AMOUNTS {
+        let Some(value) = spec.get_mut(field).and_then(|value| value.pointer_mut(pointer)) else { continue };
+        let Some(Ok(amount @ Amount::Tokens { .. })) = value.as_str().map(str::parse) else { continue };
+        let units = amount.resolve(fetch(client).await?.as_ref());
+        *value = units.map_err(|problem| Failure::usage(format!("{field}: {problem}")))?.to_string().into();
+    }
+    Ok(())
+}
+
+async fn fetch(client: &Client) -> Result<Option<Currency>, Failure> {
+    let status = client.call(&Call::get("/status")).await?.body;
+    let decimals = status["currency"]["decimals"].as_u64().and_then(|decimals| decimals.try_into().ok());
+    Ok(status["currency"]["symbol"]
+        .as_str()
+        .zip(decimals)
+        .and_then(|(symbol, decimals)| Currency::new(symbol, decimals)))
+}
