@@ -50,7 +50,8 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
         Command::Invite { valid, trusted } => {
             let body =
                 if trusted { json!({ "ttl_secs": valid, "trusted": true }) } else { json!({ "ttl_secs": valid }) };
-            let call = Call::post("/admission/invitations").body(body);
+            // Nobody has the secret of an invitation whose answer was lost, so making another one is safe.
+            let call = Call::post("/admission/invitations").body(body).idempotent();
             let answer = client.call(&call).await?.body;
             if remote.json {
                 return output::json(&answer);

@@ -91,7 +91,8 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
         }
         Command::Invite { learner, ttl } => {
             let body = json!({ "learner": learner, "ttl_secs": ttl });
-            let answer = client.call(&Call::post("/cluster/invitations").body(body)).await?.body;
+            // Nobody has the secret of an invitation whose answer was lost, so making another one is safe.
+            let answer = client.call(&Call::post("/cluster/invitations").body(body).idempotent()).await?.body;
             warn(&answer);
             if remote.json { output::json(&answer) } else { output::line(answer["token"].as_str().unwrap_or_default()) }
         }
