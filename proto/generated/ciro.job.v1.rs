@@ -63,6 +63,22 @@ pub struct Capabilities {
     /// short jobs that it may hold beyond max_parallel_jobs
     #[prost(uint32, tag = "18")]
     pub waiting_slots: u32,
+    /// the owner's label, which need not be unique
+    #[prost(string, tag = "19")]
+    pub name: ::prost::alloc::string::String,
+    /// only shown: the bids decide
+    #[prost(message, optional, tag = "20")]
+    pub hourly_prices: ::core::option::Option<HourlyPrices>,
+}
+/// Amounts for one hour of what a job reserves.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HourlyPrices {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub per_gpu: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub per_cpu: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub per_memory_gb: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcceptedInputs {

@@ -181,6 +181,9 @@ pub struct Heartbeat {
     /// as many as fit into 4 KiB
     #[prost(message, repeated, tag = "15")]
     pub unavailable: ::prost::alloc::vec::Vec<UnavailableType>,
+    /// its owner lets it take no jobs now
+    #[prost(bool, tag = "16")]
+    pub paused: bool,
     /// as in Bids
     #[prost(fixed64, tag = "20")]
     pub reach: u64,
@@ -190,7 +193,7 @@ pub struct Heartbeat {
 pub struct UnavailableType {
     #[prost(string, tag = "1")]
     pub r#type: ::prost::alloc::string::String,
-    /// true: after failures. false: its server is not ready
+    /// true: after failures, or by the owner. false: its server is not ready
     #[prost(bool, tag = "2")]
     pub paused: bool,
     /// for people
@@ -209,6 +212,9 @@ pub struct AttemptProgress {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkerRequest {
+    /// Sent with a Finished that has no reports, which coordinators that do not know this field answer without a standing.
+    #[prost(message, optional, tag = "6")]
+    pub inquiry: ::core::option::Option<Inquiry>,
     #[prost(oneof = "worker_request::Body", tags = "1, 3, 4, 5")]
     pub body: ::core::option::Option<worker_request::Body>,
 }
@@ -225,6 +231,95 @@ pub mod worker_request {
         #[prost(message, tag = "5")]
         Redeem(super::Redeem),
     }
+}
+/// A worker asks about itself. It need not be registered.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Inquiry {
+    #[prost(bool, tag = "1")]
+    pub full: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Standing {
+    /// as in the API, or blocked, unregistered or not_admitted
+    #[prost(string, tag = "1")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub trusted: bool,
+    #[prost(uint32, optional, tag = "3")]
+    pub reputation: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "4")]
+    pub banned_for_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub has_leader: bool,
+    /// the cluster pays on chain
+    #[prost(bool, tag = "6")]
+    pub settles: bool,
+    /// of the payment token; empty if it is not known
+    #[prost(string, tag = "7")]
+    pub symbol: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "8")]
+    pub decimals: u32,
+    #[prost(message, repeated, tag = "9")]
+    pub unsuitable: ::prost::alloc::vec::Vec<UnsuitableJobs>,
+    /// The rest is only in a full answer, which a busy node may not give.
+    ///
+    /// absent below feature level 4
+    #[prost(message, optional, tag = "10")]
+    pub earnings: ::core::option::Option<Earnings>,
+    #[prost(message, repeated, tag = "11")]
+    pub reputation_changes: ::prost::alloc::vec::Vec<ReputationChange>,
+    #[prost(message, repeated, tag = "12")]
+    pub going_prices: ::prost::alloc::vec::Vec<GoingPrice>,
+    /// medians
+    #[prost(message, optional, tag = "13")]
+    pub others_ask: ::core::option::Option<super::super::job::v1::HourlyPrices>,
+}
+/// Jobs of this type wait, and the worker does not meet this requirement of theirs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnsuitableJobs {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub requirement: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Earnings {
+    /// for results that wait for their check
+    #[prost(bytes = "bytes", tag = "1")]
+    pub held: ::prost::bytes::Bytes,
+    /// for settled jobs whose payment has not landed
+    #[prost(bytes = "bytes", tag = "2")]
+    pub owed: ::prost::bytes::Bytes,
+    /// the part of owed that waits for an operator or an address
+    #[prost(bytes = "bytes", tag = "3")]
+    pub parked: ::prost::bytes::Bytes,
+    /// before the contract's fee
+    #[prost(bytes = "bytes", tag = "4")]
+    pub paid: ::prost::bytes::Bytes,
+    /// for jobs that the cluster does not pay
+    #[prost(bytes = "bytes", tag = "5")]
+    pub unsettled: ::prost::bytes::Bytes,
+    /// the hash of a transaction
+    #[prost(string, tag = "6")]
+    pub last_payment: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReputationChange {
+    #[prost(string, tag = "1")]
+    pub fact: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub times: u32,
+    /// the reputation afterwards
+    #[prost(uint32, tag = "3")]
+    pub value: u32,
+}
+/// The median winning bid of the recent jobs of a type.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GoingPrice {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub price: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Register {
@@ -314,6 +409,9 @@ pub struct WorkerReply {
     /// with an accepted registration: the multiaddrs of all members
     #[prost(string, repeated, tag = "3")]
     pub coordinators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// answers an inquiry
+    #[prost(message, optional, tag = "4")]
+    pub standing: ::core::option::Option<Standing>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ItemReply {

@@ -37,7 +37,7 @@ macro_rules! files {
     };
 }
 
-static FILES: [File; 21] = files!(
+static FILES: [File; 22] = files!(
     "access.js" "amounts.js"
     "api.js" "app.js" "chart.js" "cluster.js" "connections.js" "dom.js" "format.js" "history.js" "icon.svg"
     "job.js" "job-check.js" "job-log.js" "job-market.js" "jobs.js" "overview.js" "parts.js" "style.css" "submit.js"

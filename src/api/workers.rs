@@ -116,6 +116,8 @@ struct WorkerBody {
     /// When this node heard the last heartbeat; null if never.
     #[schema(format = DateTime)]
     last_heartbeat_at: Option<String>,
+    /// The owner's label, which need not be unique.
+    name: Option<String>,
     version: String,
     /// The account on chain that is paid, as signed by the worker; null if it named none.
     payout_address: Option<String>,
@@ -194,6 +196,7 @@ impl WorkerBody {
             registered_at: json_format::time(worker.registered_at),
             last_heartbeat_at: heard.map(|heard| json_format::time(heard.at)),
             version: worker.version.clone(),
+            name: worker.capabilities.name().map(str::to_owned),
             payout_address: worker.capabilities.payout_address.map(|address| address.to_string()),
         }
     }

@@ -10,8 +10,8 @@ mod resources;
 pub mod wasm;
 
 pub use convert::{
-    capabilities_from_proto, capabilities_to_proto, digest, job_id, location_from_proto, location_to_proto,
-    price_from_bytes, price_to_bytes, requirements_to_proto,
+    capabilities_from_proto, capabilities_to_proto, digest, hourly_from_proto, hourly_to_proto, job_id,
+    location_from_proto, location_to_proto, price_from_bytes, price_to_bytes, requirements_to_proto,
 };
 pub use files::{
     attachment_from_proto, attachment_to_proto, file_from_proto, file_to_proto, parent_output_from_proto, variable,

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use super::amounts;
 use super::client::{Call, Client};
 use super::error::Failure;
+use super::output::say;
 
 /// If no node answers in this time, amounts stay integers, and the command's own request reports the trouble.
 const DISPLAY_WAIT: Duration = Duration::from_secs(3);
@@ -29,7 +30,13 @@ pub(super) async fn use_for_display(client: &Client) {
 pub(super) async fn resolve(spec: &mut Map<String, Value>, client: &Client) -> Result<(), Failure> {
     for (field, pointer) in AMOUNTS {
         let Some(value) = spec.get_mut(field).and_then(|value| value.pointer_mut(pointer)) else { continue };
-        let Some(Ok(amount @ Amount::Tokens { .. })) = value.as_str().map(str::parse) else { continue };
+        let Some(text) = value.as_str() else { continue };
+        let Ok(amount @ Amount::Tokens { .. }) = text.parse() else {
+            if text.contains('.') {
+                say(&format!("{field}: a fraction needs the token's symbol, such as 0.5STRK"));
+            }
+            continue;
+        };
         let units = amount.resolve(fetch(client).await?.as_ref());
         *value = units.map_err(|problem| Failure::usage(format!("{field}: {problem}")))?.to_string().into();
     }

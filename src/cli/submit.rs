@@ -28,6 +28,8 @@ use super::suggested::Suggested;
 use super::unfinished::Unfinished;
 use super::{Remote, input_uri, output, wait, wasm};
 
+pub(super) use container::mebibytes;
+
 /// Number of parallel submissions and waits.
 const AT_ONCE: usize = 32;
 

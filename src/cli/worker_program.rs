@@ -1,5 +1,12 @@
 //! The program `ciro-worker`: its arguments, signals and exit codes. The work is done in [`ciro_worker`].
 
+mod control;
+mod places;
+mod questions;
+mod service;
+mod setup;
+mod status;
+
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,6 +21,7 @@ use clap::{CommandFactory, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use super::error::Failure;
 use super::setup::{completion_script, write_manual};
 
 const FAILED: u8 = 1;
@@ -27,6 +35,11 @@ const FILES: u64 = 16_384;
 pub fn main() -> ExitCode {
     let args = Args::parse();
     let done = match &args.command {
+        Some(Command::Setup(answers)) => Ok(exit_code(setup::run(&args, answers))),
+        Some(Command::Status { json }) => Ok(exit_code(control::status(&args, *json))),
+        Some(Command::Pause) => Ok(exit_code(control::set_paused(&args, true))),
+        Some(Command::Resume) => Ok(exit_code(control::set_paused(&args, false))),
+        Some(Command::Stop { when_idle }) => Ok(exit_code(control::stop(&args, *when_idle))),
         Some(Command::GenerateConfig { path }) => generate_config(path).map(|()| ExitCode::SUCCESS),
         Some(Command::Completions { shell }) => {
             let script = completion_script(*shell, Args::command());
@@ -52,6 +65,16 @@ pub fn main() -> ExitCode {
 fn run_wasm(args: &worker::wasm::Args) -> ExitCode {
     telemetry::abort_on_panic(|| false);
     worker::wasm::child(args)
+}
+
+fn exit_code(done: Result<(), Failure>) -> ExitCode {
+    match done {
+        Err(failure) if !failure.silent => {
+            super::output::say(&failure.to_string());
+            ExitCode::from(failure.code())
+        }
+        _ => ExitCode::SUCCESS,
+    }
 }
 
 fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
@@ -103,14 +126,16 @@ async fn run(settings: Settings, plan: Option<SimulationConfig>) -> anyhow::Resu
     let mut terminate = signal(SignalKind::terminate()).context("watch SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("watch SIGINT")?;
     let stop = CancellationToken::new();
+    let mut hangup = worker::init::watch_hangup().context("watch SIGHUP")?;
     let signals = async {
-        for _ in 0..2 {
-            tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-            if stop.is_cancelled() {
-                return;
-            }
-            stop.cancel();
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            Some(()) = async { hangup.as_mut()?.recv().await } => {}
         }
+        stop.cancel();
+        // A terminal that closes may send SIGHUP twice, so it never counts as the second signal.
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
     };
     let work = async {
         match plan {

@@ -339,7 +339,7 @@ mod tests {
         let chain = config.unwrap().blockchain;
         assert_eq!(chain.chain_id.unwrap().to_string(), "0x534e5f5345504f4c4941");
         assert_eq!(chain.endpoints().iter().map(|url| url.expose()).collect::<Vec<_>>(), ["http://a", "http://b"]);
-        assert_eq!((chain.max_fee, chain.follow_from_block), (Some(u128::MAX), Some(17)));
+        assert_eq!((chain.fee(chain.max_fee.as_ref()), chain.follow_from_block), (Some(u128::MAX), Some(17)));
         assert_eq!(chain.default_max_price(), Some(Price(5)));
         let hex = load(&[("chain_id", "0x534e5f5345504f4c4941")]).unwrap().blockchain;
         assert_eq!(hex.chain_id, chain.chain_id);
@@ -369,7 +369,7 @@ mod tests {
         let mut config = Config::defaults(Environment::Production);
         config.blockchain.enabled = true;
         assert!(warnings(&config).concat().contains("max_spend_per_hour is empty: anybody who submits"));
-        config.blockchain.max_spend_per_hour = Some(1);
+        config.blockchain.max_spend_per_hour = "1".parse().ok();
         assert_eq!(warnings(&config), [""; 0]);
     }
 

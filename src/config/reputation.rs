@@ -48,5 +48,5 @@ pub(super) const DECLINED: Key =
 pub(super) const WRONG_RESULT: Key = penalty(
     "reputation.wrong_result",
     RULES.wrong_result,
-    "The majority of the workers with the same job delivered another result.",
+    "A check found the result wrong, or most workers with the same job delivered another one.",
 );

@@ -19,6 +19,7 @@ use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
 use super::feature_level::{EXTENSIONS, FIRST, MARKET};
 use super::files::{AcceptedInputs, Attachment, FileRef};
 use super::ids::{JobId, WorkerId};
+use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
 
@@ -151,12 +152,17 @@ pub enum WorkerExtension {
     AcceptedInputs(Vec<AcceptedInputs>),
     /// How many short jobs it may hold beyond its slots: see [`super::waiting_slots`].
     WaitingSlots(u32),
+    /// The owner's label. Anybody can choose any name, so it proves nothing.
+    Name(String),
+    /// Only shown to other owners: the bids decide.
+    HourlyPrices(HourlyPrices),
 }
 
 impl Extension for WorkerExtension {
     fn level(&self) -> u32 {
         match self {
             Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
+            Self::Name(_) | Self::HourlyPrices(_) => MARKET,
         }
     }
 }

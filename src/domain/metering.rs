@@ -9,11 +9,23 @@
 //! * The time used is recorded once, when the job ends. A job that has it never runs again.
 //! * A metered job has no redundancy, so it has at most one run.
 
-use crate::extension::JobExtension;
+use serde::{Deserialize, Serialize};
+
+use crate::extension::{JobExtension, WorkerExtension};
+use crate::worker::Capabilities;
 use crate::{Job, JobSpec, JobState, Price};
 
 /// The feature of workers that bid for metered jobs.
 pub const FEATURE: &str = "metered";
+
+/// A worker's prices for one hour of what a job reserves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HourlyPrices {
+    pub per_gpu: Price,
+    pub per_cpu: Price,
+    /// For 1 024 MiB.
+    pub per_memory_gb: Price,
+}
 
 /// Whether a metered job pays for an attempt that failed with this code: its timeout, or an end with an exit code.
 pub fn is_paid_failure(code: &str) -> bool {
@@ -26,6 +38,15 @@ pub fn charge(bid: Price, used_ms: u64, timeout_secs: u32) -> Price {
     let used_ms = u128::from(used_ms).min(timeout_ms);
     // The bid is divided first, because the product could overflow.
     Price(bid.0 / timeout_ms * used_ms + (bid.0 % timeout_ms * used_ms).div_ceil(timeout_ms))
+}
+
+impl Capabilities {
+    pub fn hourly_prices(&self) -> Option<HourlyPrices> {
+        self.extensions.iter().find_map(|extension| match extension {
+            WorkerExtension::HourlyPrices(prices) => Some(*prices),
+            _ => None,
+        })
+    }
 }
 
 impl JobSpec {

@@ -26,7 +26,7 @@ use super::reputation::{Fact, Rules};
 use super::resources::Resources;
 use super::score::WEIGHT_MAX;
 use super::trust::NAMED_MAX;
-use super::worker::{Capabilities, Location, REPUTATION_MAX};
+use super::worker::{Capabilities, Location, REPUTATION_MAX, is_worker_name};
 
 /// Maximum length of a job type, framework, region, tag or error code.
 const NAME_MAX: usize = 256;
@@ -350,6 +350,8 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     list("accelerators", &capabilities.accelerators)?;
     list("input_schemes", &capabilities.input_schemes)?;
     extensions(&capabilities.extensions, |extension| match extension {
+        WorkerExtension::Name(name) => ensure(is_worker_name(name), || "the name is not valid".to_owned()),
+        WorkerExtension::HourlyPrices(_) => Ok(()),
         WorkerExtension::Features(features) => list("features", features),
         WorkerExtension::WaitingSlots(slots) => range("waiting_slots", (*slots).into(), 1, PARALLEL_MAX.into()),
         WorkerExtension::AcceptedInputs(all) => {

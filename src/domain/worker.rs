@@ -51,6 +51,13 @@ impl Capabilities {
         found.unwrap_or_default()
     }
 
+    pub fn name(&self) -> Option<&str> {
+        self.extensions.iter().find_map(|extension| match extension {
+            WorkerExtension::Name(name) => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
     pub fn has_feature(&self, name: &str) -> bool {
         self.features().iter().any(|feature| feature == name)
     }
@@ -144,4 +151,8 @@ pub struct Worker {
     pub lost: u64,
     #[serde(skip)]
     pub standing: Standing,
+}
+
+pub fn is_worker_name(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && !text.contains(char::is_control)
 }

@@ -58,6 +58,7 @@ pub(super) struct Services {
     pub mesh: Handle,
     pub answers: Answers,
     pub files: ciro_files::Files,
+    pub inquiries: worker_reports::Inquiries,
 }
 
 pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, bid_inbox: &BidInbox, tasks: &Tasks) {
@@ -89,7 +90,7 @@ pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, b
 /// Answers one request. The mesh limits concurrent requests per stream. There may be thousands of workers, so their
 /// requests also share a [`RequestMemory`].
 async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request) {
-    let Services { raft, mesh, answers, files } = &*services;
+    let Services { raft, mesh, answers, files, inquiries } = &*services;
     let Request { peer, lane, body, reply } = request;
     match lane {
         Lane::Append | Lane::Control | Lane::Snapshot | Lane::Forward | Lane::Join => {
@@ -126,7 +127,8 @@ async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request
                     .send(wire::encode(&proto::WorkerReply { error: "busy".to_owned(), ..Default::default() }));
             };
             let blame = |offence| mesh.penalise(peer, offence);
-            match worker_reports::serve(&raft.client(), peer, body, || mesh.member_addresses(), blame).await {
+            match worker_reports::serve(&raft.client(), inquiries, peer, body, || mesh.member_addresses(), blame).await
+            {
                 Ok(answer) => reply.send(answer),
                 Err(reason) => {
                     mesh.penalise(peer, "malformed_request");

@@ -4,6 +4,7 @@
 //! a disk, a process or a coordinator; other tasks do (`attempt`, `reporter`, `registrar`).
 
 mod availability;
+mod bidding;
 mod coordinator_gossip;
 mod coordinator_requests;
 
@@ -12,24 +13,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::tasks::Tasks;
-use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, CoordinatorReply, Register, SharedKey};
+use ciro_base::wire::proto::mesh::v1::{Announcement, CoordinatorReply, Register, SharedKey};
 use ciro_base::{clock, wire};
-use ciro_domain::{PeerId, waiting_slots};
-use ciro_mesh::{Audience, Gossip, Handle, Inbox, Lane, Request, Topic};
+use ciro_domain::PeerId;
+use ciro_domain::currency::Currency;
+use ciro_mesh::{Gossip, Handle, Inbox, Lane, Request, Topic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
 
 use self::coordinator_gossip::CoordinatorGossip;
 use super::Settings;
+use super::activity::Running;
 use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
-use super::bidder::{self, WaitingTerms, WorkerCapacity};
 use super::coordinators::Coordinators;
 use super::failure_pause::FailurePauses;
 use super::gpu::Gpus;
 use super::heartbeat::{HeartbeatTimer, Status};
 use super::machine::Gauge;
+use super::monitor::Monitor;
 use super::output_server::OutputServer;
 use super::own_faults::OwnFaults;
 use super::registrar::{Registration, register};
@@ -37,6 +40,7 @@ use super::resource_pool::ResourcePool;
 use super::run_times::RunTimes;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 use super::slots::LastOffer;
+use super::unpaid::UnpaidTime;
 
 /// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
 /// outbox until the next start.
@@ -59,6 +63,7 @@ pub(super) struct Parts {
     /// Changes when a failed detection has worked.
     pub gpus: watch::Receiver<Gpus>,
     pub register: watch::Sender<Register>,
+    pub monitor: Arc<Monitor>,
     pub tasks: Tasks,
 }
 
@@ -75,6 +80,8 @@ pub(super) struct Agent {
     pub(super) displaced: bool,
     run_times: RunTimes,
     last_offer: LastOffer,
+    unpaid: UnpaidTime,
+    currency: watch::Receiver<Option<Currency>>,
 }
 
 /// The queues and the timer that the agent reads.
@@ -96,9 +103,15 @@ impl Agent {
     pub fn new(settings: Settings, parts: Parts) -> Self {
         let heartbeat_timer = HeartbeatTimer::new(settings.heartbeat, parts.gauge.clone());
         let bid_hook = settings.bid_rule.clone().map(BidHook::new);
+        let mut pool = ResourcePool::new(&settings.capabilities, &settings.gpus);
+        pool.sells_gpus = settings.price_list.sells_gpus();
+        let mut currency = parts.monitor.currency.subscribe();
+        currency.mark_changed();
         Self {
             parts,
-            pool: ResourcePool::new(&settings.capabilities, &settings.gpus),
+            pool,
+            currency,
+            unpaid: UnpaidTime::default(),
             settings,
             heartbeat_timer,
             bid_hook,
@@ -194,7 +207,7 @@ impl Agent {
             last = inbox.gossip.try_recv().ok().and_then(|next| self.on_announcement(next)).or(last);
         }
         if let Some((leader, announcement)) = last {
-            self.bid(leader, &announcement);
+            self.bid(leader, announcement);
         }
     }
 
@@ -239,53 +252,15 @@ impl Agent {
         }
     }
 
-    /// The answer to an announcement, if the leader waits for one.
-    fn bids_for(&self, leader: PeerId, announcement: &Announcement) -> Option<Bids> {
-        let (terms, now) = (self.available_terms(), clock::instant());
-        let short_ms = waiting_slots::short_ms(self.parts.mesh.rtt_us(leader));
-        let is_short = |kind: &&str| self.run_times.is_short(kind, Duration::from_millis(short_ms.into()));
-        let short_types: Vec<&str> = terms.keys().map(String::as_str).filter(is_short).collect();
-        let takes_jobs = !self.is_stopping() && !self.takes_none();
-        let capacity = WorkerCapacity {
-            capabilities: &self.settings.capabilities,
-            terms: &terms,
-            expected_ms: self.run_times.expected_ms(),
-            fetched_max: self.settings.transfers.inputs.max_bytes,
-            stored_max: self.settings.transfers.stored_max_bytes,
-            pool: &self.pool,
-            room: self.room(),
-            load_permille: self.parts.running_attempts.load_permille(),
-            waiting: WaitingTerms {
-                slots_max: if takes_jobs { self.settings.capabilities.waiting_slots() } else { 0 },
-                short_ms,
-                short_types: &short_types,
-                short_slots: self.parts.attempt_runner.slots.short_count(now),
-            },
-            turn: rand::random(),
-        };
-        // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.
-        let room = self.parts.running_attempts.free_slots_for_leader() + u32::from(self.last_offer.may_be_known(now));
-        let as_known = WorkerCapacity { room, terms: &self.settings.terms, ..capacity };
-        bidder::is_due(announcement, self.parts.mesh.id(), &as_known).then(|| bidder::answer(announcement, &capacity))
-    }
-
-    fn bid(&mut self, leader: PeerId, announcement: &Announcement) {
-        let Some(mut bids) = self.bids_for(leader, announcement) else { return };
-        self.last_offer.note(bids.waiting_slots, clock::instant());
-        bids.reach = self.reach();
-        let audience = if self.reaches(leader) { Audience::One(leader) } else { Audience::Everyone };
-        let (mesh, attempt_runner) = (self.parts.mesh.clone(), Arc::clone(&self.parts.attempt_runner));
-        let Some(bid_hook) = self.bid_hook.clone().filter(|_| !bids.bids.is_empty()) else {
-            return send_bids(&mesh, audience, &attempt_runner, bids);
-        };
-        let announcement = announcement.clone();
-        self.parts.tasks.spawn_until_stopped("bid_hook", async move {
-            let bids = bid_hook.appraise(&announcement, bids).await;
-            send_bids(&mesh, audience, &attempt_runner, bids);
-        });
-    }
-
     fn finish(&mut self, done: Done) {
+        let running = self.parts.monitor.activity.lock().running.remove(&done.key);
+        if let Some(Running { payment, .. }) = running
+            && let Some(is_billed) = done.is_billed.filter(|_| self.settings.owner.unpaid_limit.is_some())
+        {
+            // In a cluster without a token, what is owed counts as paid.
+            let is_paid = is_billed && (payment.settled || self.currency.borrow().is_none());
+            self.unpaid.add(payment.client, done.worked, is_paid, clock::instant());
+        }
         self.parts.running_attempts.finish(done.key);
         self.pool.release(done.key);
         self.heartbeat_timer.changed(clock::instant());
@@ -312,6 +287,7 @@ impl Agent {
         }
         self.redial(now);
         self.offer_new_cards();
+        self.follow_currency();
         if self.heartbeat_timer.is_due(now) {
             let status = self.status();
             if self.heartbeat_timer.is_worth_it(now, &status) {
@@ -359,6 +335,7 @@ impl Agent {
             running,
             progress: self.parts.attempt_runner.executor.progress().all(),
             stopping: self.is_stopping(),
+            paused: self.is_closed(),
             cannot_run: self.is_paused(),
             unavailable: self.unavailable_types(),
         }
@@ -369,6 +346,7 @@ impl Agent {
         if self.displaced {
             return;
         }
+        self.parts.monitor.activity.lock().unavailable = self.broken_types();
         let mut heartbeat = self.heartbeat_timer.beat(clock::instant(), status);
         heartbeat.reach = self.reach();
         if let Err(error) = self.parts.mesh.publish(Topic::Heartbeats, wire::encode(&heartbeat)) {
@@ -398,23 +376,11 @@ impl Agent {
 
     /// Whether jobs are refused regardless of free slots.
     pub(super) fn takes_none(&self) -> bool {
-        self.is_paused() || self.parts.attempt_runner.outbox.is_full()
+        self.is_closed() || self.is_paused() || self.parts.attempt_runner.outbox.is_full()
     }
 
     /// Whether this worker was told to stop.
     pub(super) fn is_stopping(&self) -> bool {
         self.parts.attempt_runner.stop.is_cancelled()
-    }
-}
-
-/// Signs an answer to an announcement and publishes it.
-fn send_bids(mesh: &Handle, audience: Audience, attempt_runner: &AttemptRunner, mut bids: Bids) {
-    bids.nonce = rand::random();
-    let Some(statement) = wire::signed_bids(&bids) else { return };
-    bids.signature = attempt_runner.identity.sign(&statement).into();
-    let (seq, offered, room) = (bids.seq, bids.bids.len(), bids.room);
-    match mesh.publish_to(Topic::Bids, audience, wire::encode(&bids)) {
-        Ok(()) => debug!(seq, bids = offered, room, "answered announcement"),
-        Err(error) => debug!(seq, %error, "bids not sent"),
     }
 }

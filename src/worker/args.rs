@@ -19,7 +19,7 @@ const TEXT_MAX: u64 = 4_096;
 #[command(name = "ciro-worker", version, long_version = env!("CIRO_LONG_VERSION"), max_term_width = 100, after_help = AFTER_HELP)]
 pub struct Args {
     /// Configuration file; by default the built-in example is used (see generate-config)
-    #[arg(long, short, value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE", global = true)]
     pub config: Option<PathBuf>,
 
     /// Address of a coordinator: HOST, HOST:PORT, or a multiaddr that proves its identity, such as
@@ -29,7 +29,7 @@ pub struct Args {
     pub coordinator: Vec<String>,
 
     /// Directory for the key, undelivered results and working directories
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", global = true)]
     pub data_dir: Option<PathBuf>,
 
     /// Name of the network, the same as the coordinators'; by default the worker takes the name of the first one that
@@ -45,9 +45,12 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     pub region: Option<String>,
 
-    /// Price of a job in the token's smallest unit, for types without a price in the file
+    /// Price of a job, for types without one in the file: such as 0.5STRK, or a whole number in the smallest unit
     #[arg(long, value_name = "AMOUNT")]
     pub price: Option<String>,
+    /// The Starknet account that this worker is paid to
+    #[arg(long, value_name = "ADDRESS")]
+    pub payout_address: Option<String>,
 
     /// Format of the log
     #[arg(long, value_enum, value_name = "FORMAT")]
@@ -140,6 +143,24 @@ pub enum Dishonest {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    /// Ask a few questions, test this machine, and write a configuration that earns
+    Setup(Box<Setup>),
+    /// Show the connection, jobs and earnings of a running worker, and why it gets no jobs
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Take no new jobs until `resume`, also after a restart. Running jobs continue
+    Pause,
+    /// Take jobs again after `pause` or `stop --when-idle`
+    Resume,
+    /// Stop a running worker as SIGTERM does, and wait until it has ended
+    Stop {
+        /// Take no new jobs, and stop when the running ones have ended, however long they take
+        #[arg(long)]
+        when_idle: bool,
+    },
     /// Write a complete, commented configuration file
     #[command(visible_alias = "init")]
     GenerateConfig {
@@ -164,6 +185,62 @@ pub enum Command {
     RunLimited(rlimits::Args),
 }
 
+/// Each option answers one question.
+#[derive(Clone, Debug, clap::Args)]
+#[command(
+    after_help = "By default it writes ~/.config/ciro/worker.toml, and keeps the data in ~/.local/share/ciro/worker."
+)]
+pub struct Setup {
+    /// Address of a coordinator; repeat the option for several
+    #[arg(long, value_name = "ADDRESS")]
+    pub coordinator: Vec<String>,
+    /// A label that the cluster shows; by default the host name
+    #[arg(long)]
+    pub name: Option<String>,
+    /// The Starknet account that this worker is paid to
+    #[arg(long, value_name = "ADDRESS")]
+    pub payout_address: Option<String>,
+    /// Price of a GPU for an hour, such as 2STRK; by default what other workers ask
+    #[arg(long, value_name = "AMOUNT")]
+    pub per_gpu_hour: Option<String>,
+    /// Price of a CPU for an hour
+    #[arg(long, value_name = "AMOUNT")]
+    pub per_cpu_hour: Option<String>,
+    /// Price of a GB of memory for an hour
+    #[arg(long, value_name = "AMOUNT")]
+    pub per_memory_gb_hour: Option<String>,
+    /// Price that is added to each job
+    #[arg(long, value_name = "AMOUNT")]
+    pub price: Option<String>,
+    /// Take only jobs that are paid on chain; by default yes, if the worker can be paid there
+    #[arg(long, value_name = "YES|NO", num_args = 0..=1, default_missing_value = "yes")]
+    pub only_settled: Option<String>,
+    /// CPUs to offer; by default half
+    #[arg(long, value_name = "N")]
+    pub cpus: Option<String>,
+    /// Memory to offer, such as 8g; by default half
+    #[arg(long, value_name = "SIZE")]
+    pub memory: Option<String>,
+    /// GPUs to offer; by default all
+    #[arg(long, value_name = "N")]
+    pub gpus: Option<String>,
+    /// When to take jobs, such as "mon-fri 18:00-08:00, sat-sun"; by default always
+    #[arg(long)]
+    pub hours: Option<String>,
+    /// Job types to run, with commas between them: container, wasm, and those of the built-in example
+    #[arg(long, value_name = "TYPES")]
+    pub run: Option<String>,
+    /// Images that the type container allows, with commas between them; by default docker.io/library/
+    #[arg(long)]
+    pub images: Option<String>,
+    /// Ask nothing, and take the default for each missing option
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Replace an existing configuration. The worker keeps its data directory, and so its key
+    #[arg(long)]
+    pub overwrite: bool,
+}
+
 const AFTER_HELP: &str = "\
 Every key of the file can be set by a variable CIRO_WORKER__SECTION__KEY, such as \
 CIRO_WORKER__LOCATION__REGION=eu-central. Flags win over variables, variables over the file.
@@ -171,12 +248,13 @@ CIRO_WORKER__LOCATION__REGION=eu-central. Flags win over variables, variables ov
 The worker's identity is the key in DATA_DIR/worker.key, which is created at the first start. Keep it. \
 DATA_DIR/worker.json is written when a coordinator has registered the worker.
 
-After SIGTERM or SIGINT the worker takes no new jobs. Running jobs have worker.shutdown_grace_secs to \
+After SIGTERM, SIGINT or SIGHUP the worker takes no new jobs. Running jobs have worker.shutdown_grace_secs to \
 finish; the rest is returned to the cluster. A second signal exits at once. RUST_LOG sets the log level.
 
-Exit codes: 0 stopped by a signal, 1 failed, 2 wrong usage or configuration, 130 second signal.
+Exit codes: 0 stopped by a signal or by `stop`, 1 failed, 2 wrong usage or configuration, 130 second signal.
 
 Examples:
+  ciro-worker setup
   ciro-worker --coordinator 127.0.0.1
   ciro-worker generate-config worker.toml
   ciro-worker --config worker.toml";
@@ -200,6 +278,7 @@ impl Args {
             ),
             ("--region", "location.region", text(&self.region)),
             ("--price", "price.default", text(&self.price)),
+            ("--payout-address", "worker.payout_address", text(&self.payout_address)),
             ("--log-format", "log.format", format),
             (
                 "--noop",

@@ -8,6 +8,7 @@ use ciro_base::wire::proto::mesh::v1::{self as proto, Report, report};
 use ciro_base::{clock, wire};
 use ciro_domain::Digest;
 use ciro_domain::job::EXIT_CODE_PREFIX;
+use ciro_domain::metering::is_paid_failure;
 use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -53,6 +54,10 @@ pub(super) struct Done {
     /// The run time of a completed attempt.
     pub took: Option<Duration>,
     pub failure: Option<Failure>,
+    /// The time for which the attempt had a slot.
+    pub worked: Duration,
+    /// Whether the job pays for that time. `None` if the attempt ended because of this worker.
+    pub is_billed: Option<bool>,
 }
 
 impl AttemptRunner {
@@ -70,7 +75,7 @@ impl AttemptRunner {
         } else {
             info!(%job, attempt, "given back before it had a slot");
             self.outbox.put(not_run(key, wire::NOT_READY)).await;
-            Done { key, kind: work.kind, took: None, failure: None }
+            Done { key, kind: work.kind, took: None, failure: None, worked: Duration::ZERO, is_billed: None }
         };
         // Fails only if the agent has ended, at the end of the process.
         let _ = self.done.send(done).await;
@@ -79,6 +84,7 @@ impl AttemptRunner {
     async fn run_in(&self, slot: Slot<'_>, work: Attempt, stop: oneshot::Receiver<Cause>, is_short: bool) -> Done {
         let started = clock::instant();
         let (key, kind, log) = (work.key, work.kind.clone(), work.log.clone());
+        let is_metered = work.extras.is_metered;
         let is_result = self.executor.takes_result_from_stdout(&work);
         let ended = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
         let ended = self.output_policy.store_output(ended).await;
@@ -87,6 +93,8 @@ impl AttemptRunner {
         let done = Done {
             key,
             kind,
+            worked: took,
+            is_billed: is_billed(&ended, is_metered),
             took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. }).then_some(took),
             failure: match &ended {
                 AttemptResult::Failed(failure) => Some(failure.clone()),
@@ -99,7 +107,7 @@ impl AttemptRunner {
         }
         drop(slot);
         let report = async {
-            if let Some(report) = self.report(key, ended, took, is_short) {
+            if let Some(report) = self.report(&done, ended, is_short) {
                 self.outbox.put(report).await;
             }
         };
@@ -151,9 +159,9 @@ impl AttemptRunner {
         Ok(())
     }
 
-    fn report(&self, key: Key, ended: AttemptResult, took: Duration, is_short: bool) -> Option<Report> {
-        let (job, attempt) = key;
-        let duration_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    fn report(&self, done: &Done, ended: AttemptResult, is_short: bool) -> Option<Report> {
+        let key @ (job, attempt) = done.key;
+        let duration_ms = u64::try_from(done.worked.as_millis()).unwrap_or(u64::MAX);
         let outcome = match ended {
             AttemptResult::Abandoned => {
                 info!(%job, attempt, "abandoned");
@@ -165,7 +173,8 @@ impl AttemptRunner {
                 } else {
                     info!(%job, attempt, code = failure.code, exit_code = failure.exit_code, "failed");
                 }
-                report::Outcome::Failure(failure_to_proto(failure, duration_ms))
+                let is_metered = done.is_billed == Some(true);
+                report::Outcome::Failure(proto::Failure { is_metered, ..failure_to_proto(failure, duration_ms) })
             }
             AttemptResult::Output { bytes, exit_code } => {
                 if is_short {
@@ -189,6 +198,18 @@ impl AttemptRunner {
     fn signed(&self, (job, attempt): Key, sha256: Digest, output: proto::Output) -> proto::Output {
         let signature = self.identity.sign(&wire::signed_result(job, attempt, &sha256)).into();
         proto::Output { sha256: Bytes::copy_from_slice(&sha256.0), signature, ..output }
+    }
+}
+
+/// See [`Done::is_billed`].
+fn is_billed(ended: &AttemptResult, is_metered: bool) -> Option<bool> {
+    match ended {
+        AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. } => Some(true),
+        AttemptResult::Failed(Failure { code: wire::NOT_READY | "lease_lost" | "worker_stopping", .. }) => None,
+        AttemptResult::Failed(Failure { code, scope: FailureScope::Job, .. }) => {
+            Some(is_metered && (*code == "cancelled" || is_paid_failure(code)))
+        }
+        AttemptResult::Failed(_) | AttemptResult::Abandoned => None,
     }
 }
 

@@ -63,6 +63,19 @@ struct Candidate<'a> {
     timeout_secs: u32,
     priority: u32,
     client_address: Option<&'a str>,
+    client: Option<&'a str>,
+    settled: bool,
+    metered: bool,
+    image: Option<&'a str>,
+    resources: Option<Reserved<'a>>,
+}
+
+#[derive(Serialize)]
+struct Reserved<'a> {
+    cpus: f64,
+    ram_mb: u64,
+    gpus: u32,
+    gpu_model: Option<&'a str>,
 }
 
 #[derive(Deserialize)]
@@ -171,11 +184,25 @@ fn question<'a>(bids: &Bids, asked: &[Bid], jobs: &BTreeMap<&[u8], &'a OpenJob>)
             input_size: job.input_size,
             timeout_secs: job.timeout_secs,
             priority: job.priority,
-            client_address: (!job.client.is_empty()).then_some(job.client.as_str()),
+            client_address: unless_empty(&job.client),
+            client: job.payment.as_ref().and_then(|payment| unless_empty(&payment.client)),
+            settled: job.payment.as_ref().is_some_and(|payment| payment.settled),
+            metered: job.payment.as_ref().is_some_and(|payment| payment.metered),
+            image: unless_empty(&job.image),
+            resources: job.resources.as_ref().map(|it| Reserved {
+                cpus: f64::from(u32::try_from(it.millicpus).unwrap_or(u32::MAX)) / 1_000.0,
+                ram_mb: it.ram_mb,
+                gpus: it.gpus,
+                gpu_model: unless_empty(&it.gpu_model),
+            }),
         })
     };
     let jobs = asked.iter().filter_map(candidate).collect();
     Question { room: bids.room, load_permille: bids.load_permille, jobs }
+}
+
+fn unless_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
 }
 
 /// The bids that the answer names, at its prices; none above the job's maximum.
@@ -184,12 +211,16 @@ fn kept(asked: Vec<Bid>, jobs: &BTreeMap<&[u8], &OpenJob>, answer: Answer) -> Ve
     let keep = |mut bid: Bid| {
         let price = named.get(&wire::job_id(&bid.job)?.to_string())?;
         if let Some(Amount(price)) = price {
+            let price = price
+                .resolve(None)
+                .inspect_err(|_| warn!(%price, "no bid: a price of the [bidding] command must be a whole number"))
+                .ok()?;
             let job = jobs.get(bid.job.as_ref())?;
-            let pays = job.any_price || wire::price_from_bytes(&job.max_price).is_some_and(|max| *price <= max);
+            let pays = job.any_price || wire::price_from_bytes(&job.max_price).is_some_and(|max| price <= max);
             if !pays {
                 return None;
             }
-            bid.price = wire::price_to_bytes(*price);
+            bid.price = wire::price_to_bytes(price);
         }
         Some(bid)
     };

@@ -25,6 +25,7 @@ use prost::Message;
 use super::inputs::LOADED_MAX;
 use super::pricing::Rates;
 use super::resource_pool::{ResourcePool, Wanted};
+use super::skip::Skip;
 use super::wasm::module_cache::ModuleCache;
 
 /// Largest encoded answer; gossip allows 64 KiB including its envelope.
@@ -87,6 +88,10 @@ pub struct WorkerCapacity<'a> {
     pub room: u32,
     pub load_permille: u32,
     pub waiting: WaitingTerms<'a>,
+    /// The time until the owner's hours end, if jobs must end by then.
+    pub secs_left: Option<u64>,
+    /// The clients with too much [unpaid time](crate::unpaid).
+    pub unpaid_clients: &'a [String],
     /// Random for each answer: selects which of the later jobs get bids.
     pub turn: u64,
 }
@@ -161,27 +166,51 @@ fn waiting_slots(announcement: &Announcement, capacity: &WorkerCapacity<'_>) -> 
 /// With `expensive`, bids only if the price is above the job's maximum, else only if it is not.
 fn bid_for(job: &OpenJob, capacity: &WorkerCapacity<'_>, expensive: bool) -> Option<Bid> {
     wire::job_id(&job.id)?;
-    let terms = capacity.terms.get(&job.r#type)?;
-    let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
-    let runnable = takes_input(job, terms, capacity)
-        && has_module(job, terms)
-        && (job.image.is_empty() && terms.images.is_empty() || is_image_allowed(&terms.images, &job.image))
-        && job.timeout_secs <= terms.max_run_secs
-        && capacity.pool.has_room(Wanted { resources: job.resources.as_ref(), needs_gpu });
-    let expected_ms = capacity.expected_ms.get(&job.r#type).copied();
-    let price = terms.rates.price(terms.price, job, expected_ms, capacity.load_permille)?;
-    if !runnable || affordable(job, price)? == expensive {
-        return None;
-    }
-    if !job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)) {
-        return None;
-    }
-    Some(Bid {
+    let price = appraise(job, capacity).ok()?;
+    (affordable(job, price)? != expensive).then(|| Bid {
         job: job.id.clone(),
         attempt: job.attempt,
         price: wire::price_to_bytes(price),
-        expected_ms: expected_ms.unwrap_or(0),
+        expected_ms: capacity.expected_ms.get(&job.r#type).copied().unwrap_or(0),
     })
+}
+
+/// This worker's price for a job, whatever the job offers, or the reason for which it does not bid.
+pub(super) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<Price, Skip> {
+    let Some(terms) = capacity.terms.get(&job.r#type) else {
+        return Err(if capacity.capabilities.job_types.contains(&job.r#type) {
+            Skip::Unavailable
+        } else {
+            Skip::WrongType
+        });
+    };
+    check_runnable(job, terms, capacity)?;
+    let expected_ms = capacity.expected_ms.get(&job.r#type).copied();
+    let price = terms.rates.price(terms.price, job, expected_ms, capacity.load_permille).ok_or(Skip::RefusedClient)?;
+    let unknown = Default::default();
+    let payment = job.payment.as_ref().unwrap_or(&unknown);
+    require(payment.settled || !terms.rates.only_settled, Skip::NotSettled)?;
+    require(!payment.metered || price.0 == 0 || terms.rates.rent(job).0 > 0, Skip::Metered)?;
+    require(!capacity.unpaid_clients.contains(&payment.client), Skip::UnpaidClient)?;
+    Ok(price)
+}
+
+fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity<'_>) -> Result<(), Skip> {
+    require(takes_input(job, terms, capacity) && has_module(job, terms), Skip::Input)?;
+    require(
+        job.image.is_empty() && terms.images.is_empty() || is_image_allowed(&terms.images, &job.image),
+        Skip::Image,
+    )?;
+    require(job.timeout_secs <= terms.max_run_secs, Skip::Timeout)?;
+    require(capacity.secs_left.is_none_or(|left| u64::from(job.timeout_secs) <= left), Skip::PastHours)?;
+    require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;
+    require(job.resources.as_ref().is_none_or(|asked| capacity.pool.could_hold(asked)), Skip::Requirements)?;
+    let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
+    require(capacity.pool.has_room(Wanted { resources: job.resources.as_ref(), needs_gpu }), Skip::Busy)
+}
+
+fn require(holds: bool, otherwise: Skip) -> Result<(), Skip> {
+    if holds { Ok(()) } else { Err(otherwise) }
 }
 
 fn takes_input(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity<'_>) -> bool {

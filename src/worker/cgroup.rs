@@ -6,6 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+mod memory_group;
+
+pub(super) use memory_group::MemoryGroup;
+
 const MOUNTED: &str = "/sys/fs/cgroup";
 
 /// Version 1 reports "no limit" as a number somewhat below 2^63.

@@ -11,12 +11,14 @@ use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use ciro_base::{operator_files, text_input};
-use ciro_domain::Price;
+
 use ciro_domain::worker::Tee;
 pub use containers::Containers;
+pub use prices::{Amount, Prices};
 use values::{from_variable, in_words, model, optional_word, typed, word};
 
 mod containers;
+mod prices;
 mod values;
 
 /// The commented example. Also used if there is no configuration file.
@@ -57,12 +59,16 @@ pub struct File {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Worker {
+    pub name: String,
     pub data_dir: PathBuf,
     /// 0: the number of cores.
     pub max_parallel_jobs: u32,
     pub waiting_slots: u32,
     /// Empty: the worker is not paid on chain, and wins no jobs that are settled there.
     pub payout_address: String,
+    /// Empty: always.
+    pub hours: Vec<String>,
+    pub run_past_hours: bool,
     pub heartbeat_ms: u64,
     pub shutdown_grace_secs: u64,
 }
@@ -70,10 +76,13 @@ pub struct Worker {
 impl Default for Worker {
     fn default() -> Self {
         Self {
+            name: String::new(),
             data_dir: "./data/worker".into(),
             max_parallel_jobs: 0,
             waiting_slots: 64,
             payout_address: String::new(),
+            hours: vec![],
+            run_past_hours: false,
             heartbeat_ms: 1_000,
             shutdown_grace_secs: 10,
         }
@@ -138,26 +147,6 @@ pub struct Location {
     pub longitude: Option<f64>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Prices {
-    pub default: Amount,
-    pub per_second: Amount,
-    pub per_gb: Amount,
-    pub least: Amount,
-    pub busy_percent: u32,
-    pub assumed_secs: u32,
-    pub by_type: BTreeMap<String, Amount>,
-}
-
-impl Default for Prices {
-    fn default() -> Self {
-        let none = Amount::default();
-        let (per_second, per_gb, least) = (none, none, none);
-        Self { default: none, per_second, per_gb, least, busy_percent: 0, assumed_secs: 10, by_type: BTreeMap::new() }
-    }
-}
-
 /// A command that decides about bids before they are sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -182,11 +171,24 @@ pub struct Limits {
     pub max_output_bytes: Option<u64>,
     pub max_run_secs: u32,
     pub refused_clients: Vec<String>,
+    pub max_unpaid_percent: u32,
+    pub unpaid_allowance_secs: u32,
+    pub low_priority: bool,
+    pub enforce_share: bool,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { max_input_bytes: 512 * 1024, max_output_bytes: None, max_run_secs: 86_400, refused_clients: vec![] }
+        Self {
+            max_input_bytes: 512 * 1024,
+            max_output_bytes: None,
+            max_run_secs: 86_400,
+            refused_clients: vec![],
+            max_unpaid_percent: 100,
+            unpaid_allowance_secs: 600,
+            low_priority: false,
+            enforce_share: false,
+        }
     }
 }
 
@@ -356,26 +358,6 @@ pub enum Builtin {
     Wasm,
 }
 
-/// An amount, written as a decimal string or, if small, as a number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
-pub struct Amount(pub Price);
-
-impl<'de> Deserialize<'de> for Amount {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged, expecting = "expected an amount: digits in quotes, like \"1000\"")]
-        enum Written {
-            Number(u64),
-            Text(String),
-        }
-        match Written::deserialize(deserializer)? {
-            Written::Number(amount) => Ok(Self(Price(amount.into()))),
-            Written::Text(text) => text_input::bare(&text).parse().map(Self).map_err(serde::de::Error::custom),
-        }
-    }
-}
-
 /// The merged layers, and which layer set each key.
 #[derive(Debug)]
 pub struct Layered {
@@ -403,8 +385,22 @@ impl Layered {
                 (path.display().to_string(), bytes)
             }
         };
-        let (_, mut table) = text_input::parse_toml(&bytes)
+        let (_, table) = text_input::parse_toml(&bytes)
             .map_err(|error| Error::Syntax { origin: format!("{base}:{}", error.line), detail: error.detail })?;
+        Self::merge(base, table, environment, flags)
+    }
+
+    /// As [`Self::read`], with the content of a file that errors call `base`.
+    ///
+    /// # Errors
+    ///
+    /// Names the layer, the key, and what is expected.
+    pub fn merge(
+        base: String,
+        mut table: Table,
+        environment: impl IntoIterator<Item = (String, String)>,
+        flags: Vec<Flag>,
+    ) -> Result<Self, Error> {
         let mut origins = BTreeMap::new();
         let model = model();
         for (name, value) in environment {

@@ -8,7 +8,7 @@ use ciro_base::clock::{self, Backoff};
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::worker_request::Body;
-use ciro_base::wire::proto::mesh::v1::{ItemReply, WorkerReply, WorkerRequest};
+use ciro_base::wire::proto::mesh::v1::{Finished, Inquiry, ItemReply, Standing, WorkerReply, WorkerRequest};
 use ciro_domain::PeerId;
 use ciro_mesh::{self as mesh, Error as MeshError, Handle, Lane};
 use tokio::time::timeout;
@@ -56,7 +56,18 @@ impl CoordinatorClient {
     /// Asks one coordinator for a reply to each of `items`; if it is slow, asks another one too. So a request may be
     /// processed twice. A coordinator that does not answer is avoided for a while, so a retry goes to another one.
     pub async fn ask(&self, body: Body, items: usize) -> Result<Vec<ItemReply>, NoAnswer> {
-        let request = wire::encode(&WorkerRequest { body: Some(body) });
+        Ok(self.request(&WorkerRequest { body: Some(body), inquiry: None }, items).await?.items)
+    }
+
+    /// Asks about this worker. Coordinators of version 0.2.0 and earlier answer with `None`.
+    pub async fn inquire(&self, full: bool) -> Result<Option<Standing>, NoAnswer> {
+        let request =
+            WorkerRequest { body: Some(Body::Finished(Finished::default())), inquiry: Some(Inquiry { full }) };
+        Ok(self.request(&request, 0).await?.standing)
+    }
+
+    async fn request(&self, request: &WorkerRequest, items: usize) -> Result<WorkerReply, NoAnswer> {
+        let request = wire::encode(request);
         let peer = self.next().ok_or(NoAnswer::Alone)?;
         let mut first = pin!(self.ask_peer(peer, request.clone(), items));
         if let Ok(answer) = timeout(HEDGE_DELAY + self.mesh.network_time(peer, request.len()), &mut first).await {
@@ -77,7 +88,7 @@ impl CoordinatorClient {
 
     /// Runs as a task until the request times out: the mesh must learn that this peer does not answer, even if another
     /// one did.
-    async fn ask_peer(&self, peer: PeerId, request: Bytes, items: usize) -> Result<Vec<ItemReply>, NoAnswer> {
+    async fn ask_peer(&self, peer: PeerId, request: Bytes, items: usize) -> Result<WorkerReply, NoAnswer> {
         let (coordinator_client, stopped) = (self.clone(), self.tasks.token().clone());
         let asked = self.tasks.spawn("ask", async move {
             let answer = tokio::select! {
@@ -92,7 +103,7 @@ impl CoordinatorClient {
         asked.await.unwrap_or(Err(NoAnswer::Alone))
     }
 
-    async fn ask_once(&self, peer: PeerId, request: Bytes, items: usize) -> Result<Vec<ItemReply>, NoAnswer> {
+    async fn ask_once(&self, peer: PeerId, request: Bytes, items: usize) -> Result<WorkerReply, NoAnswer> {
         let answer = match self.mesh.request(peer, Lane::Worker, request, ANSWER_LIMIT).await {
             Ok(answer) => answer,
             Err(MeshError::Refused { reason, .. }) if reason == mesh::BUSY => {
@@ -108,6 +119,6 @@ impl CoordinatorClient {
         if !reply.coordinators.is_empty() {
             self.mesh.add_peers(self.coordinators.learn_members(peer, &reply.coordinators));
         }
-        if reply.items.len() == items { Ok(reply.items) } else { Err(NoAnswer::Malformed(peer)) }
+        if reply.items.len() == items { Ok(reply) } else { Err(NoAnswer::Malformed(peer)) }
     }
 }

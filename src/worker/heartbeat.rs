@@ -24,6 +24,7 @@ pub(super) struct Status {
     pub running: Vec<Key>,
     pub progress: Vec<(Key, Progress)>,
     pub stopping: bool,
+    pub paused: bool,
     /// A job could not be started on this machine recently.
     pub cannot_run: bool,
     pub unavailable: Vec<UnavailableType>,
@@ -105,6 +106,7 @@ impl HeartbeatTimer {
             room: status.room,
             running: running.map(|(job, attempt)| wire::attempt_ref(job, attempt)).collect(),
             stopping: status.stopping,
+            paused: status.paused,
             progress: fitting(&status.progress),
             cannot_run: status.cannot_run,
             unavailable: UnavailableType::to_proto(status.unavailable),
@@ -142,6 +144,7 @@ mod tests {
             running: vec![],
             progress: vec![],
             stopping: false,
+            paused: false,
             cannot_run: false,
             unavailable: vec![],
         }

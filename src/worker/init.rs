@@ -31,6 +31,7 @@ async fn watch() -> io::Result<ExitCode> {
     let mut ended = signal(SignalKind::child())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = watch_hangup()?;
     let child = Command::new(env::current_exe()?).args(env::args_os().skip(1)).spawn()?;
     let child = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
     loop {
@@ -38,6 +39,7 @@ async fn watch() -> io::Result<ExitCode> {
             _ = ended.recv() => None,
             _ = terminate.recv() => Some(Signal::SIGTERM),
             _ = interrupt.recv() => Some(Signal::SIGINT),
+            Some(()) = async { hangup.as_mut()?.recv().await } => Some(Signal::SIGHUP),
         };
         if let Some(signal) = passed_on {
             let _ = kill(child, signal);
@@ -46,6 +48,18 @@ async fn watch() -> io::Result<ExitCode> {
             return Ok(code);
         }
     }
+}
+
+/// Listens for SIGHUP, unless the process was started with that signal ignored, as by `nohup`.
+///
+/// # Errors
+///
+/// The handler cannot be installed.
+pub fn watch_hangup() -> io::Result<Option<tokio::signal::unix::Signal>> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let is_ignored = ignored.is_some_and(|signals| signals & 1 << (Signal::SIGHUP as u32 - 1) != 0);
+    (!is_ignored).then(|| signal(SignalKind::hangup())).transpose()
 }
 
 /// Reaps all ended children. Returns the exit code of `child` if it was among them.

@@ -2,6 +2,7 @@
 //!
 //! One task (`agent`) owns the running attempts; it reads the mesh, checks leases and sends heartbeats. Each attempt is
 //! a task. Its report goes into the durable [`outbox`], and from there to any coordinator until one acknowledges it.
+//! The owner sees and steers all this through the [`control`] socket.
 //!
 //! Invariants
 //!
@@ -14,6 +15,7 @@
 //! Deliberately absent: isolation of commands beyond a process group, a clean environment, a directory and resource
 //! limits. Untrusted code belongs in [`wasm`], or in a container.
 
+mod activity;
 mod agent;
 pub mod args;
 mod attempt;
@@ -21,21 +23,26 @@ pub mod bid_hook;
 pub mod bidder;
 mod cgroup;
 pub mod config;
+pub mod control;
 mod coordinator_client;
 mod coordinators;
 mod exec_error;
 pub mod executor;
 mod failure_pause;
+mod gate;
 pub mod gpu;
 mod heartbeat;
+pub mod hours;
 pub mod init;
 pub mod inputs;
 pub mod job_logs;
 mod machine;
+mod monitor;
 pub mod outbox;
 mod outbox_log;
 mod output_server;
 mod own_faults;
+pub mod price_list;
 pub mod pricing;
 mod registrar;
 mod reporter;
@@ -44,13 +51,18 @@ pub mod rlimits;
 mod run_times;
 mod running_attempts;
 pub mod settings;
+pub mod share;
 pub mod simulate;
+mod skip;
 mod slots;
 mod start;
+pub mod status;
 mod stored_files;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 pub mod transfer_settings;
+pub mod unpaid;
 pub mod wasm;
 
 pub use running_attempts::{AssignmentAnswer, Cause, RunningAttempts};

@@ -1,20 +1,23 @@
 //! The price of a job.
 //!
-//! Pure. A price consists of a base price, a part for the expected run time and a part for the size of the input. It
-//! rises with the load of the worker, and is never below the operator's minimum. Overflows saturate at the highest
-//! price, so they never make a job cheap.
+//! Pure. A price consists of a base price, a part for what the job reserves until its timeout, a part for the expected
+//! run time and a part for the size of the input. It rises with the load of the worker, and is never below the
+//! operator's minimum. Overflows saturate at the highest price, so they never make a job cheap.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ciro_base::wire::proto::mesh::v1::OpenJob;
 use ciro_domain::Price;
+use ciro_domain::metering::HourlyPrices;
 
 const GB: u128 = 1_000_000_000;
+const HOUR_SECS: u128 = 3_600;
 
 /// The operator's rates on top of the base price, and the clients that are refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
+    pub hourly: HourlyPrices,
     /// Per second of the expected run time.
     pub per_second: Price,
     /// Per GB (10^9 bytes) of input.
@@ -24,6 +27,7 @@ pub struct Rates {
     pub busy_percent: u32,
     /// Expected run time of job types that have not run yet, in milliseconds.
     pub assumed_ms: u32,
+    pub only_settled: bool,
     /// Addresses of clients whose jobs are refused.
     pub refused_clients: Arc<BTreeSet<String>>,
 }
@@ -38,9 +42,26 @@ impl Rates {
         let took_ms = expected_ms.unwrap_or(self.assumed_ms);
         let time = share(self.per_second, u128::from(u64::from(took_ms).min(longest_ms)), 1_000);
         let size = share(self.per_gb, u128::from(job.input_size) + u128::from(job.attachments_size), GB);
-        let idle = base.0.saturating_add(time).saturating_add(size);
+        let idle = base.0.saturating_add(time).saturating_add(size).saturating_add(self.rent(job).0);
         let risen = share(Price(idle), u128::from(self.busy_percent) * u128::from(load_permille.min(1_000)), 100_000);
         Some(Price(idle.saturating_add(risen)).max(self.least))
+    }
+
+    /// The price of the job's reservation until its timeout. Every job uses a CPU, and one that requires a GPU gets one,
+    /// so reserving nothing does not make them free.
+    pub fn rent(&self, job: &OpenJob) -> Price {
+        let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
+        let reserved = job.resources.as_ref();
+        let parts = [
+            (self.hourly.per_gpu, reserved.map_or(needs_gpu.into(), |it| it.gpus.into()), 1),
+            (self.hourly.per_cpu, reserved.map(|it| it.millicpus).filter(|it| *it > 0).unwrap_or(1_000), 1_000),
+            (self.hourly.per_memory_gb, reserved.map_or(0, |it| it.ram_mb), 1_024),
+        ];
+        let secs = u128::from(job.timeout_secs);
+        parts
+            .into_iter()
+            .map(|(rate, amount, unit)| Price(share(rate, u128::from(amount) * secs, unit * HOUR_SECS)))
+            .sum()
     }
 }
 

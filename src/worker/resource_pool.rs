@@ -5,7 +5,8 @@
 //! Invariants
 //!
 //! * No card is granted to two attempts, and the grants never exceed what the worker offers.
-//! * An attempt that reserves nothing is given the cards that are free when it starts.
+//! * An attempt that reserves nothing is given the cards that are free when it starts. If the owner sells GPUs by
+//!   the hour, it gets only the one that it requires and pays for, or none.
 
 use std::collections::BTreeMap;
 
@@ -36,6 +37,7 @@ pub struct Grant {
 
 #[derive(Debug, Default)]
 pub struct ResourcePool {
+    pub sells_gpus: bool,
     total: Resources,
     cards: Vec<Card>,
     /// The cards for an attempt without a reservation, while none is reserved.
@@ -68,12 +70,22 @@ impl ResourcePool {
             && self.free_cards(&asked.gpu_model).count() >= asked.gpus as usize
     }
 
+    /// Whether there would be room if nothing were reserved.
+    pub fn could_hold(&self, asked: &proto::Resources) -> bool {
+        let of_model = self.cards.iter().filter(|card| is_gpu_model(&card.model, &asked.gpu_model));
+        self.total.covers(wire::resources_from_proto(asked)) && of_model.count() >= asked.gpus as usize
+    }
+
     /// `None` if there is no room.
     pub fn reserve(&mut self, key: Key, wanted: Wanted<'_>) -> Option<Grant> {
         if !self.has_room(wanted) {
             return None;
         }
         let Some(asked) = wanted.resources else {
+            if self.sells_gpus {
+                let cards = self.free_cards("").take(wanted.needs_gpu.into()).cloned().collect();
+                return Some(Grant { resources: None, cards: Some(cards) });
+            }
             let is_any_reserved = self.reserved.values().any(|(_, cards)| !cards.is_empty());
             let cards =
                 if is_any_reserved { Some(self.free_cards("").cloned().collect()) } else { self.shared.clone() };

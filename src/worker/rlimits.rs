@@ -7,13 +7,14 @@
 //! If that fails, the cause is this machine and not the job. Since the job could produce the same exit code and
 //! standard error, such a message begins with a token that the job does not get to know.
 //!
-//! The limits apply to each process of the attempt, not to their sum.
+//! The limits apply to each process of the attempt, not to their sum. [`crate::share`] limits the sum.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::resource::{Resource, setrlimit};
 
 use super::exec_error;
@@ -23,6 +24,8 @@ pub const SUBCOMMAND: &str = "run-limited";
 
 /// Exit code if the command could not be started, as in shells.
 const NOT_RUN: u8 = 126;
+
+const LOWEST_PRIORITY: i32 = 19;
 
 /// Limits for each process of a command.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -35,6 +38,14 @@ pub struct Args {
     /// Largest file that it may write, in bytes.
     #[arg(long)]
     pub file_bytes: Option<u64>,
+    /// The CPUs on which it may run; all by default.
+    #[arg(long = "cpu")]
+    pub cpus: Vec<usize>,
+    /// The control group that it joins.
+    #[arg(long)]
+    pub cgroup: Option<PathBuf>,
+    #[arg(long)]
+    pub low_priority: bool,
     /// First word of the error message if the command could not be started.
     #[arg(long)]
     pub token: u64,
@@ -62,6 +73,11 @@ impl Args {
     }
 }
 
+/// Adds options to arguments from [`Args::wrap`], after the token.
+pub(super) fn add_options(arguments: &mut Vec<String>, options: Vec<String>) {
+    arguments.splice(3..3, options);
+}
+
 /// Whether these are arguments from [`Args::wrap`].
 pub fn is_wrapped(arguments: &[String]) -> bool {
     matches!(arguments, [subcommand, option, ..] if subcommand == SUBCOMMAND && option == "--token")
@@ -86,6 +102,9 @@ fn attempt(args: &Args) -> String {
     if let Err(error) = nix::unistd::setsid() {
         return format!("start a session: {error}");
     }
+    if let Err(error) = enter_share(args) {
+        return format!("enter the offered share of the machine: {error}");
+    }
     let limits = [
         (Resource::RLIMIT_AS, args.memory_bytes),
         (Resource::RLIMIT_CPU, args.cpu_secs),
@@ -101,4 +120,21 @@ fn attempt(args: &Args) -> String {
     let Some((program, arguments)) = args.command.split_first() else { return "no command".to_owned() };
     let error = Command::new(program).args(arguments).exec();
     format!("run {}", exec_error::describe(Path::new(program), &error))
+}
+
+fn enter_share(args: &Args) -> std::io::Result<()> {
+    if let Some(group) = &args.cgroup {
+        std::fs::write(group.join("cgroup.procs"), std::process::id().to_string())?;
+    }
+    if !args.cpus.is_empty() {
+        let mut cpus = CpuSet::new();
+        args.cpus.iter().try_for_each(|cpu| cpus.set(*cpu))?;
+        sched_setaffinity(nix::unistd::Pid::from_raw(0), &cpus)?;
+    }
+    if args.low_priority {
+        rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
+        // Some kernels weigh each process session as a whole. The others have no such file.
+        let _ = std::fs::write("/proc/self/autogroup", LOWEST_PRIORITY.to_string());
+    }
+    Ok(())
 }

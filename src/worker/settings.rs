@@ -5,6 +5,7 @@ mod commands;
 mod containers;
 mod gpus;
 mod limits;
+mod owner;
 mod terms;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat};
 use super::executor::{Action, JobTypeConfig, Sandbox, Server};
 use super::gpu::Gpus;
+use super::price_list::PriceList;
 use super::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::wasm::module_cache::ModuleCache;
 use super::{gpu, machine, wasm};
@@ -55,6 +57,8 @@ pub struct Settings {
     pub gpus: Gpus,
     pub location: Location,
     pub terms: BTreeMap<String, JobTypeTerms>,
+    pub price_list: PriceList,
+    pub owner: owner::OwnerSettings,
     pub job_type_configs: BTreeMap<String, JobTypeConfig>,
     /// The operator's command that filters bids.
     pub bid_rule: Option<Rule>,
@@ -98,19 +102,23 @@ impl Settings {
         let unpayable = withhold_unpayable(&mut capabilities);
         let warnings =
             commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).chain(unpayable).collect();
-        Ok(Self {
+        let price_list = PriceList::of(file);
+        let declared = extensions(&job_type_configs, price_list.features());
+        let mut settings = Self {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,
             coordinators: coordinators(layered)?,
             hosts: file.network.coordinators.iter().filter_map(|address| bare(address).parse().ok()).collect(),
             capabilities: Capabilities {
                 input_schemes: transfers.inputs.schemes.iter().cloned().chain([files::SCHEME.to_owned()]).collect(),
-                extensions: extensions(&job_type_configs).into_iter().chain(waiting).collect(),
+                extensions: declared.into_iter().chain(waiting).chain(owner::name(layered)?).collect(),
                 ..capabilities
             },
             gpus,
             location: location(layered)?,
             terms,
+            price_list,
+            owner: owner::check(layered)?,
             job_type_configs,
             bid_rule,
             transfers,
@@ -121,7 +129,9 @@ impl Settings {
             invitation: None,
             log_format: file.log.format,
             warnings,
-        })
+        };
+        settings.set_prices(None);
+        Ok(settings)
     }
 }
 
@@ -291,14 +301,14 @@ fn jobs(layered: &Layered) -> Result<Jobs, config::Error> {
     for (kind, job) in &file.jobs {
         check_type(layered, kind)?;
         let job_type_config = job_type_config(layered, kind, job, &sandbox, engine.as_ref())?;
-        let price = file.price.by_type.get(kind).unwrap_or(&file.price.default).0;
         let max_run_secs = job.max_run_secs.unwrap_or(file.limits.max_run_secs);
         range(layered, &format!("jobs.{kind}.max_run_secs"), max_run_secs.into(), 1..=TIMEOUT_MAX_SECS.into())?;
-        let rates = terms::rates(layered, job, &refused_clients)?;
+        let rates = terms::rates(layered, &refused_clients)?;
         let (max_input_bytes, loads_input) = (job_type_config.max_input_bytes, job_type_config.action.loads_input());
         let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| sandbox.modules.clone());
         let images = job_type_config.action.images().to_vec();
-        let of_type = JobTypeTerms { price, rates, max_input_bytes, loads_input, max_run_secs, modules, images };
+        let of_type =
+            JobTypeTerms { rates, max_input_bytes, loads_input, max_run_secs, modules, images, ..Default::default() };
         terms.insert(kind.clone(), of_type);
         job_type_configs.insert(kind.clone(), job_type_config);
     }

@@ -26,6 +26,7 @@ use super::args;
 use super::coordinators::Coordinators;
 use super::executor::{Action, Workspace};
 use super::machine::Gauge;
+use super::monitor::Monitor;
 use super::outbox::Outbox;
 use super::running_attempts::RunningAttempts;
 use super::start::{Resources, Stores, lock, mesh_options, open_stores, with_network, work_directory};
@@ -165,6 +166,7 @@ impl Crowd {
         }
         let settings = self.settings_of(number);
         let resources = Resources {
+            monitor: Monitor::new(&settings, identity.id(), Default::default()),
             identity,
             outbox: Outbox::in_memory(),
             running_attempts: RunningAttempts::new(settings.capabilities.max_parallel_jobs),

@@ -25,14 +25,16 @@ use super::executor::{self, Action, Executor, OutputPolicy, Workspace};
 use super::inputs::Inputs;
 use super::job_logs::JobLogs;
 use super::machine::Gauge;
+use super::monitor::Monitor;
 use super::outbox::Outbox;
 use super::output_server::OutputServer;
 use super::registrar::{Registrar, Registration, register};
 use super::reporter::Reporter;
 use super::running_attempts::{Key, RunningAttempts};
+use super::share::Share;
 use super::slots::Slots;
 use super::stored_files::StoredFiles;
-use super::{Error, Settings, cgroup, gpu};
+use super::{Error, Settings, cgroup, control, gpu};
 use ciro_blobs::blob_store::{self, BlobStore};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
@@ -63,7 +65,8 @@ const FRAME_MAX: usize = 1 << 20;
 ///
 /// # Errors
 ///
-/// The reason why it could not start, or that another process has its key. Otherwise only `stop` ends it.
+/// The reason why it could not start, or that another process has its key. Otherwise only `stop` or its owner
+/// ends it.
 pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Error> {
     let _lock = lock(&settings.data_dir).await?;
     if nix::unistd::geteuid().is_root() && runs_commands(&settings) {
@@ -81,16 +84,48 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
              its jobs. Set max_memory_mb for each job type"
         );
     }
-    for warning in &settings.warnings {
-        warn!("{warning}");
+    let monitor = open_monitor(&settings)?;
+    // The caller takes a cancelled token for a signal, and the owner's order is none.
+    let stop = stop.child_token();
+    let control = Tasks::new();
+    let server = control::Server { data_dir: settings.data_dir.clone(), monitor: monitor.clone(), stop: stop.clone() };
+    match server.bind() {
+        Ok(listener) => control.spawn_until_stopped("control", server.run(listener)),
+        Err(error) => {
+            warn!(%error, "cannot create the control socket, so `ciro-worker status` and `pause` do not work")
+        }
     }
     // A service manager must not wait for the cluster, which may be started later.
     telemetry::notify_ready();
-    let Some(settings) = with_network(settings, &stop).await? else { return Ok(()) };
+    let ended = work(settings, monitor, &stop).await;
+    control.cancel();
+    control.join(JOIN_LIMIT).await;
+    ended
+}
+
+async fn work(settings: Settings, monitor: Arc<Monitor>, stop: &CancellationToken) -> Result<(), Error> {
+    let Some(settings) = with_network(settings, stop).await? else { return Ok(()) };
     let tasks = Tasks::new();
-    let ended = open(settings, &tasks).await?.run(&stop, &tasks).await;
+    let ended = open(settings, monitor, &tasks).await?.run(stop, &tasks).await;
     info!("stopped");
     ended
+}
+
+/// Also logs where the worker's identity is, what it asks, and what would keep it from earning.
+fn open_monitor(settings: &Settings) -> Result<Arc<Monitor>, Error> {
+    let Settings { data_dir, capabilities, owner, .. } = settings;
+    let key = data_dir.join("worker.key");
+    let which = if key.exists() { "using the key" } else { "creating a new key" };
+    info!(data_dir = %data_dir.canonicalize().unwrap_or_default().display(), "{which} in the data directory");
+    let id = Identity::load_or_create(&key)?.id();
+    let payout_address = capabilities.payout_address.map(|address| address.to_string());
+    info!(prices = settings.price_list.describe(), payout_address, "offering this machine");
+    let share = Share::new(owner.low_priority, owner.enforce_share.then_some(capabilities), data_dir);
+    let monitor = Monitor::new(settings, id, share);
+    for warning in monitor.warnings() {
+        warn!("{warning}");
+    }
+    Ok(monitor)
 }
 
 /// Returns the settings, with the coordinators behind their host names, and with the name of the coordinators' network
@@ -155,7 +190,7 @@ impl RunningWorker {
     ///
     /// Another process has the key.
     pub async fn run(mut self, stop: &CancellationToken, tasks: &Tasks) -> Result<(), Error> {
-        while !stop.is_cancelled() && !self.agent.displaced {
+        while !stop.is_cancelled() && !self.agent.displaced && !self.agent.has_finished() {
             tokio::select! {
                 () = self.agent.step(&mut self.agent_inputs) => {}
                 () = stop.cancelled() => {}
@@ -204,7 +239,7 @@ pub(super) async fn lock(directory: &Path) -> Result<Flock<File>, Error> {
     }
 }
 
-async fn open(settings: Settings, tasks: &Tasks) -> Result<RunningWorker, Error> {
+async fn open(settings: Settings, monitor: Arc<Monitor>, tasks: &Tasks) -> Result<RunningWorker, Error> {
     let directory = settings.data_dir.clone();
     let worker_file = directory.join("worker.json");
     files::remove(&worker_file).map_err(|source| Error::File {
@@ -223,6 +258,7 @@ async fn open(settings: Settings, tasks: &Tasks) -> Result<RunningWorker, Error>
     let (detected, gpus) = watch::channel(settings.gpus.clone());
     tasks.spawn_until_stopped("graphics cards", gpu::watch(detected, gauge.clone(), tasks.clone()));
     let resources = Resources {
+        monitor,
         identity,
         outbox,
         running_attempts,
@@ -238,6 +274,7 @@ async fn open(settings: Settings, tasks: &Tasks) -> Result<RunningWorker, Error>
 
 /// What a worker opens before its tasks start.
 pub(super) struct Resources {
+    pub monitor: Arc<Monitor>,
     pub identity: Identity,
     pub outbox: Outbox,
     pub running_attempts: RunningAttempts,
@@ -260,8 +297,9 @@ pub(super) struct Stores {
 
 impl Resources {
     pub fn start(self, settings: Settings, (mesh, inbox): (Handle, Inbox), tasks: &Tasks) -> RunningWorker {
-        let Self { identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, gpus } =
-            self;
+        let Self {
+            identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, gpus, ..
+        } = self;
         let has = &settings.capabilities;
         info!(worker = %identity.id(), types = ?has.job_types, slots = has.max_parallel_jobs, gpus = has.gpu_count, "started");
         let register = watch::Sender::new(register(&settings));
@@ -278,6 +316,7 @@ impl Resources {
             tasks: tasks.clone(),
         };
         tasks.spawn_until_stopped("registrar", registrar.run());
+        tasks.spawn_until_stopped("monitor", self.monitor.clone().watch(coordinator_client.clone()));
         let slots = Slots::new(settings.capabilities.max_parallel_jobs);
         let reporter = Reporter::new(coordinator_client.clone(), outbox.clone(), registration.clone(), slots.waiting());
         tasks.spawn_until_stopped("reporter", reporter.run());
@@ -304,6 +343,7 @@ impl Resources {
         });
         let registered = registration.subscribe();
         let parts = Parts {
+            monitor: self.monitor,
             running_attempts,
             attempt_runner,
             coordinators,

@@ -88,6 +88,8 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         job_type_configs: BTreeMap::from([(SCRIPT.to_owned(), job_type_config)]),
         transfers: transfers(),
         heartbeat: Duration::from_millis(200),
+        price_list: Default::default(),
+        owner: Default::default(),
         bid_rule: None,
         tick: Duration::from_millis(50),
         shutdown_grace: Duration::ZERO,

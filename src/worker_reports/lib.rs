@@ -10,6 +10,7 @@
 
 mod admission;
 mod precheck;
+mod standing;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use ciro_mesh as mesh;
 use precheck::ReportCheck;
 use proto::report::Outcome;
 use proto::worker_request::Body;
+pub use standing::Inquiries;
 
 /// How long a worker waits for a commit before it should try another node.
 const COMMIT_LIMIT: Duration = Duration::from_secs(4);
@@ -53,12 +55,17 @@ const REPORT_OF_OTHER_WORKERS_RUN: &str = "anothers_run";
 /// Describes a malformed request, which also counts as an offence.
 pub async fn serve(
     client: &consensus::Handle,
+    inquiries: &Inquiries,
     worker: WorkerId,
     body: Bytes,
     coordinators: impl FnOnce() -> Vec<String>,
     blame: impl Fn(&'static str),
 ) -> Result<Bytes, String> {
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
+    if let Some(inquiry) = request.inquiry {
+        let standing = Some(inquiries.answer(client, worker, inquiry.full).await);
+        return Ok(wire::encode(&proto::WorkerReply { standing, ..Default::default() }));
+    }
     let reply = match request.body.ok_or(MALFORMED)? {
         Body::Register(register) => match admission::refuse_not_admitted(client, worker) {
             Some(reply) => reply,

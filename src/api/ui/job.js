@@ -273,7 +273,10 @@ function details(job) {
     ["Owed", amount(job.owed)],
     ["Metered", job.metered && job.price && `${amount(job.price)} for the whole timeout`],
     ["Time paid for", job.used_ms != null && duration(job.used_ms)],
-    ["Bill", job.used_ms != null && download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), `${job.id}.receipt.json`)],
+    [
+      "Bill",
+      job.used_ms != null && download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), `${job.id}.receipt.json`),
+    ],
     ["Highest price", amount(job.max_price)],
     ["Submitted", `${time(job.submitted_at)}, by ${job.source}`],
     ["Deadline", time(job.deadline)],

@@ -64,7 +64,11 @@ export const JOB_COLUMNS = [
   },
   { name: "Client", kind: "extra", cell: (job) => h("span.clip", {}, foreign(job.client ?? job.client_address)) },
   { name: "Worker", kind: "extra", cell: (job) => shortId(job.worker_id, "workers") },
-  { name: "Price", kind: "number.extra", cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed ?? job.price) },
+  {
+    name: "Price",
+    kind: "number.extra",
+    cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed ?? job.price),
+  },
   {
     name: "Time",
     kind: "number",

@@ -66,6 +66,8 @@ pub struct LastHeartbeat {
     /// The progress that attempts reported.
     pub progress: Arc<BTreeMap<(JobId, u32), Progress>>,
     pub stopping: bool,
+    /// Its owner lets it take no jobs now.
+    pub paused: bool,
     /// The worker recently failed to start jobs.
     pub cannot_run: bool,
     pub unavailable: Vec<UnavailableType>,
@@ -95,6 +97,7 @@ impl LastHeartbeat {
             running,
             progress,
             stopping: from.stopping,
+            paused: from.paused,
             cannot_run: from.cannot_run,
             unavailable: UnavailableType::from_proto(from.unavailable),
         })
@@ -285,6 +288,7 @@ mod tests {
             running: vec![],
             progress: Arc::default(),
             stopping: false,
+            paused: false,
             cannot_run: false,
             unavailable: vec![],
         }

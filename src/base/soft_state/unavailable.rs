@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnavailableType {
     pub kind: String,
-    /// Whether the worker has paused the type after failures. Otherwise the type's server is not ready.
+    /// Whether the worker has paused the type, after failures or for its owner. Otherwise its server is not ready.
     pub paused: bool,
     pub detail: String,
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::job::Requirements;
+use ciro_domain::metering::HourlyPrices;
 use ciro_domain::worker::{Capabilities, Location, Tee};
 use ciro_domain::{Digest, JobId, Price};
 
@@ -39,6 +40,19 @@ pub fn price_from_bytes(bytes: &[u8]) -> Option<Price> {
     let start = all.len().checked_sub(bytes.len())?;
     all[start..].copy_from_slice(bytes);
     Some(Price(u128::from_be_bytes(all)))
+}
+
+pub fn hourly_to_proto(from: HourlyPrices) -> proto::HourlyPrices {
+    let [per_gpu, per_cpu, per_memory_gb] = [from.per_gpu, from.per_cpu, from.per_memory_gb].map(price_to_bytes);
+    proto::HourlyPrices { per_gpu, per_cpu, per_memory_gb }
+}
+
+pub fn hourly_from_proto(from: &proto::HourlyPrices) -> Option<HourlyPrices> {
+    Some(HourlyPrices {
+        per_gpu: price_from_bytes(&from.per_gpu)?,
+        per_cpu: price_from_bytes(&from.per_cpu)?,
+        per_memory_gb: price_from_bytes(&from.per_memory_gb)?,
+    })
 }
 
 /// The requirements that workers get. Preferred regions are left out: only the leader needs them, and they can be
@@ -81,6 +95,8 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         features: from.features().to_vec(),
         accepted_inputs: from.accepted_inputs().iter().map(accepted_to_proto).collect(),
         waiting_slots: from.waiting_slots(),
+        name: from.name().unwrap_or_default().to_owned(),
+        hourly_prices: from.hourly_prices().map(hourly_to_proto),
     }
 }
 
@@ -117,6 +133,8 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
     let accepted: Vec<_> = from.accepted_inputs.into_iter().map(accepted_from_proto).collect();
     let accepted = (!accepted.is_empty()).then_some(WorkerExtension::AcceptedInputs(accepted));
     let waiting = (from.waiting_slots > 0).then_some(WorkerExtension::WaitingSlots(from.waiting_slots));
+    let name = (!from.name.is_empty()).then_some(WorkerExtension::Name(from.name));
+    let hourly = from.hourly_prices.as_ref().and_then(hourly_from_proto).map(WorkerExtension::HourlyPrices);
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -133,7 +151,10 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: features.map(WorkerExtension::Features).into_iter().chain(accepted).chain(waiting).collect(),
+        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly]
+            .into_iter()
+            .flatten()
+            .collect(),
     })
 }
 

@@ -41,7 +41,7 @@ fn cores(text: &str) -> Result<f64, &'static str> {
 }
 
 /// A size with a unit, all in powers of 1024 as for `docker run`.
-fn mebibytes(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn mebibytes(text: &str) -> Result<u64, &'static str> {
     let refusal = "expected a size with its unit, such as 512m or 4g";
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).ok_or(refusal)?);
     let factor = match unit.to_ascii_lowercase().as_str() {

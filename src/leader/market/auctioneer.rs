@@ -111,8 +111,11 @@ impl Auctioneer {
         now: Instant,
         plan_round: impl FnOnce(&mut RoundPlanner, &BTreeSet<WorkerId>, &PendingAwards) -> Round,
     ) -> Result<Round, Idle> {
-        let fresh =
-            heartbeats.fresher_than(now, HEARTBEAT_MAX_AGE).into_iter().filter(|(_, h)| !h.stopping).map(|(w, _)| w);
+        let fresh = heartbeats
+            .fresher_than(now, HEARTBEAT_MAX_AGE)
+            .into_iter()
+            .filter(|(_, h)| !h.stopping && !h.paused)
+            .map(|(w, _)| w);
         let fresh = fresh.collect();
         self.far_workers.retain(&fresh);
         let fresh = self.unresponsive.among(fresh, now);

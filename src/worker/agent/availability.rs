@@ -8,7 +8,7 @@ use ciro_base::clock;
 use ciro_base::soft_state::UnavailableType;
 use tracing::warn;
 
-use super::Agent;
+use super::{Agent, Parts};
 use crate::bidder::JobTypeTerms;
 use crate::executor::{Failure, FailureScope};
 use crate::failure_pause::FAILURE_PAUSE;
@@ -59,7 +59,31 @@ impl Agent {
         self.failure_pauses.reason(kind, clock::instant()).is_some()
     }
 
+    /// Whether the [gate](crate::gate) lets no jobs in.
+    pub(super) fn is_closed(&self) -> bool {
+        self.parts.monitor.gate.lock().is_closed(clock::now())
+    }
+
+    /// Whether the owner has told the worker to stop when it is idle, and it is. Reports and outputs must be delivered
+    /// first, or their jobs would run again elsewhere.
+    pub fn has_finished(&self) -> bool {
+        let Parts { monitor, running_attempts, attempt_runner, output_server, .. } = &self.parts;
+        running_attempts.is_idle()
+            && monitor.gate.lock().stops_when_idle
+            && attempt_runner.outbox.is_empty()
+            && !output_server.is_being_read()
+    }
+
     pub(super) fn unavailable_types(&self) -> Vec<UnavailableType> {
+        if !self.is_closed() {
+            return self.broken_types();
+        }
+        let paused =
+            |kind: &String| UnavailableType { kind: kind.clone(), paused: true, detail: "by its owner".to_owned() };
+        self.settings.terms.keys().map(paused).collect()
+    }
+
+    pub(super) fn broken_types(&self) -> Vec<UnavailableType> {
         let now = clock::instant();
         let unavailable = |kind: &String| {
             let paused = self.failure_pauses.reason(kind, now).map(|reason| (true, reason.to_owned()));

@@ -13,6 +13,7 @@ use ciro_domain::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
+use crate::activity::Running;
 use crate::executor::{Attempt, Extras, InputSource, Reference};
 use crate::registrar::Registration;
 use crate::resource_pool::Wanted;
@@ -60,7 +61,10 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let lease = Duration::from_millis(assignment.lease_ms.into());
     let (resources, needs_gpu) = (assignment.resources.clone(), assignment.needs_gpu);
     let wait = Duration::from_millis(assignment.wait_ms.into());
+    let price = wire::price_from_bytes(&assignment.price).unwrap_or_default();
+    let payment = assignment.payment.clone().unwrap_or_default();
     let mut work = parse(assignment).ok_or("malformed")?;
+    work.extras.share = agent.parts.monitor.share.clone();
     let key @ (job, attempt) = work.key;
     let now = clock::instant();
     if agent.parts.running_attempts.renew(key, lease, now).is_ok() {
@@ -76,7 +80,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if !agent.parts.attempt_runner.executor.has_module(&work) {
         return Err("module_unknown");
     }
-    if agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
+    if agent.is_closed() || agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
         return Err(wire::NOT_READY);
     }
     if agent.takes_none() || agent.is_type_paused(&work.kind) {
@@ -98,8 +102,15 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
             if short_for.is_some() {
                 debug!(%job, attempt, kind = work.kind, "assigned");
             } else {
-                info!(%job, attempt, kind = work.kind, "assigned");
+                let price = ciro_domain::currency::show(price, agent.currency.borrow().as_ref());
+                info!(%job, attempt, kind = work.kind, price, settled = payment.settled, metered = payment.metered, "assigned");
             }
+            agent
+                .parts
+                .monitor
+                .activity
+                .lock()
+                .note_win(key, Running { kind: work.kind.clone(), price, payment, since: now });
             let attempt_runner = agent.parts.attempt_runner.clone();
             let claim = attempt_runner.slots.claim(must_wait.then_some(wait), short_for.unwrap_or_default());
             agent.parts.tasks.spawn("attempt", async move { attempt_runner.run(work, claim, stop).await });
@@ -125,6 +136,8 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         file_max_bytes: assignment.file_max_bytes,
         container: assignment.container.map_or(Some(None), |from| wire::container_from_proto(from).map(Some))?,
         grant: Default::default(),
+        share: Default::default(),
+        is_metered: assignment.payment.is_some_and(|payment| payment.metered),
     };
     let claimed = if input.sha256.is_empty() { None } else { Some(wire::digest(&input.sha256)?) };
     let input_source = match input.uri.as_str() {

@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use ciro_base::wire::proto::mesh::v1::Payment;
+use ciro_domain::metering::HourlyPrices;
+
 use super::*;
 
 struct Shop {
@@ -34,6 +37,8 @@ fn shop() -> Shop {
 impl Shop {
     fn capacity(&self, room: u32) -> WorkerCapacity<'_> {
         WorkerCapacity {
+            secs_left: None,
+            unpaid_clients: &[],
             capabilities: &self.capabilities,
             terms: &self.terms,
             expected_ms: &self.expected_ms,
@@ -237,4 +242,40 @@ proptest! {
         prop_assert!(bids.bids.len() <= wire::ANNOUNCED_MAX);
         prop_assert_eq!(bids.bids.is_empty(), room == 0 || count == 0);
     }
+}
+
+#[test]
+fn a_day_on_two_gpus_costs_more_than_a_minute_on_a_tenth_of_a_cpu() {
+    let hourly = HourlyPrices { per_gpu: Price(100_000), per_cpu: Price(6_000), per_memory_gb: Price(960) };
+    let rates = Rates { hourly, ..Rates::default() };
+    let rent = |timeout_secs, millicpus, ram_mb, gpus| {
+        let resources = wire::proto::job::v1::Resources { millicpus, ram_mb, gpus, ..Default::default() };
+        rates.rent(&OpenJob { timeout_secs, resources: Some(resources), ..job(1) }).0
+    };
+    assert_eq!(rent(60, 100, 64, 0), 10 + 1);
+    assert_eq!(rent(86_400, 2_000, 20 << 10, 2), 24 * (200_000 + 12_000 + 19_200));
+    let unreserved = OpenJob { timeout_secs: 3_600, ..wanting(|wanted| wanted.min_gpu_memory_mb = 1) };
+    assert_eq!(rates.rent(&unreserved), Price(106_000));
+}
+
+#[test]
+fn a_metered_job_gets_a_bid_only_by_the_hour_or_for_nothing() {
+    let metered =
+        OpenJob { payment: Some(Payment { metered: true, ..Payment::default() }), timeout_secs: 60, ..job(1) };
+    for (per_job, per_cpu, bid) in [(5, 0, Err(Skip::Metered)), (0, 0, Ok(0)), (5, 600, Ok(15))] {
+        let mut shop = shop();
+        for terms in shop.terms.values_mut() {
+            terms.price = Price(per_job);
+            terms.rates.hourly.per_cpu = Price(per_cpu);
+        }
+        assert_eq!(appraise(&metered, &shop.capacity(1)), bid.map(Price));
+    }
+}
+
+#[test]
+fn a_job_must_end_within_the_owners_hours() {
+    let shop = shop();
+    let capacity = WorkerCapacity { secs_left: Some(60), ..shop.capacity(1) };
+    let skips = [60, 61].map(|timeout_secs| appraise(&OpenJob { timeout_secs, ..job(1) }, &capacity).err());
+    assert_eq!(skips, [None, Some(Skip::PastHours)]);
 }

@@ -124,7 +124,8 @@ fn amounts_may_be_strings_or_numbers() {
     let file =
         read("[price]\ndefault = 7\nby_type = { video = \"340282366920938463463374607431768211455\" }", &[], vec![]);
     let file = file.unwrap();
-    assert_eq!((file.price.default.0, file.price.by_type["video"].0), (Price(7), Price(u128::MAX)));
+    assert_eq!(file.price.default.0.to_string(), "7");
+    assert_eq!(file.price.by_type["video"].0.to_string(), u128::MAX.to_string());
     let file = read("", &[("CIRO_WORKER__PRICE__DEFAULT", "12")], vec![]).unwrap();
-    assert_eq!(file.price.default.0, Price(12));
+    assert_eq!(file.price.default.0.to_string(), "12");
 }

@@ -19,6 +19,7 @@ use ciro_domain::files::{Attachment, FileRef};
 use super::Failure;
 use super::workspace::AttemptDir;
 use crate::resource_pool::Grant;
+use crate::share::Share;
 
 /// What stands in place of a secret in the text of an error.
 const HIDDEN: &str = "***";
@@ -40,6 +41,8 @@ pub struct Extras {
     pub file_max_bytes: u64,
     pub container: Option<Container>,
     pub grant: Grant,
+    pub share: Arc<Share>,
+    pub is_metered: bool,
 }
 
 /// The variables that the operator lets clients set for a command.

@@ -4,6 +4,7 @@
 //! processes are ended ([`super::job_processes`]). Their pipes are read until the last is gone, so that a process that
 //! prints while it saves its work gets no SIGPIPE.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
@@ -24,7 +25,8 @@ use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure, FailureScope, orphans, progress};
 use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
-use crate::{cgroup, exec_error, gpu, rlimits, wasm};
+use crate::share::Share;
+use crate::{exec_error, gpu, rlimits, wasm};
 use ciro_blobs::blob_store::Pin;
 
 /// Exit code of a process that SIGKILL ended.
@@ -58,6 +60,18 @@ impl Program {
             let unlimited = rlimits::Args { token: rand::random(), ..rlimits::Args::default() };
             (self.arguments, self.path) = (unlimited.wrap(&self.path, &self.arguments), wasm::runner().to_owned());
         }
+    }
+
+    /// The same command, started so that it stays within the owner's share.
+    fn within(&self, share: &Share) -> Cow<'_, Self> {
+        let options = share.options();
+        if options.is_empty() {
+            return Cow::Borrowed(self);
+        }
+        let mut program = self.clone();
+        program.detach_from_terminal();
+        rlimits::add_options(&mut program.arguments, options);
+        Cow::Owned(program)
     }
 
     /// The name of the file or directory with the result. `None`: the result is standard output.
@@ -107,6 +121,7 @@ pub(super) async fn run(
     place: &AttemptDir,
     stop: oneshot::Receiver<Cause>,
 ) -> AttemptResult {
+    let program = &*program.within(&work.extras.share);
     let (late, stopped) = (tokio::time::sleep(work.timeout), asked_to_stop(stop));
     tokio::pin!(late, stopped);
     let laid_out = tokio::select! {
@@ -117,7 +132,7 @@ pub(super) async fn run(
     if let Err(failure) = laid_out {
         return AttemptResult::Failed(failure);
     }
-    let killed = cgroup::killed_for_memory();
+    let killed = work.extras.share.killed_for_memory();
     let mut running = match Running::start(program, work, place).await {
         Ok(running) => running,
         Err(failure) => return AttemptResult::Failed(failure),
@@ -134,7 +149,9 @@ pub(super) async fn run(
             AttemptResult::Failed(Failure { retryable: true, scope: FailureScope::Worker, ..failure })
         }
         // The kernel reports the cgroup, not the process: if several jobs were killed, each may have been the cause.
-        AttemptResult::Failed(failure) if failure.exit_code == KILLED && cgroup::killed_for_memory() > killed => {
+        AttemptResult::Failed(failure)
+            if failure.exit_code == KILLED && work.extras.share.killed_for_memory() > killed =>
+        {
             AttemptResult::Failed(Failure { code: "out_of_memory", ..failure })
         }
         ended => ended,

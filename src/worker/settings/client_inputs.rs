@@ -36,7 +36,10 @@ pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<
     }
 }
 
-pub(super) fn extensions(job_types: &BTreeMap<String, JobTypeConfig>) -> Box<[WorkerExtension]> {
+pub(super) fn extensions(
+    job_types: &BTreeMap<String, JobTypeConfig>,
+    of_prices: impl Iterator<Item = &'static str>,
+) -> Box<[WorkerExtension]> {
     let accepted = job_types.iter().filter_map(|(kind, job_type)| {
         let Action::Command(program) = &job_type.action else {
             let images = Some(job_type.action.images().to_vec()).filter(|images| !images.is_empty())?;
@@ -55,5 +58,6 @@ pub(super) fn extensions(job_types: &BTreeMap<String, JobTypeConfig>) -> Box<[Wo
     });
     let accepted =
         Some(accepted.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(WorkerExtension::AcceptedInputs);
-    [WorkerExtension::Features(wire::FEATURES.map(str::to_owned).into())].into_iter().chain(accepted).collect()
+    let features = wire::FEATURES.into_iter().chain(of_prices).map(str::to_owned).collect();
+    [WorkerExtension::Features(features)].into_iter().chain(accepted).collect()
 }

@@ -29,7 +29,7 @@ pub(super) fn wrapped(
         cpu_secs: job.max_cpu_secs,
         file_bytes: bytes(job.max_file_mb),
         token: rand::random(),
-        command: vec![],
+        ..rlimits::Args::default()
     };
     if !limits.is_limited() {
         return Ok((path, arguments.to_vec()));

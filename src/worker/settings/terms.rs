@@ -13,21 +13,17 @@ use crate::pricing::Rates;
 /// Most clients that may be refused.
 const REFUSED_MAX: usize = 10_000;
 
-pub(super) fn rates(
-    layered: &Layered,
-    job: &config::Job,
-    refused_clients: &Arc<BTreeSet<String>>,
-) -> Result<Rates, config::Error> {
+/// All but the amounts, which [`crate::price_list`] sets.
+pub(super) fn rates(layered: &Layered, refused_clients: &Arc<BTreeSet<String>>) -> Result<Rates, config::Error> {
     let price = &layered.file.price;
     range(layered, "price.busy_percent", price.busy_percent.into(), 0..=10_000)?;
     range(layered, "price.assumed_secs", price.assumed_secs.into(), 0..=86_400)?;
     Ok(Rates {
-        per_second: job.price_per_second.unwrap_or(price.per_second).0,
-        per_gb: job.price_per_gb.unwrap_or(price.per_gb).0,
-        least: price.least.0,
+        only_settled: price.only_settled,
         busy_percent: price.busy_percent,
         assumed_ms: price.assumed_secs.saturating_mul(1_000),
         refused_clients: Arc::clone(refused_clients),
+        ..Rates::default()
     })
 }
 
@@ -70,7 +66,6 @@ pub(super) fn bid_rule(layered: &Layered) -> Result<Option<Rule>, config::Error>
 #[cfg(test)]
 mod tests {
     use ciro_domain::Price;
-    use toml::Value;
 
     use super::*;
 
@@ -90,13 +85,16 @@ mod tests {
 
     #[test]
     fn a_job_type_may_have_rates_of_its_own() {
-        let all = layered("[price]\nper_second = \"3\"\nper_gb = 4\nleast = \"2\"\nassumed_secs = 7");
-        let none = Arc::default();
-        let usual = rates(&all, &config::Job::default(), &none).unwrap();
+        let all = layered(
+            "[price]\nper_second = \"3\"\nper_gb = 4\nleast = \"2\"\nassumed_secs = 7\n\
+            [network]\ncoordinators = ['node']\n[jobs.usual]\nbuiltin = 'noop'\n\
+            [jobs.own]\nbuiltin = 'noop'\nprice_per_second = '9'",
+        );
+        let terms = crate::Settings::check(&all).unwrap().terms;
+        let usual = &terms["usual"].rates;
         assert_eq!((usual.per_second, usual.per_gb, usual.least), (Price(3), Price(4), Price(2)));
         assert_eq!(usual.assumed_ms, 7_000);
-        let job = Value::Table("price_per_second = \"9\"".parse().unwrap()).try_into().unwrap();
-        let own = rates(&all, &job, &none).unwrap();
+        let own = &terms["own"].rates;
         assert_eq!((own.per_second, own.per_gb), (Price(9), Price(4)));
     }
 

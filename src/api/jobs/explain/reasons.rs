@@ -97,7 +97,7 @@ pub(super) fn why_pending(job: &Job, workers: &Candidates, waits: bool, now: Tim
         return ("no_worker_fits", format!("none of {known} workers meets the job's requirements"));
     }
     if eligible == 0 {
-        let counts = [(not_ready, "not ready"), (paused, "paused after failures")];
+        let counts = [(not_ready, "not ready"), (paused, "paused after failures or by the owner")];
         let causes = counts.iter().filter(|(count, _)| *count > 0).map(|(count, cause)| format!("; {cause}: {count}"));
         let causes: String = causes.collect();
         let fit = format!("{fitting} of {known} workers meet the job's requirements");

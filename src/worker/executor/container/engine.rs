@@ -127,8 +127,17 @@ impl Engine {
         }
     }
 
+    /// As a probe, but it leaves the containers of a running worker alone.
+    pub(crate) async fn test(&self) -> Result<(), String> {
+        self.accept(self.ask_info().await?).map(drop)
+    }
+
+    async fn ask_info(&self) -> Result<Info, String> {
+        Info::parse(&self.ask(["info", "--format", "{{json .}}"]).await?)
+    }
+
     async fn check(&self) -> Result<Info, String> {
-        let info = Info::parse(&self.ask(["info", "--format", "{{json .}}"]).await?)?;
+        let info = self.ask_info().await?;
         if self.guard.get().is_none() {
             let listed =
                 self.ask(["ps", "--all", "--quiet", "--filter", &format!("label={}", self.worker_label())]).await?;
@@ -143,6 +152,10 @@ impl Engine {
             info!(container = name, "removed a container that was left over");
             self.leftovers.lock().remove(&name);
         }
+        self.accept(info)
+    }
+
+    fn accept(&self, info: Info) -> Result<Info, String> {
         if !info.missing_limits.is_empty() && !self.settings.accept_missing_limits {
             let limits = info.missing_limits.join(", ");
             return Err(format!("the engine can not limit {limits}: see containers.accept_missing_limits"));

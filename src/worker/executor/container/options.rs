@@ -94,6 +94,7 @@ impl Creation<'_> {
             format!("--pids-limit={}", self.settings.max_processes),
             format!("--ulimit=fsize={}", self.max_disk_bytes),
         ];
+        limits.extend(self.work.extras.share.low_priority.then(|| "--cpu-shares=2".to_owned()));
         // podman's defaults are above what some machines allow. It lowers its own limit of processes to the kernel's.
         let pid_max = std::fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|max| max.trim().parse().ok());
         for (name, resource, bound) in

@@ -1,0 +1,88 @@
+//! `status`, `pause`, `resume` and `stop`, which reach a worker through the socket in its data directory.
+
+use std::io::{self, IsTerminal};
+use std::path::Path;
+use std::time::Duration;
+
+use ciro_worker::args::Args;
+use ciro_worker::control::{self, Order};
+use ciro_worker::status::Status;
+
+use super::places;
+use crate::error::{Failure, Kind, printable};
+use crate::output::{self, counted};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn status(args: &Args, as_json: bool) -> Result<(), Failure> {
+    let data_dir = places::data_dir(args)?;
+    let mut status = send(&data_dir, Order::Status)?.ok_or_else(|| not_running(&data_dir))?;
+    if as_json {
+        return output::json(&serde_json::json!(status));
+    }
+    status.market.currency.take_if(|_| !io::stdout().is_terminal());
+    output::table(&[], super::status::rows(&status))
+}
+
+pub(super) fn set_paused(args: &Args, is_paused: bool) -> Result<(), Failure> {
+    let data_dir = places::data_dir(args)?;
+    if !data_dir.join("worker.key").try_exists().map_err(|error| failure(&data_dir, &error))? {
+        return Err(not_running(&data_dir));
+    }
+    control::set_paused(&data_dir, is_paused).map_err(|error| failure(&data_dir, &error))?;
+    let (order, done) = if is_paused { (Order::Status, "paused") } else { (Order::Resume, "resumed") };
+    let outcome = match send(&data_dir, order)? {
+        None => "the worker is not running, and this holds for its next start".to_owned(),
+        Some(status) if is_paused => format!("{} still running", counted(status.running.len() as u64, "job")),
+        Some(status) => match status.causes.first().filter(|_| !status.takes_jobs) {
+            Some(cause) => format!("but {}", printable(&cause.detail)),
+            None => "the worker takes jobs again".to_owned(),
+        },
+    };
+    output::line(&format!("{done}; {outcome}"))
+}
+
+pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
+    let data_dir = places::data_dir(args)?;
+    let was_running = control::is_running(&data_dir);
+    let mut answer = send(&data_dir, if when_idle { Order::StopWhenIdle } else { Order::Stop })?;
+    if !was_running {
+        return Err(not_running(&data_dir));
+    }
+    let mut said = None;
+    while let Some(status) = answer {
+        if !status.causes.iter().any(|cause| cause.code == "stopping") {
+            return Err(Failure::new(Kind::Failed, "the worker was resumed, or started again"));
+        }
+        let awaited = match status.running.len() {
+            0 => (!status.connected).then(|| "a coordinator, if a result is undelivered".to_owned()),
+            running => Some(counted(running as u64, "job")),
+        };
+        if std::mem::replace(&mut said, awaited.clone()) != awaited
+            && let Some(awaited) = awaited
+        {
+            output::say(&format!("waiting for {awaited}; the worker also stops if you end this command"));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        answer = send(&data_dir, Order::Status)?;
+    }
+    output::line("stopped")
+}
+
+fn send(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
+    control::send(data_dir, order).map_err(|error| failure(data_dir, &error))
+}
+
+fn failure(data_dir: &Path, error: &io::Error) -> Failure {
+    let failure = Failure::new(Kind::Failed, format!("cannot reach the worker in {}: {error}", data_dir.display()));
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        failure.hint("run this as the worker's user, or with sudo")
+    } else {
+        failure
+    }
+}
+
+fn not_running(data_dir: &Path) -> Failure {
+    Failure::new(Kind::Failed, format!("no worker is running in {}", data_dir.display()))
+        .hint("start it, or name another one with --config or --data-dir")
+}

@@ -1,0 +1,82 @@
+//! Builds a worker's configuration from answers. Each answer is checked as the worker checks its file at the start.
+//!
+//! A flag answers its question. After a wrong answer on a terminal the question is repeated; elsewhere the command ends.
+
+use std::io::{IsTerminal, Write};
+
+use ciro_base::text_input::bare;
+use ciro_worker::Settings;
+use ciro_worker::config::{Error, Layered};
+use toml::{Table, Value};
+
+use crate::error::{Failure, Kind, printable};
+use crate::output::say;
+
+#[derive(Clone, Default)]
+pub(super) struct Draft(pub Table);
+
+impl Draft {
+    pub fn set(&mut self, section: &str, key: &str, value: impl Into<Value>) {
+        if let Value::Table(section) = self.0.entry(section).or_insert_with(|| Table::new().into()) {
+            section.insert(key.to_owned(), value.into());
+        }
+    }
+
+    pub fn check(&self) -> Result<Settings, String> {
+        let layered = Layered::merge(String::new(), self.0.clone(), [], vec![]);
+        layered.and_then(|layered| Settings::check(&layered)).map_err(|error| match error {
+            Error::Key { detail, .. } => detail,
+            other => other.to_string(),
+        })
+    }
+}
+
+pub(super) struct Interview {
+    pub draft: Draft,
+    pub takes_defaults: bool,
+}
+
+/// The name of a flag, and its value if it was given.
+pub(super) type Flag<'a> = (&'a str, &'a Option<String>);
+
+impl Interview {
+    /// Asks until `enter` accepts the answer and leaves a valid draft. Returns what `enter` did.
+    pub fn ask<T>(
+        &mut self,
+        question: &str,
+        (flag, given): Flag<'_>,
+        default: &str,
+        enter: impl Fn(&mut Draft, &str) -> Result<T, String>,
+    ) -> Result<T, Failure> {
+        let is_asked = given.is_none() && !self.takes_defaults;
+        loop {
+            let answer = if is_asked { prompt(question, default)? } else { given.clone() };
+            let mut draft = self.draft.clone();
+            let entered = enter(&mut draft, answer.as_deref().map_or(default, bare));
+            match entered.and_then(|value| draft.check().and(Ok(value))) {
+                Ok(value) => {
+                    self.draft = draft;
+                    return Ok(value);
+                }
+                Err(problem) if is_asked && std::io::stdin().is_terminal() => {
+                    say(&format!("  {}", printable(&problem)))
+                }
+                Err(problem) => return Err(Failure::usage(format!("{flag}: {problem}"))),
+            }
+        }
+    }
+}
+
+/// Returns `None` for an empty answer, and at the end of a pipe.
+fn prompt(question: &str, default: &str) -> Result<Option<String>, Failure> {
+    let default = if default.is_empty() { String::new() } else { format!(" [{default}]") };
+    write!(std::io::stderr(), "{question}{default}: ")?;
+    let mut line = String::new();
+    let is_end = std::io::stdin().read_line(&mut line)? == 0;
+    if !std::io::stdin().is_terminal() {
+        say(&printable(line.trim()));
+    } else if is_end {
+        return Err(Failure::new(Kind::Interrupted, "no answer; nothing was written"));
+    }
+    Ok(Some(line).filter(|line| !line.trim().is_empty()))
+}

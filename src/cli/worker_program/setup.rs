@@ -1,0 +1,279 @@
+//! `setup`: asks the owner, tests the cluster and the machine, and writes a configuration. It writes nothing before
+//! the last answer.
+
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+
+use ciro_base::{files, text_input};
+use ciro_domain::Price;
+use ciro_domain::currency::Amount;
+use ciro_worker::args::{Args, Setup};
+use ciro_worker::config::EXAMPLE;
+use ciro_worker::status::Market;
+use ciro_worker::{Settings, survey};
+use tokio::runtime::Runtime;
+use toml::{Table, Value, toml};
+
+use super::questions::{Draft, Flag, Interview};
+use super::{places, service, status};
+use crate::error::{Failure, Kind, printable};
+use crate::output::{self, say};
+use crate::submit::mebibytes;
+
+const DEFAULT_IMAGES: &str = "docker.io/library/";
+
+pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
+    let config = std::path::absolute(args.config.clone().map_or_else(places::own_config, Ok)?)?;
+    if config.exists() && !flags.overwrite {
+        return Err(Failure::usage(format!("{} exists", config.display())).hint("edit it, or set --overwrite"));
+    }
+    let mut draft = Draft(toml! {
+        limits = { low_priority = true, enforce_share = true }
+        jobs = { wasm = { builtin = "wasm" } }
+    });
+    draft.set("worker", "data_dir", data_dir(args, &config)?.display().to_string());
+    let mut interview = Interview { draft, takes_defaults: flags.yes };
+    let runtime = Runtime::new()?;
+    let cluster = ask_cluster(&mut interview, &[&args.coordinator[..], &flags.coordinator].concat(), &runtime)?;
+    ask_owner(&mut interview, flags, &cluster.market)?;
+    let gpus = ask_share(&mut interview, flags)?;
+    ask_prices(&mut interview, flags, &cluster.market, gpus > 0)?;
+    ask_job_types(&mut interview, flags, &runtime)?;
+    write(&interview.draft, &config)?;
+    if cluster.needs_invitation {
+        say("The cluster is closed. Ask its operator for an invitation, and start the worker once with --invitation.");
+    }
+    Ok(())
+}
+
+/// A configuration that is replaced keeps its directory, because the key in it has the reputation and the earnings.
+fn data_dir(args: &Args, config: &Path) -> Result<PathBuf, Failure> {
+    let path = match &args.data_dir {
+        Some(path) => path.clone(),
+        None if config.exists() => places::data_dir_in(Some(config), args).map_err(|it| it.hint("set --data-dir"))?,
+        None => places::own_data_dir()?,
+    };
+    Ok(std::path::absolute(path)?)
+}
+
+fn ask_cluster(interview: &mut Interview, given: &[String], runtime: &Runtime) -> Result<survey::Cluster, Failure> {
+    let given = Some(given.join(",")).filter(|given| !given.is_empty());
+    let cluster = interview.ask("Address of a coordinator", ("--coordinator", &given), "", |draft, answer| {
+        draft.set("network", "coordinators", list(answer));
+        let settings = draft.check()?;
+        say("Connecting…");
+        runtime.block_on(survey::cluster(settings)).map_err(|why| format!("no coordinator answers: {why}"))
+    })?;
+    let pay = match &cluster.market.currency {
+        Some(currency) => format!("It pays in {}.", currency.symbol()),
+        None if cluster.market.settles => "It pays on chain; amounts are in its token's smallest unit.".to_owned(),
+        None => "It reports no payments on chain, so amounts are plain numbers.".to_owned(),
+    };
+    say(&format!("The network {} answers. {pay}", printable(&cluster.network)));
+    Ok(cluster)
+}
+
+fn ask_owner(interview: &mut Interview, flags: &Setup, market: &Market) -> Result<(), Failure> {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    interview.ask("Name of this worker", ("--name", &flags.name), host.trim(), |draft, answer| {
+        draft.set("worker", "name", answer);
+        Ok(())
+    })?;
+    let flag = ("--payout-address", &flags.payout_address);
+    let has_address = interview.ask("Your account on Starknet, 0x…", flag, "", |draft, answer| {
+        draft.set("worker", "payout_address", answer);
+        match draft.check()?.capabilities.payout_address {
+            None if !answer.is_empty() => {
+                Err("this is too short for Starknet. Is it an address on Ethereum?".to_owned())
+            }
+            address => Ok(address.is_some()),
+        }
+    })?;
+    let usual = if has_address && market.settles { "yes" } else { "no" };
+    interview.ask(
+        "Take only jobs that are paid on chain?",
+        ("--only-settled", &flags.only_settled),
+        usual,
+        |draft, answer| {
+            let answer = match answer {
+                "y" | "Y" => "yes",
+                "n" | "N" => "no",
+                word => word,
+            };
+            draft.set("price", "only_settled", text_input::parse_bool(answer).ok_or("expected yes or no")?);
+            Ok(())
+        },
+    )
+}
+
+/// Returns the number of offered GPUs.
+fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<i64, Failure> {
+    let Settings { capabilities: has, gpus, .. } = interview.draft.check().map_err(Failure::usage)?;
+    say(&format!("This machine has {} CPUs and {} MiB of memory.", has.cpu_cores, has.ram_mb));
+    match &gpus.failure {
+        Some(failure) => say(&format!("Its GPUs do not work: {}", printable(failure))),
+        None if has.gpu_count == 0 => say("It has no NVIDIA GPU."),
+        None => say(&format!(
+            "Its GPUs answer: {} × {}, {} MiB.",
+            has.gpu_count,
+            printable(&has.gpu_model),
+            has.gpu_memory_mb
+        )),
+    }
+    interview.ask(
+        "CPUs to offer",
+        ("--cpus", &flags.cpus),
+        &has.cpu_cores.div_ceil(2).to_string(),
+        |draft, answer| {
+            let cpus = answer.parse::<NonZeroU32>().map_err(|_| "expected a whole number, 1 or more")?;
+            draft.set("capabilities", "cpu_cores", cpus.get());
+            Ok(())
+        },
+    )?;
+    interview.ask(
+        "Memory to offer",
+        ("--memory", &flags.memory),
+        &format!("{} MiB", has.ram_mb / 2),
+        |draft, answer| {
+            let size = i64::try_from(mebibytes(answer)?).ok().filter(|size| *size > 0);
+            draft.set("capabilities", "ram_mb", size.ok_or("expected a size that this machine has")?);
+            Ok(())
+        },
+    )?;
+    let given = flags.gpus.clone().or_else(|| (has.gpu_count == 0).then(|| "0".to_owned()));
+    let offered = interview.ask("GPUs to offer", ("--gpus", &given), &has.gpu_count.to_string(), |draft, answer| {
+        let count: i64 = answer.parse().map_err(|_| "expected a whole number")?;
+        draft.set("capabilities", "use_gpus", count > 0);
+        draft.set("capabilities", "gpu_count", count);
+        Ok(count)
+    })?;
+    interview.ask(
+        "Hours, such as mon-fri 18:00-08:00, sat-sun",
+        ("--hours", &flags.hours),
+        "always",
+        |draft, answer| {
+            draft.set("worker", "hours", if answer == "always" { vec![] } else { list(answer) });
+            Ok(offered)
+        },
+    )
+}
+
+fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpus: bool) -> Result<(), Failure> {
+    match status::going_prices(market).join(", ").as_str() {
+        "" => say("No prices of other workers are known."),
+        prices => say(&format!("Other workers ask {}.", printable(prices))),
+    }
+    let others = market.hourly_prices;
+    let per_gpu_hour = flags.per_gpu_hour.clone().or_else(|| (!has_gpus).then(|| "0".to_owned()));
+    ask_price(
+        interview,
+        "Price per GPU hour",
+        ("--per-gpu-hour", &per_gpu_hour),
+        "per_gpu_hour",
+        others.per_gpu,
+        market,
+    )?;
+    let flag = ("--per-cpu-hour", &flags.per_cpu_hour);
+    let per_cpu = ask_price(interview, "Price per CPU hour", flag, "per_cpu_hour", others.per_cpu, market)?;
+    let flag = ("--per-memory-gb-hour", &flags.per_memory_gb_hour);
+    ask_price(interview, "Price per GB hour of memory", flag, "per_memory_gb_hour", others.per_memory_gb, market)?;
+    // Without a price for the CPU, the defaults would make jobs free.
+    let going = market.going_prices.values().copied().filter(|price| price.0 > 0 && per_cpu.0 == 0).min();
+    ask_price(
+        interview,
+        "Price added to each job",
+        ("--price", &flags.price),
+        "default",
+        going.unwrap_or_default(),
+        market,
+    )
+    .map(drop)
+}
+
+fn ask_price(
+    interview: &mut Interview,
+    question: &str,
+    flag: Flag<'_>,
+    key: &str,
+    usual: Price,
+    market: &Market,
+) -> Result<Price, Failure> {
+    interview.ask(question, flag, &market.show(usual), |draft, answer| {
+        let amount = answer.parse::<Amount>().map_err(|error| error.to_string())?;
+        // Somebody who types 2 hardly means 2 of the smallest unit.
+        if let (Amount::Units(Price(1..)), Some(currency), None) = (&amount, &market.currency, flag.1) {
+            return Err(format!("add the token's symbol, such as {amount} {}", currency.symbol()));
+        }
+        draft.set("price", key, amount.to_string());
+        amount.resolve(market.currency.as_ref())
+    })
+}
+
+fn ask_job_types(interview: &mut Interview, flags: &Setup, runtime: &Runtime) -> Result<(), Failure> {
+    let example: Table = EXAMPLE.parse().unwrap_or_default();
+    let mut known = example.get("jobs").and_then(Value::as_table).cloned().unwrap_or_default();
+    known.insert("wasm".to_owned(), toml! { builtin = "wasm" }.into());
+    if let Some(engine) = working_engine(&interview.draft, runtime) {
+        interview.draft.set("containers", "engine", vec![engine]);
+        known.insert("container".to_owned(), container_type(DEFAULT_IMAGES));
+    }
+    let all = known.keys().cloned().collect::<Vec<_>>().join(", ");
+    let runs_images = interview.ask("Job types to run", ("--run", &flags.run), &all, |draft, answer| {
+        draft.0.remove("jobs");
+        for kind in list(answer) {
+            let job_type = known.get(kind).ok_or_else(|| format!("{kind} is not available: expected any of {all}"))?;
+            draft.set("jobs", kind, job_type.clone());
+        }
+        Ok(list(answer).contains(&"container"))
+    })?;
+    if !runs_images {
+        return flags.images.as_ref().map_or(Ok(()), |_| Err(Failure::usage("--images needs the job type container")));
+    }
+    interview.ask("Images to allow", ("--images", &flags.images), DEFAULT_IMAGES, |draft, answer| {
+        draft.set("jobs", "container", container_type(answer));
+        Ok(())
+    })
+}
+
+fn working_engine(draft: &Draft, runtime: &Runtime) -> Option<&'static str> {
+    for engine in ["podman", "docker"] {
+        let mut draft = draft.clone();
+        draft.set("containers", "engine", vec![engine]);
+        draft.set("jobs", "container", container_type(DEFAULT_IMAGES));
+        let settings = draft
+            .check()
+            .map_err(|why| if why.contains("was not found") { "it is not installed".to_owned() } else { why });
+        match settings.and_then(|settings| runtime.block_on(survey::engine(&settings))) {
+            Ok(()) => {
+                say(&format!("The container engine {engine} answers, and can limit jobs."));
+                return Some(engine);
+            }
+            Err(why) => say(&format!("The container engine {engine} cannot be used: {}", printable(&why))),
+        }
+    }
+    None
+}
+
+fn write(draft: &Draft, config: &Path) -> Result<(), Failure> {
+    let settings = draft.check().map_err(Failure::usage)?;
+    let name =
+        config.file_stem().unwrap_or_default().to_string_lossy().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    let unit = config.with_file_name(format!("ciro-{name}.service"));
+    let text = format!("# `ciro-worker generate-config FILE` explains these keys and all others.\n\n{}", draft.0);
+    for (path, text) in [(unit.as_path(), service::unit(&std::env::current_exe()?, config)), (config, text)] {
+        let written = files::make_directory(files::parent(path)).and_then(|()| files::replace(path, text.as_bytes()));
+        written.map_err(|error| Failure::new(Kind::Failed, format!("write {}: {error}", path.display())))?;
+    }
+    settings.all_warnings().iter().for_each(|warning| say(&format!("warning: {warning}")));
+    output::line(&format!("\nWrote {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
+    output::line(&format!("The worker keeps its key in {}.", settings.data_dir.display()))?;
+    output::line(&service::instructions(config, &unit))
+}
+
+fn container_type(images: &str) -> Value {
+    Table::from_iter([("images".to_owned(), list(images).into())]).into()
+}
+
+fn list(answer: &str) -> Vec<&str> {
+    answer.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+}

@@ -1,0 +1,114 @@
+//! The status of a worker as rows for people.
+
+use std::collections::BTreeMap;
+
+use ciro_worker::status::{Earnings, JobCounts, Market, Status};
+
+use crate::error::printable;
+use crate::output::duration;
+
+/// Longest list of running jobs or going prices, and of changes of the reputation. The JSON has all.
+const ITEMS_MAX: usize = 10;
+const CHANGES_MAX: usize = 3;
+
+pub(super) fn rows(status: &Status) -> Vec<Vec<String>> {
+    let id = status.worker_id.map(|id| id.to_string()).unwrap_or_default();
+    let sections = [
+        ("Worker", vec![status.name.as_ref().map_or_else(|| id.clone(), |name| format!("{name}, {id}"))]),
+        ("State", vec![state(status)]),
+        ("Why no jobs", causes(status)),
+        ("Running", running(status)),
+        ("Reputation", reputation(status).into_iter().collect()),
+        ("Earnings", earnings(status)),
+        ("Paid to", status.payout_address.iter().map(ToString::to_string).collect()),
+        ("Your prices", vec![status.prices.clone()]),
+        ("Going prices", going_prices(&status.market)),
+        ("Jobs", counts(&status.jobs)),
+        ("Warnings", status.warnings.clone()),
+    ];
+    let mut rows = vec![];
+    for (mut label, lines) in sections {
+        for line in lines {
+            rows.push(vec![std::mem::take(&mut label).to_owned(), printable(&line)]);
+        }
+    }
+    rows
+}
+
+/// The hourly prices of other workers, and the winning bids of recent jobs.
+pub(super) fn going_prices(market: &Market) -> Vec<String> {
+    let prices = market.hourly_prices;
+    let hourly =
+        [(prices.per_gpu, "GPU hour"), (prices.per_cpu, "CPU hour"), (prices.per_memory_gb, "GB hour of memory")];
+    let hourly = hourly.into_iter().filter(|(price, _)| price.0 > 0).map(|(price, unit)| (price, unit.to_owned()));
+    let by_type = market.going_prices.iter().take(ITEMS_MAX).map(|(kind, price)| (*price, format!("{kind} job")));
+    hourly.chain(by_type).map(|(price, unit)| format!("{} per {unit}", market.show(price))).collect()
+}
+
+fn state(status: &Status) -> String {
+    let connection = if status.connected { "connected" } else { "not connected" };
+    let jobs = if status.takes_jobs { "takes jobs" } else { "takes no jobs" };
+    format!("{connection}, {jobs}; started {} ago", duration(status.uptime_secs))
+}
+
+fn causes(status: &Status) -> Vec<String> {
+    if status.causes.is_empty() && status.running.is_empty() {
+        return vec!["no job for this worker is waiting".to_owned()];
+    }
+    status.causes.iter().map(|cause| format!("{}: {}", words(&cause.code), cause.detail)).collect()
+}
+
+fn running(status: &Status) -> Vec<String> {
+    let mut lines = vec![format!("{} of {} slots", status.running.len(), status.slots)];
+    for job in status.running.iter().take(ITEMS_MAX) {
+        let limit = if job.metered { "up to " } else { "" };
+        let unsettled = if job.settled { "" } else { ", unsettled" };
+        let price = status.market.show(job.price);
+        lines.push(format!("{} {}, {}, for {limit}{price}{unsettled}", job.id, job.r#type, duration(job.running_secs)));
+    }
+    lines
+}
+
+fn reputation(status: &Status) -> Option<String> {
+    let mut text = format!("{} of 1000{}", status.reputation?, if status.trusted { ", trusted" } else { "" });
+    let newest = status.reputation_changes.iter().rev().take(CHANGES_MAX);
+    let changes: Vec<_> = newest.map(|change| format!("{} {}", change.times, words(&change.fact))).collect();
+    if !changes.is_empty() {
+        text += &format!("; latest changes: {}", changes.join(", "));
+    }
+    Some(text)
+}
+
+fn earnings(status: &Status) -> Vec<String> {
+    let Some(Earnings { held, owed, parked, paid, unsettled, last_payment }) = status.earnings else {
+        return vec!["no coordinator reports them now".to_owned()];
+    };
+    let [paid, owed, held] = [paid, owed, held].map(|amount| status.market.show(amount));
+    let mut lines = vec![format!("{paid} paid, {owed} owed, {held} held for checks")];
+    let others = [
+        (parked, "of the owed amount is parked: ask the operator"),
+        (unsettled, "for unsettled jobs, which the cluster does not pay"),
+    ];
+    lines.extend(
+        others
+            .iter()
+            .filter(|(amount, _)| amount.0 > 0)
+            .map(|(amount, what)| format!("{} {what}", status.market.show(*amount))),
+    );
+    lines.extend(last_payment.map(|hash| format!("last payment {hash}")));
+    lines
+}
+
+fn counts(jobs: &JobCounts) -> Vec<String> {
+    let all = format!("{} seen, {} bid for, {} won", jobs.seen, jobs.bid, jobs.won);
+    [Some(all), by_reason("skipped", &jobs.skipped), by_reason("lost", &jobs.lost)].into_iter().flatten().collect()
+}
+
+fn by_reason(what: &str, counts: &BTreeMap<String, u64>) -> Option<String> {
+    let reasons: Vec<String> = counts.iter().map(|(code, count)| format!("{count} {}", words(code))).collect();
+    (!reasons.is_empty()).then(|| format!("{} {what}: {}", counts.values().sum::<u64>(), reasons.join(", ")))
+}
+
+fn words(code: &str) -> String {
+    code.replace('_', " ")
+}

@@ -1,0 +1,106 @@
+//! Counts the jobs that a worker has seen, skipped, bid for and won since its start, and lists those that it runs.
+//!
+//! The leader announces a waiting job again and again, so recent attempts are remembered and count once, with their
+//! last outcome. A bid stays a bid.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Instant;
+
+use ciro_base::soft_state::UnavailableType;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{Bid, OpenJob, Payment};
+use ciro_domain::Price;
+
+use super::running_attempts::Key;
+use super::skip::Skip;
+
+/// Between this many attempts and twice as many are remembered.
+const REMEMBERED: usize = 3_500;
+
+#[derive(Default)]
+pub(super) struct Activity {
+    pub skipped: BTreeMap<Skip, u64>,
+    pub bids: BTreeMap<String, BidsOfType>,
+    pub running: BTreeMap<Key, Running>,
+    pub unavailable: Vec<UnavailableType>,
+    pub last_win: Option<Instant>,
+    pub last_skips: BTreeMap<Skip, Instant>,
+    /// This worker's price and the job's offer, for the last job that offered too little.
+    pub last_too_expensive: (Price, Price),
+    /// `None` stands for a bid.
+    newer: HashMap<Key, Option<Skip>>,
+    older: HashMap<Key, Option<Skip>>,
+}
+
+#[derive(Default)]
+pub(super) struct BidsOfType {
+    pub made: u64,
+    pub won: u64,
+    pub last_price: Price,
+    pub last_at: Option<Instant>,
+}
+
+pub(super) struct Running {
+    pub kind: String,
+    pub price: Price,
+    pub payment: Payment,
+    pub since: Instant,
+}
+
+impl Activity {
+    /// Counts a round. `prices` has this worker's price for each job. A job that would pay it, and yet has none of the
+    /// `sent` bids, was skipped for the reason `otherwise`.
+    pub fn note_round(
+        &mut self,
+        jobs: &[OpenJob],
+        prices: &[Result<Price, Skip>],
+        sent: &[Bid],
+        otherwise: Skip,
+        now: Instant,
+    ) {
+        let sent: HashMap<&[u8], &Bid> = sent.iter().map(|bid| (&*bid.job, bid)).collect();
+        for (job, price) in jobs.iter().zip(prices) {
+            let bid = sent.get(&*job.id).and_then(|bid| wire::price_from_bytes(&bid.price));
+            let offer = wire::price_from_bytes(&job.max_price).filter(|_| !job.any_price);
+            let outcome = match (bid.map_or(*price, Ok), offer) {
+                (Ok(asked), Some(offer)) if asked > offer => {
+                    self.last_too_expensive = (asked, offer);
+                    Err(Skip::TooExpensive)
+                }
+                (price, _) => price.and(bid.ok_or(otherwise)),
+            };
+            self.note(job, outcome, now);
+        }
+    }
+
+    pub fn note_win(&mut self, key: Key, running: Running) {
+        if let Some(bids) = self.bids.get_mut(&running.kind) {
+            bids.won += 1;
+        }
+        self.last_win = Some(running.since);
+        self.running.insert(key, running);
+    }
+
+    fn note(&mut self, job: &OpenJob, outcome: Result<Price, Skip>, now: Instant) {
+        let Some(key) = wire::job_id(&job.id).map(|id| (id, job.attempt)) else { return };
+        match self.newer.get(&key).or_else(|| self.older.get(&key)) {
+            Some(None) => return,
+            Some(Some(earlier)) => *self.skipped.entry(*earlier).or_insert(1) -= 1,
+            None => {}
+        }
+        if self.newer.len() >= REMEMBERED {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        self.newer.insert(key, outcome.err());
+        match outcome {
+            Ok(price) => {
+                let bids = self.bids.entry(job.r#type.clone()).or_default();
+                *bids = BidsOfType { made: bids.made + 1, won: bids.won, last_price: price, last_at: Some(now) };
+            }
+            Err(skip) => {
+                *self.skipped.entry(skip).or_default() += 1;
+                self.last_skips.insert(skip, now);
+            }
+        }
+    }
+}

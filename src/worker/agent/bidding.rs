@@ -1,0 +1,103 @@
+//! Answers announcements, and counts their jobs for the owner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, OpenJob};
+use ciro_base::{clock, wire};
+use ciro_domain::{PeerId, Price, waiting_slots};
+use ciro_mesh::{Audience, Handle, Topic};
+use tracing::debug;
+
+use super::Agent;
+use crate::attempt::AttemptRunner;
+use crate::bidder::{self, WaitingTerms, WorkerCapacity};
+use crate::registrar::register;
+use crate::skip::Skip;
+
+impl Agent {
+    pub(super) fn bid(&mut self, leader: PeerId, announcement: Announcement) {
+        self.follow_currency();
+        let (bids, prices) = self.bids_for(leader, &announcement);
+        let monitor = Arc::clone(&self.parts.monitor);
+        let count = move |jobs: &[OpenJob], sent: &Bids, otherwise| {
+            monitor.activity.lock().note_round(jobs, &prices, &sent.bids, otherwise, clock::instant());
+        };
+        let Some(mut bids) = bids else { return count(&announcement.jobs, &Bids::default(), Skip::Busy) };
+        self.last_offer.note(bids.waiting_slots, clock::instant());
+        bids.reach = self.reach();
+        let audience = if self.reaches(leader) { Audience::One(leader) } else { Audience::Everyone };
+        let (mesh, attempt_runner) = (self.parts.mesh.clone(), Arc::clone(&self.parts.attempt_runner));
+        let Some(bid_hook) = self.bid_hook.clone().filter(|_| !bids.bids.is_empty()) else {
+            send_bids(&mesh, audience, &attempt_runner, &mut bids);
+            return count(&announcement.jobs, &bids, Skip::Busy);
+        };
+        self.parts.tasks.spawn_until_stopped("bid_hook", async move {
+            let mut bids = bid_hook.appraise(&announcement, bids).await;
+            count(&announcement.jobs, &bids, Skip::BidHook);
+            send_bids(&mesh, audience, &attempt_runner, &mut bids);
+        });
+    }
+
+    /// Converts the prices that are written in tokens, when a coordinator has named the cluster's token.
+    pub(super) fn follow_currency(&mut self) {
+        if !self.currency.has_changed().unwrap_or_default() {
+            return;
+        }
+        let currency = self.currency.borrow_and_update().clone();
+        if self.settings.price_list.needs_currency() {
+            self.settings.set_prices(currency.as_ref());
+            self.parts.monitor.gate.lock().has_prices = self.settings.price_list.problem(currency.as_ref()).is_none();
+            self.parts.register.send_replace(register(&self.settings));
+            self.changed();
+        }
+    }
+
+    /// The answer to an announcement, if the leader waits for one, and this worker's price for each job.
+    fn bids_for(&self, leader: PeerId, announcement: &Announcement) -> (Option<Bids>, Vec<Result<Price, Skip>>) {
+        let (terms, now) = (self.available_terms(), clock::instant());
+        let short_ms = waiting_slots::short_ms(self.parts.mesh.rtt_us(leader));
+        let is_short = |kind: &&str| self.run_times.is_short(kind, Duration::from_millis(short_ms.into()));
+        let short_types: Vec<&str> = terms.keys().map(String::as_str).filter(is_short).collect();
+        let takes_jobs = !self.is_stopping() && !self.takes_none();
+        let secs_left = self.parts.monitor.gate.lock().secs_left(clock::now());
+        let owner = &self.settings.owner;
+        let capacity = WorkerCapacity {
+            capabilities: &self.settings.capabilities,
+            terms: &terms,
+            expected_ms: self.run_times.expected_ms(),
+            fetched_max: self.settings.transfers.inputs.max_bytes,
+            stored_max: self.settings.transfers.stored_max_bytes,
+            pool: &self.pool,
+            room: self.room(),
+            load_permille: self.parts.running_attempts.load_permille(),
+            waiting: WaitingTerms {
+                slots_max: if takes_jobs { self.settings.capabilities.waiting_slots() } else { 0 },
+                short_ms,
+                short_types: &short_types,
+                short_slots: self.parts.attempt_runner.slots.short_count(now),
+            },
+            secs_left: secs_left.filter(|_| !owner.run_past_hours),
+            unpaid_clients: &owner.unpaid_limit.map(|limit| self.unpaid.refused(limit, now)).unwrap_or_default(),
+            turn: rand::random(),
+        };
+        // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.
+        let room = self.parts.running_attempts.free_slots_for_leader() + u32::from(self.last_offer.may_be_known(now));
+        let as_known = WorkerCapacity { room, terms: &self.settings.terms, ..capacity };
+        let is_due = bidder::is_due(announcement, self.parts.mesh.id(), &as_known);
+        let prices = announcement.jobs.iter().map(|job| bidder::appraise(job, &capacity)).collect();
+        (is_due.then(|| bidder::answer(announcement, &capacity)), prices)
+    }
+}
+
+/// Signs an answer to an announcement and publishes it.
+fn send_bids(mesh: &Handle, audience: Audience, attempt_runner: &AttemptRunner, bids: &mut Bids) {
+    bids.nonce = rand::random();
+    let Some(statement) = wire::signed_bids(bids) else { return };
+    bids.signature = attempt_runner.identity.sign(&statement).into();
+    let (seq, offered, room) = (bids.seq, bids.bids.len(), bids.room);
+    match mesh.publish_to(Topic::Bids, audience, wire::encode(bids)) {
+        Ok(()) => debug!(seq, bids = offered, room, "answered announcement"),
+        Err(error) => debug!(seq, %error, "bids not sent"),
+    }
+}

@@ -1,0 +1,184 @@
+//! The state that the agent shares with the worker's owner. It asks the coordinators about this worker, answers
+//! `ciro-worker status`, and logs one line for each change.
+//!
+//! It exists before any coordinator has answered, so that it can report just that. No lock is held across an await.
+
+mod causes;
+mod changes;
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use ciro_base::clock::{self, Backoff};
+use ciro_base::wire::proto::mesh::v1::Standing;
+use ciro_domain::WorkerId;
+use ciro_domain::currency::Currency;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use self::changes::ChangeLog;
+use super::activity::Activity;
+use super::coordinator_client::CoordinatorClient;
+use super::gate::Gate;
+use super::price_list::PriceList;
+use super::settings::Settings;
+use super::share::Share;
+use super::status::{Cause, Earnings, JobCounts, Market, ReputationChange, RunningJob, Status};
+
+/// The interval of inquiries. It begins shorter whenever the worker is not ready for jobs yet.
+const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL_FIRST: Duration = Duration::from_millis(200);
+
+pub(super) struct Monitor {
+    pub gate: Mutex<Gate>,
+    pub activity: Mutex<Activity>,
+    pub share: Arc<Share>,
+    /// The last token that a coordinator has named.
+    pub currency: watch::Sender<Option<Currency>>,
+    /// The fields that never change.
+    fixed: Status,
+    job_types: Vec<String>,
+    price_list: PriceList,
+    started: Instant,
+    client: OnceLock<CoordinatorClient>,
+    log: Mutex<ChangeLog>,
+}
+
+impl Monitor {
+    pub fn new(settings: &Settings, id: WorkerId, share: Share) -> Arc<Self> {
+        let Settings { capabilities, price_list, data_dir, owner, .. } = settings;
+        let fixed = Status {
+            worker_id: Some(id),
+            name: capabilities.name().map(str::to_owned),
+            slots: capabilities.max_parallel_jobs,
+            prices: price_list.describe(),
+            payout_address: capabilities.payout_address,
+            warnings: [settings.all_warnings(), share.problems.clone()].concat(),
+            ..Status::default()
+        };
+        Arc::new(Self {
+            gate: Mutex::new(Gate::new(data_dir, owner.hours.clone(), !price_list.needs_currency())),
+            activity: Mutex::default(),
+            share: Arc::new(share),
+            currency: watch::Sender::new(None),
+            fixed,
+            job_types: capabilities.job_types.clone(),
+            price_list: price_list.clone(),
+            started: clock::instant(),
+            client: OnceLock::new(),
+            log: Mutex::default(),
+        })
+    }
+
+    pub fn warnings(&self) -> &[String] {
+        &self.fixed.warnings
+    }
+
+    /// False while the worker still looks for its first coordinator, and so has no agent.
+    pub fn is_watching(&self) -> bool {
+        self.client.get().is_some()
+    }
+
+    /// Asks the coordinators from time to time, until the task is cancelled.
+    pub async fn watch(self: Arc<Self>, client: CoordinatorClient) {
+        self.client.get_or_init(|| client);
+        let mut backoff = Backoff::new(INTERVAL_FIRST, INTERVAL);
+        loop {
+            backoff.pause().await;
+            if !self.status(false).await.causes.iter().any(causes::is_usual_at_start) {
+                backoff.reset();
+                tokio::time::sleep(INTERVAL).await;
+            }
+        }
+    }
+
+    /// Asks a coordinator now, and logs what has changed. Only a `full` status has earnings and going prices.
+    pub async fn status(&self, full: bool) -> Status {
+        let answer = match self.client.get() {
+            Some(client) => client.inquire(full).await.map_err(|error| error.to_string()),
+            None => Err("none has answered since the start".to_owned()),
+        };
+        let standing = answer.clone().ok().flatten().unwrap_or_default();
+        let mut market = Market::of(&standing);
+        market.currency = self.learn_currency(market.currency);
+        let blocking = self.blocking_causes(&answer);
+        let activity = self.activity.lock();
+        let now = clock::instant();
+        let others = if blocking.is_empty() {
+            causes::of_market(&activity, &standing, &market, &self.job_types, now)
+        } else {
+            vec![]
+        };
+        let mut log = self.log.lock();
+        log.note_blocking(&blocking, self.started.elapsed() < INTERVAL);
+        log.note_others(&others, activity.last_win);
+        let changes = standing.reputation_changes.into_iter();
+        Status {
+            uptime_secs: self.started.elapsed().as_secs(),
+            connected: answer.is_ok(),
+            takes_jobs: blocking.is_empty(),
+            causes: [blocking, causes::of_types(&activity), others].concat(),
+            running: running_jobs(&activity),
+            trusted: standing.trusted,
+            reputation: standing.reputation,
+            reputation_changes: changes
+                .map(|it| ReputationChange { fact: it.fact, times: it.times, value: it.value })
+                .collect(),
+            earnings: standing.earnings.as_ref().map(Earnings::of),
+            jobs: job_counts(&activity, &market),
+            market,
+            ..self.fixed.clone()
+        }
+    }
+
+    /// A node that is still starting may know no token, so the last one stays.
+    fn learn_currency(&self, told: Option<Currency>) -> Option<Currency> {
+        if told.is_some() && told != *self.currency.borrow() {
+            self.currency.send_replace(told);
+        }
+        self.currency.borrow().clone()
+    }
+
+    /// The causes for which the worker can get no job at all.
+    fn blocking_causes(&self, answer: &Result<Option<Standing>, String>) -> Vec<Cause> {
+        let mut all = self.gate.lock().causes(clock::now());
+        match answer {
+            Err(why) => all.push(Cause::new("no_coordinator", format!("no coordinator answers: {why}"))),
+            Ok(standing) => {
+                let problem = self.price_list.problem(self.currency.borrow().as_ref());
+                all.extend(problem.map(|problem| Cause::new("invalid_price", format!("the price {problem}"))));
+                all.extend(standing.as_ref().and_then(causes::of_standing));
+            }
+        }
+        all
+    }
+}
+
+fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
+    let jobs = activity.running.iter().map(|((id, _), job)| RunningJob {
+        id: *id,
+        r#type: job.kind.clone(),
+        running_secs: job.since.elapsed().as_secs(),
+        price: job.price,
+        settled: job.payment.settled,
+        metered: job.payment.metered,
+    });
+    jobs.collect()
+}
+
+fn job_counts(activity: &Activity, market: &Market) -> JobCounts {
+    let skipped = activity.skipped.iter().filter(|(_, count)| **count > 0);
+    let skipped = skipped.map(|(skip, count)| (skip.code().to_owned(), *count)).collect();
+    let mut counts = JobCounts { skipped, ..JobCounts::default() };
+    for (kind, bids) in &activity.bids {
+        counts.bid += bids.made;
+        counts.won += bids.won;
+        if bids.made > bids.won {
+            let is_higher = market.going_prices.get(kind).is_some_and(|going| bids.last_price > *going);
+            let reason = if is_higher { "higher_price" } else { "other" };
+            *counts.lost.entry(reason.to_owned()).or_default() += bids.made - bids.won;
+        }
+    }
+    counts.seen = counts.bid + counts.skipped.values().sum::<u64>();
+    counts
+}

@@ -1,0 +1,103 @@
+//! Says why a worker gets no jobs, from its own counts and a coordinator's answer. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use ciro_base::wire::proto::mesh::v1::Standing;
+use ciro_domain::reputation::FLOOR;
+
+use crate::activity::Activity;
+use crate::skip::Skip;
+use crate::status::{Cause, Market};
+
+/// A skipped job or a lost bid is named as a cause for this long, or until the next win.
+const RECENT: Duration = Duration::from_secs(600);
+
+/// Job types that one cause names.
+const TYPES_MAX: usize = 8;
+
+/// Whether every worker has this cause for a moment after its start.
+pub(super) fn is_usual_at_start(cause: &Cause) -> bool {
+    matches!(cause.code.as_str(), "no_coordinator" | "no_leader" | "unregistered" | "offline" | "invalid_price")
+}
+
+/// Why the cluster awards nothing to this worker.
+pub(super) fn of_standing(standing: &Standing) -> Option<Cause> {
+    let minutes = standing.banned_for_ms.div_ceil(60_000);
+    Some(match standing.state.as_str() {
+        _ if !standing.has_leader => Cause::new("no_leader", "the cluster has no leader"),
+        "draining" => Cause::new("drained", "the cluster's operator has drained this worker"),
+        code @ "blocked" => Cause::new(code, "the cluster's operator has blocked this worker"),
+        code @ "banned" => Cause::new(code, format!("this worker is banned for another {minutes} min")),
+        code @ "not_admitted" => Cause::new(code, "the cluster is closed: ask its operator for an invitation"),
+        code @ "unregistered" => Cause::new(code, "the cluster has not registered this worker yet"),
+        code @ "offline" => Cause::new(code, "the leader does not get this worker's heartbeats"),
+        code @ "unhealthy" => Cause::new(code, "this worker's memory or disk is nearly full, or it cannot run jobs"),
+        _ => {
+            let reputation = standing.reputation.filter(|reputation| *reputation < FLOOR)?;
+            Cause::new(
+                "low_reputation",
+                format!("the reputation of {reputation} is below {FLOOR}; it rises every hour"),
+            )
+        }
+    })
+}
+
+/// The job types that the worker cannot run at the moment.
+pub(super) fn of_types(activity: &Activity) -> Vec<Cause> {
+    let details = activity.unavailable.iter().map(|it| format!("the type {} is {}", it.kind, it.describe()));
+    details.map(|detail| Cause::new("type_unavailable", detail)).collect()
+}
+
+/// Why a worker that takes jobs has not won recent or waiting ones.
+pub(super) fn of_market(
+    activity: &Activity,
+    standing: &Standing,
+    market: &Market,
+    own_types: &[String],
+    now: Instant,
+) -> Vec<Cause> {
+    let is_recent = |at: Instant| Some(at) > activity.last_win && now.saturating_duration_since(at) < RECENT;
+    let skips = activity
+        .last_skips
+        .iter()
+        .filter(|(skip, at)| !matches!(skip, Skip::Busy | Skip::Unavailable) && is_recent(**at));
+    let mut types: BTreeMap<Skip, BTreeSet<&str>> = skips.map(|(skip, _)| (*skip, BTreeSet::new())).collect();
+    for waiting in &standing.unsuitable {
+        types.entry(Skip::of_requirement(&waiting.requirement)).or_default().insert(&waiting.r#type);
+    }
+    // Jobs that other workers take at once never wait, and this worker may not hear of them.
+    if !market.going_prices.is_empty()
+        && !own_types.iter().any(|kind| market.going_prices.contains_key(kind))
+        && activity.bids.is_empty()
+    {
+        types.entry(Skip::WrongType).or_default().extend(market.going_prices.keys().map(String::as_str));
+    }
+    let mut causes: Vec<Cause> =
+        types.into_iter().map(|(skip, types)| of_skip(skip, types, activity, market)).collect();
+    for (kind, bids) in activity.bids.iter().filter(|(_, bids)| bids.last_at.is_some_and(is_recent)) {
+        let Some(going) = market.going_prices.get(kind) else { continue };
+        let prices = format!(
+            "this worker bid {} for {kind}, and the going price is {}",
+            market.show(bids.last_price),
+            market.show(*going)
+        );
+        causes.push(if bids.last_price > *going {
+            Cause::new(Skip::TooExpensive.code(), prices)
+        } else {
+            Cause::new("outbid", format!("{prices}; speed, reputation, load and distance count too"))
+        });
+    }
+    causes
+}
+
+fn of_skip(skip: Skip, types: BTreeSet<&str>, activity: &Activity, market: &Market) -> Cause {
+    let mut detail = format!("there are jobs that {}", skip.text());
+    if skip == Skip::TooExpensive {
+        let (asked, offer) = activity.last_too_expensive;
+        detail += &format!(": {} instead of {}", market.show(offer), market.show(asked));
+    } else if !types.is_empty() {
+        detail += &format!(": {}", types.into_iter().take(TYPES_MAX).collect::<Vec<_>>().join(", "));
+    }
+    Cause::new(skip.code(), detail)
+}

@@ -1,0 +1,103 @@
+//! The owner's prices as they were written. Those in tokens, such as `0.5 STRK`, become numbers only when a coordinator
+//! has named the cluster's token. Until then the worker does not bid.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ciro_domain::currency::Currency;
+use ciro_domain::matching::ONLY_SETTLED;
+use ciro_domain::metering::{self, HourlyPrices};
+
+use super::bidder::JobTypeTerms;
+use super::config::{Amount, File, Prices};
+
+#[derive(Clone, Debug, Default)]
+pub struct PriceList {
+    common: Prices,
+    /// For each job type, the prices per job, per second and per GB of input.
+    types: BTreeMap<String, [Amount; 3]>,
+}
+
+impl PriceList {
+    pub fn of(file: &File) -> Self {
+        let common = file.price.clone();
+        let mut types = BTreeMap::new();
+        for (kind, job) in &file.jobs {
+            let per_job = common.by_type.get(kind).unwrap_or(&common.default);
+            let per_second = job.price_per_second.as_ref().unwrap_or(&common.per_second);
+            let per_gb = job.price_per_gb.as_ref().unwrap_or(&common.per_gb);
+            types.insert(kind.clone(), [per_job, per_second, per_gb].map(Amount::clone));
+        }
+        Self { common, types }
+    }
+
+    /// Whether any price is written in tokens.
+    pub fn needs_currency(&self) -> bool {
+        self.all().any(|amount| amount.0.symbol().is_some())
+    }
+
+    /// Why the prices cannot be converted with this token.
+    pub fn problem(&self, currency: Option<&Currency>) -> Option<String> {
+        self.all().find_map(|amount| amount.0.resolve(currency).err())
+    }
+
+    /// Writes the prices into the terms of each job type, and returns the hourly ones. A price with a
+    /// [problem](Self::problem) becomes the highest one, so it never makes a job cheap.
+    pub fn apply(&self, currency: Option<&Currency>, terms: &mut BTreeMap<String, JobTypeTerms>) -> HourlyPrices {
+        let units = |amount: &Amount| amount.0.resolve(currency).unwrap_or(ciro_domain::Price(u128::MAX));
+        let [per_gpu, per_cpu, per_memory_gb] = self.hourly().map(units);
+        let hourly = HourlyPrices { per_gpu, per_cpu, per_memory_gb };
+        for (kind, amounts) in &self.types {
+            let Some(terms) = terms.get_mut(kind) else { continue };
+            [terms.price, terms.rates.per_second, terms.rates.per_gb] = amounts.each_ref().map(units);
+            terms.rates.least = units(&self.common.least);
+            terms.rates.hourly = hourly;
+        }
+        hourly
+    }
+
+    /// The features by which the leader knows which payments this worker accepts.
+    pub fn features(&self) -> impl Iterator<Item = &'static str> {
+        let meters = !are_zero(self.hourly()) || !self.free_types().is_empty();
+        meters.then_some(metering::FEATURE).into_iter().chain(self.common.only_settled.then_some(ONLY_SETTLED))
+    }
+
+    pub fn sells_gpus(&self) -> bool {
+        !self.common.per_gpu_hour.0.is_zero()
+    }
+
+    /// Says which jobs the worker would run for nothing, if any.
+    pub fn warning(&self) -> Option<String> {
+        if are_zero(self.all()) {
+            return Some("this worker asks no price, so it works for free: set one in [price], or with --price".into());
+        }
+        let free = self.free_types().join(", ");
+        (!free.is_empty()).then(|| format!("jobs of these types are free if they reserve no GPU or memory: {free}"))
+    }
+
+    /// The prices for people, such as `2 STRK per GPU hour, 0.1 STRK per job`.
+    pub fn describe(&self) -> String {
+        let hourly = self.hourly().into_iter().zip(["per GPU hour", "per CPU hour", "per GB hour of memory"]);
+        let of_types = self.types.values().flat_map(|it| it.iter().zip(["per job", "per second", "per GB of input"]));
+        let all = hourly.chain(of_types).chain([(&self.common.least, "at least")]).filter(|(it, _)| !it.0.is_zero());
+        let texts: BTreeSet<String> = all.map(|(amount, unit)| format!("{} {unit}", amount.0)).collect();
+        if texts.is_empty() { "none".to_owned() } else { Vec::from_iter(texts).join(", ") }
+    }
+
+    fn free_types(&self) -> Vec<&str> {
+        let of_every_job = [&self.common.least, &self.common.per_cpu_hour];
+        let free = self.types.iter().filter(|(_, amounts)| are_zero(amounts.iter().chain(of_every_job)));
+        free.map(|(kind, _)| kind.as_str()).collect()
+    }
+
+    fn hourly(&self) -> [&Amount; 3] {
+        [&self.common.per_gpu_hour, &self.common.per_cpu_hour, &self.common.per_memory_gb_hour]
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Amount> {
+        self.types.values().flatten().chain(self.hourly()).chain([&self.common.least])
+    }
+}
+
+fn are_zero<'a>(amounts: impl IntoIterator<Item = &'a Amount>) -> bool {
+    amounts.into_iter().all(|amount| amount.0.is_zero())
+}

@@ -1,0 +1,61 @@
+//! Checks the settings with which the owner keeps control: the worker's name, hours, share and unpaid time.
+
+use std::time::Duration;
+
+use ciro_domain::currency::Currency;
+use ciro_domain::extension::WorkerExtension;
+use ciro_domain::metering::HourlyPrices;
+use ciro_domain::worker::is_worker_name;
+
+use super::{Settings, range};
+use crate::config::{self, Layered};
+use crate::hours::Hours;
+use crate::unpaid::UnpaidLimit;
+
+#[derive(Clone, Debug, Default)]
+pub struct OwnerSettings {
+    pub hours: Hours,
+    pub run_past_hours: bool,
+    pub low_priority: bool,
+    pub enforce_share: bool,
+    pub unpaid_limit: Option<UnpaidLimit>,
+}
+
+pub(super) fn check(layered: &Layered) -> Result<OwnerSettings, config::Error> {
+    let config::File { worker, limits, .. } = &layered.file;
+    range(layered, "limits.max_unpaid_percent", limits.max_unpaid_percent.into(), 0..=100)?;
+    let allowance = Duration::from_secs(limits.unpaid_allowance_secs.into());
+    Ok(OwnerSettings {
+        hours: Hours::parse(&worker.hours).map_err(|problem| layered.refuse("worker.hours", problem))?,
+        run_past_hours: worker.run_past_hours,
+        low_priority: limits.low_priority,
+        enforce_share: limits.enforce_share,
+        unpaid_limit: Some(UnpaidLimit { percent: limits.max_unpaid_percent, allowance }).filter(|it| it.percent < 100),
+    })
+}
+
+pub(super) fn name(layered: &Layered) -> Result<Option<WorkerExtension>, config::Error> {
+    match layered.file.worker.name.trim() {
+        "" => Ok(None),
+        name if is_worker_name(name) => Ok(Some(WorkerExtension::Name(name.to_owned()))),
+        _ => Err(layered.refuse("worker.name", "expected at most 64 bytes, without control characters")),
+    }
+}
+
+impl Settings {
+    /// Converts the prices with the cluster's token, and declares the hourly ones.
+    pub(crate) fn set_prices(&mut self, currency: Option<&Currency>) {
+        let hourly = self.price_list.apply(currency, &mut self.terms);
+        let is_declared = hourly != HourlyPrices::default() && self.price_list.problem(currency).is_none();
+        let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::HourlyPrices(_)));
+        self.capabilities.extensions =
+            others.cloned().chain(is_declared.then_some(WorkerExtension::HourlyPrices(hourly))).collect();
+    }
+
+    /// The probable mistakes, and the reasons for which this worker would earn nothing.
+    pub fn all_warnings(&self) -> Vec<String> {
+        let unpaid = "this worker has no payout address, so it gets no paid jobs: set worker.payout_address";
+        let unpaid = self.capabilities.payout_address.is_none().then(|| unpaid.to_owned());
+        self.warnings.iter().cloned().chain(self.price_list.warning()).chain(unpaid).collect()
+    }
+}

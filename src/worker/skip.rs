@@ -1,0 +1,65 @@
+//! The reasons for which a worker does not bid for an announced job.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Skip {
+    WrongType,
+    TooExpensive,
+    Requirements,
+    Input,
+    Image,
+    Timeout,
+    PastHours,
+    NotSettled,
+    NoPayoutAddress,
+    Metered,
+    RefusedClient,
+    UnpaidClient,
+    BidHook,
+    Unavailable,
+    Busy,
+}
+
+impl Skip {
+    /// A stable code for programs.
+    pub fn code(self) -> &'static str {
+        self.code_and_text().0
+    }
+
+    /// Completes the words "jobs that".
+    pub fn text(self) -> &'static str {
+        self.code_and_text().1
+    }
+
+    /// The reason that stands for a requirement of [`ciro_domain::matching`].
+    pub fn of_requirement(requirement: &str) -> Self {
+        match requirement {
+            "type" => Self::WrongType,
+            "input" | "files" | "env" => Self::Input,
+            "image" => Self::Image,
+            "settlement" => Self::NotSettled,
+            "payout_address" => Self::NoPayoutAddress,
+            "metered" => Self::Metered,
+            _ => Self::Requirements,
+        }
+    }
+
+    fn code_and_text(self) -> (&'static str, &'static str) {
+        match self {
+            Self::WrongType => ("wrong_type", "have a type which this worker does not run"),
+            Self::TooExpensive => ("too_expensive", "offer less than this worker asks"),
+            Self::Requirements => ("requirements", "need more hardware or reputation, or other frameworks"),
+            Self::Input => ("input", "have inputs which this worker does not accept"),
+            Self::Image => ("image", "need an image which this worker does not allow"),
+            Self::Timeout => ("timeout", "have a timeout above max_run_secs"),
+            Self::PastHours => ("past_hours", "have a timeout past this worker's hours (worker.run_past_hours)"),
+            Self::NotSettled => ("not_settled", "are not paid on chain (price.only_settled)"),
+            Self::NoPayoutAddress => ("no_payout_address", "are paid on chain, and need worker.payout_address"),
+            Self::Metered => ("metered", "are metered, and need prices by the hour"),
+            Self::RefusedClient => ("refused_client", "are from a client in limits.refused_clients"),
+            Self::UnpaidClient => ("unpaid_client", "are from a client above limits.max_unpaid_percent"),
+            Self::BidHook => ("bid_hook", "the [bidding] command has not accepted"),
+            Self::Unavailable => ("unavailable", "came while this worker or their type was paused"),
+            Self::Busy => ("busy", "came while this worker was full or not asked"),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The answer of `ciro-worker status`. Its JSON is an interface: fields are only added.
+
+use std::collections::BTreeMap;
+
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{self as proto, Standing};
+use ciro_domain::chain::Felt;
+use ciro_domain::currency::Currency;
+use ciro_domain::metering::HourlyPrices;
+use ciro_domain::{JobId, Price, WorkerId};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub worker_id: Option<WorkerId>,
+    pub name: Option<String>,
+    pub uptime_secs: u64,
+    pub connected: bool,
+    pub takes_jobs: bool,
+    /// Why the worker gets no jobs, or not all that it could.
+    pub causes: Vec<Cause>,
+    pub warnings: Vec<String>,
+    pub slots: u32,
+    pub running: Vec<RunningJob>,
+    pub trusted: bool,
+    pub reputation: Option<u32>,
+    /// Oldest first.
+    pub reputation_changes: Vec<ReputationChange>,
+    pub prices: String,
+    pub payout_address: Option<Felt>,
+    /// `None` if no coordinator reports them now.
+    pub earnings: Option<Earnings>,
+    pub jobs: JobCounts,
+    pub market: Market,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cause {
+    pub code: String,
+    pub detail: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RunningJob {
+    pub id: JobId,
+    pub r#type: String,
+    pub running_secs: u64,
+    pub price: Price,
+    pub settled: bool,
+    pub metered: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReputationChange {
+    pub fact: String,
+    pub times: u32,
+    /// The reputation afterwards.
+    pub value: u32,
+}
+
+/// See [`proto::Earnings`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Earnings {
+    pub held: Price,
+    pub owed: Price,
+    pub parked: Price,
+    pub paid: Price,
+    pub unsettled: Price,
+    pub last_payment: Option<Felt>,
+}
+
+/// Counts since the worker's start.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct JobCounts {
+    pub seen: u64,
+    pub skipped: BTreeMap<String, u64>,
+    pub bid: u64,
+    pub won: u64,
+    /// `higher_price` for the types whose last bid was above the going price, else `other`.
+    pub lost: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Market {
+    /// Whether the cluster pays on chain.
+    pub settles: bool,
+    pub currency: Option<Currency>,
+    /// By job type, the median winning bid of recent jobs.
+    pub going_prices: BTreeMap<String, Price>,
+    /// The medians of other workers; 0 where none has a price.
+    pub hourly_prices: HourlyPrices,
+}
+
+impl Cause {
+    pub(super) fn new(code: &str, detail: impl Into<String>) -> Self {
+        Self { code: code.to_owned(), detail: detail.into() }
+    }
+}
+
+impl Earnings {
+    pub(super) fn of(told: &proto::Earnings) -> Self {
+        let [held, owed, parked, paid, unsettled] =
+            [&told.held, &told.owed, &told.parked, &told.paid, &told.unsettled].map(|bytes| amount(bytes));
+        Self { held, owed, parked, paid, unsettled, last_payment: told.last_payment.parse().ok() }
+    }
+}
+
+impl Market {
+    pub(super) fn of(standing: &Standing) -> Self {
+        Self {
+            settles: standing.settles,
+            currency: Currency::new(&standing.symbol, standing.decimals),
+            going_prices: standing.going_prices.iter().map(|it| (it.r#type.clone(), amount(&it.price))).collect(),
+            hourly_prices: standing.others_ask.as_ref().and_then(wire::hourly_from_proto).unwrap_or_default(),
+        }
+    }
+
+    /// An amount for people.
+    pub fn show(&self, amount: Price) -> String {
+        ciro_domain::currency::show(amount, self.currency.as_ref())
+    }
+}
+
+fn amount(bytes: &[u8]) -> Price {
+    wire::price_from_bytes(bytes).unwrap_or_default()
+}

@@ -1,0 +1,139 @@
+//! Answers a worker's inquiry about itself: its state, its earnings, and why waiting jobs do not suit it.
+//!
+//! Invariants
+//!
+//! * An answer names no job, client or other worker. It has only types and medians of the jobs that any worker may
+//!   hear of, and a worker that is not admitted does not get those either.
+//! * Keys are free, so the full answers of all workers together take a bounded share of the node's time.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_base::{clock, wire};
+use ciro_consensus as consensus;
+use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::feature_level::MARKET;
+use ciro_domain::matching::obstacles;
+use ciro_domain::metering::HourlyPrices;
+use ciro_domain::worker::Liveness;
+use ciro_domain::{Job, Price, State, Worker, WorkerId};
+use tokio::sync::Mutex;
+
+/// Queues of waiting jobs, and recently ended jobs, that one answer examines.
+const QUEUES_MAX: usize = 64;
+const RECENT_JOBS: usize = 512;
+
+/// After a full answer, the next one waits this many times as long as it took.
+const REST_FACTOR: u32 = 20;
+
+/// An inquiry that cannot have its turn in this time gets the short answer. Workers ask a second node after a second.
+const TURN_WAIT: Duration = Duration::from_millis(500);
+
+/// A node that has not heard a leader for this long reports that there is none.
+const LEADERLESS_MS: u64 = 5_000;
+
+/// The time at which the next full answer may begin.
+#[derive(Default)]
+pub struct Inquiries(Mutex<Option<Instant>>);
+
+impl Inquiries {
+    pub(super) async fn answer(&self, client: &consensus::Handle, worker: WorkerId, full: bool) -> proto::Standing {
+        let mut answer = client.read(|state| standing(state, worker));
+        answer.has_leader = client.summary().staleness_ms.is_some_and(|ms| ms < LEADERLESS_MS);
+        if full && let Ok(mut next) = tokio::time::timeout(TURN_WAIT, self.0.lock()).await {
+            tokio::time::sleep_until(next.unwrap_or_else(clock::instant).into()).await;
+            let begun = clock::instant();
+            add_details(&mut answer, &client.view(), worker);
+            *next = Some(begun + begun.elapsed() * REST_FACTOR);
+        }
+        answer
+    }
+}
+
+fn standing(state: &State, id: WorkerId) -> proto::Standing {
+    let worker = state.worker(id).filter(|_| state.access().admits(id));
+    let name = match worker {
+        None if state.access().admits(id) => "unregistered",
+        None => "not_admitted",
+        Some(worker) if worker.standing.is_blocked => "blocked",
+        Some(worker) => state.worker_state(worker).as_str(),
+    };
+    proto::Standing {
+        state: name.to_owned(),
+        trusted: worker.is_some_and(|worker| worker.standing.is_trusted),
+        reputation: worker.map(|worker| worker.reputation),
+        banned_for_ms: worker.and_then(|worker| worker.banned_until).map_or(0, |until| until.since(state.now())),
+        settles: state.chain().target().is_some(),
+        symbol: state.currency().map(|currency| currency.symbol().to_owned()).unwrap_or_default(),
+        decimals: state.currency().map_or(0, |currency| currency.decimals()),
+        unsuitable: worker.map(|worker| unsuitable(state, worker)).unwrap_or_default(),
+        ..Default::default()
+    }
+}
+
+fn add_details(answer: &mut proto::Standing, state: &State, worker: WorkerId) {
+    answer.earnings = (state.level() >= MARKET).then(|| earnings(state, worker));
+    for change in state.worker(worker).iter().flat_map(|worker| &worker.changes) {
+        let fact = change.fact.as_str().to_owned();
+        answer.reputation_changes.push(proto::ReputationChange { fact, times: change.times, value: change.value });
+    }
+    if state.access().admits(worker) {
+        answer.going_prices = going_prices(state);
+        answer.others_ask = Some(wire::hourly_to_proto(others_ask(state, worker)));
+    }
+}
+
+fn earnings(state: &State, worker: WorkerId) -> proto::Earnings {
+    let account = state.account(worker);
+    proto::Earnings {
+        held: wire::price_to_bytes(state.held_amount(worker)),
+        owed: wire::price_to_bytes(account.owed),
+        parked: wire::price_to_bytes(state.parked_amount(worker)),
+        paid: wire::price_to_bytes(account.paid),
+        unsettled: wire::price_to_bytes(account.unsettled),
+        last_payment: account.last_payment.map(|hash| hash.to_string()).unwrap_or_default(),
+    }
+}
+
+fn is_public(job: &Job) -> bool {
+    job.spec.workers().is_none() && job.spec.secrets_file().is_none()
+}
+
+/// The leader announces such jobs only if they suit another worker, so this one may never hear of them.
+fn unsuitable(state: &State, worker: &Worker) -> Vec<proto::UnsuitableJobs> {
+    let queues = state.queues().take(QUEUES_MAX).filter(|(job, _)| is_public(job));
+    let found = queues.filter_map(|(job, _)| {
+        let requirement = obstacles(&job.spec, worker, None).first()?.requirement.to_owned();
+        Some(proto::UnsuitableJobs { requirement, r#type: job.spec.kind.clone() })
+    });
+    found.collect()
+}
+
+fn going_prices(state: &State) -> Vec<proto::GoingPrice> {
+    let recent = state.ended_in_memory(EndKey::default()..EndKey::MAX, Order::NewestFirst).take(RECENT_JOBS);
+    let mut bids: BTreeMap<String, Vec<Price>> = BTreeMap::new();
+    for job in recent.map(|ended| ended.job).filter(|job| job.is_billed() && is_public(job)) {
+        bids.entry(job.spec.kind.clone()).or_default().extend(job.leading_run().map(|run| run.award.price));
+    }
+    bids.into_iter()
+        .map(|(r#type, bids)| proto::GoingPrice { r#type, price: wire::price_to_bytes(median(bids)) })
+        .collect()
+}
+
+/// For each resource, the median among the other online workers that have a price for it.
+fn others_ask(state: &State, asker: WorkerId) -> HourlyPrices {
+    let others = state.workers().filter(|worker| worker.id != asker && worker.verdict == Liveness::Online);
+    let all: Vec<HourlyPrices> = others.filter_map(|worker| worker.capabilities.hourly_prices()).collect();
+    let of = |price: fn(&HourlyPrices) -> Price| median(all.iter().map(price).filter(|price| price.0 > 0).collect());
+    HourlyPrices {
+        per_gpu: of(|it| it.per_gpu),
+        per_cpu: of(|it| it.per_cpu),
+        per_memory_gb: of(|it| it.per_memory_gb),
+    }
+}
+
+fn median(mut prices: Vec<Price>) -> Price {
+    prices.sort_unstable();
+    prices.get(prices.len() / 2).copied().unwrap_or_default()
+}
