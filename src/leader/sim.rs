@@ -9,8 +9,8 @@
 //! Real code: all of `domain`; the turns of settlement and the steps of auction rounds; the decisions of the other
 //! `leader` duties (leases, offline workers, stop orders, dispatch, publishing); `soft_state::Heartbeats`; the worker's
 //! bidder, signatures, running attempts and reserved resources. Odd seeds have graphics cards ([`cards`]), and half of the
-//! others have waiting slots. Seeds from a million on have trusted workers, [`cheats`] and checked jobs; [`batch`]
-//! measures what those cheats gain.
+//! others have waiting slots. Seeds from a million on have trusted workers, [`cheats`], and checked and metered jobs
+//! ([`bills`]); [`batch`] measures what those cheats gain.
 //!
 //! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
 //! ([`duties`]), the mesh, execution and outbox of workers ([`workers`]), Kafka ([`broker`]) and its consumer, the
@@ -28,6 +28,7 @@
 //! ```
 
 mod batch;
+mod bills;
 mod broker;
 mod cards;
 mod cheats;
@@ -59,6 +60,7 @@ struct Report {
     /// Virtual time at the end, in milliseconds.
     end: u64,
     seen: Seen,
+    bills: bills::Bills,
     lines: Vec<String>,
     /// The violated invariant, if any.
     broken: Option<String>,
@@ -85,6 +87,7 @@ fn play(seed: u64, defect: Option<Defect>, verbose: bool) -> Report {
         events: world.trace.events,
         end: world.now,
         seen: world.checks.seen,
+        bills: world.checks.bills,
         lines: world.trace.lines.take().unwrap_or_default(),
         broken: played.err().map(told),
     }

@@ -12,6 +12,7 @@ mod funds;
 mod harness_tests;
 mod idle;
 mod leader_kills;
+mod metered;
 mod misconfigured;
 mod outage;
 mod outputs;

@@ -227,3 +227,19 @@ async fn old_days_are_removed_while_they_are_read_and_jobs_are_written() {
     cluster.until_alarms(&[]).await;
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_worker_of_a_redundant_job_is_credited_with_its_own_price() {
+    let postgres = Postgres::start(&[]);
+    let mut cluster = postgres.cluster(1, &[]).await;
+    let mut workers = vec![];
+    for price in [10, 20] {
+        workers.extend(cluster.strangers(1, &crate::strangers::config(price, "cat")).await);
+    }
+    cluster.run_batch("twice", 3, json!({"redundancy": 2})).await;
+    cluster.until_shows("/history/stats", |stats| stats["rows"][0]["price"] == "90").await;
+    for (worker, owed) in workers.iter().zip(["30", "60"]) {
+        let stats = json_of(&cluster, &["history", "stats", "--by", "worker", "--name", worker]);
+        assert!(stats["rows"][0]["price"] == owed && stats["rows"][0]["completed"] == 3, "{stats}");
+    }
+}

@@ -54,6 +54,7 @@ mod node_kills;
 mod normal_operation;
 mod operations;
 mod outputs;
+mod owners;
 mod parents;
 mod partitions;
 mod paused;

@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Waits until the worker has registered and was heard.
-    async fn id_of_worker(&self, worker: usize) -> String {
+    pub async fn id_of_worker(&self, worker: usize) -> String {
         let path = self.workers[worker].dir.join("data/worker.json");
         until(secs(30), "the worker is there", async || {
             let file: Value = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
@@ -65,17 +65,17 @@ impl Cluster {
         .await
     }
 
-    fn administer(&self, args: &[&str]) -> String {
+    pub fn administer(&self, args: &[&str]) -> String {
         run(&mut self.local(self.running()[0], args))
     }
 
-    async fn read(&self, path: &str) -> Value {
+    pub async fn read(&self, path: &str) -> Value {
         until(secs(30), path, async || self.client.get(self.running()[0], path).await.filter(|it| it.status < 500))
             .await
             .body
     }
 
-    async fn list(&self, query: &str) -> Vec<Value> {
+    pub async fn list(&self, query: &str) -> Vec<Value> {
         let (mut jobs, mut cursor) = (Vec::new(), String::new());
         loop {
             let page = self.read(&format!("/jobs?limit=1000&consistency=linearizable&{query}{cursor}")).await;
@@ -85,7 +85,7 @@ impl Cluster {
         }
     }
 
-    async fn submit_batch(&self, tag: &str, count: usize, fields: Value) {
+    pub async fn submit_batch(&self, tag: &str, count: usize, fields: Value) {
         let job = |n: usize| {
             let mut job = json!({"type": "work", "payload": STANDARD.encode(n.to_string()), "tags": [tag]});
             job.as_object_mut().unwrap().extend(fields.as_object().cloned().unwrap());
@@ -101,14 +101,14 @@ impl Cluster {
         }
     }
 
-    async fn until_ended(&self, tag: &str, limit: Duration) -> Vec<Value> {
+    pub async fn until_ended(&self, tag: &str, limit: Duration) -> Vec<Value> {
         let path = format!("/jobs?limit=1&consistency=linearizable&tag={tag}");
         until(limit, "the batch has ended", async || (self.read(&path).await["jobs"] == json!([])).then_some(())).await;
         self.list(&format!("state=all&tag={tag}")).await
     }
 
     /// Runs jobs, all of which must complete.
-    async fn run_batch(&self, tag: &str, count: usize, fields: Value) -> Vec<Value> {
+    pub async fn run_batch(&self, tag: &str, count: usize, fields: Value) -> Vec<Value> {
         self.submit_batch(tag, count, fields).await;
         let jobs = self.until_ended(tag, secs(120)).await;
         assert_eq!(jobs.len(), count);
@@ -116,7 +116,7 @@ impl Cluster {
         jobs
     }
 
-    async fn part_of(&self, job: &Value, part: &str) -> Value {
+    pub async fn part_of(&self, job: &Value, part: &str) -> Value {
         self.read(&format!("/jobs/{}/{part}", job["id"].as_str().unwrap())).await
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     /// What `verify` says about the job's receipt, which must be valid.
-    async fn verified(&self, job: &Value) -> String {
+    pub async fn verified(&self, job: &Value) -> String {
         let receipt = self.file("receipt.json", self.part_of(job, "receipt").await.to_string().as_bytes());
         let (said, code) = self.offline(&["verify", &receipt]);
         assert_eq!(code, Some(0), "{said}");

@@ -160,3 +160,33 @@ def test_a_file_of_a_gibibyte_takes_little_memory(devnet):
     )
     print(f"{mib} MiB more memory, {time.monotonic() - begun:.0f} s")
     assert mib <= 64
+
+
+def rewritten(old, new):
+    """Changes the JSON of answers, and their length with it."""
+
+    def change(data):
+        head, _, body = data.replace(old, new).partition(b"\r\n\r\n")
+        return re.sub(rb"(?i)(?<=content-length: )\d+", b"%d" % len(body), head) + b"\r\n\r\n" + body
+
+    return lambda data: change(data) if old in data else data
+
+
+def test_amounts_in_tokens_are_converted_exactly_or_refused(devnet, ciro):
+    with pytest.raises(ValueError, match="knows none"):
+        ciro.submit("cat", max_price="1 STRK")
+    with_token = rewritten(b'"currency":null', b'"currency":{"symbol":"STRK","decimals":18}')
+    with Proxy(devnet.urls()[0], down=with_token) as proxy, Client(proxy.url) as paying:
+        job = paying.submit("cat", max_price="12345678901.000000000000000001 strk", metered=True)
+        assert job.info()["max_price"] == "12345678901000000000000000001"
+        for wrong in ["1 ETH", "0.0000000000000000001 STRK"]:
+            with pytest.raises(ValueError, match=wrong):
+                paying.submit("cat", max_price=wrong)
+
+
+def test_an_unchecked_result_comes_with_a_warning(devnet, ciro):
+    job_id = ciro.run("cat", "x").job_id
+    unchecked = rewritten(b'"worker_public_key"', b'"check_state":"unchecked","worker_public_key"')
+    with Proxy(devnet.urls()[0], down=unchecked) as proxy, Client(proxy.url) as client:
+        with pytest.warns(UserWarning, match="not checked"):
+            client.job(job_id).result()

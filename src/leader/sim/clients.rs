@@ -64,6 +64,13 @@ impl Clients {
         }
     }
 
+    /// Makes every second job without redundancy metered.
+    pub fn meter_some(&mut self) {
+        for wish in self.wishes.iter_mut().filter(|wish| wish.submit.spec.redundancy == 1).step_by(2) {
+            wish.submit.spec.set_extension(JobExtension::Metered);
+        }
+    }
+
     /// Records of the topic from an offset on.
     pub fn offered(&self, from: u64, now: u64) -> impl Iterator<Item = (u64, &Submit)> {
         let written = (0..).zip(&self.feed).filter(move |(_, (at, _))| *at <= now);

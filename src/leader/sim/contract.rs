@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::JobId;
-use ciro_domain::chain::{Block, Confirmation, Felt, Landed, Stage, Transaction};
+use ciro_domain::chain::{Block, Confirmation, Felt, JobStage, Landed, Stage, Transaction};
 
 use super::world::{World, note};
 use crate::sim_duties::settle::{ChainSnapshot, Sent, asserted};
@@ -124,10 +124,14 @@ impl Contract {
         }
     }
 
+    pub fn succeeded(&self) -> impl Iterator<Item = &JobStage> {
+        self.done().filter(|done| done.reverted.is_none()).flat_map(|done| &done.transaction.items)
+    }
+
     /// Settled stages by job and journal entry, and how often each succeeded.
     pub fn settled(&self) -> BTreeMap<(JobId, Stage, u64), u32> {
         let mut settled = BTreeMap::new();
-        for item in self.done().filter(|done| done.reverted.is_none()).flat_map(|done| &done.transaction.items) {
+        for item in self.succeeded() {
             *settled.entry((item.job, item.stage, item.seq)).or_default() += 1;
         }
         settled

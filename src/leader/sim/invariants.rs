@@ -13,6 +13,7 @@ use ciro_domain::kafka::{IntakeItem, OutputTopic};
 use ciro_domain::worker::{Liveness, WorkerState};
 use ciro_domain::{Command, JobId, JobState, LogEntry, State, WorkerId, fixtures, invariants};
 
+use super::bills::Bills;
 use super::cheats::JUNK;
 use super::faults::Defect;
 use super::workers::seal;
@@ -76,6 +77,7 @@ pub(super) struct Checks {
     /// Registrations on chain that were dead letters at some time, by their journal entry.
     parked: BTreeMap<u64, JobId>,
     pub seen: Seen,
+    pub bills: Bills,
     pub trusted: BTreeSet<WorkerId>,
     /// The journal entries of the ends of checks, which Kafka does not get.
     ends_of_checks: BTreeSet<u64>,
@@ -339,6 +341,9 @@ impl World {
             checks.replies(state, record, entry.replies());
         }
         checks.journal(state);
+        if !checks.trusted.is_empty() {
+            checks.bills.note(state);
+        }
         if let Some(record) = &entry.record {
             checks.dropped(record, entry.replies());
         }
@@ -395,6 +400,7 @@ impl World {
         let lacks = |(job, life): (&JobId, &Life)| match life.ended {
             Some(JobState::Completed) if !has(*job, Stage::Register) => Some((*job, Stage::Register)),
             Some(JobState::Completed) if !has(*job, Stage::Settle) => Some((*job, Stage::Settle)),
+            Some(_) if self.checks.bills.has(*job) => (!has(*job, Stage::Settle)).then_some((*job, Stage::Settle)),
             Some(_) if life.completed == 0 && has(*job, Stage::Register) && !has(*job, Stage::Refund) => {
                 Some((*job, Stage::Refund))
             }
@@ -408,6 +414,9 @@ impl World {
         let first = &self.nodes[0].state;
         invariants::check(first);
         self.contract.check();
+        if self.has_strangers() {
+            self.checks.bills.check(first, &self.contract);
+        }
         let bytes = fixtures::bytes(first);
         for (number, node) in self.nodes.iter().enumerate() {
             assert_eq!(node.state.hash(), first.hash(), "nodes 0 and {number} differ in the end");

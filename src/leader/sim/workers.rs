@@ -194,6 +194,7 @@ impl World {
             running: hand.running_attempts.running(),
             progress: Arc::default(),
             stopping: false,
+            paused: false,
             cannot_run: false,
             unavailable: vec![],
         }
@@ -233,6 +234,8 @@ impl World {
         let turn = self.between(0, 1_000);
         let hand = &self.crew[worker];
         let offer = WorkerCapacity {
+            secs_left: None,
+            unpaid_clients: &[],
             capabilities: &hand.capabilities,
             terms: &hand.terms,
             expected_ms: &hand.slots.expected_ms,
@@ -403,9 +406,11 @@ impl World {
             return;
         }
         let ((job, attempt), by) = (key, hand.id);
+        let duration_ms = if hand.cheat.is_some() { u64::MAX } else { 1_500 };
         let report = if fails || act == Act::Fail {
             let (code, detail) = ("exit_code".to_owned(), "exited with 1".to_owned());
-            Command::Fail(Box::new(Fail { job, attempt, worker: by, code, detail, retryable }))
+            let fail = Box::new(Fail { job, attempt, worker: by, code, detail, retryable });
+            if self.checks.trusted.is_empty() { Command::Fail(fail) } else { Command::FailAfter { fail, duration_ms } }
         } else {
             let output = match act {
                 Act::Invent => JUNK.to_vec(),
@@ -421,7 +426,7 @@ impl World {
                 kept_size: 0,
                 output_sha256: digest,
                 exit_code: 0,
-                duration_ms: 5,
+                duration_ms,
                 signature: seal(job, attempt, by, digest),
             }))
         };

@@ -75,7 +75,7 @@ impl Intruder {
     }
 
     async fn say(&self, node: PeerId, body: Body) -> Option<proto::WorkerReply> {
-        let bytes = wire::encode(&proto::WorkerRequest { body: Some(body) });
+        let bytes = wire::encode(&proto::WorkerRequest { body: Some(body), inquiry: None });
         wire::decode(self.mesh.request(node, Lane::Worker, bytes, ANSWER).await.ok()?)
     }
 

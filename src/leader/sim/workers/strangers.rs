@@ -1,8 +1,9 @@
 //! Trusted workers and cheats among the simulated workers.
 
 use ciro_domain::access::AccessCommand;
+use ciro_domain::extension::WorkerExtension;
 use ciro_domain::feature_level::MARKET;
-use ciro_domain::{Command, JobId};
+use ciro_domain::{Command, JobId, Price, metering, resources};
 use ciro_mesh::Identity;
 use rand::Rng as _;
 
@@ -15,7 +16,7 @@ use crate::sim::world::{World, note};
 const TRUSTED: usize = 2;
 
 impl World {
-    /// Makes all workers after the third cheat, and adds checked jobs.
+    /// Makes all workers after the third cheat, and adds checked and metered jobs.
     pub(in crate::sim) fn add_strangers(&mut self, has_cards: bool) {
         self.crew.push(SimWorker::new(9, &mut self.rng, has_cards));
         for hand in &mut self.crew[TRUSTED + 1..] {
@@ -23,6 +24,8 @@ impl World {
         }
         self.checks.trusted = self.crew[..TRUSTED].iter().map(|hand| hand.id).collect();
         self.clients.add_checked(&mut self.rng);
+        self.clients.meter_some();
+        self.crew.iter_mut().for_each(SimWorker::sell_by_the_hour);
     }
 
     pub(in crate::sim) fn has_strangers(&self) -> bool {
@@ -53,5 +56,14 @@ impl World {
         let hand = &mut self.crew[worker];
         hand.identity = Identity::from_secret(self.rng.random());
         hand.id = hand.identity.id();
+    }
+}
+
+impl SimWorker {
+    fn sell_by_the_hour(&mut self) {
+        let features = WorkerExtension::Features([resources::FEATURE, metering::FEATURE].map(str::to_owned).into());
+        let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Features(_)));
+        self.capabilities.extensions = others.cloned().chain([features]).collect();
+        self.terms.values_mut().for_each(|terms| terms.rates.hourly.per_cpu = Price(300));
     }
 }
