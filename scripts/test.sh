@@ -262,7 +262,7 @@ demo_on() {
 tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' && env_survives_the_leader || return
-  for guide in jobs trust files workers kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
+  for guide in jobs trust files workers earn kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
   as_documented docs/guides/jobs.md Pipelines && dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }
@@ -295,7 +295,7 @@ dashboards_work() {
     scripts/postgres.sh psql --dir "$CIRO_DEVNET_DIR/postgres" -v ON_ERROR_STOP=1 -o /dev/null
 }
 
-tried_on_chain() { as_documented docs/guides/settlement.md 'Try it'; }
+tried_on_chain() { as_documented docs/guides/settlement.md 'Try it' && as_documented docs/guides/earn.md 'Try it'; }
 
 # commands_under PAGE HEADING: what stands there in blocks marked sh, up to the next heading.
 commands_under() {
