@@ -41,7 +41,7 @@ These checks are made, in this order:
             ran it, or its lot has passed
   awards    each award follows from the recorded bids, its price is within the
             job's offer, and the winner signed its bid
-  payment   each worker whose result counts gets the price of its bid, or its metered part
+  payment   each worker whose result counts gets its bid, or the metered part
   input     the given input file has the digest in the receipt
   output    the given output file has the digest in the receipt
 

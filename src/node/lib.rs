@@ -160,13 +160,7 @@ async fn start(
     detect_pauses(&heartbeats, &groups.mesh);
     let (bid_inbox, answers) = (leadership::BidInbox::default(), api::Answers::default());
     let files = files.start(raft.client(), mesh.clone(), &groups.mesh);
-    let services = route::Services {
-        inquiries: Default::default(),
-        raft: Arc::clone(&raft),
-        mesh: mesh.clone(),
-        answers: answers.clone(),
-        files: files.clone(),
-    };
+    let services = route::Services::new(Arc::clone(&raft), mesh.clone(), answers.clone(), files.clone());
     route::start(inbox, services, &heartbeats, &bid_inbox, &groups.mesh);
 
     let lost_bids = UnplacedRounds::default();

@@ -61,6 +61,12 @@ pub(super) struct Services {
     pub inquiries: worker_reports::Inquiries,
 }
 
+impl Services {
+    pub fn new(raft: Arc<Raft>, mesh: Handle, answers: Answers, files: ciro_files::Files) -> Self {
+        Self { raft, mesh, answers, files, inquiries: worker_reports::Inquiries::default() }
+    }
+}
+
 pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, bid_inbox: &BidInbox, tasks: &Tasks) {
     let Services { raft, mesh, .. } = &services;
     tasks.spawn_until_stopped("admission", worker_reports::follow_admission(raft.client(), mesh.clone()));

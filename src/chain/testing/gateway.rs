@@ -138,6 +138,10 @@ impl Network {
             vec![hex(0x70_u64), one(), zero(), one(), zero(), zero()]
         } else if is(selectors::IS_VALID_SIGNATURE) {
             vec![text(b"VALID")]
+        } else if is(selectors::SYMBOL) {
+            vec![text(b"STRK")]
+        } else if is(selectors::DECIMALS) {
+            vec![hex(18_u64)]
         } else if is(selectors::IS_COORDINATOR) {
             vec![one()]
         } else if is(selectors::GET_EPOCH) || is(selectors::GET_PENDING_ADMIN) {

@@ -55,7 +55,7 @@ fn an_invalid_value_is_refused_with_what_is_expected() {
         "{error}"
     );
     let error = read("[price]\ndefault = \"cheap\"", &[], vec![]).unwrap_err();
-    assert!(error.starts_with("FILE: price.default: ") && error.contains("decimal"), "{error}");
+    assert!(error.starts_with("FILE: price.default: ") && error.contains("a whole number"), "{error}");
     let error = read("", &[("CIRO_WORKER__LOG__FORMAT", "xml")], vec![]).unwrap_err();
     assert!(error.starts_with("CIRO_WORKER__LOG__FORMAT: log.format: ") && error.contains("`json`"), "{error}");
     assert!(read("\n[worker", &[], vec![]).unwrap_err().starts_with("FILE:2: not valid TOML: "));

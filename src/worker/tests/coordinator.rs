@@ -31,7 +31,7 @@ pub fn attempt(job: u8, attempt: u32) -> Key {
 
 #[derive(Debug)]
 pub enum Heard {
-    Registered(Register),
+    Registered(Box<Register>),
     /// A registration that was refused.
     NotAdmitted,
     /// An invitation.
@@ -324,7 +324,7 @@ async fn answer(request: WorkerRequest, events: &mpsc::Sender<Heard>, state: &Mu
         }
         Body::Register(register) => {
             registered(state);
-            events.send(Heard::Registered(register)).await.ok();
+            events.send(Heard::Registered(Box::new(register))).await.ok();
             Some(WorkerReply { items: vec![ok()], ..Default::default() })
         }
         Body::Leave(_) => Some(WorkerReply { items: vec![ok()], ..Default::default() }),

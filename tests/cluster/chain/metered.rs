@@ -20,7 +20,7 @@ async fn chain_pays_a_tenth_of_the_bid_for_a_tenth_of_the_timeout_although_the_l
     let mut cluster =
         Cluster::start_as(3, 0, &format!("ciro-chain-{:x}", rand::random::<u64>()), fixture.settings()).await;
     let config = format!(
-        "[worker]\npayout_address = '{:#x}'\n[price]\nper_gpu_hour = '0.000000000018 CIRO'\nonly_settled = true\n\
+        "[worker]\npayout_address = '{:#x}'\n[price]\nper_gpu_hour = '0.000000000018 STORY'\nonly_settled = true\n\
          [jobs.work]\ncommand = ['sleep', '20']",
         payout(1)
     );
