@@ -18,6 +18,7 @@ import ciro
 READ = {
     "BatchAnswer": ["results", "applied_index"],
     "BatchItem": ["index", "status", "job", "id", "state", "problem"],
+    "Currency": ["symbol", "decimals"],
     "FileList": ["max_file_bytes"],
     "Job": ["id", "state", "attempt", "redundancy", "error"],
     "JobResult": ["attempt", "worker_id", "output", "output_ref", "output_sha256", "duration_ms", "signature"],

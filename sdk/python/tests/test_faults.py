@@ -70,8 +70,9 @@ def test_many_waits_share_one_stream_that_continues_after_breaks(devnet):
         jobs = ciro.map("noop", [b""] * 200, after=gate)
         assert sum(b"GET /events" in data for data in requests) == 1
         proxy.break_all()
-        gate.cancel()
+        jobs.cancel()
         jobs.wait()
+        gate.cancel()
     assert b"GET /events?after=" in b"".join(requests) and b"/status" not in b"".join(requests)
 
 
