@@ -52,7 +52,8 @@ async fn every_end_of_a_metered_job_has_the_same_amount_in_receipt_bill_and_earn
     assert_eq!(bill(&cluster, "m")["owed"], sum.to_string());
     assert!(cluster.cli_fails(0, &["job", "wait", "--tag", "m"]).contains(&format!("{sum} owed for 4 jobs")));
     assert_eq!(cluster.read(&format!("/workers/{worker}/earnings")).await["amount"], sum.to_string());
-    let status = cluster.until_status(0, "earnings", |status| status["earnings"]["unsettled"] == sum.to_string()).await;
+    let total = sum.to_string();
+    let status = cluster.until_status(0, "earnings", |status| status["earnings"]["unsettled"] == total).await;
     assert_eq!(status["earnings"]["owed"], "0");
 }
 
