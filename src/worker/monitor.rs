@@ -1,7 +1,7 @@
 //! The state that the agent shares with the worker's owner. It asks the coordinators about this worker, answers
 //! `ciro-worker status`, and logs one line for each change.
 //!
-//! It exists before any coordinator has answered, so that it can report just that. No lock is held across an await.
+//! The monitor starts before any coordinator answers, so it can report that none does. No lock is held across an await.
 
 mod causes;
 mod changes;
