@@ -37,8 +37,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Connections beyond the limit, for probes, administrators and refusals: this many, and an eighth of the limit.
 const SPARE_CONNECTIONS: usize = 32;
 
-/// Connections of the node's socket. They are apart from the others, so that an administrator always gets one.
-const SOCKET_CONNECTIONS: usize = 16;
+/// Connections of the node's socket. They are apart from the others, so that an administrator always gets one. A
+/// command for a batch opens 32.
+const SOCKET_CONNECTIONS: usize = 256;
 
 /// The first byte of a connection with TLS: the type of the record with the client's handshake. No HTTP request begins
 /// with it.

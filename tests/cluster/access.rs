@@ -349,6 +349,16 @@ async fn streams_waits_and_downloads_end_within_a_second_of_their_token() {
     cluster.finish().await;
 }
 
+/// A connection on which the node has answered a request.
+fn answered_connection(socket: &std::path::Path) -> std::os::unix::net::UnixStream {
+    use std::io::{Read as _, Write as _};
+    let mut stream = std::os::unix::net::UnixStream::connect(socket).unwrap();
+    stream.set_read_timeout(Some(secs(20))).unwrap();
+    stream.write_all(b"GET /events HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    stream.read_exact(&mut [0]).expect("an answer");
+    stream
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_all_tokens_are_lost_the_socket_of_every_node_lets_people_in() {
     let mut cluster = Cluster::start_with(3, 1, &[WITH_TOKENS]).await;
@@ -356,6 +366,12 @@ async fn when_all_tokens_are_lost_the_socket_of_every_node_lets_people_in() {
     let refused = cluster.cli_fails(0, &["token", "revoke", id_of(&lost)]);
     assert!(refused.contains("last token"), "{refused}");
     cluster.cli(0, &["token", "revoke", "--force", id_of(&lost)]);
+
+        // Three commands that wait for batches hold this many connections.
+    let socket = cluster.nodes[0].dir.join("data/admin.sock");
+    let held: Vec<_> = (0..96).map(|_| answered_connection(&socket)).collect();
+    run(&mut cluster.local(0, &["status"]));
+    drop(held);
 
     // The leader dies as well. Until there is another one, the command may fail.
     cluster.kill(leader);
