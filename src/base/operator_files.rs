@@ -49,12 +49,31 @@ pub fn variables() -> impl Iterator<Item = (String, String)> {
 ///
 /// The file can not be read.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    if path != Path::new("-") {
-        return std::fs::read(path);
-    }
     let mut bytes = vec![];
-    stdin()?.read_to_end(&mut bytes)?;
+    open(path)?.read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Opens a file; `-` is standard input.
+///
+/// # Errors
+///
+/// The file cannot be opened, or it is standard input and that was named before.
+pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
+    Ok(if is_stdin(path) { Box::new(stdin()?) } else { Box::new(File::open(path)?) })
+}
+
+/// Whether the path is a name of standard input.
+pub fn is_stdin(path: &Path) -> bool {
+    ["-", "/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"].iter().any(|name| path == Path::new(name))
+}
+
+/// The path of a file with a secret, for a message. People give the secret itself by mistake.
+pub fn shown_path(path: &Path) -> &Path {
+    let text = path.to_string_lossy();
+    let is_secret =
+        ["ciro_t_", "ciro_w_", "ciro1"].iter().any(|start| text.contains(start)) && !text.contains(['/', '.']);
+    if is_secret && !path.exists() { Path::new("(a secret in place of a file's name)") } else { path }
 }
 
 /// Standard input, for a file that is named `-`.
@@ -124,6 +143,14 @@ pub fn read_secret(path: &Path, what: &str) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_in_place_of_a_path_is_not_shown() {
+        for secret in ["ciro_w_5Hd", " ciro1Abc\n", "\"ciro_t_1_2\""] {
+            assert!(!shown_path(Path::new(secret)).to_string_lossy().contains("ciro"));
+        }
+        assert_eq!(shown_path(Path::new("/etc/ciro1/token")), Path::new("/etc/ciro1/token"));
+    }
 
     #[test]
     fn a_path_that_only_a_shell_understands_is_refused_unless_it_exists() {

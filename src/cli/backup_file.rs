@@ -23,7 +23,7 @@ impl BackupFile {
         }
         let backup = Self::to_write(name);
         let mut copy = File::options().write(true).create_new(true).mode(0o600).open(backup.path())?;
-        if name == Path::new("-") {
+        if ciro_base::operator_files::is_stdin(name) {
             io::copy(&mut ciro_base::operator_files::stdin()?, &mut copy)?;
         } else {
             io::copy(&mut File::open(name)?, &mut copy)?;

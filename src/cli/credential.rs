@@ -58,7 +58,7 @@ impl Credential {
 
     fn of_file(path: &Path) -> Result<Self, Failure> {
         let cannot = |error: std::io::Error| cannot_read(path, &error);
-        if path == Path::new("-") {
+        if ciro_base::operator_files::is_stdin(path) {
             return Ok(Self { header: Mutex::new(read(stdin().map_err(cannot)?, path)?), file: None, only: None });
         }
         let file = File::open(path).map_err(cannot)?;
@@ -142,7 +142,7 @@ fn read(file: impl Read, path: &Path) -> Result<HeaderValue, Failure> {
 }
 
 fn cannot_read(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::usage(format!("read token file {}: {error}", path.display()))
+    Failure::usage(format!("read token file {}: {error}", ciro_base::operator_files::shown_path(path).display()))
 }
 
 /// A token without what files, variables and copies may have around it: line ends, spaces, quotes, a byte-order mark.

@@ -129,7 +129,7 @@ fn read_receipt(path: &Path) -> Result<Vec<u8>, Failure> {
     use std::io::Read;
     let failed = |error: std::io::Error| Failure::usage(format!("read {}: {error}", path.display()));
     let mut text = vec![];
-    if path == Path::new("-") {
+    if ciro_base::operator_files::is_stdin(path) {
         ciro_base::operator_files::stdin().map_err(failed)?.take(RECEIPT_MAX).read_to_end(&mut text).map_err(failed)?;
     } else {
         std::fs::File::open(path).map_err(failed)?.take(RECEIPT_MAX).read_to_end(&mut text).map_err(failed)?;

@@ -30,6 +30,7 @@ pub struct Target {
 }
 
 pub fn parse(url: &str) -> Result<Target, Error> {
+    let url: &str = &with_encoded_parameters(url);
     // A password may contain a question mark.
     let start = url.find('@').unwrap_or(0);
     let (base, query) = url[start..].find('?').map_or((url, ""), |at| (&url[..start + at], &url[start + at + 1..]));
@@ -62,6 +63,18 @@ pub fn parse(url: &str) -> Result<Target, Error> {
     };
     let ca_file = parameter(query, "sslrootcert").filter(|file| file != "system").map(PathBuf::from);
     Ok(Target { config, tls, ca_file })
+}
+
+/// Encodes each @ in the parameters of a URL without a user, since the library takes it for the end of a user's name.
+fn with_encoded_parameters(url: &str) -> String {
+    // Unlike the start of `user:pass?word@host`, such a URL is valid without its parameters.
+    let is_whole = |base: &str| !base.contains('@') && (reqwest::Url::parse(base).is_ok() || base.contains(','));
+    match url.split_once('?') {
+        Some((base, query)) if is_whole(base) && query.split('@').next().is_some_and(|start| start.contains('=')) => {
+            format!("{base}?{}", query.replace('@', "%40"))
+        }
+        _ => url.to_owned(),
+    }
 }
 
 /// A parameter as the library knows it. `None` if it asks for what the library does anyway.
@@ -103,6 +116,20 @@ fn misconfigured(problem: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_at_sign_in_a_parameter_does_not_end_a_users_name() {
+        for url in [
+            "postgresql://db/ciro?user=ciro&password=p?w&application_name=node@a",
+            "postgresql://ciro:p?w@db/ciro?application_name=node@a",
+        ] {
+            let config = parse(url).unwrap().config;
+            assert_eq!(
+                (config.get_user(), config.get_password(), config.get_application_name()),
+                (Some("ciro"), Some(&b"p?w"[..]), Some("node@a"))
+            );
+        }
+    }
 
     #[test]
     fn certificates_are_verified_unless_the_database_is_on_this_machine() {

@@ -78,7 +78,10 @@ fn token(config: &Config) -> Result<Option<Token>, Error> {
         None => {
             let text =
                 operator_files::read(path).and_then(|bytes| operator_files::read_text(bytes.as_slice(), TOKEN_MAX));
-            (text.map_err(|error| Error::File { path: path.clone(), error })?, path.clone())
+            (
+                text.map_err(|error| Error::File { path: operator_files::shown_path(path).to_owned(), error })?,
+                path.clone(),
+            )
         }
     };
     text.parse().map(Some).map_err(|why| Error::NoToken { path, why })

@@ -299,7 +299,7 @@ impl Args {
         let (text, origin) = match (given, &self.invitation_file) {
             (Some(text), _) => (text.to_owned(), "--invitation".to_owned()),
             (None, Some(path)) => {
-                let origin = format!("--invitation-file {}", path.display());
+                let origin = format!("--invitation-file {}", operator_files::shown_path(path).display());
                 let text =
                     operator_files::read(path).and_then(|bytes| operator_files::read_text(bytes.as_slice(), TEXT_MAX));
                 (text.map_err(|error| format!("{origin}: {error}"))?, origin)
