@@ -94,6 +94,12 @@ pub struct Job {
     /// pay for the time used, not the whole bid; feature level 4
     #[prost(bool, optional, tag = "30")]
     pub metered: ::core::option::Option<bool>,
+    /// wait only for the end of the parents; feature level 4
+    #[prost(bool, optional, tag = "31")]
+    pub allow_failed_parents: ::core::option::Option<bool>,
+    /// the job whose output is the input, named as in after; feature level 4
+    #[prost(string, optional, tag = "32")]
+    pub input_of: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Holds the results of strangers until trusted workers have checked a sample.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -236,6 +242,9 @@ pub struct Retry {
     /// 300000
     #[prost(uint64, optional, tag = "4")]
     pub max_delay_ms: ::core::option::Option<u64>,
+    /// an exit code of the program is not retried; feature level 4
+    #[prost(bool, optional, tag = "5")]
+    pub exit_is_final: ::core::option::Option<bool>,
 }
 /// Topic ciro.results, key = job id: how a job ended. One that failed may be given
 /// another chance; it then ends again, as a further record.

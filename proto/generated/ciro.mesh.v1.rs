@@ -490,6 +490,12 @@ pub struct Assignment {
     /// of the worker's bid
     #[prost(bytes = "bytes", tag = "18")]
     pub price: ::prost::bytes::Bytes,
+    /// the client's label
+    #[prost(string, tag = "19")]
+    pub name: ::prost::alloc::string::String,
+    /// of parent_outputs; they exist even if no output is in them
+    #[prost(string, repeated, tag = "20")]
+    pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {
@@ -540,6 +546,9 @@ pub struct LogRef {
     /// false: standard error
     #[prost(bool, tag = "2")]
     pub stdout: bool,
+    /// both streams, in the order in which they were printed
+    #[prost(bool, tag = "3")]
+    pub merged: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchReply {
@@ -566,11 +575,14 @@ pub struct LogPart {
     /// this stream is the job's output
     #[prost(bool, tag = "4")]
     pub is_result: bool,
+    /// the worker knows the order of both streams, and this is a part of that
+    #[prost(bool, tag = "5")]
+    pub merged: bool,
 }
 /// A worker may only read, and only the files of attempts that it holds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileRequest {
-    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4, 5, 6")]
     pub body: ::core::option::Option<file_request::Body>,
 }
 /// Nested message and enum types in `FileRequest`.
@@ -590,7 +602,18 @@ pub mod file_request {
         CheckCopies(super::CheckCopies),
         #[prost(message, tag = "5")]
         Verify(super::VerifyCopy),
+        #[prost(message, tag = "6")]
+        Upload(super::UploadPart),
     }
+}
+/// A part of a client's upload, for the member at which the upload began. Needs feature level 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UploadPart {
+    /// JSON: the file, and what to do
+    #[prost(string, tag = "1")]
+    pub step: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
 }
 /// The leader asks which files the receiver lacks, and tells the result of its last count.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -635,4 +658,7 @@ pub struct FileReply {
     /// to check_copies: it may also lack any file after the last of these
     #[prost(bool, tag = "6")]
     pub lacks_more: bool,
+    /// to upload: JSON with the size of the draft, or with its end
+    #[prost(string, tag = "7")]
+    pub upload: ::prost::alloc::string::String,
 }

@@ -104,6 +104,11 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         )
         .header(IDEMPOTENCY_KEY)
         .header(PREFER)
+        .param(Param::new(
+            "first_index",
+            Kind::Integer { min: 0, max: u32::MAX.into() },
+            "For a batch that is sent in parts with one Idempotency-Key: the position of this part's first item.",
+        ))
         .takes_raw(limits.batch_bytes, &["application/json", "application/x-ndjson"], vec![items, lines])
         .answers::<batch_body::BatchBody>(200, "One answer for each item, in the same order")
         .write()

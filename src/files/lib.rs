@@ -23,6 +23,8 @@ mod leader_duties;
 mod outputs;
 mod quotas;
 mod read;
+mod relay;
+
 mod repair;
 mod requests;
 mod room;
@@ -52,7 +54,7 @@ use tokio::sync::watch;
 pub use bucket::Options as BucketOptions;
 pub use directory::{Directory, Start};
 pub use read::Parts;
-pub use uploads::Upload;
+pub use relay::Upload;
 pub use verify::CopyState;
 
 const THIS_NODE: &str = "this node";

@@ -36,8 +36,10 @@ impl Files {
                 let code = self.verify_own(wire::file_from_proto(&file?)?, begin).await.as_str().to_owned();
                 FileReply { code, ..Default::default() }
             }
+            Body::Upload(part) if is_member => self.answer_relay(&part).await?,
+
             // This node may not know a new member yet.
-            Body::Copy(_) | Body::CheckCopies(_) | Body::Verify(_) => {
+            Body::Copy(_) | Body::CheckCopies(_) | Body::Verify(_) | Body::Upload(_) => {
                 FileReply { code: FAILED.to_owned(), ..Default::default() }
             }
         };

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::{caller, clock};
 use ciro_blobs::blob_store::BlobWriter;
+use ciro_domain::access::Caller;
 use ciro_domain::files::{FileCommand, FileKey, FileRef, Kind};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -59,6 +60,10 @@ fn drop_idlest(all: &mut All, is_eligible: impl Fn(&FileKey) -> bool) -> Result<
 }
 
 impl Uploads {
+    pub fn received(&self, key: FileKey, size: u64) -> u64 {
+        self.0.lock().get(&(key, size)).map_or(0, |upload| upload.received())
+    }
+
     pub fn drop_abandoned(&self) {
         let is_abandoned = |upload: &Arc<Shared>| is_idle(upload) && upload.progress.lock().1.elapsed() > IDLE_MAX;
         self.0.lock().retain(|_, upload| !is_abandoned(upload));
@@ -99,27 +104,13 @@ impl Uploads {
 }
 
 impl Files {
-    /// The offset at which an upload continues on this node.
-    ///
-    /// # Errors
-    ///
-    /// There is no room for the file.
-    pub async fn upload_offset(&self, key: FileKey, size: u64) -> Result<u64, Error> {
-        let offset = self.0.uploads.0.lock().get(&(key, size)).map_or(0, |upload| upload.received());
-        self.check_room(key, size, offset).await.map(|()| offset)
-    }
-
-    /// Begins or continues the upload of a file of `size` bytes.
-    ///
-    /// # Errors
-    ///
-    /// There is no room for the file, or this node lacks bytes before `offset`.
-    pub async fn upload(&self, key: FileKey, size: u64, offset: u64) -> Result<Upload, Error> {
+    /// Begins or continues an upload whose draft is on this node.
+    pub(super) async fn local_upload(&self, key: FileKey, size: u64, offset: u64) -> Result<LocalUpload, Error> {
         self.check_room(key, size, offset).await?;
-        Ok(Upload { files: self.clone(), shared: self.0.uploads.join(key, size, offset)?, position: offset })
+        Ok(LocalUpload { files: self.clone(), shared: self.0.uploads.join(key, size, offset)?, position: offset })
     }
 
-    async fn check_room(&self, key: FileKey, size: u64, offset: u64) -> Result<(), Error> {
+    pub(super) async fn check_room(&self, key: FileKey, size: u64, offset: u64) -> Result<(), Error> {
         let quotas = self.0.client.read(|state| state.room_for_file(key, size).map(|_| state.files().quotas()))?;
         self.0.uploads.make_room(key, quotas.total_bytes.saturating_sub(size))?;
         self.make_room(size.saturating_sub(offset)).await
@@ -127,13 +118,13 @@ impl Files {
 }
 
 /// One request's part in an upload.
-pub struct Upload {
+pub struct LocalUpload {
     files: Files,
     shared: Arc<Shared>,
     position: u64,
 }
 
-impl Upload {
+impl LocalUpload {
     pub fn received(&self) -> u64 {
         self.shared.received()
     }
@@ -177,10 +168,10 @@ impl Upload {
     /// # Errors
     ///
     /// See [`Error`].
-    pub async fn finish(self) -> Result<(), Error> {
+    pub async fn finish(self, caller: Option<Caller>) -> Result<(), Error> {
         let outcome = self.shared.outcome.subscribe();
         if !std::mem::replace(&mut *self.shared.is_complete.lock(), true) {
-            let (tasks, caller) = (self.files.0.tasks.clone(), caller::current());
+            let tasks = self.files.0.tasks.clone();
             tasks.spawn_until_stopped("files-store", async move {
                 let stored = match caller {
                     Some(caller) => caller::scope(caller, self.store()).await,

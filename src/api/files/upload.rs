@@ -29,7 +29,7 @@ struct UploadBody {
     size: u64,
     /// Whether the cluster has the file, so that jobs can name it.
     stored: bool,
-    /// Bytes that this node has received: the upload continues here.
+    /// Bytes that have arrived: the upload continues here.
     offset: u64,
 }
 
@@ -46,10 +46,7 @@ pub fn routes() -> Vec<Route> {
             .takes_stream()
             .answers::<UploadBody>(201, "Stored: a majority of the voters, or the bucket, has the file on disk")
             .answers::<UploadBody>(200, "The caller has the file already. Its time begins anew")
-            .answers::<UploadBody>(
-                202,
-                "Not stored yet: continue on this node at the offset, if need be without a body",
-            )
+            .answers::<UploadBody>(202, "Not stored yet: continue at the offset, if need be without a body")
             .write()
             .problems(&refusals)
             .problems(&[Code::DigestMismatch, Code::UploadOffset]),
@@ -105,8 +102,9 @@ async fn put(api: Api, request: Request) -> Result<Response, Problem> {
     }
     let mut upload = api.context.files.upload(key, size, offset).await?;
     receive(&api, &request, &mut upload, size - offset).await?;
-    if upload.received() < size {
-        return answer(StatusCode::ACCEPTED, key, size, Some(upload.received()));
+    let received = upload.flush().await?;
+    if received < size {
+        return answer(StatusCode::ACCEPTED, key, size, Some(received));
     }
     let wait = request.integer("wait_secs").map(Duration::from_secs);
     tokio::select! {

@@ -130,8 +130,9 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let lines = media_type(&request.headers).is_some_and(|name| name == "application/x-ndjson");
     let bounds = Bounds::of(api.limits());
     let (shared, batch_key) = (api.clone(), key.clone());
-    let id = move |index| match &batch_key {
-        Some(key) => id_of_key(&shared, source, "api batch", &format!("{key}#{index}")),
+    let first = request.integer("first_index").unwrap_or(0);
+    let id = move |index: usize| match &batch_key {
+        Some(key) => id_of_key(&shared, source, "api batch", &format!("{key}#{}", first + index as u64)),
         None => fresh_id(),
     };
     let parse = move |body: &[u8]| {
