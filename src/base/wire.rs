@@ -49,7 +49,7 @@ pub const NOT_READY: &str = "not_ready";
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 2] = ["logs", ciro_domain::resources::FEATURE];
+pub const FEATURES: [&str; 3] = ["logs", ciro_domain::resources::FEATURE, ciro_domain::files::TREES];
 
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.
 pub const ANNOUNCED_MAX: usize = 512;

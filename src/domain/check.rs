@@ -173,12 +173,13 @@ impl JobSpec {
 
     /// The job that checks a result of this one. `of.claimed` is dropped unless it is a judge.
     pub(super) fn for_check(&self, of: CheckOf) -> Self {
-        use JobExtension::{Check, Checking, Name, TrustedRuns};
+        use JobExtension::{Check, Checking, ExitIsFinal, TrustedRuns};
         let judge = self.check().and_then(|check| check.judge.as_ref());
         let mut spec =
             Self { tags: vec![], callback_url: None, deadline: None, price_escalation: None, ..self.clone() };
         spec.retry.max_attempts = spec.retry.max_attempts.max(Retry::default().max_attempts);
-        spec.remove_extensions(|extension| matches!(extension, Name(_) | Check(_) | Checking(_) | TrustedRuns(_)));
+        // The name stays, because the program can read it.
+        spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedRuns(_)));
         spec.set_extension(JobExtension::CheckOf(CheckOf { claimed: judge.and(of.claimed), ..of }.into()));
         spec.require_trusted();
         if let Some(judge) = judge {

@@ -1,7 +1,8 @@
 //! Jobs that wait for others.
 //!
 //! A child names its parents when it is submitted. It is not offered to workers until the leader releases it, when all
-//! parents have completed. The release records the digests of the outputs that the child gets as files.
+//! parents have completed. The release records the digests of the outputs that the child gets as files or as its
+//! input. A child may allow failed parents: then it waits only for their end, and lacks their outputs.
 //!
 //! Parents may have moved to the archive, which `apply` can not read. So the leader looks at them, and `apply` checks
 //! its commands against the parents that are in memory. Likewise a submission lists its [`EndedParent`]s.
@@ -30,13 +31,27 @@ pub const PARENT_FAILED: &str = "parent_failed";
 /// The code of a child's error if the cluster no longer has a parent or its output.
 pub const PARENT_LOST: &str = "parent_lost";
 
+/// The URI of an input that is a parent's output. Its digest and size are set with the release.
+pub const INPUT_URI: &str = "ciro:output";
+
 /// Outputs of parents that a job gets under one name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputsOf {
+    /// Empty for the job's input.
     pub name: String,
     pub jobs: Box<[JobId]>,
     /// A directory has the outputs under their positions, from `0000` on. Otherwise there is one job.
     pub is_directory: bool,
+}
+
+impl OutputsOf {
+    pub fn input(parent: JobId) -> Self {
+        Self { name: String::new(), jobs: [parent].into(), is_directory: false }
+    }
+
+    pub fn is_input(&self) -> bool {
+        self.name.is_empty() && !self.is_directory
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +62,14 @@ pub struct ParentOutput {
 }
 
 impl ParentOutput {
-    pub fn of(outcome: &Outcome) -> Self {
+    /// Stands for the output of a parent that has not completed. No bytes have this digest.
+    pub const MISSING: Self = Self { file: FileRef { sha256: Digest([0; 32]), size: 0 }, is_stored: false };
+
+    pub fn of(parent: &Job) -> Self {
+        parent.outcome.as_ref().map_or(Self::MISSING, Self::of_outcome)
+    }
+
+    fn of_outcome(outcome: &Outcome) -> Self {
         Self { file: FileRef { sha256: outcome.output_sha256, size: outcome.output_size }, is_stored: outcome.kept }
     }
 }
@@ -146,18 +168,49 @@ impl JobSpec {
         })
     }
 
-    /// The outputs that a released job gets, each with its path in the job's files.
-    pub fn output_attachments(&self) -> impl Iterator<Item = Attachment> {
+    /// The job whose output is this job's input.
+    pub fn input_parent(&self) -> Option<JobId> {
+        self.outputs_of().iter().find(|of| of.is_input())?.jobs.first().copied()
+    }
+
+    pub fn allows_failed_parents(&self) -> bool {
+        self.extensions.contains(&JobExtension::AllowsFailedParents)
+    }
+
+    /// Whether the job fails if a parent is in this state. `None`: the parent is not known.
+    pub fn fails_with(&self, parent: JobId, state: Option<JobState>) -> bool {
+        match state {
+            Some(JobState::Failed | JobState::Cancelled) => {
+                !self.allows_failed_parents() || self.input_parent() == Some(parent)
+            }
+            other => other.is_none(),
+        }
+    }
+
+    /// Records the outputs of the parents.
+    pub(crate) fn release(&mut self, outputs: &[ParentOutput]) {
+        let of_input = self.input_parent();
+        let input = self.output_parents().zip(outputs).find(|(parent, _)| Some(*parent) == of_input);
+        if let Some((_, output)) = input {
+            (self.input.sha256, self.input.size) = (output.file.sha256, output.file.size);
+        }
+        self.set_extension(JobExtension::Released(outputs.into()));
+    }
+
+    /// The outputs that a released job gets as files, each with its parent and its path.
+    pub fn output_attachments(&self) -> impl Iterator<Item = (JobId, Attachment)> {
         let paths = self.outputs_of().iter().flat_map(|OutputsOf { name, jobs, is_directory }| {
             (0..jobs.len()).map(move |at| if *is_directory { format!("{name}/{at:04}") } else { name.clone() })
         });
         let outputs = self.parent_outputs().unwrap_or_default();
-        paths.zip(outputs).map(|(name, output)| Attachment { name, file: output.file, unpack: false })
+        let all = self.output_parents().zip(paths.zip(outputs));
+        let present = all.filter(|(_, (name, output))| !name.is_empty() && **output != ParentOutput::MISSING);
+        present.map(|(parent, (name, output))| (parent, Attachment { name, file: output.file, unpack: false }))
     }
 
     /// Whether the job's command gets a directory of files.
     pub fn has_files(&self) -> bool {
-        !self.attachments().is_empty() || !self.outputs_of().is_empty() || self.is_judge()
+        !self.attachments().is_empty() || !self.outputs_of().iter().all(OutputsOf::is_input) || self.is_judge()
     }
 
     pub fn awaits_parents(&self) -> bool {
@@ -186,10 +239,11 @@ impl Job {
         let mut verdict = if has_failed { Verdict::Retry } else { Verdict::Release };
         for &parent in self.spec.parents() {
             match state_of(parent) {
-                None | Some(JobState::Failed | JobState::Cancelled) if has_failed => return Verdict::Wait,
-                state @ (None | Some(JobState::Failed | JobState::Cancelled)) => return Verdict::Fail(parent, state),
+                state if self.spec.fails_with(parent, state) => {
+                    return if has_failed { Verdict::Wait } else { Verdict::Fail(parent, state) };
+                }
                 Some(state) if !state.is_final() && !has_failed => verdict = Verdict::Wait,
-                Some(_) => {}
+                _ => {}
             }
         }
         verdict

@@ -64,6 +64,11 @@ pub enum JobExtension {
     Check(Box<Check>),
     /// The job pays for the time that it uses: see [`super::metering`].
     Metered,
+    /// The job waits only for the end of its parents, and gets the outputs of those that have completed.
+    AllowsFailedParents,
+    /// An exit code of the job's program ends the job.
+    ExitIsFinal,
+
     // Only `apply` adds the following ones.
     Checking(Box<Checking>),
     CheckOf(Box<CheckOf>),
@@ -83,6 +88,10 @@ impl JobExtension {
         match self {
             Self::Name(_) => "name",
             Self::DisconnectGraceSecs(_) => "disconnect_grace_secs",
+            Self::AllowsFailedParents => "allow_failed_parents",
+            Self::ExitIsFinal => "retry.exit_is_final",
+            Self::OutputsOf(all) if all.iter().any(OutputsOf::is_input) => "input_of",
+
             Self::Attachments(_) | Self::OutputsOf(_) => "files",
             Self::After(_) | Self::Released(_) | Self::EndedParents(_) => "after",
             Self::Env(_) => "env",
@@ -105,6 +114,8 @@ impl JobExtension {
             Self::After(_) | Self::OutputsOf(_) | Self::Workers(_) | Self::Check(_) => true,
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) | Self::Metered => true,
+
+            Self::AllowsFailedParents | Self::ExitIsFinal => true,
         }
     }
 
@@ -124,7 +135,7 @@ impl JobExtension {
             Self::Workers(choice) => (choice.only.len() + choice.except.len()) * size_of::<WorkerId>(),
             Self::Check(check) => check.text_bytes(),
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
-            Self::Metered | Self::UsedMs(_) => 0,
+            Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
         }
     }
 }
@@ -132,13 +143,16 @@ impl JobExtension {
 impl Extension for JobExtension {
     fn level(&self) -> u32 {
         match self {
+            Self::Attachments(all) if all.iter().any(Attachment::is_project) => MARKET,
+            Self::OutputsOf(all) if all.iter().any(|of| of.is_input() || of.jobs.is_empty()) => MARKET,
+
             Self::Name(_) | Self::DisconnectGraceSecs(_) => EXTENSIONS,
             Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => EXTENSIONS,
             Self::After(_) | Self::OutputsOf(_) | Self::Released(_) => EXTENSIONS,
             Self::EndedParents(_) | Self::Workers(_) | Self::Check(_) | Self::Checking(_) => MARKET,
             Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
-            Self::Metered | Self::UsedMs(_) => MARKET,
+            Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => MARKET,
         }
     }
 }

@@ -22,7 +22,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::job_inputs::{
-    ATTACHMENTS_MAX, AcceptedInputs, Attachment, ENV_BYTES, FileRef, SCHEME, URI, is_attachment_name, is_variable_name,
+    ATTACHMENTS_MAX, AcceptedInputs, Attachment, ENV_BYTES, FileRef, PROJECT, SCHEME, TREES, URI, is_attachment_name,
+    is_variable_name,
 };
 pub use self::outputs::Unstored;
 use super::access::ClientId;

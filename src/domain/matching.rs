@@ -162,6 +162,8 @@ pub fn class(spec: &JobSpec) -> Class {
     // A job without these adds nothing, so it keeps the class that earlier feature levels gave it.
     bytes.extend(spec.has_files().then_some(b'f'));
     bytes.extend(spec.is_metered().then_some(b'm'));
+
+    bytes.extend(spec.needs_trees().then_some(b't'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {
         bytes.push(mark);

@@ -17,6 +17,7 @@ use super::command::{Command, Complete, Fail, Submit};
 use super::dependencies::{OutputsOf, PARENTS_MAX};
 use super::disconnect_grace::GRACE_MAX_SECS;
 use super::extension::{JobExtension, WorkerExtension};
+use super::files::Attachment;
 use super::files::{ATTACHMENTS_MAX, ENV_BYTES, is_attachment_name, is_variable_name};
 use super::ids::Digest;
 use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry, TIMEOUT_MAX_SECS};
@@ -264,6 +265,9 @@ fn spec(spec: &JobSpec) -> CheckResult {
     ensure(spec.secret_names().is_empty() == spec.secrets_file().is_none(), || "secrets are not stored".to_owned())?;
     let is_parent = |job| spec.parents().binary_search(&job).is_ok();
     ensure(spec.output_parents().all(is_parent), || "an output is not that of a parent".to_owned())?;
+    let awaits_input = spec.input.uri.as_deref() == Some(super::dependencies::INPUT_URI);
+    ensure(awaits_input == spec.input_parent().is_some(), || "the input is not that of its parent".to_owned())?;
+
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
     ensure(!spec.is_metered() || spec.redundancy == 1, || "a metered job has redundancy".to_owned())?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
@@ -293,19 +297,21 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
     let is_valid = match extension {
         JobExtension::Name(value) => return name("name", value),
         JobExtension::DisconnectGraceSecs(secs) => *secs <= GRACE_MAX_SECS,
-        JobExtension::Attachments(all) => {
-            all.len() <= ATTACHMENTS_MAX && all.iter().all(|attachment| is_attachment_name(&attachment.name))
-        }
+        JobExtension::Attachments(all) => all.len() <= ATTACHMENTS_MAX && all.iter().all(Attachment::has_valid_name),
         JobExtension::Env(env) => {
             env.keys().all(|name| is_variable_name(name))
                 && env.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= ENV_BYTES
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
+
+        JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),
         JobExtension::OutputsOf(all) => {
-            let is_valid = |of: &OutputsOf| is_attachment_name(&of.name) && (of.is_directory || of.jobs.len() == 1);
+            let is_valid = |of: &OutputsOf| {
+                (of.is_input() || is_attachment_name(&of.name)) && (of.is_directory || of.jobs.len() == 1)
+            };
             all.iter().all(is_valid) && all.iter().map(|of| of.jobs.len().max(1)).sum::<usize>() <= PARENTS_MAX
         }
         // Only `apply` adds these.

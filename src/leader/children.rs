@@ -95,8 +95,7 @@ impl Children {
     }
 
     fn on_parent_changed(&mut self, state: &State, child: JobId, parent: JobId, new: JobState) {
-        let has_failed = matches!(new, JobState::Failed | JobState::Cancelled);
-        if has_failed && state.job(child).is_some_and(|child| child.state == JobState::Pending) {
+        if state.job(child).is_some_and(|it| it.state == JobState::Pending && it.spec.fails_with(parent, Some(new))) {
             self.blockers.remove(&child);
         }
         if self.blockers.get(&child).is_none_or(|(_, blocker)| *blocker == parent) {
@@ -169,12 +168,12 @@ impl Children {
 /// The first parent from position `from` on that keeps the child as it is: an unfinished one while the child is pending,
 /// and one that has failed while the child has.
 fn next_blocker(child: &Job, from: usize, state_of: impl Fn(JobId) -> Option<JobState>) -> Option<(usize, JobId)> {
-    let blocks = |parent: Option<JobState>| match child.state {
-        JobState::Pending => parent.is_some_and(|state| !state.is_final()),
-        _ => matches!(parent, None | Some(JobState::Failed | JobState::Cancelled)),
+    let blocks = |parent: JobId| match child.state {
+        JobState::Pending => state_of(parent).is_some_and(|state| !state.is_final()),
+        _ => child.spec.fails_with(parent, state_of(parent)),
     };
     let mut later = child.spec.parents().iter().copied().enumerate().skip(from);
-    later.find(|(_, parent)| blocks(state_of(*parent)))
+    later.find(|(_, parent)| blocks(*parent))
 }
 
 #[derive(Default)]
@@ -189,7 +188,8 @@ impl Portion {
         let (mut next, mut parents) = (self.due.len(), 0);
         self.due.push((Arc::clone(child), verdict));
         while let Some(parent) = self.due.get(next).map(|(job, _)| job.id) {
-            for child in state.children(parent).take(COMMANDS_MAX).filter_map(|id| state.job(id)) {
+            let children = state.children(parent).take(COMMANDS_MAX).filter_map(|id| state.job(id));
+            for child in children.filter(|child| child.spec.fails_with(parent, Some(JobState::Failed))) {
                 parents += child.spec.parents().len();
                 if self.due.len() >= COMMANDS_MAX || parents > PARENTS_MAX {
                     return;
@@ -243,6 +243,6 @@ async fn release(client: &consensus::Handle, child: &Job, tasks: &Tasks) -> Resu
             return Ok(ChildCommand::Fail { job, parent: id, state: None });
         }
     }
-    let output = |id| known.get(&id)?.outcome.as_ref().map(ParentOutput::of);
+    let output = |id| known.get(&id).map(|parent| ParentOutput::of(parent));
     Ok(ChildCommand::Release { job, outputs: child.spec.output_parents().filter_map(output).collect() })
 }

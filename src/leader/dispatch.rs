@@ -198,13 +198,16 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
     let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment } = item;
     let input = &job.spec.input;
+
+    // A worker downloads a parent's output like any stored file.
+    let uri = job.spec.input_parent().map(|_| ciro_domain::files::URI).or(input.uri.as_deref());
     proto::Assignment {
         attempt: Some(wire::attempt_ref(job.id, *attempt)),
         r#type: job.spec.kind.clone(),
         input: Some(job_proto::Input {
             sha256: bytes::Bytes::copy_from_slice(&input.sha256.0),
             size: input.size,
-            uri: input.uri.as_deref().unwrap_or_default().to_owned(),
+            uri: uri.unwrap_or_default().to_owned(),
             inline: payload.as_ref().map(|bytes| bytes::Bytes::copy_from_slice(bytes)).unwrap_or_default(),
         }),
         timeout_secs: job.spec.timeout_secs,
@@ -219,11 +222,15 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         container: job.spec.container().map(wire::container_to_proto),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
         wait_ms: *wait_ms,
+
+        name: job.spec.name().unwrap_or_default().to_owned(),
+        directories: job.spec.outputs_of().iter().filter(|of| of.is_directory).map(|of| of.name.clone()).collect(),
         payment: Some(payment.clone()),
         price: job.run(*attempt).map(|run| wire::price_to_bytes(run.award.price)).unwrap_or_default(),
         parent_outputs: job
             .spec
             .output_attachments()
+            .map(|(_, output)| output)
             .chain(job.spec.claimed())
             .map(|output| wire::attachment_to_proto(&output))
             .collect(),

@@ -21,8 +21,11 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
     let metered = (submission.metered == Some(true)).then(|| metered(submission));
+    let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
+    let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
+
     let simple =
-        [submission.name.as_deref().map(name), grace, attachments, env, secrets, metered].into_iter().flatten();
+        [submission.name.as_deref().map(name), grace, attachments, env, secrets, metered, exit].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     simple.chain(others.chain(super::trust::extensions(submission)?).map(Ok)).collect()
 }

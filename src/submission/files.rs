@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::secret::Secret;
 use ciro_domain::extension::JobExtension;
+use ciro_domain::files::PROJECT;
 use ciro_domain::files::{ATTACHMENTS_MAX, Attachment, ENV_BYTES, FileRef, is_attachment_name, is_variable_name};
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -20,7 +21,7 @@ const VARIABLES_MAX: usize = 64;
 #[serde(deny_unknown_fields)]
 #[schema(as = AttachmentIn)]
 pub struct AttachmentDto {
-    /// Its name there, without a slash.
+    /// Its name there, without a slash. An archive named `.` is unpacked into that directory itself (feature level 4).
     #[schema(min_length = 1, max_length = 255, example = "model.onnx")]
     pub(super) name: String,
     /// Of an uploaded file.
@@ -35,7 +36,7 @@ pub struct AttachmentDto {
     /// In place of an uploaded file: the output of this job, named as in `after`. The job waits for it.
     pub(super) output_of: Option<String>,
     /// Or a directory with the outputs of these jobs, under their positions: 0000, 0001 and so on.
-    #[schema(min_items = 1, max_items = 4096)]
+    #[schema(max_items = 4096)]
     pub(super) outputs_of: Option<Vec<String>>,
 }
 
@@ -45,7 +46,8 @@ pub(super) fn attachments(files: &[AttachmentDto]) -> Result<Option<JobExtension
         return Err(invalid("files", format!("files must have at most {ATTACHMENTS_MAX} items: pack more into one")));
     }
     let mut names = BTreeSet::new();
-    if !files.iter().all(|file| is_attachment_name(&file.name) && names.insert(&file.name)) {
+    let is_valid = |file: &AttachmentDto| is_attachment_name(&file.name) || (file.unpack && file.name == PROJECT);
+    if !files.iter().all(|file| is_valid(file) && names.insert(&file.name)) {
         return Err(invalid("files", "files must have different names of 1 to 255 bytes, without a slash".to_owned()));
     }
     let check = |file: &AttachmentDto| {
@@ -59,6 +61,25 @@ pub(super) fn attachments(files: &[AttachmentDto]) -> Result<Option<JobExtension
     let mut all: Box<[Attachment]> = uploads.map(check).collect::<Result<_, _>>()?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok((!all.is_empty()).then_some(JobExtension::Attachments(all)))
+}
+
+/// A number counts as its text.
+#[derive(Deserialize, ToSchema)]
+#[serde(untagged, expecting = "expected a string or a number")]
+pub(super) enum VariableValue {
+    Text(String),
+    #[schema(value_type = f64)]
+    Number(serde_json::Number),
+}
+
+pub(super) fn read_env<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<BTreeMap<String, String>>, D::Error> {
+    let as_text = |(name, value)| match value {
+        VariableValue::Text(text) => (name, text),
+        VariableValue::Number(number) => (name, number.to_string()),
+    };
+    Ok(Option::<BTreeMap<String, VariableValue>>::deserialize(from)?.map(|all| all.into_iter().map(as_text).collect()))
 }
 
 pub(super) fn env(env: &BTreeMap<String, String>) -> Result<JobExtension, FieldError> {

@@ -52,6 +52,41 @@ impl InputDto {
     }
 }
 
+/// The input, and its bytes if the submission contains them.
+pub(super) fn given(
+    input: Option<InputDto>,
+    bytes: Option<Result<Vec<u8>, FieldError>>,
+    inline_bytes: usize,
+) -> Result<(Input, Option<Vec<u8>>), FieldError> {
+    match input {
+        None => {
+            let bytes = payload(bytes, inline_bytes)?;
+            Ok((Input { sha256: Digest::of(&bytes), size: bytes.len() as u64, uri: None }, Some(bytes)))
+        }
+        Some(_) if bytes.is_some() => Err(invalid("input", "input must not be given together with payload".to_owned())),
+        Some(input) => Ok((input.check()?, None)),
+    }
+}
+
+fn payload(payload: Option<Result<Vec<u8>, FieldError>>, inline_bytes: usize) -> Result<Vec<u8>, FieldError> {
+    let Some(bytes) = payload else {
+        return Err(FieldError {
+            fault: ErrorKind::Missing,
+            field: "payload",
+            detail: "payload or input is required".to_owned(),
+            hint: Some(
+                "Set payload to the input in base64 (an empty string for no input), or set input to a reference.",
+            ),
+        });
+    };
+    let bytes = bytes?;
+    if bytes.len() > inline_bytes {
+        let detail = format!("payload has {} bytes, the limit is {inline_bytes}", bytes.len());
+        return Err(FieldError { fault: ErrorKind::TooLarge, field: "payload", detail, hint: None });
+    }
+    Ok(bytes)
+}
+
 fn missing(field: &'static str, detail: &str) -> FieldError {
     let hint = Some("Workers verify the downloaded input. `sha256sum FILE` and `stat -c %s FILE` print the values.");
     FieldError { fault: ErrorKind::Missing, field, detail: detail.to_owned(), hint }

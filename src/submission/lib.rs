@@ -38,8 +38,8 @@ use utoipa::ToSchema;
 pub use callback::Callbacks;
 use ciro_base::secret::Secret;
 use ciro_domain::chain::SettlementTerms;
-use ciro_domain::job::{Input, REDUNDANCY_MAX, TIMEOUT_MAX_SECS};
-use ciro_domain::{Digest, JobSpec, Price, Timestamp};
+use ciro_domain::job::{REDUNDANCY_MAX, TIMEOUT_MAX_SECS};
+use ciro_domain::{JobSpec, Price, Timestamp};
 use decode::Int;
 pub use extensions::{JOB_NAME_MAX, RAISE_LEVEL, check_level};
 pub use files::AttachmentDto;
@@ -72,7 +72,7 @@ pub struct Submission {
     /// The job type. Workers declare which types they run.
     #[schema(pattern = "^[a-z][a-z0-9_]{0,63}$", example = "sha256")]
     pub r#type: String,
-    /// The input in base64. Required unless `input` is given.
+    /// The input in base64. Required unless `input` or `input_of` is given.
     #[schema(
         content_encoding = "base64",
         max_length = 349528,
@@ -140,6 +140,8 @@ pub struct Submission {
     #[schema(max_items = 64)]
     pub files: Option<Vec<AttachmentDto>>,
     /// Variables for the job's command, 8 KiB in all. Only workers that allow their names get the job.
+    #[serde(default, deserialize_with = "files::read_env")]
+    #[schema(value_type = Option<BTreeMap<String, files::VariableValue>>)]
     pub env: Option<BTreeMap<String, String>>,
     /// As `env`, but never shown, and deleted when the job ends. Only in POST /jobs, and only in a closed cluster or
     /// for trusted or named workers.
@@ -163,6 +165,12 @@ pub struct Submission {
     pub check: Option<CheckDto>,
     /// Pay bid × time used ÷ timeout, also if the job is cancelled or fails by itself. Needs feature level 4.
     pub metered: Option<bool>,
+
+    /// In place of `payload`: the job whose output is the input, named as in `after`. Needs feature level 4.
+    pub input_of: Option<String>,
+    /// Wait only for the end of the parents. The outputs of those that did not complete are missing in `files`. Needs
+    /// feature level 4.
+    pub allow_failed_parents: Option<bool>,
 }
 
 /// An error in a field.
@@ -280,7 +288,10 @@ impl Submission {
         if !is_name(&self.r#type) {
             return Err(invalid("type", format!("type must be {NAME_RULE}")));
         }
-        let (input, payload) = given(self.input, payload, limits.inline_bytes)?;
+        let (input, payload) = match self.input_of {
+            Some(_) => (parents::awaited_input(self.input.is_some() || payload.is_some())?, None),
+            None => input::given(self.input, payload, limits.inline_bytes)?,
+        };
         parents::check_size(&extensions, payload.as_deref())?;
         let max_price = self.max_price.as_deref().map(|text| price("max_price", text)).transpose()?;
         let asked = Asked { max_price, settlement: settled.asked };
@@ -318,41 +329,6 @@ pub fn is_name(text: &str) -> bool {
 
 fn unavailable(field: &'static str, detail: &str, hint: &'static str) -> FieldError {
     FieldError { fault: ErrorKind::NotAvailable, field, detail: detail.to_owned(), hint: Some(hint) }
-}
-
-/// The input, and its bytes if the submission contains them.
-fn given(
-    input: Option<InputDto>,
-    bytes: Option<Result<Vec<u8>, FieldError>>,
-    inline_bytes: usize,
-) -> Result<(Input, Option<Vec<u8>>), FieldError> {
-    match input {
-        None => {
-            let bytes = payload(bytes, inline_bytes)?;
-            Ok((Input { sha256: Digest::of(&bytes), size: bytes.len() as u64, uri: None }, Some(bytes)))
-        }
-        Some(_) if bytes.is_some() => Err(invalid("input", "input must not be given together with payload".to_owned())),
-        Some(input) => Ok((input.check()?, None)),
-    }
-}
-
-fn payload(payload: Option<Result<Vec<u8>, FieldError>>, inline_bytes: usize) -> Result<Vec<u8>, FieldError> {
-    let Some(bytes) = payload else {
-        return Err(FieldError {
-            fault: ErrorKind::Missing,
-            field: "payload",
-            detail: "payload or input is required".to_owned(),
-            hint: Some(
-                "Set payload to the input in base64 (an empty string for no input), or set input to a reference.",
-            ),
-        });
-    };
-    let bytes = bytes?;
-    if bytes.len() > inline_bytes {
-        let detail = format!("payload has {} bytes, the limit is {inline_bytes}", bytes.len());
-        return Err(FieldError { fault: ErrorKind::TooLarge, field: "payload", detail, hint: None });
-    }
-    Ok(bytes)
 }
 
 fn from_base64(text: &str) -> Result<Vec<u8>, FieldError> {

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use ciro_domain::Digest;
 use ciro_domain::JobId;
+use ciro_domain::dependencies::INPUT_URI;
 use ciro_domain::dependencies::{OutputsOf, PARENTS_MAX};
 use ciro_domain::extension::JobExtension;
+use ciro_domain::job::Input;
 
 use super::{AttachmentDto, FieldError, Submission, invalid};
 
@@ -20,7 +23,7 @@ impl Submission {
             let AttachmentDto { output_of, outputs_of, .. } = file;
             output_of.iter_mut().chain(outputs_of.iter_mut().flatten())
         });
-        for name in self.after.iter_mut().flatten().chain(in_files) {
+        for name in self.after.iter_mut().flatten().chain(in_files).chain(&mut self.input_of) {
             if let Some(id) = id_of(name) {
                 *name = id.to_string();
             }
@@ -36,7 +39,8 @@ pub(super) fn id_of_record(name: &str) -> Option<JobId> {
 
 pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, FieldError> {
     let outputs = submission.files.iter().flatten().filter_map(|file| outputs_of(file).transpose());
-    let mut outputs: Box<[OutputsOf]> = outputs.collect::<Result<_, _>>()?;
+    let input = ids("input_of", &submission.input_of)?.into_iter().map(|parent| Ok(OutputsOf::input(parent)));
+    let mut outputs: Box<[OutputsOf]> = outputs.chain(input).collect::<Result<_, _>>()?;
     outputs.sort_by(|a, b| a.name.cmp(&b.name));
     let of_outputs: Vec<JobId> = outputs.iter().flat_map(|of| of.jobs.iter().copied()).collect();
     if of_outputs.len() > PARENTS_MAX {
@@ -51,7 +55,17 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
         return Err(invalid("after", format!("after and files together must name at most {PARENTS_MAX} jobs")));
     }
     let after = (!parents.is_empty()).then(|| JobExtension::After(parents.into_iter().collect()));
-    Ok(after.into_iter().chain((!outputs.is_empty()).then_some(JobExtension::OutputsOf(outputs))).collect())
+    let outputs = (!outputs.is_empty()).then_some(JobExtension::OutputsOf(outputs));
+    let allowed = (submission.allow_failed_parents == Some(true)).then_some(JobExtension::AllowsFailedParents);
+    Ok([after, outputs, allowed].into_iter().flatten().collect())
+}
+
+/// The input of a job with `input_of`, until its parent has completed.
+pub(super) fn awaited_input(has_other: bool) -> Result<Input, FieldError> {
+    if has_other {
+        return Err(invalid("input_of", "input_of must not be given together with payload or input".to_owned()));
+    }
+    Ok(Input { sha256: Digest::of(b""), size: 0, uri: Some(INPUT_URI.into()) })
 }
 
 /// Fails if the payload and the list of outputs do not fit into one message to a worker.
@@ -72,9 +86,9 @@ fn outputs_of(file: &AttachmentDto) -> Result<Option<OutputsOf>, FieldError> {
     let (jobs, is_directory) = match (&file.output_of, &file.outputs_of) {
         (None, None) => return Ok(None),
         (Some(job), None) if !is_upload => (ids("files.output_of", [job])?, false),
-        (None, Some(jobs)) if !is_upload && !jobs.is_empty() => (ids("files.outputs_of", jobs)?, true),
+        (None, Some(jobs)) if !is_upload => (ids("files.outputs_of", jobs)?, true),
         _ => {
-            let rule = "either sha256 and size, or output_of, or outputs_of with at least one job";
+            let rule = "either sha256 and size, or output_of, or outputs_of";
             return Err(invalid("files", format!("each item of files must have {rule}")));
         }
     };

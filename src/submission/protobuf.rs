@@ -51,6 +51,8 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         outputs: job.outputs,
         check: job.check.map(check_options),
         metered: job.metered,
+        input_of: job.input_of,
+        allow_failed_parents: job.allow_failed_parents,
     };
     (submission, job.payload.map(Vec::from))
 }
@@ -115,6 +117,7 @@ fn retry(retry: proto::Retry) -> RetryDto {
         initial_delay_ms: int(retry.initial_delay_ms),
         multiplier: retry.multiplier,
         max_delay_ms: int(retry.max_delay_ms),
+        exit_is_final: retry.exit_is_final,
     }
 }
 

@@ -49,6 +49,9 @@ pub struct RetryDto {
     pub multiplier: Option<f64>,
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 86400000, default = 300000)]
     pub max_delay_ms: Option<Int>,
+
+    /// An exit code of the program ends the job. Timeouts and lost workers are still retried. Needs feature level 4.
+    pub exit_is_final: Option<bool>,
 }
 
 pub(super) fn requirements(dto: RequirementsDto) -> Result<Requirements, FieldError> {

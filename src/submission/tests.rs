@@ -2,6 +2,7 @@
 
 use ciro_domain::chain;
 use ciro_domain::score::{Policy, Weights};
+use ciro_domain::{Digest, job::Input};
 
 use super::*;
 use ciro_domain::job::{Requirements, Retry};

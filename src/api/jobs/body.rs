@@ -101,6 +101,15 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     after: Option<Vec<String>>,
+
+    /// The job whose output is the input. Until that has completed, `input` has the size 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false, format = "uuid")]
+    input_of: Option<String>,
+    /// Present if the job waits only for the end of the jobs in `after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    allow_failed_parents: Option<bool>,
     /// Uploaded files, and the outputs of earlier jobs once all of those have completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -176,6 +185,10 @@ struct RetryBody {
     initial_delay_ms: u64,
     multiplier: f64,
     max_delay_ms: u64,
+
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    exit_is_final: Option<bool>,
 }
 
 /// When an attempt ran and on which worker, as far as the job still records it.
@@ -271,7 +284,9 @@ impl JobBody {
             requirements: RequirementsBody::of(&job.spec),
             policy: job.spec.policy.as_str(),
             weights: job.spec.weights.map(WeightsBody::of),
-            retry: RetryBody::of(&job.spec.retry),
+            input_of: job.spec.input_parent().map(|parent| parent.to_string()),
+            allow_failed_parents: job.spec.allows_failed_parents().then_some(true),
+            retry: RetryBody::of(&job.spec.retry, job.spec.is_exit_final()),
             redundancy: job.spec.redundancy,
             tags: job.spec.tags.clone(),
             client: client_name(state, job.source).map(str::to_owned),
@@ -309,8 +324,9 @@ impl JobBody {
 }
 
 impl RetryBody {
-    fn of(retry: &Retry) -> Self {
+    fn of(retry: &Retry, exit_is_final: bool) -> Self {
         Self {
+            exit_is_final: exit_is_final.then_some(true),
             max_attempts: retry.max_attempts,
             initial_delay_ms: retry.initial_delay_ms,
             multiplier: json_format::fraction(retry.multiplier_permille),

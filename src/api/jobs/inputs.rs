@@ -22,7 +22,7 @@ pub struct AttachmentBody {
 
 pub fn attachments(spec: &JobSpec) -> Option<Vec<AttachmentBody>> {
     let uploads = spec.attachments().iter().map(|upload| (upload.clone(), None));
-    let outputs = spec.output_attachments().zip(spec.output_parents().map(Some));
+    let outputs = spec.output_attachments().map(|(parent, output)| (output, Some(parent)));
     let all = uploads.chain(outputs).map(|(of, parent)| AttachmentBody {
         name: of.name,
         sha256: of.file.sha256.to_string(),

@@ -8,6 +8,7 @@ mod reader;
 use std::io;
 use std::time::Duration;
 
+use self::reader::MERGED;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::Serialize;
@@ -44,8 +45,9 @@ pub(super) fn route() -> Route {
         ))
         .param(Param::new(
             "stream",
-            Kind::Choice(vec!["stdout", "stderr"]),
-            "By default both; with offset or as JSON, stderr. The answer of a model server is stdout.",
+            Kind::Choice(vec!["stdout", "stderr", MERGED]),
+            "By default both; with offset or as JSON, stderr. The answer of a model server is stdout. merged has both \
+             in the order of printing, or gives no_log if that is not known.",
         ))
         .param(Param::new("offset", Kind::Integer { min: 0, max: 999_999_999_999_999_999 }, "Bytes to skip."))
         .param(Param::new(
@@ -79,7 +81,7 @@ pub(super) fn route() -> Route {
 struct PartBody {
     /// Null while a job with redundancy runs.
     attempt: Option<u32>,
-    #[schema(pattern = "^(stdout|stderr)$")]
+    #[schema(pattern = "^(stdout|stderr|merged)$")]
     stream: &'static str,
     /// Offset of `data`. Above the requested one if the worker has dropped the bytes in between.
     offset: u64,
@@ -97,21 +99,29 @@ struct PartBody {
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let is_json = request.text("format") == Some("json");
-    let stdout = match request.text("stream") {
-        Some(stream) => vec![stream == "stdout"],
-        None if is_json || request.text("offset").is_some() => vec![false],
-        None => vec![true, false],
+    let stream = match request.text("stream") {
+        Some(named) => ["stdout", "stderr", MERGED].into_iter().find(|stream| *stream == named),
+        None => (is_json || request.text("offset").is_some()).then_some("stderr"),
     };
     let reader = LogReader {
         job: request.job()?,
         attempt: request.integer("attempt").and_then(|attempt| attempt.try_into().ok()),
-        stdout: stdout[0],
+        stream: stream.unwrap_or(MERGED),
         offset: request.integer("offset").unwrap_or(0),
         follow: request.text("follow") == Some("true"),
         api,
     };
     let holder = request.caller.holder();
-    if is_json { json(reader, holder).await } else { text(reader, holder, &stdout).await }
+    match stream {
+        _ if is_json => json(reader, holder).await,
+        Some(stream) => text(reader, holder, &[stream]).await,
+        // A follower gets both as they grow, from a worker that may not be chosen yet.
+        None if reader.follow => text(reader, holder, &["stdout", "stderr"]).await,
+        None => match text(reader.clone(), holder, &[MERGED]).await {
+            Err(problem) if problem.code == Code::NoLog => text(reader, holder, &["stdout", "stderr"]).await,
+            merged => merged,
+        },
+    }
 }
 
 async fn json(mut reader: LogReader, holder: Holder) -> Result<Response, Problem> {
@@ -119,7 +129,7 @@ async fn json(mut reader: LogReader, holder: Holder) -> Result<Response, Problem
     let Part { offset, data, size, ended, is_result, .. } = reader.next(FOLLOW_WAIT).await?;
     respond::json(&PartBody {
         attempt: reader.attempt,
-        stream: if reader.stdout { "stdout" } else { "stderr" },
+        stream: reader.stream,
         offset,
         data: json_format::base64(&data),
         next_offset: reader.offset,
@@ -129,13 +139,12 @@ async fn json(mut reader: LogReader, holder: Holder) -> Result<Response, Problem
     })
 }
 
-/// `stdout` says of each stream to send whether it is standard output.
-async fn text(mut reader: LogReader, holder: Holder, stdout: &[bool]) -> Result<Response, Problem> {
+async fn text(mut reader: LogReader, holder: Holder, wanted: &[&'static str]) -> Result<Response, Problem> {
     let permit = reader.api.streams.take(holder)?;
     // The first parts are read before the response begins, while an error can still be returned.
     let (offset, mut streams) = (reader.offset, vec![]);
-    for &stdout in stdout {
-        (reader.stdout, reader.offset) = (stdout, offset);
+    for &stream in wanted {
+        (reader.stream, reader.offset) = (stream, offset);
         let first = reader.next(Duration::ZERO).await?;
         streams.push((reader.clone(), first));
     }

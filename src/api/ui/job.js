@@ -200,7 +200,7 @@ function output({ id, container, state }, preview) {
 /** @param {Job} job */
 function inputs({ input, files = [], name, finished_at }) {
   const all = [
-    ...(input.uri?.startsWith("ciro:") ? [{ ...input, name: name ?? "input", unpack: false }] : []),
+    ...(input.uri === "ciro:" ? [{ ...input, name: name ?? "input", unpack: false }] : []),
     ...files.filter((file) => !file.output_of),
   ];
   /** @type {Column<(typeof all)[number]>[]} */

@@ -21,7 +21,7 @@ pub fn attachment_to_proto(from: &Attachment) -> proto::Attachment {
 /// `None` if it is malformed, or its name would lead out of a directory.
 pub fn attachment_from_proto(from: proto::Attachment) -> Option<Attachment> {
     let file = file_from_proto(from.file.as_ref()?)?;
-    is_attachment_name(&from.name).then_some(Attachment { name: from.name, file, unpack: from.unpack })
+    Some(Attachment { name: from.name, file, unpack: from.unpack }).filter(Attachment::has_valid_name)
 }
 
 /// As [`attachment_from_proto`], but the name may have one directory in it.

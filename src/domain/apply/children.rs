@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply, Submit};
 use crate::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
-use crate::extension::JobExtension;
 use crate::feature_level::MARKET;
 use crate::files::{FileKey, Kind, Owner};
 use crate::ids::JobId;
@@ -69,6 +68,12 @@ impl Applier<'_> {
             ChildCommand::Fail { parent, state, .. } if self.job(parent).is_ok_and(|it| Some(it.state) != state) => {
                 Ok(Applied::Unchanged)
             }
+            ChildCommand::Fail { parent, state, .. }
+                if child.spec.allows_failed_parents() && !child.spec.fails_with(parent, state) =>
+            {
+                Ok(Applied::Unchanged)
+            }
+
             ChildCommand::Fail { parent, state: Some(state), .. } => {
                 let ended = if state == JobState::Cancelled { "was cancelled" } else { "has failed" };
                 self.fail_child(id, PARENT_FAILED, format!("job {parent}, which this job waited for, {ended}"))
@@ -81,8 +86,16 @@ impl Applier<'_> {
 
     fn release(&mut self, id: JobId, outputs: &[ParentOutput]) -> Reply {
         let child = self.job(id)?;
-        let is_open = |parent: &JobId| self.job(*parent).is_ok_and(|parent| parent.state != JobState::Completed);
-        if child.spec.parents().iter().any(is_open) || child.spec.output_parents().count() != outputs.len() {
+        let blocks = |parent: &Job| !parent.state.is_final() || child.spec.fails_with(parent.id, Some(parent.state));
+        let is_open = |parent: &JobId| self.job(*parent).is_ok_and(blocks);
+        // The parent was retried, and has completed, after the leader had looked at it.
+        let is_outdated = |(parent, output): (JobId, &ParentOutput)| {
+            *output == ParentOutput::MISSING && self.job(parent).is_ok_and(|parent| parent.outcome.is_some())
+        };
+        if child.spec.parents().iter().any(is_open)
+            || child.spec.output_parents().count() != outputs.len()
+            || child.spec.output_parents().zip(outputs).any(is_outdated)
+        {
             return Err(Rejection::Invalid(format!("the parents of job {id} have not completed with these outputs")));
         }
         let is_there = |output: &ParentOutput| {
@@ -97,7 +110,7 @@ impl Applier<'_> {
         }
         let now = self.state.now;
         self.change(id, |job| {
-            job.spec.set_extension(JobExtension::Released(outputs.into()));
+            job.spec.release(outputs);
             (job.queued_at, job.next_attempt_at, job.error) = (now, now, None);
         })
     }

@@ -373,13 +373,16 @@ impl Applier<'_> {
         let is_redundant = job.spec.redundancy > 1;
         let failures = job.failures.saturating_add(1);
         let delay = retry_delay_ms(&job.spec.retry, fail.job, rounds(job, failures));
-        let hopeless = !fail.retryable && self.fails_permanently(job, fail.worker);
+        let is_final_exit = job.spec.is_exit_final() && fail.code == "exit_code";
+        let retryable = fail.retryable && !is_final_exit;
+        let hopeless = (is_final_exit && self.is_believed(fail.worker))
+            || (!retryable && self.fails_permanently(job, fail.worker));
         let more = !hopeless && failures < job.failures_max();
-        let cause = if more && fail.retryable { Cause::Retry } else { Cause::Failed };
+        let cause = if more && retryable { Cause::Retry } else { Cause::Failed };
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
         self.count_failure(fail)?;
         // With redundancy a single worker cannot end a job.
-        if is_redundant && !fail.retryable {
+        if is_redundant && !retryable {
             return self.vote(fail.job, fail.attempt, Vote::Failure(error), &[]);
         }
         self.attempt_failed(fail.job, fail.attempt, cause, error, more.then_some(delay))

@@ -13,6 +13,10 @@
 //! A machine with a full disk fails dozens of jobs before the first is completed elsewhere. So from feature level 3 on,
 //! this rating ends when the worker wins no more jobs: it is not banned for one fault.
 //!
+//! A client can declare the exit codes of its program final. Then only a new key in an open cluster needs a second
+//! worker's confirmation.
+//!
+
 //! Absent: jobs with redundancy, where such a failure is a vote.
 
 use std::collections::BTreeSet;
@@ -41,7 +45,18 @@ impl Job {
     }
 }
 
+impl crate::JobSpec {
+    pub fn is_exit_final(&self) -> bool {
+        self.extensions.contains(&crate::extension::JobExtension::ExitIsFinal)
+    }
+}
+
 impl Applier<'_> {
+    /// Whether this worker alone can end a job with a final exit code.
+    pub(super) fn is_believed(&self, worker: WorkerId) -> bool {
+        self.state.access().is_closed() || self.state.worker(worker).is_some_and(|worker| worker.is_proven())
+    }
+
     /// Whether the job fails for good when `worker` gives it up.
     pub(super) fn fails_permanently(&self, job: &Job, worker: WorkerId) -> bool {
         let may_try = |other: &Arc<Worker>| {

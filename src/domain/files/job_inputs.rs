@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
 use crate::container::{is_image_allowed, pull_secs};
+use crate::dependencies::OutputsOf;
 use crate::extension::{JobExtension, WorkerExtension};
 use crate::ids::Digest;
 use crate::job::{Job, JobSpec};
@@ -15,6 +16,12 @@ use crate::worker::Capabilities;
 /// The URI of an input that is a stored file, and its scheme.
 pub const URI: &str = "ciro:";
 pub const SCHEME: &str = "ciro";
+
+/// The name of an archive whose entries lie directly among the job's files.
+pub const PROJECT: &str = ".";
+
+/// The feature of workers that lay out a [`PROJECT`], and directories without any output of a parent.
+pub const TREES: &str = "trees";
 
 pub const ATTACHMENTS_MAX: usize = 64;
 
@@ -37,6 +44,16 @@ pub struct Attachment {
     pub file: FileRef,
     /// The file is a tar archive, and becomes a directory.
     pub unpack: bool,
+}
+
+impl Attachment {
+    pub fn is_project(&self) -> bool {
+        self.unpack && self.name == PROJECT
+    }
+
+    pub fn has_valid_name(&self) -> bool {
+        self.is_project() || is_attachment_name(&self.name)
+    }
 }
 
 /// What the operator of a worker allows for one job type.
@@ -95,6 +112,12 @@ impl JobSpec {
         })
     }
 
+    /// Whether its worker needs the feature [`TREES`].
+    pub(crate) fn needs_trees(&self) -> bool {
+        let may_be_empty = |of: &OutputsOf| of.is_directory && (of.jobs.is_empty() || self.allows_failed_parents());
+        self.attachments().iter().any(Attachment::is_project) || self.outputs_of().iter().any(may_be_empty)
+    }
+
     pub fn has_stored_input(&self) -> bool {
         self.input.uri.as_deref() == Some(URI)
     }
@@ -139,6 +162,14 @@ impl Capabilities {
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
     pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(&'static str, String, String)> {
+        if spec.needs_trees() && !self.has_feature(TREES) {
+            return vec![(
+                "files",
+                "a worker that lays out projects and empty directories".to_owned(),
+                "an older version".to_owned(),
+            )];
+        }
+
         let none = AcceptedInputs::default();
         let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
         let image = spec.container().map(|container| container.image.as_str());

@@ -58,7 +58,7 @@ fn run(state: &mut State, id: JobId, succeeds: bool) -> Reply {
 fn due(state: &State) -> Option<Command> {
     state.all_children().find_map(|id| {
         let child = state.job(id)?;
-        let output = |parent| ParentOutput::of(state.job(parent).unwrap().outcome.as_ref().unwrap());
+        let output = |parent| ParentOutput::of(state.job(parent).unwrap());
         Some(match child.verdict(|parent| state.job(parent).map(|parent| parent.state)) {
             Verdict::Wait => return None,
             Verdict::Retry => Command::Retry { job: id },
@@ -97,9 +97,33 @@ fn a_child_is_offered_only_after_its_parents_and_gets_their_outputs_in_order() {
     run(&mut state, job(1), true).unwrap();
     lead(&mut state);
     let files: Vec<_> =
-        state.job(job(3)).unwrap().spec.output_attachments().map(|it| (it.name, it.file.sha256)).collect();
+        state.job(job(3)).unwrap().spec.output_attachments().map(|(_, it)| (it.name, it.file.sha256)).collect();
     assert_eq!(files, [("parts/0000".to_owned(), Digest::of(&[1])), ("parts/0001".to_owned(), Digest::of(&[2]))]);
     run(&mut reread(&state), job(3), true).unwrap();
+}
+
+#[test]
+fn a_child_that_allows_failed_parents_lacks_only_outputs_that_do_not_exist() {
+    let (mut state, mut table) = (start(), child(3, &[1, 2]));
+    let Command::Submit(submit) = &mut table else { unreachable!() };
+    submit.spec.set_extension(JobExtension::AllowsFailedParents);
+    for command in [child(1, &[]), child(2, &[]), table] {
+        apply(&mut state, command).unwrap();
+    }
+    run(&mut state, job(1), false).unwrap();
+    assert_eq!(due(&state), None, "the second parent has not ended");
+    run(&mut state, job(2), false).unwrap();
+    let late = due(&state).unwrap();
+    apply(&mut state, Command::Retry { job: job(2) }).unwrap();
+    assert!(apply(&mut state, late.clone()).is_err(), "the second parent runs again");
+    run(&mut state, job(2), true).unwrap();
+    assert!(apply(&mut state, late).is_err(), "the second parent has an output now");
+
+    lead(&mut state);
+    let mut state = reread(&state);
+    let names: Vec<_> = state.job(job(3)).unwrap().spec.output_attachments().map(|(_, it)| it.name).collect();
+    assert_eq!(names, ["parts/0001"]);
+    assert!(assign(&mut state, job(3)).is_err(), "this worker has not declared that it lays out such directories");
 }
 
 #[test]

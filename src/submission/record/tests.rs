@@ -110,6 +110,7 @@ fn every_field_of_protobuf_is_used() {
         policy: Some("lowest_cost".to_owned()),
         weights: Some(proto::Weights { time: Some(3), ..Default::default() }),
         retry: Some(proto::Retry {
+            exit_is_final: None,
             max_attempts: Some(7),
             initial_delay_ms: Some(10),
             multiplier: Some(1.5),

@@ -1,5 +1,6 @@
 //! The workers from the point of view of one job. Each is matched once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ciro_base::soft_state::{Heartbeats, UnavailableType};
@@ -14,6 +15,9 @@ use crate::Context;
 /// Workers that are described, beginning with those that miss the fewest requirements. The answer says how many were
 /// left out.
 pub const WORKERS_MAX: usize = 100;
+
+/// Job types that a sentence names.
+const TYPES_MAX: usize = 20;
 
 #[derive(Serialize, ToSchema)]
 pub struct WorkerFit {
@@ -52,6 +56,8 @@ pub struct Candidates {
     pub not_ready: usize,
     /// The eligible workers that have failed the job.
     pub failed: usize,
+    /// Why no worker fits, if none does.
+    pub cause: Option<String>,
     pub told: Vec<WorkerFit>,
 }
 
@@ -82,6 +88,14 @@ impl Candidates {
             seen.push((lacks, worker, *state, live, room));
         }
         seen.sort_by_key(|(lacks, ..)| *lacks);
+        if crowd.fitting == 0 {
+            let nearest = seen.iter().find(|(_, worker, ..)| worker.capabilities.job_types.contains(&job.spec.kind));
+            crowd.cause = match nearest {
+                Some((_, worker, _, live, _)) => obstacles(&job.spec, worker, Some(*live)).first().map(describe),
+                None => Some(unknown_type(&job.spec.kind, workers)),
+            };
+        }
+
         // Descriptions are only made for the workers that are shown.
         let told = seen.into_iter().take(WORKERS_MAX);
         let fit = |(_, worker, state, live, room): (usize, &Arc<Worker>, _, _, _)| {
@@ -90,6 +104,18 @@ impl Candidates {
         crowd.told = told.map(fit).collect();
         crowd
     }
+}
+
+fn describe(UnmetRequirement { requirement, wanted, offered }: &UnmetRequirement) -> String {
+    format!("for {requirement} the job wants {wanted}, and the nearest match offers {offered:.200}")
+}
+
+fn unknown_type(kind: &str, workers: &[RankedWorker]) -> String {
+    let offered: BTreeSet<&str> =
+        workers.iter().flat_map(|(worker, _)| &worker.capabilities.job_types).map(String::as_str).collect();
+    let more = if offered.len() > TYPES_MAX { " and others" } else { "" };
+    let named: Vec<&str> = offered.into_iter().take(TYPES_MAX).collect();
+    format!("no worker runs the type {kind}; they run {}{more}", named.join(", "))
 }
 
 impl WorkerFit {

@@ -29,7 +29,8 @@ pub(super) fn awaited(state: &State, job: &Job) -> Option<Awaited> {
         return None;
     }
     let parents = job.spec.parents();
-    let open = parents.iter().filter_map(|id| state.job(*id)).filter(|parent| parent.state != JobState::Completed);
+    let is_open = |it: &Job| !it.state.is_final() || job.spec.fails_with(it.id, Some(it.state));
+    let open = parents.iter().filter_map(|id| state.job(*id)).filter(|parent| is_open(parent));
     let body = |it: &Job| ParentBody { id: it.id.to_string(), r#type: it.spec.kind.clone(), state: it.state.as_str() };
     let detail =
         format!("the job waits for other jobs: {} of {} have not completed", open.clone().count(), parents.len());

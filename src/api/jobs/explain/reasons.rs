@@ -94,7 +94,8 @@ pub(super) fn why_pending(job: &Job, workers: &Candidates, waits: bool, now: Tim
         return ("no_worker_fits", detail);
     }
     if fitting == 0 {
-        return ("no_worker_fits", format!("none of {known} workers meets the job's requirements"));
+        let cause = workers.cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
+        return ("no_worker_fits", format!("none of {known} workers meets the job's requirements{cause}"));
     }
     if eligible == 0 {
         let counts = [(not_ready, "not ready"), (paused, "paused after failures or by the owner")];

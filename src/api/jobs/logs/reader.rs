@@ -15,6 +15,9 @@ use crate::Api;
 use crate::jobs::read::read_any_job;
 use crate::problem::{Code, Problem};
 
+/// Both streams in the order in which they were printed.
+pub(super) const MERGED: &str = "merged";
+
 /// Largest part, in bytes: a second at 1 Mbit/s.
 const PART_MAX: u32 = 128 << 10;
 
@@ -30,7 +33,8 @@ pub(super) struct LogReader {
     pub job: JobId,
     /// `None`: the default, which the first read chooses.
     pub attempt: Option<u32>,
-    pub stdout: bool,
+    /// `stdout`, `stderr` or [`MERGED`].
+    pub stream: &'static str,
     pub offset: u64,
     pub follow: bool,
 }
@@ -90,9 +94,17 @@ impl LogReader {
             Source::Later(problem) => return Err(problem),
             Source::Worker { worker, attempt, is_held, is_online } => (worker, attempt, is_held, is_online),
         };
-        let log = LogRef { attempt: Some(wire::attempt_ref(self.job, attempt)), stdout: self.stdout };
+        let log = LogRef {
+            attempt: Some(wire::attempt_ref(self.job, attempt)),
+            stdout: self.stream == "stdout",
+            merged: self.stream == MERGED,
+        };
         let no_log = |why: &str| Err(Problem::new(Code::NoLog, format!("worker {worker} {why}")));
         match fetch::log(&self.api.context.mesh, worker, log, self.offset, PART_MAX).await {
+            Ok(Log::Part(part, _)) if self.stream == MERGED && !part.merged => {
+                no_log("does not know the order of this log: ask for stdout and stderr")
+            }
+
             Ok(Log::Part(part, data)) => Ok(Some(Part {
                 offset: part.offset,
                 dropped: part.offset - self.offset,
