@@ -11,6 +11,7 @@
 mod tests;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
@@ -27,7 +28,7 @@ use super::disk;
 pub const ENTRIES_MAX: usize = 100_000;
 
 /// Most bytes of a path in an archive.
-const PATH_MAX: usize = 1_024;
+pub(super) const PATH_MAX: usize = 1_024;
 
 /// Most bytes between the contents of two entries. The library holds long names in memory.
 const HEADERS_MAX: u64 = 64 << 10;
@@ -103,7 +104,7 @@ impl Error {
     }
 }
 
-fn at(path: &Path) -> impl Fn(io::Error) -> Error {
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Error {
     move |error| Error::Disk { path: path.to_owned(), error }
 }
 
@@ -131,45 +132,54 @@ fn header(kind: EntryType, is_executable: bool, size: u64) -> Header {
     header
 }
 
-/// Writes what is below `root` to `out`. The contents of the files may have `max_bytes`. Blocking.
+/// The entries of an archive by their paths. Each directory comes right before its entries.
+pub type Entries = BTreeMap<PathBuf, Content>;
+
+pub enum Content {
+    Directory,
+    /// The regular file with the bytes and the executable bit.
+    File(PathBuf),
+    Text(String),
+}
+
+/// The bytes that an entry with a content of `size` bytes takes in an archive.
+pub(super) fn entry_bytes(name: &Path, size: u64) -> u64 {
+    let with_header = |bytes: u64| 512 + bytes.next_multiple_of(512);
+    let length = name.as_os_str().len() as u64;
+    with_header(size) + if length > 100 { with_header(length + 1) } else { 0 }
+}
+
+/// Writes an archive. The contents of the files may have `max_bytes`. Blocking.
 ///
 /// # Errors
 ///
 /// See [`Error`]. A part of the archive may have been written.
-pub fn pack(root: &Path, out: impl Write, max_bytes: u64) -> Result<(), Error> {
-    let mut builder = tar::Builder::new(BufWriter::with_capacity(BUFFER, out));
+pub fn pack(entries: &Entries, out: impl Write, max_bytes: u64) -> Result<(), Error> {
+    if entries.len() > ENTRIES_MAX {
+        return Err(Error::TooMany);
+    }
+    let (mut builder, root) = (tar::Builder::new(BufWriter::with_capacity(BUFFER, out)), Path::new("."));
     builder.append(&marker(), io::empty()).map_err(at(root))?;
-    let mut waiting = entries(root, Path::new(""))?;
-    let (mut count, mut bytes) = (0, 0u64);
-    while let Some(name) = waiting.pop() {
-        count += 1;
-        let path = root.join(&name);
-        let about = fs::symlink_metadata(&path).map_err(at(&path))?;
-        if count + waiting.len() > ENTRIES_MAX {
-            return Err(Error::TooMany);
-        } else if name.as_os_str().len() > PATH_MAX {
-            return Err(Error::Path(name));
-        } else if about.is_dir() {
-            append(&mut builder, header(EntryType::Directory, true, 0), &name, &mut io::empty()).map_err(at(&path))?;
-            waiting.extend(entries(root, &name)?);
-        } else if about.is_file() {
-            bytes = bytes.checked_add(about.len()).filter(|sum| *sum <= max_bytes).ok_or(Error::TooLarge(max_bytes))?;
-            append_file(&mut builder, &path, &name, &about)?;
-        } else {
-            return Err(Error::Special(name));
+    let mut bytes = 0u64;
+    for (name, content) in entries {
+        match content {
+            _ if name.as_os_str().len() > PATH_MAX => return Err(Error::Path(name.clone())),
+            Content::Directory => {
+                append(&mut builder, header(EntryType::Directory, true, 0), name, &mut io::empty()).map_err(at(name))?
+            }
+            Content::Text(text) => {
+                let header = header(EntryType::Regular, false, text.len() as u64);
+                append(&mut builder, header, name, &mut text.as_bytes()).map_err(at(name))?;
+            }
+            Content::File(path) => {
+                let about = fs::symlink_metadata(path).map_err(at(path))?;
+                bytes =
+                    bytes.checked_add(about.len()).filter(|sum| *sum <= max_bytes).ok_or(Error::TooLarge(max_bytes))?;
+                append_file(&mut builder, path, name, &about)?;
+            }
         }
     }
     builder.into_inner().and_then(|mut out| out.flush()).map_err(at(root))
-}
-
-/// The paths in a directory, relative to `root`, the last name first.
-fn entries(root: &Path, directory: &Path) -> Result<Vec<PathBuf>, Error> {
-    let path = root.join(directory);
-    let listed = fs::read_dir(&path).map_err(at(&path))?.take(ENTRIES_MAX + 1);
-    let names = listed.map(|entry| Ok(directory.join(entry?.file_name())));
-    let mut names: Vec<PathBuf> = names.collect::<io::Result<_>>().map_err(at(&path))?;
-    names.sort_unstable_by(|a, b| b.as_os_str().cmp(a.as_os_str()));
-    Ok(names)
 }
 
 /// Writes the name as it is. The library's own way refuses long names that are not UTF-8.

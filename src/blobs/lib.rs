@@ -3,3 +3,5 @@
 pub mod archive;
 pub mod blob_store;
 pub mod disk;
+
+pub mod outputs;

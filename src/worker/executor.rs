@@ -13,6 +13,8 @@
 
 mod background;
 mod container;
+mod environment;
+
 mod extras;
 mod http;
 mod job_processes;
@@ -22,8 +24,10 @@ mod pipes;
 mod process;
 mod procfs;
 mod progress;
+mod secrets;
 #[cfg(test)]
 mod tests;
+
 mod wasm;
 mod workspace;
 
@@ -354,7 +358,7 @@ impl Executor {
         };
         let ended = tokio::select! {
             ended = run => ended,
-            never = self.progress.follow(work.key, progress_file) => never,
+            never = self.progress.follow(work.key, progress_file, |line| work.extras.hide_secrets(line)) => never,
         };
         self.progress.forget(work.key);
         place.leave().await;

@@ -123,7 +123,7 @@ impl JobLogs {
 
     /// Writes the rest of a log, and makes room for it.
     pub async fn end(&self, key: Key, log: &Arc<AttemptLog>, is_result: bool) {
-        let bytes: u64 = Stream::ALL.into_iter().map(|stream| log.stored_bytes(stream)).sum();
+        let bytes: u64 = log.streams().map(|stream| log.stored_bytes(stream)).sum();
         if bytes > 0 {
             self.flush(key, log, is_result).await;
         }
@@ -165,7 +165,10 @@ impl JobLogs {
         };
         let read = move |logs: &Self| {
             let _locked = running.as_deref().map(AttemptLog::lock_files);
-            let read = File::open(logs.path(key, stream)).and_then(|file| ring_file::read(&file, offset, length));
+            let Some(source) = logs.source(key, stream, running.as_deref()) else {
+                return Ok(Some((LogPart { offset, ..LogPart::default() }, vec![])));
+            };
+            let read = File::open(logs.path(key, source)).and_then(|file| ring_file::read(&file, offset, length));
             let (part, data) = match read {
                 // Nothing was printed, or nothing could be written.
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
@@ -173,15 +176,32 @@ impl JobLogs {
                 }
                 read => read?,
             };
-            Ok(Some((LogPart { ended: running.is_none(), ..part }, data)))
+            // In a full ring, one stream may have overwritten all of the other. A new reader then takes them separately.
+            let is_overwritten =
+                offset == 0 && source == Stream::Merged && part.size > ring_file::HEAD + ring_file::TAIL;
+            let merged = stream == Stream::Merged && !is_overwritten;
+            Ok(Some((LogPart { ended: running.is_none(), merged, ..part }, data)))
         };
         self.blocking(read).await.unwrap_or(Ok(None))
+    }
+
+    /// The stream whose file has the bytes of `wanted`. `None` if an earlier version wrote the log without its order.
+    fn source(&self, key: Key, wanted: Stream, running: Option<&AttemptLog>) -> Option<Stream> {
+        if wanted != Stream::Merged || running.is_some_and(AttemptLog::is_mixed) {
+            return Some(wanted);
+        }
+        match Stream::ALL.map(|stream| self.path(key, stream).exists()) {
+            [_, _, true] => Some(Stream::Merged),
+            [true, true, false] => None,
+            [true, false, false] => Some(Stream::Stdout),
+            [false, _, false] => Some(Stream::Stderr),
+        }
     }
 
     async fn flush(&self, key: Key, log: &Arc<AttemptLog>, is_result: bool) {
         let log = Arc::clone(log);
         let flush = move |logs: &Self| {
-            for stream in Stream::ALL {
+            for stream in log.streams() {
                 if let Err(error) = log.flush(stream, &logs.path(key, stream), is_result && stream == Stream::Stdout) {
                     warn!(job = %key.0, attempt = key.1, %error, "cannot write the job's log");
                 }

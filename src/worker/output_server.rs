@@ -97,7 +97,11 @@ impl Wanted {
     /// `None` if the request is malformed.
     fn of(range: &FetchRange) -> Option<Self> {
         let Some(log) = &range.log else { return wire::digest(&range.sha256).map(Self::Output) };
-        let stream = if log.stdout { Stream::Stdout } else { Stream::Stderr };
+        let stream = match (log.merged, log.stdout) {
+            (true, _) => Stream::Merged,
+            (false, true) => Stream::Stdout,
+            (false, false) => Stream::Stderr,
+        };
         Some(Self::Log(wire::parse_attempt(log.attempt.as_ref())?, stream))
     }
 }

@@ -9,6 +9,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
+use crate::outputs::{NOTICE, Outputs};
 
 /// Paths with their contents and executable bits. `None`: a directory.
 type Listing = BTreeMap<PathBuf, Option<(Vec<u8>, bool)>>;
@@ -38,6 +39,33 @@ fn random_tree(rng: &mut StdRng) -> Listing {
 
 /// Writes the tree in a random order and with random modes, and packs it.
 fn packed(tree: &Listing, rng: &mut StdRng) -> Vec<u8> {
+    archive_of(written(tree, rng).path(), u64::MAX)
+}
+
+fn archive_of(root: &Path, max_bytes: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Outputs { root, seen_as: Path::new("/work/outputs"), max_bytes, leaves_out_large: true }.pack(&mut bytes).unwrap();
+    bytes
+}
+
+/// The tree with links and pipes in random places. Some links lead to `outside`.
+fn with_links(tree: &Listing, outside: &Path, rng: &mut StdRng) -> tempfile::TempDir {
+    let root = written(tree, rng);
+    let directories: Vec<&Path> = tree.keys().filter_map(|name| name.parent()).chain([Path::new("")]).collect();
+    let starts = [Path::new(""), Path::new(".."), Path::new("/work/outputs"), Path::new("../outputs"), outside];
+    let ends: Vec<&Path> =
+        tree.keys().map(PathBuf::as_path).chain(["0", "1", "2/..", ".", "secret"].map(Path::new)).collect();
+    for number in 0..5 {
+        let path = root.path().join(directories.choose(rng).unwrap()).join(number.to_string());
+        match rng.random_bool(0.1) {
+            true => nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap(),
+            false => symlink(starts.choose(rng).unwrap().join(ends.choose(rng).unwrap()), path).unwrap(),
+        }
+    }
+    root
+}
+
+fn written(tree: &Listing, rng: &mut StdRng) -> tempfile::TempDir {
     let (root, mut entries) = (tempfile::tempdir().unwrap(), tree.iter().collect::<Vec<_>>());
     entries.shuffle(rng);
     for (name, content) in entries {
@@ -49,13 +77,11 @@ fn packed(tree: &Listing, rng: &mut StdRng) -> Vec<u8> {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
     }
-    let mut bytes = Vec::new();
-    pack(root.path(), &mut bytes, u64::MAX).unwrap();
-    bytes
+    root
 }
 
 fn list(root: &Path, directory: &Path, found: &mut Listing) {
-    for name in entries(root, directory).unwrap() {
+    for name in fs::read_dir(root.join(directory)).unwrap().map(|entry| directory.join(entry.unwrap().file_name())) {
         let about = fs::symlink_metadata(root.join(&name)).unwrap();
         assert!(about.is_dir() || about.is_file(), "{name:?} is special");
         let content =
@@ -147,12 +173,62 @@ fn links_devices_and_paths_that_lead_out_are_refused() {
 }
 
 #[test]
-fn a_link_is_not_packed_and_neither_is_too_much() {
+fn fuzz_links_cost_no_file_and_bring_in_nothing_from_outside() {
+    let outside = tempfile::tempdir().unwrap();
+    fs::write(outside.path().join("secret"), "of the owner").unwrap();
+    for mut rng in seeds(200) {
+        let tree = random_tree(&mut rng);
+        let most = rng.random_range(45_000..60_000);
+        let archive = archive_of(with_links(&tree, outside.path(), &mut rng).path(), most);
+        assert!(archive.len() as u64 <= most);
+        let mut found = unpacked(&archive).unwrap();
+        found.remove(Path::new(NOTICE));
+        assert!(tree.iter().all(|(name, content)| found.get(name) == Some(content)));
+        assert!(found.values().all(|content| tree.values().any(|own| own == content)));
+    }
+}
+
+fn text(listing: &Listing, name: &str) -> String {
+    String::from_utf8(listing[Path::new(name)].clone().unwrap().0).unwrap()
+}
+
+#[test]
+fn links_inside_become_copies_and_the_others_are_named() {
     let root = tempfile::tempdir().unwrap();
-    fs::write(root.path().join("file"), [0; 100]).unwrap();
-    assert!(matches!(pack(root.path(), io::sink(), 99), Err(Error::TooLarge(99))));
-    symlink("file", root.path().join("link")).unwrap();
-    assert!(matches!(pack(root.path(), io::sink(), 200), Err(Error::Special(name)) if name == Path::new("link")));
+    fs::create_dir(root.path().join("run")).unwrap();
+    fs::write(root.path().join("run/9.ckpt"), "weights").unwrap();
+    let inside = [("last", "latest/9.ckpt"), ("latest", "run"), ("best", "/work/outputs/last")];
+    for (name, target) in inside.into_iter().chain([("data", "../data"), ("loop", "loop"), ("up", ".")]) {
+        symlink(target, root.path().join(name)).unwrap();
+    }
+    let found = unpacked(&archive_of(root.path(), u64::MAX)).unwrap();
+    assert_eq!(["last", "latest/9.ckpt", "best"].map(|name| text(&found, name)), ["weights"; 3]);
+    let notice = text(&found, NOTICE);
+    assert_eq!(notice.lines().filter_map(|line| line.split('"').nth(1)).collect::<Vec<_>>(), ["data", "loop", "up"]);
+}
+
+#[test]
+fn a_copy_or_a_file_beyond_the_limit_costs_only_itself() {
+    let root = tempfile::tempdir().unwrap();
+    fs::write(root.path().join("huge"), [0; 200_000]).unwrap();
+    fs::write(root.path().join("model"), [0; 60_000]).unwrap();
+    symlink("model", root.path().join("last")).unwrap();
+    let found = unpacked(&archive_of(root.path(), 100_000)).unwrap();
+    assert_eq!(found.keys().collect::<Vec<_>>(), [NOTICE, "model"].map(Path::new));
+    let strict = Outputs { root: root.path(), seen_as: root.path(), max_bytes: 100_000, leaves_out_large: false };
+    assert!(matches!(strict.pack(io::sink()), Err(Error::TooLarge(100_000))));
+}
+
+#[test]
+fn links_that_multiply_end_at_the_limit_of_entries() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("many")).unwrap();
+    for number in 0..400 {
+        fs::create_dir(root.path().join(format!("many/{number}"))).unwrap();
+        symlink("many", root.path().join(format!("{number}"))).unwrap();
+    }
+    let archive = archive_of(root.path(), u64::MAX);
+    assert_eq!(tar::Archive::new(&archive[..]).entries().unwrap().count(), 1 + ENTRIES_MAX);
 }
 
 #[test]
@@ -172,7 +248,7 @@ fn the_archives_of_a_job_share_one_limit_and_one_stop() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     fs::create_dir_all(path("tree/a/b/c")).unwrap();
-    pack(&path("tree"), File::create(path("tar")).unwrap(), 0).unwrap();
+    fs::write(path("tar"), archive_of(&path("tree"), u64::MAX)).unwrap();
     let stop = AtomicBool::new(false);
     let mut limits = Limits { entries_left: 7, stop: &stop };
     unpack_within(&path("tar"), &path("first"), &mut limits).unwrap();

@@ -133,6 +133,10 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         env: assignment.env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
         secrets_file: assignment.secrets.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         secrets: Default::default(),
+
+        directories: Some(assignment.directories)
+            .filter(|all| all.iter().all(|name| files::is_attachment_name(name)))?,
+        name: Some(assignment.name).filter(|name| !name.is_empty() && !name.contains('\0')),
         file_max_bytes: assignment.file_max_bytes,
         container: assignment.container.map_or(Some(None), |from| wire::container_from_proto(from).map(Some))?,
         grant: Default::default(),

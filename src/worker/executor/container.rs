@@ -125,7 +125,10 @@ pub(super) async fn run(
     };
     match ended {
         RunEnd::Exited(_, Some(taken)) | RunEnd::OutputRefused(taken) => sink.end(taken).await,
-        RunEnd::Exited(_, None) => process::output_directory(sink, place, &mounted(place).join(options::OUTPUTS)).await,
+        RunEnd::Exited(_, None) => {
+            let outputs = (mounted(place).join(options::OUTPUTS), Path::new(options::WORK).join(options::OUTPUTS));
+            process::output_directory(work, sink, place, outputs).await
+        }
         RunEnd::Failed(failure) => AttemptResult::Failed(run.unless_engine_is_down(failure).await),
         RunEnd::TimedOut => AttemptResult::Failed(process::timed_out(work)),
         RunEnd::Stopped(cause) => AttemptResult::stopped(cause),
@@ -205,7 +208,7 @@ impl Run<'_> {
         let created = job_type.engine.create(name, creation.arguments()?).await;
         // Otherwise it goes with the attempt's directory.
         let _ = tokio::fs::remove_file(&secrets_file).await;
-        created.map_err(|message| start_failure(work.extras.hide_secrets(message)))
+        created.map_err(|message| start_failure(work.extras.hide_secrets(&message)))
     }
 
     fn start(&self) -> io::Result<Attached> {

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::Path;
+use std::io::{self, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -13,19 +15,15 @@ use ciro_base::secret::Secret;
 use ciro_base::tasks::Tasks;
 use ciro_blobs::archive;
 use ciro_blobs::blob_store::Pin;
+use ciro_blobs::outputs::{NOTICE, Outputs};
 use ciro_domain::container::Container;
 use ciro_domain::files::{Attachment, FileRef};
 
-use super::Failure;
 use super::workspace::AttemptDir;
+use super::{Attempt, Failure};
+use crate::job_logs::Stream;
 use crate::resource_pool::Grant;
 use crate::share::Share;
-
-/// What stands in place of a secret in the text of an error.
-const HIDDEN: &str = "***";
-
-/// A text that was cut may begin within a secret. An end of at least this many bytes is hidden too.
-const FRAGMENT_MIN: usize = 4;
 
 #[derive(Clone, Debug, Default)]
 pub struct Extras {
@@ -33,6 +31,11 @@ pub struct Extras {
     pub attachments: Vec<(Attachment, Option<Arc<Pin>>)>,
     /// The same for the outputs of earlier jobs.
     pub parent_outputs: Vec<(Attachment, Option<Arc<Pin>>)>,
+    /// The directories of `parent_outputs`, also those without any.
+    pub directories: Vec<String>,
+    /// The client's label for the job.
+    pub name: Option<String>,
+
     pub env: BTreeMap<String, String>,
     pub secrets_file: Option<FileRef>,
     /// Set once they were fetched.
@@ -73,8 +76,10 @@ impl Extras {
 
     /// Creates `directory` with a copy of each attachment, and of each output of an earlier job.
     pub(super) async fn lay_out(&self, place: &AttemptDir, directory: &Path) -> Result<(), Failure> {
-        let (attachments, outputs) = (self.attachments.clone(), self.parent_outputs.clone());
-        let directory = directory.to_owned();
+        let (mut attachments, outputs) = (self.attachments.clone(), self.parent_outputs.clone());
+        let (directory, directories) = (directory.to_owned(), self.directories.clone());
+        // The project comes first, and the other files replace its entries.
+        attachments.sort_by_key(|(attachment, _)| !attachment.is_project());
         let bytes = attachments.iter().chain(&outputs).map(|(attachment, _)| attachment.file.size).sum();
         let lay_out = move |stop: &AtomicBool| {
             std::fs::create_dir(&directory).map_err(|error| of_disk(&error))?;
@@ -82,24 +87,18 @@ impl Extras {
             for (attachment, pin) in &attachments {
                 layout.add(pin.as_deref(), &attachment.name, |_| attachment.unpack)?;
             }
+            for path in directories.iter().map(|name| directory.join(name)) {
+                remove(&path).and_then(|()| std::fs::create_dir(&path)).map_err(|error| of_disk(&error))?;
+            }
+
             outputs.iter().try_for_each(|(output, pin)| layout.add(pin.as_deref(), &output.name, archive::is_packed))
         };
         place.write(lay_out).await.map_err(|error| of_disk(&error))?
     }
 
     /// The text without secrets. That of an error goes into the cluster's log.
-    pub fn hide_secrets(&self, mut text: String) -> String {
-        for secret in self.secrets.values().flat_map(|secret| secret.expose().lines()).map(str::trim) {
-            if secret.is_empty() {
-                continue;
-            }
-            text = text.replace(secret, HIDDEN);
-            let ends = secret.char_indices().filter_map(|(at, _)| secret.get(at..));
-            if let Some(end) = ends.take_while(|end| end.len() >= FRAGMENT_MIN).find(|end| text.starts_with(end)) {
-                text.replace_range(..end.len(), HIDDEN);
-            }
-        }
-        text
+    pub fn hide_secrets(&self, text: &str) -> String {
+        super::secrets::hide(text, self.secrets.values().map(Secret::expose))
     }
 }
 
@@ -114,16 +113,36 @@ impl Layout<'_> {
     /// Copies or unpacks a file to `name`.
     fn add(&mut self, pin: Option<&Pin>, name: &str, unpacks: impl Fn(&Path) -> bool) -> Result<(), Failure> {
         let from = pin.ok_or_else(|| Failure::retryable("input_unavailable", "not downloaded"))?.path();
-        let to = self.directory.join(name);
+        // Without the dot of a project.
+        let to: PathBuf = self.directory.join(name).components().collect();
+        remove(&to).map_err(|error| of_disk(&error))?;
         to.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(|error| of_disk(&error))?;
         if !unpacks(&from) {
-            return copy_file(&from, &to, self.stop).map_err(|error| of_disk(&error));
+            return copy_file(&from, &to, self.stop).and_then(|()| allow_running(&to)).map_err(|error| of_disk(&error));
         }
         archive::unpack_within(&from, &to, &mut self.limits).map_err(|error| match error.is_of_the_disk() {
             true => of_disk(&error),
             false => Failure::permanent("input_refused", format!("unpack {name}: {error}")),
         })
     }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(about) if about.is_dir() => std::fs::remove_dir_all(path),
+        Ok(_) => std::fs::remove_file(path),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Makes a script or a program executable. A single file comes without its mode: browsers and outputs have none.
+fn allow_running(path: &Path) -> io::Result<()> {
+    let (file, mut start) = (File::open(path)?, vec![]);
+    (&file).take(4).read_to_end(&mut start)?;
+    if start.starts_with(b"#!") || start == b"\x7fELF" {
+        file.set_permissions(std::fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 pub(super) fn copy_file(from: &Path, to: &Path, stop: &AtomicBool) -> std::io::Result<()> {
@@ -134,9 +153,17 @@ fn of_disk(error: &dyn std::fmt::Display) -> Failure {
     Failure::retryable("input_no_room", format!("write the attached files: {error}"))
 }
 
-/// Packs `directory` into the new file `archive`, and returns that.
-pub(super) async fn pack(directory: &Path, archive: &Path, max_bytes: u64) -> Result<File, Failure> {
-    let (directory, path) = (directory.to_owned(), archive.to_owned());
+/// Packs `directory`, which the job knew as `seen_as`, into the new file `path`, and returns that.
+pub(super) async fn pack(
+    work: &Attempt,
+    (directory, seen_as): (PathBuf, PathBuf),
+    path: PathBuf,
+    max_bytes: u64,
+) -> Result<File, Failure> {
+    // If only this worker's limit is too low, another worker can deliver everything.
+    let leaves_out_large = (1..=max_bytes).contains(&work.extras.file_max_bytes);
+    let max_bytes = if leaves_out_large { work.extras.file_max_bytes } else { max_bytes };
+    let log = Arc::clone(&work.log);
     let no_room =
         |error: &dyn std::fmt::Display| Failure::retryable("output_no_room", format!("pack outputs: {error}"));
     let pack = move || {
@@ -145,13 +172,21 @@ pub(super) async fn pack(directory: &Path, archive: &Path, max_bytes: u64) -> Re
             return Err(Failure::retryable("no_output", "the command has removed the directory {outputs}"));
         }
         let out = File::create_new(&path).map_err(|error| no_room(&error))?;
-        archive::pack(&directory, out, max_bytes).map_err(|error| match error {
+        let outputs = Outputs { root: &directory, seen_as: &seen_as, max_bytes, leaves_out_large };
+        let left_out = outputs.pack(out).map_err(|error| match error {
             archive::Error::TooLarge(_) | archive::Error::TooMany => {
                 Failure::permanent("output_too_large", error.to_string())
             }
             _ if error.is_of_the_disk() => no_room(&error),
             _ => Failure::permanent("no_output", error.to_string()),
         })?;
+        if left_out > 0 {
+            log.append(
+                Stream::Stderr,
+                format!("ciro-worker: the result lacks {left_out} of the outputs: see {NOTICE} in it\n").as_bytes(),
+            );
+        }
+
         File::open(&path).map_err(|error| no_room(&error))
     };
     Tasks::new().spawn_blocking(pack).await.map_err(|error| no_room(&error))?
@@ -183,14 +218,5 @@ mod tests {
         };
         assert_eq!(expand("{env.A}:{output}", value), "{output} x:/o");
         assert_eq!(expand("awk {print $1} {{output}} {env.B} {", value), "awk {print $1} {/o} {env.B} {");
-    }
-
-    #[test]
-    fn secrets_are_hidden_also_where_the_text_was_cut() {
-        let secrets = [("A", "hunter2-hunter3"), ("B", "first\nsecond"), ("C", "")];
-        let secrets = secrets.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
-        let hidden =
-            Extras { secrets, ..Extras::default() }.hide_secrets("nter3 and hunter2-hunter3, second".to_owned());
-        assert_eq!(hidden, "*** and ***, ***");
     }
 }

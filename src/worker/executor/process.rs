@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -17,12 +17,13 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::sync::oneshot;
 
 use super::background::{Background, Incomplete, QUIET};
+use super::environment;
 use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::workspace::AttemptDir;
-use super::{Attempt, AttemptResult, Failure, FailureScope, orphans, progress};
+use super::{Attempt, AttemptResult, Failure, FailureScope, progress};
 use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
 use crate::share::Share;
@@ -33,6 +34,8 @@ use ciro_blobs::blob_store::Pin;
 pub(super) const KILLED: i32 = 137;
 
 const INPUT: &str = "{input}";
+const NAMED_INPUT: &str = "{named_input}";
+
 const OUTPUT: &str = "{output}";
 const FILES: &str = "{files}";
 const OUTPUTS: &str = "{outputs}";
@@ -161,8 +164,10 @@ pub(super) async fn run(
 /// Creates the files and directories that the command's arguments name.
 async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<(), Failure> {
     let of_worker = |what, error| Failure::of_worker("workspace", format!("{what}: {error}"));
-    if program.mentions(INPUT) {
-        copy_input(work, place).await.map_err(|error| of_worker("write input", error))?;
+    for (mark, path) in [(INPUT, place.scratch("input")), (NAMED_INPUT, named_input(work, place))] {
+        if program.mentions(mark) {
+            copy_input(work, place, path).await.map_err(|error| of_worker("write input", error))?;
+        }
     }
     if program.mentions(OUTPUTS) {
         tokio::fs::create_dir(place.scratch("outputs")).await.map_err(|error| of_worker("create outputs", error))?;
@@ -170,13 +175,20 @@ async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Resul
     if program.takes_attachments() { work.extras.lay_out(place, &place.scratch("files")).await } else { Ok(()) }
 }
 
+/// The input under the client's name for it. It has a directory of its own, as attachments do.
+fn named_input(work: &Attempt, place: &AttemptDir) -> PathBuf {
+    place.scratch("named_input").join(environment::input_name(work.extras.name.as_deref()))
+}
+
 /// Copies the input into the attempt's directory, because the command may write to the file.
-async fn copy_input(work: &Attempt, place: &AttemptDir) -> std::io::Result<()> {
-    let path = place.scratch("input");
+async fn copy_input(work: &Attempt, place: &AttemptDir, path: PathBuf) -> std::io::Result<()> {
     let (file, input) = (work.input_file.clone(), work.input.clone());
-    let copy = move |stop: &_| match file {
-        Some(pin) => extras::copy_file(&pin.path(), &path, stop),
-        None => std::fs::write(&path, input),
+    let copy = move |stop: &_| {
+        std::fs::create_dir_all(ciro_base::files::parent(&path))?;
+        match file {
+            Some(pin) => extras::copy_file(&pin.path(), &path, stop),
+            None => std::fs::write(&path, input),
+        }
     };
     place.write(copy).await?
 }
@@ -189,6 +201,8 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
     let variables = || program.client.values(&work.extras);
     let value = |name: &str| match name.strip_prefix("env.") {
         Some(wanted) => variables().find(|(name, _)| *name == wanted).map(|(_, value)| value.clone()),
+        None if name == "named_input" => Some(named_input(work, place).display().to_string()),
+
         None => {
             ["input", "output", "files", "outputs"].contains(&name).then(|| place.scratch(name).display().to_string())
         }
@@ -200,21 +214,19 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
         .args(program.arguments.iter().map(|argument| extras::expand(argument, value)))
         .env_clear()
         .env("HOME", &place.directory)
-        .env("TMPDIR", &place.directory)
+        .env("TMPDIR", place.short_path())
+        .envs(environment::defaults(work))
         .envs(cards.clone())
         .envs(&program.environment)
         .envs(variables())
         .envs(work.extras.secrets.iter().map(|(name, value)| (name, value.expose())))
         // Reserved cards win over every other choice.
         .envs(cards.filter(|_| grant.resources.is_some()))
-        .env(orphans::MARK, work.key.0.to_string())
-        .env("CIRO_ATTEMPT", work.key.1.to_string())
-        .env("CIRO_JOB_TYPE", &work.kind)
-        .envs(work.trace.map(|parent| ("TRACEPARENT", parent.to_string())))
+        .envs(environment::of_attempt(work))
         .env(progress::VARIABLE, place.scratch(progress::FILE))
         .current_dir(&place.directory)
         .stdin(match fetched(work) {
-            _ if program.mentions(INPUT) => Stdio::null(),
+            _ if program.mentions(INPUT) || program.mentions(NAMED_INPUT) => Stdio::null(),
             Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
             None => Stdio::piped(),
         })
@@ -320,7 +332,7 @@ async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, p
     let failure = match end {
         RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
         RunEnd::Succeeded(None) if program.mentions(OUTPUTS) => {
-            return output_directory(sink, place, &place.scratch("outputs")).await;
+            return output_directory(work, sink, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
         }
         RunEnd::Succeeded(None) => return output_file(sink, place).await,
         RunEnd::Failed(status) => bad_exit(program, status, last_words(work)),
@@ -344,7 +356,7 @@ pub(super) fn timed_out(work: &Attempt) -> Failure {
 
 /// The text that explains a failure, without secrets.
 pub(super) fn last_words(work: &Attempt) -> String {
-    work.extras.hide_secrets(end_of_log(&work.log))
+    work.extras.hide_secrets(&end_of_log(&work.log))
 }
 
 /// The end of standard error, or else that of standard output unless it is binary.
@@ -375,10 +387,16 @@ fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {
     }
 }
 
-pub(super) async fn output_directory(sink: Sink<'_>, place: &AttemptDir, outputs: &Path) -> AttemptResult {
+/// `outputs` is the directory, and the path by which the job knew it.
+pub(super) async fn output_directory(
+    work: &Attempt,
+    sink: Sink<'_>,
+    place: &AttemptDir,
+    outputs: (PathBuf, PathBuf),
+) -> AttemptResult {
     // The job can not know this name, so it has made no file with it.
     let archive = place.scratch(&format!("{:032x}.tar", rand::random::<u128>()));
-    match extras::pack(outputs, &archive, sink.max).await {
+    match extras::pack(work, outputs, archive, sink.max).await {
         Ok(file) => sink.end(sink.take(File::from_std(file)).await).await,
         Err(failure) => AttemptResult::Failed(failure),
     }

@@ -42,12 +42,12 @@ impl ProgressBoard {
     }
 
     /// Reads the file regularly, until the future is dropped at the end of the attempt; see [`Self::forget`].
-    pub(super) async fn follow(&self, key: Key, file: PathBuf) -> ! {
+    pub(super) async fn follow(&self, key: Key, file: PathBuf, hide_secrets: impl Fn(&str) -> String) -> ! {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let path = file.clone();
             let line = Tasks::new().spawn_blocking(move || last_line(&path)).await;
-            if let Some(progress) = line.ok().flatten().as_deref().and_then(parse) {
+            if let Some(progress) = line.ok().flatten().and_then(|line| parse(&hide_secrets(&line))) {
                 self.report(key, progress);
             }
         }

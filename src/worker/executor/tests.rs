@@ -183,6 +183,7 @@ async fn a_command_gets_only_the_configured_environment() {
         "HOME",
         "PATH",
         "PWD",
+        "PYTHONUNBUFFERED",
         "TMPDIR",
         "SHLVL",
         "OLDPWD",

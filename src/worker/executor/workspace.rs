@@ -76,6 +76,13 @@ impl AttemptDir {
         tokio::fs::write(&self.note, orphans::note(pid, &self.directory)).await
     }
 
+    /// A link to the directory that leaves room for the name of a socket, whose whole path may have 107 bytes. Without
+    /// a usable `/tmp`, the directory itself.
+    pub fn short_path(&self) -> PathBuf {
+        let link = short_link(&self.directory);
+        std::os::unix::fs::symlink(&self.directory, &link).map_or_else(|_| self.directory.clone(), |()| link)
+    }
+
     pub fn scratch(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -108,9 +115,19 @@ impl AttemptDir {
     }
 }
 
+/// The name follows from the directory, so that a restarted worker finds the link.
+fn short_link(directory: &Path) -> PathBuf {
+    let digest = ciro_domain::Digest::of(directory.as_os_str().as_encoded_bytes());
+    format!("/tmp/ciro-{}", hex::encode(&digest.0[..6])).into()
+}
+
 /// Removes a working directory. If that fails, renames it: otherwise each start would take it for an interrupted
 /// attempt.
 fn clear(directory: &Path) {
+    let link = short_link(directory);
+    if link.read_link().is_ok_and(|target| target == directory) {
+        let _ = fs::remove_file(link);
+    }
     let Err(error) = remove(directory) else { return };
     tracing::warn!(path = %directory.display(), %error, "cannot remove working directory");
     if attempt_in(directory).is_some()

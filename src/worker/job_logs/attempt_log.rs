@@ -21,24 +21,27 @@ const LAST_BYTES: usize = 2 * 1024;
 pub enum Stream {
     Stdout,
     Stderr,
+    /// Both in the order of their arrival. It gets a file only when both have bytes: until then it equals one of them.
+    Merged,
 }
 
 impl Stream {
-    pub(super) const ALL: [Self; 2] = [Self::Stdout, Self::Stderr];
+    pub(super) const ALL: [Self; 3] = [Self::Stdout, Self::Stderr, Self::Merged];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
             Self::Stderr => "stderr",
+            Self::Merged => "merged",
         }
     }
 }
 
 #[derive(Debug, Default)]
 pub struct AttemptLog {
-    buffers: [Mutex<Buffer>; 2],
+    buffers: [Mutex<Buffer>; 3],
     /// Locked while a file is written or read, and only by threads that may block.
-    files: Mutex<[Writer; 2]>,
+    files: Mutex<[Writer; 3]>,
     pub(super) appended: Notify,
 }
 
@@ -63,6 +66,21 @@ pub(super) enum Writer {
 
 impl AttemptLog {
     pub fn append(&self, stream: Stream, bytes: &[u8]) {
+        self.append_to(stream, bytes);
+        self.append_to(Stream::Merged, bytes);
+    }
+
+    /// Whether both streams have bytes.
+    pub(super) fn is_mixed(&self) -> bool {
+        self.stored_bytes(Stream::Stdout) > 0 && self.stored_bytes(Stream::Stderr) > 0
+    }
+
+    /// The streams that get files.
+    pub(super) fn streams(&self) -> impl Iterator<Item = Stream> {
+        Stream::ALL.into_iter().filter(|stream| *stream != Stream::Merged || self.is_mixed())
+    }
+
+    fn append_to(&self, stream: Stream, bytes: &[u8]) {
         let mut buffer = self.buffers[stream as usize].lock();
         let room = usize::try_from(HEAD.saturating_sub(buffer.size)).unwrap_or_default();
         let (head, tail) = bytes.split_at(room.min(bytes.len()));
@@ -84,7 +102,7 @@ impl AttemptLog {
     }
 
     /// Keeps writers away from the files. Blocking.
-    pub(super) fn lock_files(&self) -> MutexGuard<'_, [Writer; 2]> {
+    pub(super) fn lock_files(&self) -> MutexGuard<'_, [Writer; 3]> {
         self.files.lock()
     }
 

@@ -50,5 +50,5 @@ pub(super) fn read(file: &File, offset: u64, length: u32) -> io::Result<(LogPart
     let length = size.saturating_sub(offset).min(room).min(length.into());
     let mut data = vec![0; usize::try_from(length).unwrap_or_default()];
     file.read_exact_at(&mut data, position)?;
-    Ok((LogPart { offset, size, ended: false, is_result: is_result != 0 }, data))
+    Ok((LogPart { offset, size, is_result: is_result != 0, ..LogPart::default() }, data))
 }

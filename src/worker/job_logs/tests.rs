@@ -73,7 +73,10 @@ async fn a_running_log_can_be_read_and_ends_only_with_its_last_byte() {
     logs.record(key(1), &log, true, job).await;
     logs.end(key(1), &log, true).await;
     let read = logs.read(key(1), Stream::Stdout, 4, 100).await.unwrap();
-    assert_eq!(read, Some((LogPart { offset: 4, size: 7, ended: true, is_result: true }, b"two".to_vec())));
+    assert_eq!(
+        read,
+        Some((LogPart { merged: false, offset: 4, size: 7, ended: true, is_result: true }, b"two".to_vec()))
+    );
     assert_eq!((text(&logs, key(1)).await.as_deref(), text(&logs, key(2)).await), (Some(""), None));
 }
 

@@ -51,6 +51,9 @@ pub struct Image {
 #[serde(rename_all = "PascalCase", default)]
 pub struct Config {
     pub working_dir: String,
+
+    /// Each as `NAME=VALUE`.
+    pub env: Option<Vec<String>>,
     pub volumes: Option<BTreeMap<String, serde::de::IgnoredAny>>,
 }
 

@@ -17,10 +17,11 @@ use nix::unistd::{getegid, geteuid};
 use super::engine::EngineSettings;
 use super::images::Image;
 use super::info::Info;
-use crate::executor::{Attempt, Failure, orphans, progress};
+use crate::executor::environment;
+use crate::executor::{Attempt, Failure, progress};
 
 /// The mounted directory as the container sees it, and names in it.
-const WORK: &str = "/work";
+pub const WORK: &str = "/work";
 pub const OUTPUTS: &str = "outputs";
 pub const PROGRESS_FILE: &str = ".ciro-progress";
 
@@ -127,15 +128,16 @@ impl Creation<'_> {
     }
 
     fn variables(&self) -> Vec<String> {
-        let Attempt { key: (job, attempt), kind, trace, extras, .. } = self.work;
-        let mut all = BTreeMap::from([("HOME", WORK.to_owned())]);
+        let extras = &self.work.extras;
+        let of_image = self.image.config.env.iter().flatten().filter_map(|pair| Some(pair.split_once('=')?.0));
+        let unset = environment::defaults(self.work).filter(|(name, _)| of_image.clone().all(|set| set != *name));
+        let defaults: BTreeMap<&'static str, String> = unset.chain([("HOME", WORK.to_owned())]).collect();
+        let mut all: BTreeMap<&str, String> = defaults;
+
         let of_client = extras.env.iter().filter(|(name, _)| is_variable_name(name));
         all.extend(of_client.map(|(name, value)| (name.as_str(), value.clone())));
-        all.extend(trace.map(|parent| ("TRACEPARENT", parent.to_string())));
+        all.extend(environment::of_attempt(self.work));
         all.extend([
-            (orphans::MARK, job.to_string()),
-            ("CIRO_ATTEMPT", attempt.to_string()),
-            ("CIRO_JOB_TYPE", kind.clone()),
             (progress::VARIABLE, format!("{WORK}/{PROGRESS_FILE}")),
             // NVIDIA's runtime gives a container the cards that this variable names, and CUDA's images set it to all.
             ("NVIDIA_VISIBLE_DEVICES", "void".to_owned()),

@@ -1,0 +1,207 @@
+//! Packs the directory that a job has written. An entry that cannot be packed costs only itself.
+//!
+//! Invariants
+//!
+//! * Nothing outside the directory is read or looked up. A link that stays inside becomes a copy of its target.
+//! * Copies get only the room that all other entries leave.
+//! * If anything is left out, the archive has a file that names it: [`NOTICE`].
+//! * Equal trees give equal archives, wherever they lie.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Component, Path, PathBuf};
+
+use super::archive::{self, Content, ENTRIES_MAX, Entries, Error, PATH_MAX, at};
+
+pub const NOTICE: &str = "ciro-left-out.txt";
+
+/// The notice names no further entries once it has this many bytes.
+const NOTICE_BYTES: usize = 8 << 10;
+
+/// Room for the notice with its last lines, and for the start and the end of the archive.
+const RESERVED_BYTES: u64 = 20 << 10;
+
+/// Most parts of paths that are looked up for one link.
+const STEPS_MAX: usize = 256;
+
+const TOO_MANY: &str = "there are too many files";
+
+/// A directory that nothing changes any more.
+pub struct Outputs<'a> {
+    pub root: &'a Path,
+    /// The absolute path by which the job knew `root`.
+    pub seen_as: &'a Path,
+    pub max_bytes: u64,
+    /// Whether a file beyond `max_bytes` is left out. Otherwise it is an error.
+    pub leaves_out_large: bool,
+}
+
+/// A directory to list, or a link to copy. The order is that of their turns: a cache of many files comes late.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    is_copy: bool,
+    entries: usize,
+    name: PathBuf,
+    /// Below the root, and without links above it.
+    source: PathBuf,
+    is_link: bool,
+}
+
+struct Walk<'a> {
+    outputs: &'a Outputs<'a>,
+    turns: BTreeSet<Turn>,
+    entries: Entries,
+    /// Entries that were looked at, and the bytes of the archive so far.
+    seen: usize,
+    bytes: u64,
+    notice: String,
+    left_out: usize,
+}
+
+impl Outputs<'_> {
+    /// Writes the archive, and returns the number of entries that it lacks. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// The disk has failed, or the files are too large.
+    pub fn pack(&self, out: impl Write) -> Result<usize, Error> {
+        let root = Turn { is_copy: false, entries: 0, name: PathBuf::new(), source: PathBuf::new(), is_link: false };
+        let (turns, entries) = ([root].into(), Entries::new());
+        let mut walk =
+            Walk { outputs: self, turns, entries, seen: 0, bytes: RESERVED_BYTES, notice: String::new(), left_out: 0 };
+        while let Some(turn) = walk.turns.pop_first() {
+            let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
+            walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
+        }
+        walk.add_notice();
+        archive::pack(&walk.entries, out, self.max_bytes).map(|()| walk.left_out)
+    }
+
+    /// The target of a link below the root, as the job would have found it. `None` unless it is below the root too.
+    fn resolve(&self, link: &Path) -> Option<PathBuf> {
+        let (mut reached, mut rest) = (self.seen_as.to_owned(), link.to_owned());
+        for _ in 0..STEPS_MAX {
+            let mut parts = rest.components();
+            match parts.next() {
+                None => return reached.strip_prefix(self.seen_as).ok().map(Path::to_owned),
+                Some(Component::ParentDir) => _ = reached.pop(),
+                Some(Component::CurDir) => {}
+                Some(part) => reached.push(part),
+            }
+            rest = parts.as_path().to_owned();
+            if self.seen_as.starts_with(&reached) {
+                continue;
+            }
+            let path = self.root.join(reached.strip_prefix(self.seen_as).ok()?);
+            if path.symlink_metadata().ok()?.is_symlink() {
+                rest = path.read_link().ok()?.join(rest);
+                reached.pop();
+            }
+        }
+        None
+    }
+}
+
+impl Walk<'_> {
+    fn list(&mut self, directory: &Turn) -> io::Result<()> {
+        // One entry is kept for the notice.
+        let (names, has_more) = first_names(&self.outputs.root.join(&directory.source), ENTRIES_MAX - 1 - self.seen)?;
+        if has_more {
+            self.leave_out(&directory.name.join("…"), TOO_MANY);
+        }
+        self.seen += names.len();
+        for last in names {
+            let name = directory.name.join(&last);
+            let added = self.add(&name, directory.source.join(last), directory.is_copy);
+            self.unless_unreadable(&name, added)?;
+        }
+        Ok(())
+    }
+
+    fn copy(&mut self, link: &Turn) -> io::Result<()> {
+        let is_above = |target: &PathBuf| {
+            let is_copied = |above| self.outputs.resolve(above).is_some_and(|source| source.starts_with(target));
+            link.name.ancestors().skip(1).any(is_copied)
+        };
+        match self.outputs.resolve(&link.source) {
+            None => self.leave_out(&link.name, "the link does not lead to an output"),
+            Some(target) if is_above(&target) => self.leave_out(&link.name, "the link leads to a directory above it"),
+            Some(target) => self.add(&link.name, target, true)?,
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, name: &Path, source: PathBuf, is_copy: bool) -> io::Result<()> {
+        let path = self.outputs.root.join(&source);
+        let about = path.symlink_metadata()?;
+        let bytes =
+            self.bytes.saturating_add(archive::entry_bytes(name, if about.is_file() { about.len() } else { 0 }));
+        let turn = Turn { is_copy, entries: 0, name: name.to_owned(), source, is_link: false };
+        if name.as_os_str().len() > PATH_MAX {
+            self.leave_out(name, "the path is too long");
+        } else if about.is_symlink() {
+            self.turns.insert(Turn { is_copy: true, is_link: true, ..turn });
+        } else if bytes > self.outputs.max_bytes && (is_copy || self.outputs.leaves_out_large) {
+            self.leave_out(name, "the result would be too large");
+        } else if about.is_dir() {
+            let entries = if is_copy { 0 } else { fs::read_dir(path)?.take(ENTRIES_MAX).count() };
+            self.turns.insert(Turn { entries, ..turn });
+            self.keep(name, Content::Directory, bytes);
+        } else if about.is_file() {
+            File::open(&path)?;
+            self.keep(name, Content::File(path), bytes);
+        } else {
+            self.leave_out(name, "it is a socket, a pipe or a device");
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, name: &Path, content: Content, bytes: u64) {
+        self.entries.insert(name.to_owned(), content);
+        self.bytes = bytes;
+    }
+
+    /// Passes on the errors that are not the job's own doing.
+    fn unless_unreadable(&mut self, name: &Path, done: io::Result<()>) -> io::Result<()> {
+        match done.as_ref().map_err(io::Error::kind) {
+            Err(ErrorKind::PermissionDenied) => self.leave_out(name, "the worker may not read it"),
+            Err(ErrorKind::InvalidFilename) => self.leave_out(name, "the path is too long"),
+            _ => return done,
+        }
+        Ok(())
+    }
+
+    fn leave_out(&mut self, name: &Path, why: &str) {
+        self.left_out += 1;
+        if self.notice.len() < NOTICE_BYTES {
+            self.notice += &format!("{name:?}: {why}\n");
+        }
+    }
+
+    fn add_notice(&mut self) {
+        if self.left_out == 0 {
+            return;
+        }
+        let unnamed = self.left_out - self.notice.lines().count();
+        let more = if unnamed > 0 { format!("and {unnamed} more\n") } else { String::new() };
+        // The job's own file of this name stays.
+        let mut names = std::iter::once(NOTICE.to_owned()).chain((2..ENTRIES_MAX).map(|n| format!("{NOTICE}.{n}")));
+        let name = names.find(|name| !self.entries.contains_key(Path::new(name))).unwrap_or(NOTICE.to_owned());
+        self.entries.insert(name.into(), Content::Text(format!("{}{more}", self.notice)));
+    }
+}
+
+/// The first `most` names in a directory, and whether it has more.
+fn first_names(directory: &Path, most: usize) -> io::Result<(BTreeSet<OsString>, bool)> {
+    let (mut names, mut has_more) = (BTreeSet::new(), false);
+    for entry in fs::read_dir(directory)?.take(if most == 0 { 1 } else { usize::MAX }) {
+        names.insert(entry?.file_name());
+        if names.len() > most {
+            names.pop_last();
+            has_more = true;
+        }
+    }
+    Ok((names, has_more))
+}
