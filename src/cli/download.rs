@@ -3,12 +3,15 @@
 //! A large output comes through any node. An interrupted download continues where it stopped, if
 //! necessary on another node. The file gets its name only after its contents match the digest that the worker signed.
 
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro_base::clock;
+use ciro_base::operator_files::read_text;
+use ciro_blobs::outputs::NOTICE;
+
 use ciro_base::files::parent;
 use ciro_blobs::archive;
 use ciro_domain::Digest;
@@ -18,6 +21,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind, cannot};
+use super::terminal_text::indented;
 use super::{Remote, output};
 
 /// Time without data after which the download continues on another node.
@@ -87,10 +91,12 @@ impl Wanted {
                 unpacked.map_err(|error| {
                     Failure::because("unpack the output", &error).hint("--output saves the archive")
                 })?;
+                warn_of_gaps(&tree, path);
+
                 if inside.is_some() { move_entries(&tree, path) } else { std::fs::rename(tree, path) }
             }
             Some(name) => std::fs::rename(file, path.join(name)),
-            None => std::fs::rename(file, path),
+            None => inherit_access(&file, path).and_then(|()| std::fs::rename(file, path)),
         };
         written.map_err(|error| cannot("write", path, &error))
     }
@@ -108,19 +114,18 @@ impl Wanted {
             let mut file = file.map_err(|error| cannot(&error))?;
             return self.copy(client, &mut file).await;
         }
-        let part = temporary_name(path)?;
-        let written = async {
-            let mut file = tokio::fs::File::create_new(&part).await.map_err(|error| cannot(&error))?;
-            self.copy(client, &mut file).await?;
-            file.sync_all().await.map_err(|error| cannot(&error))?;
-            tokio::fs::rename(&part, path).await.map_err(|error| cannot(&error))
-        };
-        let written = written.await;
-        if written.is_err() {
-            // The file may not exist.
-            let _ = tokio::fs::remove_file(&part).await;
-        }
-        written
+        // A link stays, and its target gets the output. A rename cannot move a file to another disk.
+        let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let part = tempfile::Builder::new()
+            .prefix(".ciro-")
+            .permissions(std::fs::Permissions::from_mode(0o666))
+            .tempfile_in(parent(&target));
+        let (file, part) = part.map_err(|error| cannot(&error))?.into_parts();
+        inherit_access(&part, &target).map_err(|error| cannot(&error))?;
+        let mut file = tokio::fs::File::from_std(file);
+        self.copy(client, &mut file).await?;
+        file.sync_all().await.map_err(|error| cannot(&error))?;
+        part.persist(target).map_err(|failed| cannot(&failed.error))
     }
 
     /// Copies the output to `to`, and checks its digest at the end.
@@ -227,10 +232,26 @@ fn is_replaceable(path: &Path) -> bool {
     !is_open_file && std::fs::metadata(path).map_or(true, |known| known.is_file())
 }
 
-/// A unique name in the directory of `path`, because a rename can not move a file to another disk.
-fn temporary_name(path: &Path) -> Result<PathBuf, Failure> {
-    let name = path.file_name().ok_or_else(|| Failure::usage(format!("{} is not a file name", path.display())))?;
-    Ok(path.with_file_name(format!(".{}.{}.part", name.to_string_lossy(), clock::uuid())))
+/// Gives `new` the mode and the owner of the file that it will replace, if there is one.
+fn inherit_access(new: &Path, old: &Path) -> std::io::Result<()> {
+    let Ok(about) = old.metadata() else { return Ok(()) };
+    // Only root may change the user, and only a member the group.
+    let _ = std::os::unix::fs::chown(new, None, Some(about.gid()));
+    let _ = std::os::unix::fs::chown(new, Some(about.uid()), None);
+    std::fs::set_permissions(new, std::fs::Permissions::from_mode(about.mode() & 0o777))
+}
+
+/// Warns if the unpacked result in `tree`, which is meant for `path`, is empty or not complete.
+fn warn_of_gaps(tree: &Path, path: &Path) {
+    let shown = path.display();
+    if tree.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        output::say(&format!(
+            "warning: {shown} is empty: a container must write to /work/outputs, a command to {{outputs}}"
+        ));
+    }
+    if let Ok(notice) = std::fs::File::open(tree.join(NOTICE)).and_then(|file| read_text(file, 32 << 10)) {
+        output::say(&format!("warning: {shown} lacks these outputs:\n  {}", indented(&notice)));
+    }
 }
 
 #[cfg(test)]

@@ -72,6 +72,11 @@ impl Failure {
 
     /// A problem document from a node. Its text is shown without control characters.
     pub fn problem(status: u16, body: &Value) -> Self {
+        if status == 413 && body["code"].is_null() {
+            return Self::new(Kind::Refused, "a proxy refuses a request of this size (body_too_large)")
+                .hint("raise its limit: in nginx, client_max_body_size");
+        }
+
         let text = |key: &str| body[key].as_str().filter(|text| !text.is_empty()).map(indented);
         let mut message = text("detail").or_else(|| text("title")).unwrap_or_else(|| format!("HTTP status {status}"));
         if let Some(code) = text("code") {

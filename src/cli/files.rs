@@ -7,11 +7,12 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ciro_base::operator_files::stdin;
+use ciro_base::operator_files::{self, is_stdin};
 use ciro_submission::JOB_NAME_MAX;
 
 use super::client::Client;
 use super::error::{Failure, Kind};
+use super::tree::{Purpose, Tree};
 use super::upload::{self, Content};
 
 /// Maximum number of files in one submission.
@@ -36,12 +37,23 @@ pub enum Source {
         name: String,
         file: Arc<fs::File>,
     },
+
+    /// The output of another job, with that job's name.
+    OutputOf {
+        id: String,
+        name: Option<String>,
+    },
 }
 
 /// A file or a pipe, or a directory as an archive, for an upload.
-pub async fn content_of(path: &Path, client: &Client) -> Result<Content, Failure> {
+pub async fn content_of(
+    path: &Path,
+    purpose: Purpose,
+    excluded: &[String],
+    client: &Client,
+) -> Result<Content, Failure> {
     if path.is_dir() {
-        return Content::of_directory(path, upload::size_limit(client).await).await;
+        return Content::of_tree(Tree::select(path, purpose, excluded)?, path, client).await;
     }
     Source::of(path)?.content(client).await
 }
@@ -50,11 +62,11 @@ impl Source {
     /// A file, or a pipe, which is read now because that works only once. `-` is standard input.
     pub fn of(path: &Path) -> Result<Self, Failure> {
         let unreadable = |error| cannot_read(path, &error);
-        let mut pipe: Box<dyn Read> = match path {
-            _ if path == Path::new("-") => Box::new(stdin().map_err(|error| cannot_read(path, &error))?),
-            _ if fs::metadata(path).map_err(unreadable)?.is_file() => return Ok(Self::File(path.to_owned())),
-            _ => Box::new(fs::File::open(path).map_err(unreadable)?),
-        };
+        let is_file = path != Path::new("-") && fs::metadata(path).map_err(unreadable)?.is_file();
+        let mut pipe = operator_files::open(path).map_err(unreadable)?;
+        if is_file {
+            return Ok(Self::File(path.to_owned()));
+        }
         let (name, mut bytes) = (path.display().to_string(), vec![]);
         pipe.by_ref().take(INPUT_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
         if bytes.len() as u64 <= INPUT_MAX {
@@ -72,6 +84,7 @@ impl Source {
         match self {
             Self::File(path) => fs::metadata(path).map(|about| about.len()).map_err(|error| cannot_read(path, &error)),
             Self::Given { bytes, .. } => Ok(bytes.len() as u64),
+            Self::OutputOf { .. } => Ok(0),
             Self::Spooled { file, .. } => file.metadata().map(|about| about.len()).map_err(upload::no_temporary),
         }
     }
@@ -81,7 +94,7 @@ impl Source {
         upload::check_size(client, self.size()?).await?;
         match self {
             Self::File(path) => Content::of_file(path).await,
-            Self::Given { bytes, .. } => Content::of_bytes(bytes).await,
+            Self::Given { .. } | Self::OutputOf { .. } => Content::of_bytes(&self.read()?).await,
             Self::Spooled { file, .. } => {
                 Content::of(file.try_clone().map_err(upload::no_temporary)?).await.map_err(upload::no_temporary)
             }
@@ -91,14 +104,18 @@ impl Source {
     pub fn name(&self) -> String {
         match self {
             Self::File(path) => path.display().to_string(),
-            Self::Given { name, .. } | Self::Spooled { name, .. } => name.clone(),
+            Self::Given { name, .. } | Self::Spooled { name, .. } | Self::OutputOf { id: name, .. } => name.clone(),
         }
     }
 
-    /// The name for a file's job: its path below the directory that was `named`, or else its last part. `None` for other
-    /// inputs, and if a job can not have this name.
+    /// The name for a file's job: its path below the directory that was `named`, or else its last part. A child has its parent's
+    /// name. `None` for other inputs, and if a job cannot have this name.
     pub fn label(&self, named: &BTreeSet<PathBuf>) -> Option<String> {
-        let Self::File(path) = self else { return None };
+        let path = match self {
+            Self::File(path) => path,
+            Self::OutputOf { name, .. } => return name.clone(),
+            _ => return None,
+        };
         let directory = path.ancestors().skip(1).find(|above| named.contains(*above));
         let below = directory.and_then(|directory| path.strip_prefix(directory).ok());
         let label = below.map(Path::as_os_str).or(path.file_name())?.to_str()?;
@@ -113,6 +130,7 @@ impl Source {
                 limited(file).map_err(|error| cannot_read(path, &error))
             }
             Self::Given { bytes, .. } => Ok(bytes.clone()),
+            Self::OutputOf { .. } => Err(Failure::usage("--input-of cannot be combined with --wasm")),
             Self::Spooled { name, .. } => Err(Failure::usage(format!("read {name}: more than {INPUT_MAX} bytes"))),
         }
     }
@@ -120,12 +138,11 @@ impl Source {
 
 /// Reads a whole file; `-` is standard input.
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = if path == Path::new("-") { stdin().and_then(limited) } else { fs::File::open(path).and_then(limited) };
-    bytes.map_err(|error| cannot_read(path, &error))
+    operator_files::open(path).and_then(limited).map_err(|error| cannot_read(path, &error))
 }
 
-/// The inputs from the command line: `-` is standard input, and a directory stands for all regular files below it.
-pub fn sources(named: &[PathBuf], payload: Option<&str>) -> Result<Vec<Source>, Failure> {
+/// The inputs from the command line: `-` is standard input, and a directory stands for the files below it.
+pub fn sources(named: &[PathBuf], payload: Option<&str>, excluded: &[String]) -> Result<Vec<Source>, Failure> {
     let mut sources = vec![];
     if let Some(text) = payload {
         sources.push(Source::Given { name: "payload".to_owned(), bytes: text.as_bytes().to_vec() });
@@ -134,17 +151,10 @@ pub fn sources(named: &[PathBuf], payload: Option<&str>) -> Result<Vec<Source>, 
     if named.iter().filter(|path| *path == standard_input).count() > 1 {
         return Err(Failure::usage("- is given twice, but standard input can be read only once"));
     }
-    let mut links = 0;
     for path in named {
-        if path == standard_input {
-            sources.push(Source::of(path)?);
-        } else {
-            links += walk(path, &mut sources)?;
-        }
+        sources.extend(sources_at(path, excluded)?);
     }
     match sources.len() {
-        0 if links > 0 => Err(Failure::usage(format!("there are only {links} symbolic links, which are not followed"))
-            .hint("give the files themselves, for instance DIRECTORY/*")),
         0 => Err(Failure::usage("nothing to submit")
             .hint("give files, directories, - for standard input, or --payload TEXT")),
         1..=FILES_MAX => Ok(sources),
@@ -157,39 +167,22 @@ fn too_many(files: usize) -> Failure {
         .hint("submit the subdirectories one by one")
 }
 
-/// Adds the file, or all regular files below the directory in the order of their names. Returns the number of symbolic
-/// links below the directory, which are not followed.
-fn walk(path: &Path, sources: &mut Vec<Source>) -> Result<usize, Failure> {
-    let mut links = 0;
-    let mut waiting = vec![path.to_owned()];
-    let mut first = true;
-    while let Some(path) = waiting.pop() {
-        // A symbolic link on the command line is followed, one below a directory is not.
-        let named = std::mem::take(&mut first);
-        let about = if named { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
-        let about = about.map_err(|error| cannot_read(&path, &error))?;
-        if about.is_dir() {
-            let entries = fs::read_dir(&path).map_err(|error| cannot_read(&path, &error))?;
-            let mut below = entries.map(|entry| entry.map(|e| e.path())).collect::<Result<Vec<_>, _>>();
-            if let Ok(below) = &mut below {
-                below.sort_by(|a, b| b.cmp(a));
-            }
-            waiting.extend(below.map_err(|error| cannot_read(&path, &error))?);
-        } else if about.is_file() {
-            sources.push(Source::File(path));
-        } else if named && (about.file_type().is_fifo() || about.file_type().is_char_device()) {
-            // A pipe, such as the shell's <(…), can be read only once.
-            sources.push(Source::of(&path)?);
-        } else if named {
-            return Err(Failure::usage(format!("{} is neither a file, a pipe nor a directory", path.display())));
-        } else {
-            links += usize::from(about.file_type().is_symlink());
-        }
-        if sources.len() + waiting.len() > FILES_MAX * 2 {
-            return Err(too_many(sources.len() + waiting.len()));
-        }
+/// The file or the pipe, or the files of the directory in the order of their names.
+fn sources_at(path: &Path, excluded: &[String]) -> Result<Vec<Source>, Failure> {
+    if is_stdin(path) {
+        return Ok(vec![Source::of(path)?]);
     }
-    Ok(links)
+    let kind = fs::metadata(path).map_err(|error| cannot_read(path, &error))?.file_type();
+    if kind.is_dir() {
+        Ok(Tree::select(path, Purpose::Inputs, excluded)?.files().map(|name| Source::File(path.join(name))).collect())
+    } else if kind.is_file() {
+        Ok(vec![Source::File(path.to_owned())])
+    } else if kind.is_fifo() || kind.is_char_device() {
+        // A pipe, such as the shell's <(…), can be read only once.
+        Ok(vec![Source::of(path)?])
+    } else {
+        Err(Failure::usage(format!("{} is neither a file, a pipe nor a directory", path.display())))
+    }
 }
 
 fn limited(from: impl Read) -> std::io::Result<Vec<u8>> {
@@ -208,6 +201,10 @@ fn cannot_read(path: &Path, error: &std::io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn sources(named: &[PathBuf], payload: Option<&str>) -> Result<Vec<Source>, Failure> {
+        super::sources(named, payload, &["*.tmp".to_owned()])
+    }
 
     #[test]
     fn a_directory_stands_for_all_files_below_it_in_order() {
@@ -253,11 +250,15 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_only_links_is_refused_with_the_reason() {
-        let dir = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("/etc/hostname", dir.path().join("link")).unwrap();
-        let refused = sources(&[dir.path().to_owned()], None).unwrap_err();
-        assert!(refused.message.contains("1 symbolic links"), "{refused}");
+    fn links_into_a_store_are_inputs_and_metadata_is_not() {
+        let (dir, stored) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        fs::create_dir(dir.path().join(".git")).unwrap();
+        for name in [".git/HEAD", ".DS_Store", "._link", "half.tmp", "README", ".ciroignore"] {
+            fs::write(dir.path().join(name), "README").unwrap();
+        }
+        std::os::unix::fs::symlink(stored.path(), dir.path().join("link")).unwrap();
+        let found = sources(&[dir.path().to_owned()], None).unwrap();
+        assert_eq!(found.iter().map(Source::name).collect::<Vec<_>>(), [dir.path().join("link").to_str().unwrap()]);
     }
 
     #[test]

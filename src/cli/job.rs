@@ -10,6 +10,7 @@ use super::error::Failure;
 use super::groups::{self, COLUMNS, Change, Selection};
 use super::job_filters::{self, Filters};
 use super::pages::{Listed, pages};
+use super::submission_log::until_interrupted;
 use super::wait::Limit;
 use super::{Remote, award, download, explain, idle, logs, output, output_dir, receipt, submit, watch};
 
@@ -153,11 +154,11 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             groups::wait(&client, &jobs, Limit::new(Duration::from_secs(timeout)), remote).await
         }
         Command::Result { jobs, output_dir: Some(directory), overwrite, .. } => {
-            output_dir::save_all(&client, &jobs, &directory, overwrite, remote).await
+            until_interrupted(output_dir::save_all(&client, &jobs, &directory, overwrite, remote)).await
         }
         Command::Result { jobs, output, .. } => {
             let several = || Failure::usage("the outputs of several jobs need a directory").hint("set --output-dir");
-            download::result(&client, jobs.single().ok_or_else(several)?, output, remote).await
+            until_interrupted(download::result(&client, jobs.single().ok_or_else(several)?, output, remote)).await
         }
         Command::Logs(args) => logs::run(args, &client, remote).await,
         Command::CancelAll(args) => job_filters::change_all(&client, "/jobs/cancel", &args, remote).await,

@@ -27,6 +27,8 @@ mod external;
 mod files;
 mod groups;
 mod history;
+mod ignore;
+
 mod input_uri;
 mod job;
 mod job_filters;
@@ -63,6 +65,8 @@ mod suggested;
 mod terminal_text;
 mod tls;
 mod token;
+mod tree;
+
 mod trust;
 mod typed;
 mod unfinished;
@@ -383,5 +387,8 @@ fn measure(args: bench::Args, remote: &Remote) -> Result<(), Failure> {
 /// Runs a client command, for which one thread is sufficient.
 fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(work)
+    let ended = runtime.block_on(work);
+    // After an interruption, a write to a full pipe may never end.
+    runtime.shutdown_background();
+    ended
 }

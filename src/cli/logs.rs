@@ -21,6 +21,9 @@ const STREAMS: [&str; 2] = ["stdout", "stderr"];
 /// Time limit of one request: a node waits up to 20 s for the next bytes, and some more for a worker.
 const REQUEST_LIMIT: Duration = Duration::from_secs(45);
 
+/// The start of the last lines is searched in blocks of this size. A worker's parts end at multiples of it.
+const BLOCK: u64 = 64 << 10;
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The job's id
@@ -34,6 +37,10 @@ pub struct Args {
     /// Only this stream. The answer of a model server is stdout
     #[arg(long, value_name = "NAME", value_parser = STREAMS)]
     stream: Option<String>,
+    /// Begin with the last LINES lines
+    #[arg(long, short = 'n', value_name = "LINES")]
+    tail: Option<usize>,
+
     /// Keep colours and other control characters
     #[arg(long)]
     raw: bool,
@@ -56,6 +63,11 @@ pub(super) struct Log<'a> {
     pub id: &'a str,
     /// `None`: both.
     pub stream: Option<&'a str>,
+    /// Whether both streams are read as one, in the order of printing, if the worker knows that.
+    pub merges: bool,
+    /// The lines with which the first attempt that is shown begins.
+    pub tail: Option<usize>,
+
     pub follow: bool,
     pub style: Style,
 }
@@ -63,7 +75,16 @@ pub(super) struct Log<'a> {
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let plain = if args.raw { Style::Raw } else { Style::Text };
     let style = if remote.json { Style::Json } else { plain };
-    let log = Log { client, id: &args.id, stream: args.stream.as_deref(), follow: args.follow, style };
+    let merges = args.stream.is_none() && !remote.json;
+    let log = Log {
+        client,
+        id: &args.id,
+        stream: args.stream.as_deref(),
+        merges,
+        tail: args.tail,
+        follow: args.follow,
+        style,
+    };
     // After this read, the session keeps lagging nodes from answering.
     let job = client.call(&fresh(&job_path(&args.id))).await?.body;
     let newest = job["attempt"].as_u64().unwrap_or(0).max(1);
@@ -88,7 +109,8 @@ impl Log<'_> {
             if attempt > first && !self.until_begun(attempt).await? {
                 break;
             }
-            match self.show(Some(attempt)).await {
+            let log = Self { tail: self.tail.filter(|_| attempt == first), ..*self };
+            match log.show(Some(attempt)).await {
                 Err(failure) if failure.has_code("unknown_attempt") => break,
                 Err(failure) if failure.has_code("no_log") || failure.has_code("log_unreachable") => {
                     say(&format!("attempt {attempt}: {}", failure.message));
@@ -116,6 +138,14 @@ impl Log<'_> {
 
     /// Shows one attempt; `None`: the one whose result counts.
     pub async fn show(&self, attempt: Option<u64>) -> Result<(), Failure> {
+        if self.merges {
+            match self.copy(attempt, "merged").await {
+                // The worker does not know the order, or the node is older.
+                Err(failure) if failure.has_code("no_log") || failure.has_code("invalid_parameter") => {}
+                copied => return copied,
+            }
+        }
+
         let wanted = STREAMS.into_iter().filter(|stream| self.stream.is_none_or(|only| only == *stream));
         let copies = wanted.map(|stream| self.copy(attempt, stream));
         if self.follow {
@@ -127,12 +157,43 @@ impl Log<'_> {
         Ok(())
     }
 
+    /// The offset at which the lines of [`Self::tail`] begin.
+    async fn start(&self, call: &Call) -> Result<u64, Failure> {
+        let Some(mut lines) = self.tail else { return Ok(0) };
+        let read =
+            async |offset: u64| self.client.call(&call.clone().query("offset", offset)).await.map(|answer| answer.body);
+        let size = read(1).await?["size"].as_u64().unwrap_or(0);
+        // The last byte belongs to the last line, even if it is a line break.
+        let mut end = size.saturating_sub(1);
+        while end > 0 && lines > 0 {
+            let asked = (end - 1) / BLOCK * BLOCK;
+            let part = read(asked).await?;
+            let (from, data) = (part["offset"].as_u64().unwrap_or(asked), decode(&part)?);
+            let breaks: Vec<u64> = (from..end).zip(data).filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at).collect();
+            match breaks.iter().nth_back(lines - 1) {
+                Some(at) => return Ok(at + 1),
+                None if from > asked => return Ok(from),
+                None => (lines, end) = (lines - breaks.len(), asked),
+            }
+        }
+        Ok(if lines == 0 { size } else { 0 })
+    }
+
     async fn copy(&self, attempt: Option<u64>, stream: &str) -> Result<(), Failure> {
         let call = Call::get(format!("{}/logs", job_path(self.id))).query("format", "json").query("stream", stream);
         let call = attempt.iter().fold(call, |call, attempt| call.query("attempt", attempt));
-        let call = call.query("follow", self.follow).limit(REQUEST_LIMIT).final_on("log_unreachable");
+        let call = call.limit(REQUEST_LIMIT).final_on("log_unreachable");
+        let start = match self.start(&call).await {
+            Err(failure)
+                if self.follow && (failure.has_code("unknown_attempt") || failure.has_code("not_finished")) =>
+            {
+                0
+            }
+            start => start?,
+        };
+        let call = call.query("follow", self.follow);
         let mut printer = Printer { style: self.style, filter: TerminalFilter::default(), is_within_line: false };
-        let (mut offset, mut until) = (0, self.follow.then_some(u64::MAX));
+        let (mut offset, mut until) = (start, self.follow.then_some(u64::MAX));
         loop {
             let part = self.client.call(&call.clone().query("offset", offset)).await?.body;
             if self.style == Style::Messages && part["is_result"] == true {
@@ -147,6 +208,10 @@ impl Log<'_> {
             }
         }
     }
+}
+
+fn decode(part: &Value) -> Result<Vec<u8>, Failure> {
+    BASE64.decode(part["data"].as_str().unwrap_or_default()).map_err(|error| Failure::because("decode log", &error))
 }
 
 /// Writes the parts of one stream.
@@ -168,8 +233,7 @@ impl Printer {
             self.filter = TerminalFilter::default();
             say(&format!("[{dropped} bytes were dropped]"));
         }
-        let data = BASE64.decode(part["data"].as_str().unwrap_or_default());
-        let data = data.map_err(|error| Failure::because("decode log", &error))?;
+        let data = decode(part)?;
         if self.style == Style::Raw {
             return output::bytes(&data);
         }

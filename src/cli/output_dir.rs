@@ -68,7 +68,7 @@ async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> R
     let result = client.call(&Call::get(format!("{}/result", job_path(&id)))).await?.body;
     let exists = path.symlink_metadata().is_ok();
     let content = match path.is_dir() {
-        true => Content::of_directory(&path, u64::MAX).await.ok(),
+        true => Content::of_outputs(&path).await.ok(),
         false if path.is_file() => Content::of_file(&path).await.ok(),
         false => None,
     };

@@ -79,6 +79,10 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
 fn check_destination(path: &Path) -> Result<(), Failure> {
     match path {
         _ if path.is_dir() => Err(Failure::usage(format!("{} is a directory: name a file in it", path.display()))),
+        _ if path.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidFilename) => {
+            Err(Failure::usage(format!("the name {} is too long", path.display())))
+        }
+
         _ if !parent(path).is_dir() => Err(Failure::usage(format!("there is no directory {}", parent(path).display()))),
         _ => Ok(()),
     }
@@ -96,7 +100,9 @@ fn empty_directory(path: &Path) -> Result<&Path, Failure> {
 
 /// Shows the log, and returns the job when it has ended. A log that can not be shown does not fail the command.
 async fn follow(client: &Client, id: &str, job: &Value) -> Result<Value, Failure> {
-    let log = Log { client, id, stream: None, follow: true, style: Style::Messages };
+    // Standard output must be read separately if it may be the result.
+    let merges = job["container"]["outputs"] == true;
+    let log = Log { client, id, stream: None, merges, tail: None, follow: true, style: Style::Messages };
     let shown = if job["redundancy"] == 1 { log.show_from(1).await } else { log.show(None).await };
     if let Some(failure) = shown.err().filter(|failure| !failure.has_code("unknown_attempt")) {
         say(&format!("warning: the log is not shown: {}", failure.message));

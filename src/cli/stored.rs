@@ -9,6 +9,7 @@ use super::client::{Call, Client, fresh};
 use super::download::Wanted;
 use super::error::Failure;
 use super::pages::pages;
+use super::submission_log::until_interrupted;
 use super::upload;
 use super::{Remote, files, output, verify};
 
@@ -70,14 +71,14 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     match command {
         Command::List { limit } => list(&client, limit, remote).await,
         Command::Put { path } => {
-            let content = files::content_of(&path, &client).await?;
+            let content = files::content_of(&path, super::tree::Purpose::Attachment, &[], &client).await?;
             content.upload(&client, true).await?;
             let (sha256, size) = (content.id.sha256.to_string(), content.id.size);
             if remote.json { output::json(&json!({"sha256": sha256, "size": size})) } else { output::line(&sha256) }
         }
         Command::Get { sha256, output } => {
             let wanted = Wanted::of_file(&client, upload::path(sha256), sha256).await?;
-            wanted.write_to(&client, output.as_deref().filter(|path| *path != Path::new("-"))).await
+            until_interrupted(wanted.write_to(&client, output.as_deref().filter(|path| *path != Path::new("-")))).await
         }
         Command::Verify { sha256 } => verify::run(&client, &sha256, remote).await,
         Command::Remove { sha256, owner } => {

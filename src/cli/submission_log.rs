@@ -49,7 +49,9 @@ impl SubmissionLog {
     /// The idempotency key of an input: the command's key if there is only one input, otherwise derived from it.
     pub fn key_of(&self, name: &str) -> String {
         if self.is_single() {
-            return self.key.clone();
+            // A header cannot carry every key that many inputs can have, such as "run 1".
+            let fits = self.key.len() <= 255 && self.key.bytes().all(|byte| byte.is_ascii_graphic());
+            return if fits { self.key.clone() } else { hex::encode(Digest::of(self.key.as_bytes()).0) };
         }
         let mut names = self.names.borrow_mut();
         let before = names.entry(name.to_owned()).or_default();
@@ -90,6 +92,15 @@ impl SubmissionLog {
             }
         };
         Failure::new(Kind::Interrupted, message).hint(self.repeat())
+    }
+}
+
+/// Drops `work` at SIGINT or SIGTERM, so that it removes its temporary files.
+pub(super) async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        () = interrupted() => Err(Failure::new(Kind::Interrupted, "interrupted")),
+        done = work => done,
     }
 }
 

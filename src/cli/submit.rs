@@ -100,6 +100,10 @@ pub struct JobArgs {
     /// Number of attempts before the job fails
     #[arg(long, value_name = "COUNT")]
     max_attempts: Option<u64>,
+    /// Do not run the job again if its program exits with an error. Timeouts and lost workers are still retried
+    #[arg(long)]
+    exit_is_final: bool,
+
     /// Number of workers that run the job independently, 1 to 5; more than half must return the same output
     #[arg(long, value_name = "COUNT")]
     redundancy: Option<u64>,
@@ -182,7 +186,7 @@ impl JobArgs {
         }
         self.extras.add_variables(&mut spec)?;
         self.container.add_to(&mut spec)?;
-        self.parents.add_to(&mut spec)?;
+        merge(&mut spec, "retry", [("exit_is_final", self.exit_is_final.then_some(Value::Bool(true)))])?;
         self.trust.add_to(&mut spec)?;
         merge(&mut spec, "retry", [("max_attempts", self.max_attempts.map(Value::from))])?;
         let requirements = [
@@ -214,29 +218,36 @@ impl JobArgs {
         }
     }
 
+    /// The inputs, one for each job: the outputs of other jobs, or else those on this machine.
+    async fn inputs(&self, spec: &Map<String, Value>, client: &Client) -> Result<Vec<Source>, Failure> {
+        let outputs = self.parents.inputs(client).await?;
+        if outputs.is_empty() { self.sources(spec) } else { Ok(outputs) }
+    }
+
     fn sources(&self, spec: &Map<String, Value>) -> Result<Vec<Source>, Failure> {
         let named = self.named();
+        self.extras.warn_of_glob(&named);
         if self.reference.is_given() {
             return Ok(vec![]);
         }
-        let complete = spec.contains_key("payload") || spec.contains_key("input");
+        let complete = ["payload", "input", "input_of"].iter().any(|field| spec.contains_key(*field));
         if named.is_empty() && self.payload.is_none() {
             match (self.module.is_given(), complete) {
                 (true, true) => {
                     return Err(Failure::usage("the spec already has an input, which can not be combined with --wasm"));
                 }
                 // A module may run without input.
-                (true, false) => return files::sources(&[], Some("")),
+                (true, false) => return files::sources(&[], Some(""), &[]),
                 (false, true) => return Ok(vec![]),
                 (false, false)
                     if self.extras.has_attachments() || self.parents.is_given() || spec.contains_key("image") =>
                 {
-                    return files::sources(&[], Some(""));
+                    return files::sources(&[], Some(""), &[]);
                 }
                 (false, false) => {}
             }
         }
-        files::sources(&named, self.payload.as_deref())
+        files::sources(&named, self.payload.as_deref(), &self.extras.excluded)
     }
 
     /// Whether the same command would submit the same jobs again. A pipe may have other content the next time.
@@ -287,7 +298,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
     let spec = args.job.spec()?;
-    let sources = args.job.sources(&spec)?;
+    let sources = args.job.inputs(&spec, client).await?;
     let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, client, then).await?;
     if log.is_single() {
         outcome::show_one(outcomes, args.wait, client, remote).await
@@ -302,7 +313,7 @@ pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) 
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
     }
-    let sources = args.sources(&spec)?;
+    let sources = args.inputs(&spec, client).await?;
     let several = Failure::usage(format!("there are {} inputs, and this command runs one job", sources.len()))
         .hint("use `job submit --tag TAG --wait`, then `job result --tag TAG --output-dir DIRECTORY`");
     if sources.len() > 1 {
@@ -330,7 +341,8 @@ async fn submit(
     let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
     let work = async {
         super::currency::resolve(&mut spec, client).await?;
-        let attachments = args.extras.attach(&mut spec, client).await?;
+        let mut attachments = args.parents.add_to(&mut spec, client).await?;
+        attachments.extend(args.extras.attach(&mut spec, client).await?);
         for attachment in &attachments {
             attachment.upload(client, true).await?;
         }

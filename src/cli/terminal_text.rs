@@ -61,9 +61,11 @@ pub(super) fn is_unsafe(char: char) -> bool {
 }
 
 /// A message with its line breaks. Its further lines are indented, so that none looks like one of this program.
+/// Of a progress bar, only the last state stays.
 pub(super) fn indented(text: &str) -> String {
-    let text = TerminalFilter::default().push(text.as_bytes()).replace("\r\n", "\n");
-    text.trim_end().replace(['\n', '\r'], "\n  ")
+    let text = TerminalFilter::default().push(text.as_bytes());
+    let last_states = text.trim_end().lines().map(|line| line.rsplit('\r').find(|state| !state.trim().is_empty()));
+    last_states.map(Option::unwrap_or_default).collect::<Vec<_>>().join("\n  ")
 }
 
 #[cfg(test)]

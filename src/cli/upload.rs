@@ -10,6 +10,7 @@ use std::time::Duration;
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_blobs::archive;
+use ciro_blobs::outputs::Outputs;
 use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, URI};
 use serde_json::{Value, json};
@@ -18,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 use super::client::{Call, Client, fresh};
 use super::error::{Failure, Kind, cannot};
 use super::output;
+use super::tree::Tree;
 
 /// Bounds of a part. Its size follows the link, so that it takes about [`PART_TIME`].
 const PART_MIN: u64 = 64 << 10;
@@ -55,16 +57,34 @@ impl Content {
         Self::of(file).await.map_err(no_temporary)
     }
 
-    /// The directory as an archive. Packing stops when its files exceed `limit`.
-    pub async fn of_directory(path: &Path, limit: u64) -> Result<Self, Failure> {
-        let (mut file, root, bar) = (temporary()?, path.to_owned(), output::progress(1, "packing"));
-        let packed = Tasks::new().spawn_blocking(move || archive::pack(&root, &mut file, limit).map(|()| file)).await;
+    /// The files of the directory `path` as an archive.
+    pub async fn of_tree(tree: Tree, path: &Path, client: &Client) -> Result<Self, Failure> {
+        let limit = size_limit(client).await;
+        if tree.bytes > limit {
+            let hint = "a directory is sent as one file: attach its parts separately, or use --exclude";
+            return Err(too_large(&format!("{} has more than {limit} bytes", path.display()), limit).hint(hint));
+        }
+        Self::of_archive(path, move |file| archive::pack(&tree.entries, file, u64::MAX)).await
+    }
+
+    /// The directory as the archive that a worker makes of it.
+    pub async fn of_outputs(path: &Path) -> Result<Self, Failure> {
+        let root = std::path::absolute(path)?;
+        let pack = move |file: &File| {
+            Outputs { root: &root, seen_as: &root, max_bytes: u64::MAX, leaves_out_large: false }.pack(file).map(drop)
+        };
+        Self::of_archive(path, pack).await
+    }
+
+    async fn of_archive(
+        path: &Path,
+        pack: impl FnOnce(&File) -> Result<(), archive::Error> + Send + 'static,
+    ) -> Result<Self, Failure> {
+        let (file, bar) = (temporary()?, output::progress(1, "packing"));
+        let packed = Tasks::new().spawn_blocking(move || pack(&file).map(|()| file)).await;
         bar.finish_and_clear();
         let file = packed.map_err(|error| Failure::because("pack a directory", &error))?;
-        let file = file.map_err(|error| match error {
-            archive::Error::TooLarge(_) => too_large(&format!("{} has more than {limit} bytes", path.display()), limit),
-            _ => Failure::usage(format!("pack {}: {error}", path.display())),
-        })?;
+        let file = file.map_err(|error| Failure::usage(format!("pack {}: {error}", path.display())))?;
         Self::of(file).await.map_err(no_temporary)
     }
 
@@ -82,6 +102,11 @@ impl Content {
     /// The `input` of a submission.
     pub fn as_input(&self) -> Value {
         json!({"uri": URI, "sha256": self.id.sha256.to_string(), "size": self.id.size})
+    }
+
+    /// An item of a submission's `files`.
+    pub fn as_attachment(&self, name: &str, unpack: bool) -> Value {
+        json!({"name": name, "sha256": self.id.sha256.to_string(), "size": self.id.size, "unpack": unpack})
     }
 
     /// Makes sure that the cluster has the file. Nothing is sent if it has.
@@ -107,12 +132,18 @@ impl Content {
     }
 
     async fn send(&self, client: &Client, mut offset: u64, bar: &indicatif::ProgressBar) -> Result<(), Failure> {
-        let (mut part, mut furthest, mut breaks) = (4 * PART_MIN, offset, 0);
+        let (mut part, mut part_max, mut furthest, mut breaks) = (4 * PART_MIN, PART_MAX, offset, 0);
         loop {
             bar.set_position(offset);
             let begun = clock::instant();
             let next = match client.call(&self.part(offset, part)?).await {
                 Ok(answer) => offset_in(&answer.body),
+                // A proxy has a limit for requests.
+                Err(failure) if failure.is_too_large() && part > PART_MIN => {
+                    part_max = part / 2;
+                    Some(offset)
+                }
+
                 Err(failure) if is_break(&failure) && breaks < BREAKS_MAX => {
                     breaks += 1;
                     self.offset(client).await?
@@ -124,7 +155,7 @@ impl Content {
                 (furthest, breaks) = (next, 0);
             }
             let is_quick = begun.elapsed() < PART_TIME;
-            (offset, part) = (next, if is_quick { part * 2 } else { part / 2 }.clamp(PART_MIN, PART_MAX));
+            (offset, part) = (next, if is_quick { part * 2 } else { part / 2 }.clamp(PART_MIN, part_max));
         }
     }
 

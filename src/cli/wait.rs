@@ -122,7 +122,10 @@ pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
         [job] => {
             let error = |key: &str| job["error"][key].as_str().filter(|text| !text.is_empty());
             let (id, state) = (output::cell(&job["id"]), output::cell(&job["state"]));
-            let why = error("detail").or(error("code")).map(|why| format!(": {}", indented(why))).unwrap_or_default();
+            // The detail of a timeout begins with "after".
+            let cause = if error("code") == Some("timeout") && error("detail").is_some() { "timeout " } else { "" };
+            let why =
+                error("detail").or(error("code")).map(|why| format!(": {cause}{}", indented(why))).unwrap_or_default();
             Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
         }
         many => Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete", many.len(), jobs.len()))),

@@ -83,7 +83,7 @@ fn sources(args: &Produce) -> Result<Vec<From>, Failure> {
         }
         return Ok(paths.into_iter().map(From::Lines).collect());
     }
-    Ok(files::sources(&paths, args.payload.as_deref())?.into_iter().map(From::Whole).collect())
+    Ok(files::sources(&paths, args.payload.as_deref(), &[])?.into_iter().map(From::Whole).collect())
 }
 
 /// Makes a record of bytes: with `--type` they are a job's input, without it the record's value.
@@ -146,7 +146,7 @@ fn json_job(kind: &str, payload: &[u8], args: &Produce) -> Vec<u8> {
 
 /// Sends the lines of a file as records. Lines that are available at the same time are one batch.
 async fn lines(path: &Path, args: &Produce, topic: &str, writer: &Writer, remote: &Remote) -> Result<(), Failure> {
-    let input: Box<dyn Read> = if path == Path::new("-") {
+    let input: Box<dyn Read> = if ciro_base::operator_files::is_stdin(path) {
         Box::new(ciro_base::operator_files::stdin().map_err(|error| cannot_read(path, &error))?)
     } else {
         Box::new(File::open(path).map_err(|error| cannot_read(path, &error))?)

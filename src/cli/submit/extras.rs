@@ -1,21 +1,28 @@
 //! The options for what a job brings besides its input: attached files, variables and secrets.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use ciro_domain::files::is_attachment_name;
+use ciro_domain::files::{PROJECT, is_attachment_name};
 use serde_json::{Map, Value, json};
 
 use crate::client::Client;
 use crate::error::Failure;
 use crate::files::content_of;
+use crate::output::say;
+use crate::tree::Purpose;
 use crate::upload::Content;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "extras")]
 pub struct Args {
-    /// A file or directory that the job's command finds under NAME, by default its own; repeat the option for several
+    /// A file or directory that the job's command finds under NAME, by default its own; repeat the option for several.
+    /// The name . sends a project's files themselves, without .git, .env, .venv and what .gitignore names
     #[arg(long = "attach", value_name = "[NAME=]PATH")]
     attachments: Vec<String>,
+
+    /// Leave this out of directories, as a line of .gitignore or .ciroignore would; repeat the option for several
+    #[arg(long = "exclude", value_name = "PATTERN")]
+    pub excluded: Vec<String>,
     /// A variable that the job type allows; repeat the option for several
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
@@ -31,6 +38,23 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
 impl Args {
     pub fn has_attachments(&self) -> bool {
         !self.attachments.is_empty()
+    }
+
+    /// Warns of `--attach data/*`, from which a shell makes one attachment and many inputs.
+    pub fn warn_of_glob(&self, inputs: &[PathBuf]) {
+        let words: Vec<PathBuf> = std::env::args_os().map(PathBuf::from).collect();
+        let is_attached = |path: &PathBuf| self.attachments.iter().any(|given| Path::new(given) == path);
+        let are_alike =
+            |a: &Path, b: &Path| a.parent() == b.parent() && (a.iter().count() > 1 || a.extension() == b.extension());
+        let mut pairs = words.iter().zip(words.iter().skip(1));
+        if let Some((first, next)) =
+            pairs.find(|(first, next)| is_attached(first) && inputs.contains(next) && are_alike(first, next))
+        {
+            let (first, next) = (first.display(), next.display());
+            say(&format!(
+                "warning: only {first} is attached, and {next} is an input: --attach takes one file or directory"
+            ));
+        }
     }
 
     /// Adds the variables and secrets to a submission.
@@ -54,10 +78,9 @@ impl Args {
         let mut contents = Vec::new();
         for argument in &self.attachments {
             let (name, path) = name_and_path(argument)?;
-            let unpack = path.is_dir();
-            let content = content_of(path, client).await?;
-            let file = json!({"name": name, "sha256": content.id.sha256.to_string(), "size": content.id.size, "unpack": unpack});
-            super::append(spec, "files", file)?;
+            let purpose = if name == PROJECT { Purpose::Project } else { Purpose::Attachment };
+            let content = content_of(path, purpose, &self.excluded, client).await?;
+            super::append(spec, "files", content.as_attachment(name, path.is_dir()))?;
             contents.push(content);
         }
         Ok(contents)
@@ -69,8 +92,10 @@ fn name_and_path(argument: &str) -> Result<(&str, &Path), Failure> {
     let whole = Path::new(argument);
     let (name, path) = match argument.split_once('=').filter(|_| !whole.exists()) {
         Some((name, path)) => (Some(name), Path::new(path)),
+        None if whole == Path::new(PROJECT) => (Some(PROJECT), whole),
+
         None => (whole.file_name().and_then(|name| name.to_str()), whole),
     };
     let unnamed = || Failure::usage(format!("--attach {argument}: expected NAME=PATH, with a name without a slash"));
-    Ok((name.filter(|name| is_attachment_name(name)).ok_or_else(unnamed)?, path))
+    Ok((name.filter(|name| is_attachment_name(name) || (*name == PROJECT && path.is_dir())).ok_or_else(unnamed)?, path))
 }

@@ -1,47 +1,75 @@
 //! The options of a job that waits for others.
 
+use std::collections::BTreeMap;
+
 use ciro_domain::JobId;
 use ciro_domain::files::is_attachment_name;
 use serde_json::{Map, Value, json};
 
+use crate::client::{Client, fresh};
 use crate::error::Failure;
+use crate::files::Source;
+use crate::output::cell;
+use crate::pages::pages_from;
+use crate::upload::Content;
+
+/// Jobs of a tag that are in memory with all their fields.
+const PAGE: usize = 1_000;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "parents")]
 pub struct Args {
-    /// Jobs that must complete first, by their whole ids, separated by commas or white space
-    #[arg(long, value_name = "JOBS", value_parser = ids)]
-    after: Vec<Ids>,
+    /// Jobs that must complete first: a tag, or whole ids separated by commas or white space
+    #[arg(long, value_name = "JOBS", value_parser = jobs)]
+    after: Vec<Jobs>,
     /// The output of a job, which the command finds under NAME; this job waits for that one
     #[arg(long, value_name = "NAME=JOB", value_parser = named_id)]
     output_of: Vec<(String, String)>,
-    /// The outputs of several jobs, which the command finds as NAME/0000, NAME/0001 and so on
-    #[arg(long, value_name = "NAME=JOBS", value_parser = named_ids)]
-    outputs_of: Vec<(String, Ids)>,
+    /// The outputs of several jobs, which the command finds as NAME/0000, NAME/0001 and so on. With a tag, the file
+    /// NAME.names has their names, one on each line
+    #[arg(long, value_name = "NAME=JOBS", value_parser = named_jobs)]
+    outputs_of: Vec<(String, Jobs)>,
+    /// Submit one job for each of these, with its output as the input
+    #[arg(long, value_name = "JOBS", value_parser = jobs, conflicts_with_all = ["paths", "files", "payload", "input_uri"])]
+    input_of: Vec<Jobs>,
+    /// Wait only for the end of the jobs above. The outputs of those that did not complete are missing
+    #[arg(long)]
+    allow_failed_parents: bool,
 }
 
 #[derive(Clone, Debug)]
-struct Ids(Vec<String>);
+enum Jobs {
+    Ids(Vec<String>),
+    Tag(String),
+}
 
-fn ids(text: &str) -> Result<Ids, String> {
-    let ids: Vec<&str> = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|id| !id.is_empty()).collect();
-    match ids.iter().find(|id| id.parse::<JobId>().is_err()) {
-        Some(wrong) => Err(format!("{wrong} is not the whole id of a job")),
-        None if ids.is_empty() => Err("no job is named".to_owned()),
-        None => Ok(Ids(ids.into_iter().map(str::to_owned).collect())),
+/// The id of a job, and its name if that is known.
+type Parent = (String, Option<String>);
+
+fn jobs(text: &str) -> Result<Jobs, String> {
+    let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
+    let (ids, others): (Vec<&str>, Vec<&str>) = words.partition(|word| word.parse::<JobId>().is_ok());
+    match (ids.is_empty(), others.first()) {
+        (true, None) => Err("no job is named".to_owned()),
+        (true, Some(_)) => Ok(Jobs::Tag(text.to_owned())),
+        (false, None) => Ok(Jobs::Ids(ids.into_iter().map(str::to_owned).collect())),
+        (false, Some(wrong)) => Err(format!("{wrong} is not the whole id of a job")),
     }
 }
 
-fn named_ids(text: &str) -> Result<(String, Ids), String> {
-    let named = text.rsplit_once('=').filter(|(name, _)| is_attachment_name(name));
-    let (name, jobs) = named.ok_or("expected a name without a slash, and then =")?;
-    Ok((name.to_owned(), ids(jobs)?))
+fn named_jobs(text: &str) -> Result<(String, Jobs), String> {
+    // A tag may have = in it, such as lr=0.1, and so may a name before ids.
+    let before_ids = text.rsplit_once('=').filter(|(_, rest)| matches!(jobs(rest), Ok(Jobs::Ids(_))));
+    let named = before_ids.or(text.split_once('=')).filter(|(name, _)| is_attachment_name(name));
+    let (name, rest) = named.ok_or("expected a name without a slash, and then =")?;
+    Ok((name.to_owned(), jobs(rest)?))
 }
 
 fn named_id(text: &str) -> Result<(String, String), String> {
-    let (name, Ids(jobs)) = named_ids(text)?;
-    let [job] = <[String; 1]>::try_from(jobs).map_err(|_| "expected one job; --outputs-of takes several")?;
-    Ok((name, job))
+    match named_jobs(text)? {
+        (name, Jobs::Ids(mut ids)) if ids.len() == 1 => Ok((name, ids.remove(0))),
+        _ => Err("expected the whole id of one job; --outputs-of takes several, or a tag".to_owned()),
+    }
 }
 
 impl Args {
@@ -49,12 +77,70 @@ impl Args {
         !(self.after.is_empty() && self.output_of.is_empty() && self.outputs_of.is_empty())
     }
 
-    pub fn add_to(&self, spec: &mut Map<String, Value>) -> Result<(), Failure> {
-        for job in self.after.iter().flat_map(|Ids(jobs)| jobs) {
-            super::append(spec, "after", json!(job))?;
-        }
-        let files = self.output_of.iter().map(|(name, job)| json!({"name": name, "output_of": job}));
-        let directories = self.outputs_of.iter().map(|(name, Ids(jobs))| json!({"name": name, "outputs_of": jobs}));
-        files.chain(directories).try_for_each(|file| super::append(spec, "files", file))
+    /// The inputs that `--input-of` names.
+    pub async fn inputs(&self, client: &Client) -> Result<Vec<Source>, Failure> {
+        let parents = resolve(&self.input_of, client).await?;
+        Ok(parents.into_iter().map(|(id, name)| Source::OutputOf { id, name }).collect())
     }
+
+    /// Adds the parents to a submission. Returns the files with their names, which are still to be uploaded.
+    pub async fn add_to(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Content>, Failure> {
+        if self.allow_failed_parents {
+            spec.insert("allow_failed_parents".to_owned(), true.into());
+        }
+        for (id, _) in resolve(&self.after, client).await? {
+            super::append(spec, "after", json!(id))?;
+        }
+        for (name, id) in &self.output_of {
+            super::append(spec, "files", json!({"name": name, "output_of": id}))?;
+        }
+        let (mut directories, mut contents) = (BTreeMap::<&str, Vec<Jobs>>::new(), vec![]);
+        for (name, jobs) in &self.outputs_of {
+            directories.entry(name).or_default().push(jobs.clone());
+        }
+        for (name, jobs) in directories {
+            let parents = resolve(&jobs, client).await?;
+            let ids: Vec<&String> = parents.iter().map(|(id, _)| id).collect();
+            super::append(spec, "files", json!({"name": name, "outputs_of": ids}))?;
+            if jobs.iter().any(|jobs| matches!(jobs, Jobs::Tag(_))) {
+                let lines: String = parents.into_iter().map(|(id, name)| name.unwrap_or(id) + "\n").collect();
+                let content = Content::of_bytes(lines.as_bytes()).await?;
+                super::append(spec, "files", content.as_attachment(&format!("{name}.names"), false))?;
+                contents.push(content);
+            }
+        }
+        Ok(contents)
+    }
+}
+
+async fn resolve(all: &[Jobs], client: &Client) -> Result<Vec<Parent>, Failure> {
+    let mut parents = vec![];
+    for jobs in all {
+        match jobs {
+            Jobs::Ids(ids) => parents.extend(ids.iter().map(|id| (id.clone(), None))),
+            Jobs::Tag(tag) => parents.extend(tagged(tag, client).await?),
+        }
+    }
+    Ok(parents)
+}
+
+/// The jobs of a tag by their names, since those of a directory are submitted in parallel.
+async fn tagged(tag: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
+    let call = fresh("/jobs").query("tag", tag).query("state", "all");
+    let key =
+        |job: &Value| (job["name"].as_str().map(str::to_owned), job["submitted_index"].as_u64(), cell(&job["id"]));
+    let (mut found, mut cursor) = (vec![], None);
+    loop {
+        let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
+        found.extend(page.items.iter().map(key));
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    if found.is_empty() {
+        return Err(Failure::usage(format!("{tag} is not the whole id of a job, and no job has it as a tag")));
+    }
+    found.sort();
+    Ok(found.into_iter().map(|(name, _, id)| (id, name)).collect())
 }

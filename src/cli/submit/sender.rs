@@ -58,6 +58,12 @@ impl<'a> Sender<'a> {
     /// Returns the job. An input is read only now, so only those of active submissions are in memory.
     pub async fn send(&self, item: &Item) -> Result<Value, Failure> {
         let Some(source) = &item.source else { return self.post(item, self.spec.clone().into(), None).await };
+        if let (Source::OutputOf { id, .. }, None) = (source, self.module) {
+            let mut body = self.spec.clone();
+            body.insert("input_of".to_owned(), id.as_str().into());
+            return self.post(item, body.into(), None).await;
+        }
+
         let payload = match self.module {
             Some(module) => Some(wasm::payload(module, source.read()?)?),
             None if source.size()? <= self.payload_max.get() => Some(source.read()?),

@@ -1,0 +1,119 @@
+//! Patterns in the form of `.gitignore`.
+//!
+//! The Python package has the same rules in `_ignore.py`, because both must select the same files. Libraries for the
+//! two languages differ from each other and from git, so a test of the package compares both with git itself.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+/// One line of a file.
+#[derive(Clone)]
+pub struct Pattern {
+    /// The directory below which it applies.
+    base: PathBuf,
+    parts: Vec<Item<Vec<Item<ByteSet>>>>,
+    is_negated: bool,
+    needs_directory: bool,
+}
+
+/// Matches any number of elements, as `*` and `**` do, or one.
+#[derive(Clone)]
+enum Item<T> {
+    Any,
+    One(T),
+}
+
+#[derive(Clone)]
+struct ByteSet {
+    ranges: Vec<(u8, u8)>,
+    is_negated: bool,
+}
+
+pub fn parse(text: &[u8], base: &Path) -> Vec<Pattern> {
+    text.split(|byte| *byte == b'\n').filter_map(|line| Pattern::parse(line, base)).collect()
+}
+
+/// Whether the last pattern that matches `path` leaves it out. `None` if none matches.
+pub fn ignores(patterns: &[Pattern], path: &Path, is_directory: bool) -> Option<bool> {
+    patterns.iter().rev().find(|pattern| pattern.matches(path, is_directory)).map(|pattern| !pattern.is_negated)
+}
+
+impl Pattern {
+    fn parse(line: &[u8], base: &Path) -> Option<Self> {
+        let mut line = line.strip_suffix(b"\r").unwrap_or(line);
+        while line.ends_with(b" ") && !line.ends_with(b"\\ ") {
+            line = &line[..line.len() - 1];
+        }
+        if line.is_empty() || line.starts_with(b"#") {
+            return None;
+        }
+        let (is_negated, needs_directory) = (line.starts_with(b"!"), line.ends_with(b"/"));
+        let line = &line[usize::from(is_negated)..line.len() - usize::from(needs_directory)];
+        let mut parts = if line.contains(&b'/') { vec![] } else { vec![Item::Any] };
+        for part in line.strip_prefix(b"/").unwrap_or(line).split(|byte| *byte == b'/') {
+            parts.push(if part == b"**" { Item::Any } else { Item::One(parse_name(part)?) });
+        }
+        // `a/**` matches everything in `a`, but not `a`.
+        if matches!(parts.last(), Some(Item::Any)) {
+            parts.push(Item::One(vec![Item::Any]));
+        }
+        Some(Self { base: base.to_owned(), parts, is_negated, needs_directory })
+    }
+
+    fn matches(&self, path: &Path, is_directory: bool) -> bool {
+        let Ok(below) = path.strip_prefix(&self.base) else { return false };
+        let names: Vec<&[u8]> = below.iter().map(|name| name.as_bytes()).collect();
+        let has = |set: &ByteSet, byte: &u8| {
+            set.is_negated != set.ranges.iter().any(|(low, high)| (low..=high).contains(&byte))
+        };
+        (is_directory || !self.needs_directory)
+            && matches_all(&self.parts, &names, |items, name| matches_all(items, name, has))
+    }
+}
+
+/// `None` if the pattern is incomplete. Git ignores such a line.
+fn parse_name(mut rest: &[u8]) -> Option<Vec<Item<ByteSet>>> {
+    let mut items = vec![];
+    let exactly = |byte: u8| Item::One(ByteSet { ranges: vec![(byte, byte)], is_negated: false });
+    while let Some(first) = rest.split_off_first() {
+        items.push(match first {
+            b'*' => Item::Any,
+            b'?' => Item::One(ByteSet { ranges: vec![], is_negated: true }),
+            b'[' => Item::One(parse_set(&mut rest)?),
+            b'\\' => exactly(*rest.split_off_first()?),
+            byte => exactly(*byte),
+        });
+    }
+    Some(items)
+}
+
+/// Reads a set such as `[!a-c]` from after its opening bracket.
+fn parse_set(rest: &mut &[u8]) -> Option<ByteSet> {
+    let mut set = ByteSet { ranges: vec![], is_negated: matches!(rest.first(), Some(b'!' | b'^')) };
+    *rest = &rest[usize::from(set.is_negated)..];
+    while set.ranges.is_empty() || !rest.starts_with(b"]") {
+        let (range, after) = match *rest {
+            [low, b'-', high, after @ ..] if *high != b']' => ((*low, *high), after),
+            [byte, after @ ..] => ((*byte, *byte), after),
+            [] => return None,
+        };
+        set.ranges.push(range);
+        *rest = after;
+    }
+    *rest = &rest[1..];
+    Some(set)
+}
+
+fn matches_all<T, E>(items: &[Item<T>], elements: &[E], fits: impl Fn(&T, &E) -> bool) -> bool {
+    // After a mismatch, the last `Any` takes one more element.
+    let (mut item, mut element, mut retry) = (0, 0, None);
+    while element < elements.len() {
+        match (items.get(item), retry) {
+            (Some(Item::Any), _) => (item, retry) = (item + 1, Some((item, element + 1))),
+            (Some(Item::One(one)), _) if fits(one, &elements[element]) => (item, element) = (item + 1, element + 1),
+            (_, Some(again)) => (item, element) = again,
+            (_, None) => return false,
+        }
+    }
+    items[item..].iter().all(|item| matches!(item, Item::Any))
+}

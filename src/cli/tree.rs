@@ -1,0 +1,201 @@
+//! Selects the files of a client's directory. The Python package does the same in `_tree.py`.
+//!
+//! Invariants
+//!
+//! * Links to files are followed. Other links, sockets and pipes are left out with a warning.
+//! * `--exclude` wins over `.ciroignore`, that over the defaults, and those over `.gitignore`.
+
+use std::fs;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+use ciro_blobs::archive::{Content, ENTRIES_MAX, Entries};
+
+use super::error::{Failure, Kind, cannot};
+use super::ignore::{self, Pattern};
+use super::output::{counted, say};
+use super::terminal_text::is_unsafe;
+
+/// Names that usually have secrets.
+const PRIVATE: &str = ".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519";
+
+/// A project needs these on no other machine.
+const LOCAL: &str = ".venv\n__pycache__\n.DS_Store\n._*";
+
+/// These are nobody's inputs.
+const METADATA: &str = ".git\n.ciroignore\n.DS_Store\n._*";
+
+/// Larger files are not searched for a private key.
+const KEY_BYTES_MAX: u64 = 16 << 10;
+
+/// Paths that a message names.
+const NAMED_MAX: usize = 12;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// `--attach .`
+    Project,
+    /// `--attach NAME=DIRECTORY`
+    Attachment,
+    /// One job for each file.
+    Inputs,
+}
+
+#[derive(Default)]
+pub struct Tree {
+    pub entries: Entries,
+    pub bytes: u64,
+    ignored: Vec<PathBuf>,
+    unusable: Vec<PathBuf>,
+    private: Vec<PathBuf>,
+}
+
+struct Walk {
+    root: PathBuf,
+    purpose: Purpose,
+    excluded: Vec<Pattern>,
+    /// The defaults, and the patterns of `.ciroignore` down to the current directory.
+    own: Vec<Pattern>,
+    of_git: Vec<Pattern>,
+    private: Vec<Pattern>,
+    tree: Tree,
+}
+
+impl Tree {
+    /// Lists a directory, and tells the user what may be unexpected.
+    pub fn select(directory: &Path, purpose: Purpose, excluded: &[String]) -> Result<Self, Failure> {
+        let root = directory.canonicalize().map_err(unreadable(directory))?;
+        let parse = |lines: &str| ignore::parse(lines.as_bytes(), &root);
+        let (own, of_git) = match purpose {
+            Purpose::Project => ([parse(PRIVATE), parse(LOCAL)].concat(), patterns_of_repository(&root)?),
+            Purpose::Attachment => (vec![], vec![]),
+            Purpose::Inputs => (parse(METADATA), vec![]),
+        };
+        let (excluded, private) = (parse(&excluded.join("\n")), parse(PRIVATE));
+        let mut walk = Walk { root, purpose, excluded, own, of_git, private, tree: Self::default() };
+        walk.list(Path::new(""))?;
+        walk.tree.report(directory, purpose);
+        Ok(walk.tree)
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.entries.iter().filter(|(_, content)| matches!(content, Content::File(_))).map(|(name, _)| name)
+    }
+
+    fn report(&self, directory: &Path, purpose: Purpose) {
+        let shown = directory.display();
+        if purpose == Purpose::Project {
+            let (files, bytes) = (counted(self.files().count() as u64, "file"), indicatif::HumanBytes(self.bytes));
+            let top: Vec<PathBuf> = self.entries.keys().filter(|name| name.iter().count() == 1).cloned().collect();
+            say(&format!("sending {files} ({bytes}): {}", named(&top)));
+        }
+        if !self.ignored.is_empty() {
+            say(&format!("left out of {shown}: {}", named(&self.ignored)));
+        }
+        if !self.unusable.is_empty() {
+            say(&format!(
+                "warning: left out of {shown}, because only files and links to files are sent: {}",
+                named(&self.unusable)
+            ));
+        }
+        if !self.private.is_empty() {
+            say(&format!(
+                "warning: workers can read these in {shown}, unless --exclude or .ciroignore names them: {}",
+                named(&self.private)
+            ));
+        }
+    }
+}
+
+impl Walk {
+    fn list(&mut self, directory: &Path) -> Result<(), Failure> {
+        let (path, own, of_git) = (self.root.join(directory), self.own.len(), self.of_git.len());
+        self.own.extend(patterns_in(&path, ".ciroignore")?);
+        if self.purpose == Purpose::Project {
+            self.of_git.extend(patterns_in(&path, ".gitignore")?);
+        }
+        for entry in fs::read_dir(&path).map_err(unreadable(&path))? {
+            self.add(directory.join(entry.map_err(unreadable(&path))?.file_name()))?;
+        }
+        self.own.truncate(own);
+        self.of_git.truncate(of_git);
+        Ok(())
+    }
+
+    fn add(&mut self, name: PathBuf) -> Result<(), Failure> {
+        let path = self.root.join(&name);
+        let is_directory = path.symlink_metadata().map_err(unreadable(&path))?.is_dir();
+        let file = path.metadata().ok().filter(fs::Metadata::is_file);
+        if self.ignores(&path, is_directory) {
+            self.tree.ignored.push(name);
+            return Ok(());
+        } else if !is_directory && file.is_none() {
+            self.tree.unusable.push(name);
+            return Ok(());
+        } else if self.tree.entries.len() >= 2 * ENTRIES_MAX {
+            let many = format!("{} has too many files, the limit is {ENTRIES_MAX}", self.root.display());
+            return Err(Failure::usage(many).hint("use --exclude, or send the subdirectories one by one"));
+        }
+        let is_key = file.as_ref().is_some_and(|file| file.len() <= KEY_BYTES_MAX && has_private_key(&path));
+        if is_key || ignore::ignores(&self.private, &path, is_directory).is_some() {
+            self.tree.private.push(name.clone());
+        }
+        let Some(file) = file else {
+            self.tree.entries.insert(name.clone(), Content::Directory);
+            return self.list(&name);
+        };
+        self.tree.bytes += file.len();
+        self.tree.entries.insert(name, Content::File(path.canonicalize().map_err(unreadable(&path))?));
+        Ok(())
+    }
+
+    fn ignores(&self, path: &Path, is_directory: bool) -> bool {
+        let by_patterns = [&self.excluded, &self.own, &self.of_git]
+            .into_iter()
+            .find_map(|patterns| ignore::ignores(patterns, path, is_directory));
+        // A virtual environment of Python may have any name.
+        by_patterns.unwrap_or_else(|| self.purpose == Purpose::Project && path.join("pyvenv.cfg").exists())
+    }
+}
+
+/// The patterns that a git repository has above `root`.
+fn patterns_of_repository(root: &Path) -> Result<Vec<Pattern>, Failure> {
+    let Some(top) = root.ancestors().find(|above| above.join(".git").exists()) else { return Ok(vec![]) };
+    let mut patterns = vec![];
+    for above in root.ancestors().skip(1).take_while(|above| above.starts_with(top)) {
+        patterns.splice(0..0, patterns_in(above, ".gitignore")?);
+    }
+    Ok([patterns_in(top, ".git/info/exclude")?, patterns].concat())
+}
+
+fn patterns_in(directory: &Path, name: &str) -> Result<Vec<Pattern>, Failure> {
+    let path = directory.join(name);
+    let bytes = match fs::read(&path) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(vec![]),
+        read => read.map_err(unreadable(&path))?,
+    };
+    // PowerShell writes UTF-16.
+    let text = ciro_base::text_input::decode(&bytes).ok();
+    Ok(ignore::parse(text.as_ref().map_or(&bytes, |text| text.as_bytes()), directory))
+}
+
+fn has_private_key(path: &Path) -> bool {
+    let mut text = String::new();
+    let read = fs::File::open(path).and_then(|file| file.take(KEY_BYTES_MAX).read_to_string(&mut text));
+    read.is_ok() && text.contains("PRIVATE KEY-----")
+}
+
+fn named(paths: &[PathBuf]) -> String {
+    let mut sorted: Vec<&PathBuf> = paths.iter().collect();
+    sorted.sort_by_key(|path| (path.iter().count(), *path));
+    let first: Vec<String> =
+        sorted.iter().take(NAMED_MAX).map(|path| path.to_string_lossy().replace(is_unsafe, "?")).collect();
+    match paths.len() - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure { kind: Kind::Usage, ..cannot("read", path, &error) }
+}
