@@ -11,8 +11,8 @@ set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 SDK=$ROOT/sdk/python
-PACKAGES=(aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1 typing_extensions==4.15.0 pytest==8.4.2 mypy==1.18.2
-  ruff==0.14.0 types-tqdm==4.67.0.20250809)
+PACKAGES=(numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1 typing_extensions==4.15.0
+  pytest==8.4.2 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
 
 use_tools() {
   local tools
@@ -65,6 +65,7 @@ case ${1:-} in
   check) use_tools && check ;;
   test)
     PROFILE=debug
+    PATH=$PATH:/usr/sbin need_tools git nginx
     use_tools
     use_programs
     (cd "$SDK" && pytest -p no:cacheprovider "${@:2}")

@@ -22,6 +22,10 @@ class Devnet:
             "CIRO_DEVNET_DIR": str(directory),
             "CIRO_DEVNET_WORKER_FLAGS": "--noop",
             "CIRO_WORKER__JOBS__CAT__COMMAND": "cat",
+            "CIRO_WORKER__JOBS__SH__COMMAND": '["bash", "{input}", "{files}"]',
+            "CIRO_WORKER__JOBS__SH__CLIENT_SECRETS": '["DB_NAME", "DB_PASSWORD"]',
+            "CIRO_WORKER__JOBS__DIR__COMMAND": '["bash", "{input}", "{files}", "{outputs}"]',
+            "CIRO_WORKER__JOBS__GUNZIP__COMMAND": '["sh", "-c", "gunzip $0; cd ${0%/*}; ls; cat *", "{named_input}"]',
             "RUST_LOG": "warn",
         }
 
@@ -60,6 +64,20 @@ def devnet(tmp_path_factory):
 def ciro(devnet):
     with Client(devnet.urls()) as client:
         yield client
+
+
+@pytest.fixture
+def cli(devnet):
+    """Runs the command line, and returns the ended process."""
+
+    def run(*arguments, code=0, node=None, **options):
+        command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), "--node", node or url, *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=300, **options)
+        assert done.returncode == code, done.stderr
+        return done
+
+    url = devnet.urls()[0]
+    return run
 
 
 @pytest.fixture(autouse=True)

@@ -30,7 +30,7 @@ READ = {
 }
 WRITTEN = {
     "AttachmentIn": ["name", "sha256", "size", "unpack", "output_of", "outputs_of"],
-    "Submission": ["type", "payload", "input", *ciro.JobOptions.__annotations__],
+    "Submission": ["type", "payload", "input", "input_of", *ciro.JobOptions.__annotations__.keys() - {"exclude"}],
 }
 # The description has no schema of events. The other names are keys of the package's own dictionaries.
 NOT_DESCRIBED = {"after", "seq", "job_id", "first_available", "url", "token", "max_price", "files"}

@@ -50,7 +50,7 @@ def test_a_directory_goes_in_and_comes_out(ciro):
         ciro.run("cat", "text").extract("other")
     assert sorted(os.listdir()) == ["out", "tree"]
     Path("tree/link").symlink_to("deep")
-    with pytest.raises(ValueError, match="links are not followed"):
+    with pytest.warns(UserWarning, match="left out of tree.*: link"):
         ciro.submit("compress", files={"tree": Path("tree")})
 
 

@@ -5,18 +5,21 @@ So it also works where an event loop runs already, as in a notebook, and from se
 
 import asyncio
 import functools
+import hashlib
 import os
+import selectors
 import threading
 import weakref
 from collections.abc import AsyncGenerator, Coroutine, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar, overload
 
 from typing_extensions import Self, Unpack
 
-from ._client import AsyncClient
-from ._errors import CiroError
+from ._client import AsyncClient, naming_the_job
+from ._errors import CiroError, JobFailed
 from ._jobs import AsyncJob, AsyncJobs, JobList
+from ._map import groups
 from ._results import AsyncResult, ResultFields
 from ._submission import Input, JobId, JobOptions
 
@@ -27,7 +30,11 @@ class _Loop:
     """An event loop in a thread of its own."""
 
     def __init__(self, pid: int) -> None:
-        self._pid, self._loop = pid, asyncio.new_event_loop()
+        # A forked child would share an epoll instance, and could take the parent's sockets out of it.
+        self._loop = (
+            asyncio.SelectorEventLoop(selectors.PollSelector()) if hasattr(os, "fork") else asyncio.new_event_loop()
+        )
+        self._pid, self._inherited = pid, list[AsyncClient]()
         self._thread = threading.Thread(target=self._loop.run_forever, name="ciro", daemon=True)
         self._thread.start()
 
@@ -35,6 +42,9 @@ class _Loop:
         if os.getpid() != self._pid:
             coroutine.close()
             raise CiroError("forked", "this client belongs to the parent process", "Make a Client in each process.")
+        if threading.current_thread() is self._thread:
+            coroutine.close()
+            raise RuntimeError("an option of a job cannot use the client while it is read: pass a plain value")
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return future.result()
@@ -52,15 +62,22 @@ class _Loop:
             yield found[0]
 
     def close(self, client: AsyncClient) -> None:
-        if os.getpid() == self._pid:
-            closed = asyncio.run_coroutine_threadsafe(client.close(), self._loop)
-            # The garbage collector may call this in any thread.
-            if threading.current_thread() is not self._thread:
-                closed.result()
+        if os.getpid() != self._pid:
+            # The garbage collector would close the parent's connections.
+            self._inherited.append(client)
+            return
+        closed = asyncio.run_coroutine_threadsafe(client.close(), self._loop)
+        # The garbage collector may call this in any thread.
+        if threading.current_thread() is not self._thread:
+            closed.result()
 
 
 # A forked process has none of its parent's threads.
 _loop_of = functools.cache(_Loop)
+
+# A pickled job names its client by the nodes and a digest of the token, because a pickle must have no secret.
+_ClientName = tuple[str | tuple[str, ...] | None, bytes]
+_tokens: dict[_ClientName, str | None] = {}
 
 
 class Client:
@@ -71,6 +88,9 @@ class Client:
     ) -> None:
         self._twin, self._loop = AsyncClient(nodes, token=token, patience=patience), _loop_of(os.getpid())
         self._close = weakref.finalize(self, self._loop.close, self._twin)
+        named = nodes if nodes is None or isinstance(nodes, str) else tuple(nodes)
+        self._name: _ClientName = (named, hashlib.sha256((token or "").encode()).digest())
+        _tokens[self._name] = token
 
     def __enter__(self) -> Self:
         return self
@@ -88,11 +108,15 @@ class Client:
 
     def run(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Result":
         """Submits a job and waits for its result."""
-        return Result(self, self._loop.run(self._twin.run(type, input, key=key, **options)))
+        with naming_the_job(key) as (key, accepted):
+            job = Job(self, self._loop.run(self._twin._submit(type, input, key, options)))
+            accepted.append(job.id)
+            return job.result()
 
     def submit(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Job":
         """Returns when the cluster has the job on disk. A later call with the same `key` returns the same job."""
-        return Job(self, self._loop.run(self._twin.submit(type, input, key=key, **options)))
+        with naming_the_job(key) as (key, _):
+            return Job(self, self._loop.run(self._twin._submit(type, input, key, options)))
 
     def map(
         self,
@@ -104,9 +128,29 @@ class Client:
         **options: Unpack[JobOptions],
     ) -> "Jobs":
         """Submits a job for each input, and returns them in that order. See `AsyncClient.map`."""
-        # A generator runs in the caller's thread, where it may use this client.
-        inputs = list(inputs) if isinstance(inputs, Iterator) else inputs
-        return Jobs(self, self._loop.run(self._twin.map(type, inputs, key=key, progress=progress, **options)))
+        mapper = self._loop.run(self._twin._mapper(type, key, options))
+        try:
+            # The iterable runs in the caller's thread, where it may use this client.
+            for group in groups(inputs):
+                self._loop.run(mapper.add(group))
+            return Jobs(self, AsyncJobs(self._loop.run(mapper.finish()), type, progress))
+        except BaseException as error:
+            self._loop.run(mapper.abort(error))
+            raise
+
+
+@functools.cache
+def _client_of(name: _ClientName, _pid: int) -> Client:
+    return Client(name[0], token=_tokens.get(name))
+
+
+def _unpickle_job(name: _ClientName, job_id: str) -> "Job":
+    return _client_of(name, os.getpid()).job(job_id)
+
+
+def _unpickle_jobs(name: _ClientName, ids: list[str], label: str) -> "Jobs":
+    client = _client_of(name, os.getpid())
+    return Jobs(client, AsyncJobs([client._twin.job(job_id) for job_id in ids], label, None))
 
 
 class Job(JobId):
@@ -114,6 +158,9 @@ class Job(JobId):
 
     def __init__(self, client: Client, twin: AsyncJob) -> None:
         self.id, self._client, self._twin = twin.id, client, twin
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickle_job, (self._client._name, self.id)
 
     def info(self) -> dict[str, Any]:
         """All fields of the job, as in `GET /jobs/{id}`."""
@@ -151,9 +198,17 @@ class Jobs(JobList[Job]):
         super().__init__([Job(client, job) for job in twin])
         self._client, self._twin = client, twin
 
-    def results(self) -> Iterator["Result"]:
-        """The results in the order of the inputs. Raises JobFailed at the first job that did not complete."""
-        return (Result(self._client, result) for result in self._client._loop.iterate(self._twin.results()))
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickle_jobs, (self._client._name, [job.id for job in self], self._twin._label)
+
+    @overload
+    def results(self) -> Iterator["Result"]: ...
+    @overload
+    def results(self, *, return_exceptions: bool) -> Iterator["Result | JobFailed"]: ...
+    def results(self, *, return_exceptions: bool = False) -> Iterator["Result | JobFailed"]:
+        """The results in the order of the inputs. See `AsyncJobs.results`."""
+        for result in self._client._loop.iterate(self._twin.results(return_exceptions=return_exceptions)):
+            yield result if isinstance(result, JobFailed) else Result(self._client, result)
 
     def as_completed(self) -> Iterator[Job]:
         """The jobs as they end, however they end."""

@@ -53,5 +53,5 @@ class JobFailed(CiroError):
     log: str = ""
 
     def __str__(self) -> str:
-        log = "" if self.log.strip() in self.detail else f"\n--- end of its log\n{self.log.rstrip()}"
-        return f"job {self.job_id} is {self.state} ({self.code}): {self.detail.rstrip()}{log}\n{self.hint}"
+        # Secrets are hidden in the detail, but not in the log. Tracebacks go to CI logs and error trackers.
+        return f"job {self.job_id} is {self.state} ({self.code}): {self.detail.rstrip()}\n{self.hint}"

@@ -2,11 +2,11 @@
 
 import asyncio
 import contextlib
+import time
 import uuid
+import warnings
 from collections.abc import AsyncGenerator, Sequence
 from typing import Any, Literal, NoReturn, TypeVar, overload
-
-from tqdm.auto import tqdm
 
 from . import _logs
 from ._ends import End, Ends
@@ -15,6 +15,14 @@ from ._results import AsyncResult
 from ._submission import JobId
 from ._tasks import in_order
 from ._transport import Transport
+
+with warnings.catch_warnings():
+    # In a notebook without ipywidgets, tqdm warns and then shows a bar of text.
+    warnings.simplefilter("ignore")
+    from tqdm.auto import tqdm
+
+# However short the timeout, a node gets this long to tell whether the job has ended.
+_LOOK_SECS = 5
 
 J = TypeVar("J")
 
@@ -67,15 +75,20 @@ class AsyncJob(JobId):
         self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None
     ) -> AsyncGenerator[str, None]:
         """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""
-        return _logs.lines(self._transport, self.id, [stream] if stream else ["stdout", "stderr"], follow)
+        return _logs.lines(self._transport, self.id, stream, follow)
 
     async def _wait(self, timeout: float | None) -> End:
-        if timeout is None:
-            return await asyncio.shield(await self._expect_end())
+        late = TimeoutError(f"job {self.id} has not ended within {timeout} s; it goes on")
+        begun = time.monotonic()
         try:
-            return await asyncio.wait_for(self._wait(None), timeout)
+            end = await asyncio.wait_for(self._expect_end(), None if timeout is None else max(timeout, _LOOK_SECS))
         except asyncio.TimeoutError:
-            raise TimeoutError(f"job {self.id} has not ended within {timeout} s; it goes on") from None
+            raise late from None
+        if not end.done():
+            await asyncio.wait([end], timeout=None if timeout is None else timeout - (time.monotonic() - begun))
+        if not end.done():
+            raise late
+        return end.result()
 
     async def _expect_end(self) -> "asyncio.Future[End]":
         end = self._end
@@ -86,7 +99,8 @@ class AsyncJob(JobId):
 
     async def _failure(self, job: Any) -> JobFailed:
         error = job["error"] or {"code": job["state"], "detail": ""}
-        failure = JobFailed(error["code"], error["detail"], f"`ciro-coordinator job explain {self.id}` has more.")
+        detail = "\n".join(map(_logs.last_state, error["detail"].split("\n")))
+        failure = JobFailed(error["code"], detail, f"`ciro-coordinator job explain {self.id}` has more.")
         failure.job_id, failure.state = self.id, job["state"]
         failure.log = await _logs.tail(self._transport, self.id) if job["attempt"] else ""
         return failure
@@ -117,10 +131,26 @@ class AsyncJobs(JobList[AsyncJob]):
         super().__init__(jobs)
         self._label, self._progress = label, progress
 
-    async def results(self) -> AsyncGenerator[AsyncResult, None]:
-        """The results in the order of the inputs. Raises JobFailed at the first job that did not complete."""
+    @overload
+    def results(self) -> AsyncGenerator[AsyncResult, None]: ...
+    @overload
+    def results(self, *, return_exceptions: bool) -> AsyncGenerator[AsyncResult | JobFailed, None]: ...
+    async def results(self, *, return_exceptions: bool = False) -> AsyncGenerator[AsyncResult | JobFailed, None]:
+        """The results in the order of the inputs.
+
+        A job that did not complete raises JobFailed. With `return_exceptions`, that is yielded in its place.
+        """
+
+        async def result_of(job: AsyncJob) -> AsyncResult | JobFailed:
+            try:
+                return await job.result()
+            except JobFailed as failure:
+                if return_exceptions:
+                    return failure
+                raise
+
         with self._bar() as bar:
-            async with contextlib.aclosing(in_order(job.result() for job in self._jobs)) as results:
+            async with contextlib.aclosing(in_order(map(result_of, self._jobs))) as results:
                 async for result in results:
                     bar.update()
                     yield result

@@ -4,7 +4,7 @@ import asyncio
 import base64
 import codecs
 import contextlib
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from typing import Any
 
 from ._ends import FINAL
@@ -17,16 +17,15 @@ _TAIL_BYTES = 4096
 _LINE_CHARS = 1 << 20
 
 
-async def lines(transport: Transport, job_id: str, streams: Sequence[str], follow: bool) -> AsyncGenerator[str, None]:
+async def lines(transport: Transport, job_id: str, stream: str | None, follow: bool) -> AsyncGenerator[str, None]:
     """Without `follow`, of the newest attempt so far. With it, also of later attempts, until the job has ended."""
     job = await transport.call("GET", f"/jobs/{job_id}", {"consistency": "linearizable"})
     attempt = max(job["attempt"], 1)
     while True:
         # With redundancy there is only the log of the run whose result counts.
         query: dict[str, str | int] = {"attempt": attempt} if job["redundancy"] == 1 else {}
-        readers = [_lines_of(transport, job_id, {**query, "stream": stream}, follow) for stream in streams]
         try:
-            async with contextlib.aclosing(_merged(readers)) as merged:
+            async with contextlib.aclosing(_of_attempt(transport, job_id, query, stream, follow)) as merged:
                 async for line in merged:
                     yield line
         except ApiError as error:
@@ -40,6 +39,31 @@ async def lines(transport: Transport, job_id: str, streams: Sequence[str], follo
             if job["state"] in FINAL:
                 return
             job = await transport.call("GET", f"/jobs/{job_id}", {"wait": "terminal", "timeout_secs": 1})
+        # Standard output alone may be data.
+        if stream != "stdout":
+            yield f"--- attempt {attempt}"
+
+
+def last_state(line: str) -> str:
+    """A line as a terminal leaves it: a progress bar begins each state with a carriage return."""
+    states = line.split("\r")
+    return next((state for state in reversed(states) if state.strip()), states[0])
+
+
+async def _of_attempt(
+    transport: Transport, job_id: str, query: dict[str, str | int], stream: str | None, follow: bool
+) -> AsyncGenerator[str, None]:
+    for streams in [[stream]] if stream else [["merged"], ["stdout", "stderr"]]:
+        readers = [_lines_of(transport, job_id, {**query, "stream": name}, follow) for name in streams]
+        try:
+            async with contextlib.aclosing(_merged(readers)) as merged:
+                async for line in merged:
+                    yield line
+            return
+        except ApiError as error:
+            # The worker does not know the order of both streams, or the node is older.
+            if streams != ["merged"] or error.code not in ("no_log", "invalid_parameter"):
+                raise
 
 
 async def tail(transport: Transport, job_id: str) -> str:
@@ -72,7 +96,10 @@ async def _lines_of(
         *whole, rest = (rest + decoder.decode(base64.b64decode(part["data"]), is_last)).split("\n")
         if rest and (is_last or len(rest) > _LINE_CHARS):
             whole, rest = [*whole, rest], ""
-        yield whole
+        elif follow and "\r" in rest.strip("\r"):
+            cut = rest.rstrip("\r").rindex("\r")
+            whole, rest = [*whole, rest[:cut]], rest[cut:]
+        yield [last_state(line) for line in whole]
         if is_last:
             return
 

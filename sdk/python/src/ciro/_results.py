@@ -66,11 +66,20 @@ class AsyncResult(ResultFields):
     async def save(self, path: str | os.PathLike[str]) -> Path:
         """Writes the output to a file, which is replaced only when all of it is there."""
         path = Path(path)
-        draft = path.with_name(f".ciro-{uuid.uuid4().hex}")
+        if (path.exists() and not path.is_file()) or (path.is_symlink() and path.is_relative_to("/dev")):
+            # A pipe or a device, such as /dev/stdout, must stay.
+            with path.open("wb") as file:
+                await self._write(file)
+            return path
+        # A link stays, and its target gets the output.
+        target = path.resolve()
+        draft = target.with_name(f".ciro-{uuid.uuid4().hex}")
         try:
             with draft.open("xb") as file:
+                _inherit_access(draft, target)
                 await self._write(file)
-            return draft.replace(path)
+            draft.replace(target)
+            return path
         finally:
             draft.unlink(missing_ok=True)
 
@@ -80,10 +89,18 @@ class AsyncResult(ResultFields):
         if directory.exists() and any(directory.iterdir()):
             raise FileExistsError(f"{directory} is not empty")
         directory.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix=".ciro-", dir=directory.parent) as drafts:
-            archive = await self.save(Path(drafts, "archive"))
-            await asyncio.to_thread(_unpack, archive, Path(drafts, "tree"))
-            return Path(drafts, "tree").replace(directory)
+        exists = directory.exists()
+        with tempfile.TemporaryDirectory(prefix=".ciro-", dir=directory if exists else directory.parent) as drafts:
+            archive, tree = await self.save(Path(drafts, "archive")), Path(drafts, "tree")
+            await asyncio.to_thread(_unpack, archive, tree)
+            # The directory itself stays: it may be somebody's working directory, or have its own mode.
+            if exists:
+                for entry in list(tree.iterdir()):
+                    entry.rename(directory / entry.name)
+            else:
+                tree.rename(directory)
+        _warn_of_gaps(directory)
+        return directory
 
     def _check(self, sha256: str) -> None:
         if sha256 != self.sha256:
@@ -110,6 +127,26 @@ class AsyncResult(ResultFields):
                 self._transport.leave(response)
                 await retries.pause(Unreachable("unreachable", f"the download broke after {written} bytes"))
         self._check(digest.hexdigest())
+
+
+def _inherit_access(new: Path, old: Path) -> None:
+    """Gives `new` the mode and the owner of the file that it will replace, if there is one."""
+    if not old.exists():
+        return
+    about = old.stat()
+    # Only root may change the user, and only a member the group. Windows has neither.
+    with contextlib.suppress(OSError, AttributeError):
+        os.chown(new, -1, about.st_gid)
+        os.chown(new, about.st_uid, -1)
+    new.chmod(about.st_mode & 0o777)
+
+
+def _warn_of_gaps(directory: Path) -> None:
+    if not any(directory.iterdir()):
+        advice = "a container must write to /work/outputs, a command to {outputs}"
+        warnings.warn(f"{directory} is empty: {advice}", stacklevel=1)
+    if (notice := directory / "ciro-left-out.txt").is_file():
+        warnings.warn(f"the result lacks some outputs: {notice} names them", stacklevel=1)
 
 
 def _unpack(archive: Path, directory: Path) -> None:

@@ -3,20 +3,21 @@
 import asyncio
 import base64
 import datetime
+import json
+import numbers
 import os
+import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeAlias, TypedDict
+from typing import IO, Any, TypeAlias, TypedDict
 
 from ._amounts import resolve_amounts
 from ._transport import Transport
-from ._uploads import Uploads
+from ._tree import Tree
+from ._uploads import Uploads, seekable
 
 # A larger input is uploaded as a file.
 _INLINE_BYTES = 256 << 10
-
-Input: TypeAlias = bytes | str | os.PathLike[str]
-"""Bytes, a text, or the path of a file."""
 
 
 class JobId:
@@ -28,15 +29,21 @@ class JobId:
         return f"<{type(self).__name__} {self.id}>"
 
 
+Input: TypeAlias = bytes | bytearray | memoryview | str | os.PathLike[str] | JobId
+"""Bytes, a text, the path of a file, or a job, which stands for its output."""
+
+
 class JobOptions(TypedDict, total=False):
-    """Except for `files` and `after`, these are the fields of `POST /jobs`."""
+    """Except for `files`, `exclude` and `after`, these are the fields of `POST /jobs`."""
 
     files: Mapping[str, bytes | os.PathLike[str] | JobId | Sequence[JobId]]
-    after: JobId | Sequence[JobId]
-    env: Mapping[str, str]
+    exclude: str | Sequence[str]
+    after: JobId | Sequence[JobId] | None
+    allow_failed_parents: bool
+    env: Mapping[str, str | float]
     secrets: Mapping[str, str]
     image: str
-    args: Sequence[str]
+    args: Sequence[str | float | os.PathLike[str]]
     workdir: str
     outputs: bool
     resources: Mapping[str, float | str]
@@ -62,15 +69,44 @@ class JobOptions(TypedDict, total=False):
 
 async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transport: Transport) -> dict[str, Any]:
     """A submission without its input."""
-    fields: dict[str, Any] = {"type": kind, **options}
+    fields: dict[str, Any] = {"type": kind, **{name: value for name, value in options.items() if value is not None}}
+    exclude = fields.pop("exclude", [])
     if isinstance(deadline := options.get("deadline"), datetime.datetime):
         fields["deadline"] = deadline.astimezone().isoformat()
     await resolve_amounts(fields, transport)
-    if "after" in options:
+    if isinstance(env := fields.get("env"), Mapping):
+        fields["env"] = {name: _text(value) for name, value in env.items()}
+    if isinstance(args := fields.get("args"), list | tuple):
+        fields["args"] = [_text(argument) for argument in args]
+    if "after" in fields:
         fields["after"] = _ids("after", options["after"])
-    if "files" in options:
-        fields["files"] = [await _file(name, content, uploads) for name, content in options["files"].items()]
+    if "files" in fields:
+        patterns = [exclude] if isinstance(exclude, str) else exclude
+        fields["files"] = [await _file(name, content, patterns, uploads) for name, content in options["files"].items()]
     return fields
+
+
+async def submission(common: dict[str, Any], content: Input, uploads: Uploads) -> bytes:
+    return json.dumps({**await _input_fields(content, uploads), **common}, default=_plain).encode()
+
+
+def _text(value: object) -> object:
+    return str(value) if isinstance(value, numbers.Number | os.PathLike) else value
+
+
+def _plain(value: object) -> object:
+    """A value that `json` does not know, such as a set or a number of NumPy, as one that it knows."""
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, Sequence) and not isinstance(value, bytes):
+        return list(value)
+    if isinstance(value, set | frozenset):
+        return sorted(value)
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    raise TypeError(f"an option cannot have a value of type {type(value).__name__}")
 
 
 def _ids(option: str, jobs: object) -> list[str]:
@@ -81,36 +117,45 @@ def _ids(option: str, jobs: object) -> list[str]:
     return [job.id for job in jobs]
 
 
-async def _file(name: str, content: object, uploads: Uploads) -> dict[str, Any]:
+async def _file(name: str, content: object, exclude: Sequence[str], uploads: Uploads) -> dict[str, Any]:
     if isinstance(content, JobId):
         return {"name": name, "output_of": content.id}
-    if isinstance(content, bytes):
-        return {"name": name, **await uploads.upload(content)}
+    if isinstance(content, bytes | bytearray | memoryview):
+        return {"name": name, **await uploads.upload(bytes(content))}
     if isinstance(content, os.PathLike):
         path = Path(content)
-        return {"name": name, "unpack": path.is_dir(), **await uploads.upload(path)}
+        tree = await asyncio.to_thread(Tree, path, name == ".", exclude) if path.is_dir() else None
+        return {"name": name, "unpack": tree is not None, **await uploads.upload(tree or path)}
     return {"name": name, "outputs_of": _ids(f"files[{name!r}]", content)}
 
 
-async def input_fields(content: Input, uploads: Uploads) -> dict[str, Any]:
+async def _input_fields(content: Input, uploads: Uploads) -> dict[str, Any]:
     """The input, and the name of a job whose input is a file."""
+    if isinstance(content, JobId):
+        return {"input_of": content.id}
     if isinstance(content, os.PathLike):
         path = Path(content)
-        start = await asyncio.to_thread(_start_of, path)
+        read = await asyncio.to_thread(_read_if_small, path)
         name = {"name": path.name} if path.name.isprintable() else {}
-        if len(start) > _INLINE_BYTES:
-            return {**name, "input": {"uri": "ciro:", **await uploads.upload(path)}}
-        return {**name, **await input_fields(start, uploads)}
-    if not isinstance(content, bytes | bytearray | str):
-        raise TypeError(f"an input is bytes, a text or a Path, not {type(content).__name__}")
+        if isinstance(read, bytes):
+            return {**name, **await _input_fields(read, uploads)}
+        return {**name, "input": {"uri": "ciro:", **await uploads.upload_file(read)}}
+    if not isinstance(content, bytes | bytearray | memoryview | str):
+        raise TypeError(f"an input is bytes, a text, a Path or a job, not {type(content).__name__}")
+    if isinstance(content, str) and len(content) < 4096 and os.path.isfile(content):
+        warnings.warn("an input is the name of a file, and is sent as that text: Path(…) sends the file", stacklevel=1)
     data = content.encode() if isinstance(content, str) else bytes(content)
     if len(data) > _INLINE_BYTES:
         return {"input": {"uri": "ciro:", **await uploads.upload(data)}}
     return {"payload": base64.b64encode(data).decode()}
 
 
-def _start_of(path: Path) -> bytes:
+def _read_if_small(path: Path) -> bytes | IO[bytes]:
+    """Opens the path only once, because it may be a pipe."""
     if path.is_dir():
         raise IsADirectoryError(f"{path} is a directory: pass it in files=, or its files to map")
-    with path.open("rb") as file:
-        return file.read(_INLINE_BYTES + 1)
+    file = seekable(path)
+    if len(start := file.read(_INLINE_BYTES + 1)) > _INLINE_BYTES:
+        return file
+    file.close()
+    return start

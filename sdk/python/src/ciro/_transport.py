@@ -41,6 +41,7 @@ _RATE_MIN = 16_000
 # A cluster that has never answered is probably named wrongly.
 _FIRST_PATIENCE_SECS = 2
 
+# For requests that are answered at once. Those that wait have their own connections, so they hold up no other.
 _CONNECTIONS_MAX = 80
 
 
@@ -48,14 +49,15 @@ class Transport:
     def __init__(self, nodes: list[Node], patience: float) -> None:
         self.patience = patience
         self._nodes, self._current = nodes, 0
-        self._http: aiohttp.ClientSession | None = None
+        # By whether their requests wait.
+        self._pools: dict[bool, aiohttp.ClientSession] = {}
         self._is_closed = self._has_answered = False
         self._session, self._session_index = "", -1
 
     async def close(self) -> None:
         self._is_closed = True
-        if self._http:
-            await self._http.close()
+        for pool in self._pools.values():
+            await pool.close()
 
     async def call(
         self,
@@ -137,9 +139,10 @@ class Transport:
     ) -> aiohttp.ClientResponse:
         if self._is_closed:
             raise CiroError("closed", "the client is closed")
-        if self._http is None:
-            connector = aiohttp.TCPConnector(limit=_CONNECTIONS_MAX)
-            self._http = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+        waits = path == "/events" or (query is not None and ("wait" in query or query.get("follow") == "true"))
+        if waits not in self._pools:
+            connector = aiohttp.TCPConnector(limit=0 if waits else _CONNECTIONS_MAX)
+            self._pools[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
         headers = {"User-Agent": "ciro-python", **headers}
         if node.token:
             headers["Authorization"] = f"Bearer {node.token}"
@@ -147,14 +150,14 @@ class Transport:
             headers["X-Ciro-Session"] = self._session
         # The limit of silence begins only when the body is sent.
         total = 2 * _SILENCE_SECS + len(body) / _RATE_MIN if body else None
-        response = await self._http.request(
+        response = await self._pools[waits].request(
             method,
             node.url + path,
             params=query,
             data=io.BytesIO(body) if body else None,
             headers=headers,
             ssl=node.tls,
-            proxy=os.environ.get("CIRO_PROXY") or None,
+            proxy=_proxy(),
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
         )
@@ -170,6 +173,11 @@ class Transport:
                 self._session, self._session_index = headers.get("X-Ciro-Session", ""), int(index)
 
 
+def _proxy() -> str | None:
+    url = os.environ.get("CIRO_PROXY")
+    return f"http://{url}" if url and "://" not in url else url or None
+
+
 def _parse(node: Node, status: int, body: bytes) -> Any:
     """The JSON of an answer, or its error."""
     try:
@@ -181,7 +189,10 @@ def _parse(node: Node, status: int, body: bytes) -> Any:
     if isinstance(answer, dict) and "code" in answer:
         return ApiError.of(status, answer)
     detail = f"{node.url} answered with status {status}, and not as a node does"
-    return ApiError.of(status, {"code": "unexpected_answer", "detail": detail, "hint": "Check CIRO_NODE and proxies."})
+    hint = (
+        "Raise the proxy's limit: in nginx, client_max_body_size." if status == 413 else "Check CIRO_NODE and proxies."
+    )
+    return ApiError.of(status, {"code": "unexpected_answer", "detail": detail, "hint": hint})
 
 
 class Retries:

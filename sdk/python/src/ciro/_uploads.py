@@ -7,8 +7,6 @@ import asyncio
 import contextlib
 import hashlib
 import io
-import stat
-import tarfile
 import tempfile
 import weakref
 from pathlib import Path
@@ -16,8 +14,11 @@ from typing import IO, Any
 
 from ._errors import ApiError
 from ._transport import Retries, Transport
+from ._tree import Tree
 
+# A part is halved down to the least while a proxy refuses it.
 _PART_BYTES = 4 << 20
+_PART_BYTES_MIN = 64 << 10
 
 # The node answers after this time while it still copies the file to the others.
 _WAIT_SECS = 20
@@ -25,27 +26,34 @@ _WAIT_SECS = 20
 # A smaller file is read in about the time of a question for the limit.
 _ASK_ABOVE = 16 << 20
 
+# Most bytes from a pipe, so that an endless one does not fill the disk.
+_SPOOLED_MAX = 2 << 30
+
 
 class Uploads:
     def __init__(self, transport: Transport) -> None:
-        self._transport = transport
+        self._transport, self._part_bytes = transport, _PART_BYTES
         # Uploads of the same bytes take turns.
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
 
-    async def upload(self, content: bytes | Path) -> dict[str, Any]:
-        """Returns `sha256` and `size`. A directory becomes a tar archive."""
-        if isinstance(content, Path):
-            await self._check_size(content)
-        with await asyncio.to_thread(_open, content) as file:
+    async def upload(self, content: bytes | Path | Tree) -> dict[str, Any]:
+        """Returns `sha256` and `size`. A tree becomes a tar archive."""
+        if isinstance(content, Tree):
+            await self._check_size(content.size)
+        return await self.upload_file(await asyncio.to_thread(seekable, content))
+
+    async def upload_file(self, file: IO[bytes]) -> dict[str, Any]:
+        """Uploads an open file, and closes it."""
+        with file:
+            await self._check_size(file.seek(0, io.SEEK_END))
             sha256, size = await asyncio.to_thread(_digest, file)
             turn = self._turns.setdefault(sha256, asyncio.Lock())
             async with turn:
                 await self._send(file, sha256, size)
         return {"sha256": sha256, "size": size}
 
-    async def _check_size(self, path: Path) -> None:
+    async def _check_size(self, size: int) -> None:
         """Refuses what is too large for the cluster, before all of it is packed and read for its digest."""
-        size = await asyncio.to_thread(_size, path)
         if size <= _ASK_ABOVE:
             return
         try:
@@ -64,53 +72,42 @@ class Uploads:
             if offset > furthest:
                 furthest = offset
                 retries.note_progress()
-            part = await asyncio.to_thread(_read, file, offset, min(_PART_BYTES, size - offset))
+            part = await asyncio.to_thread(_read, file, offset, min(self._part_bytes, size - offset))
             try:
                 upload = await call("PUT", path, {"size": size, "offset": offset, "wait_secs": _WAIT_SECS}, body=part)
             except ApiError as error:
+                if (error.status, error.code) == (413, "unexpected_answer") and len(part) > _PART_BYTES_MIN:
+                    self._part_bytes = len(part) // 2
+                    continue
                 # The part broke off, or another node has taken over.
                 if error.code not in ("upload_offset", "body_timeout", "unreadable_body"):
                     raise
                 await retries.pause(error)
                 upload = await call("POST", f"{path}/upload", {"size": size})
-                furthest = min(furthest, upload["offset"])
 
 
-def _size(path: Path) -> int:
-    """The size of a file, or of all files in a directory."""
-    if not path.is_dir():
-        return path.stat().st_size
-    entries = (entry.lstat() for entry in path.rglob("*"))
-    return sum(about.st_size for about in entries if stat.S_ISREG(about.st_mode))
-
-
-def _open(content: bytes | Path) -> IO[bytes]:
+def seekable(content: bytes | Path | Tree) -> IO[bytes]:
+    """Opens the content so that it can be read twice. A tree or a pipe goes into a temporary file. Blocks."""
     if isinstance(content, bytes):
         return io.BytesIO(content)
-    if not content.is_dir():
+    if isinstance(content, Path) and content.is_file():
         return content.open("rb")
     with contextlib.ExitStack() as cleanup:
-        archive = cleanup.enter_context(tempfile.TemporaryFile())
-        with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
-            _pack(tar, content, "")
-        cleanup.pop_all()
-        return archive
-
-
-def _pack(tar: tarfile.TarFile, directory: Path, prefix: str) -> None:
-    """Entries are sorted and have no times or owners, so equal trees have equal digests."""
-    for path in sorted(directory.iterdir()):
-        entry, about = tarfile.TarInfo(prefix + path.name), path.lstat()
-        if stat.S_ISDIR(about.st_mode):
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o755
-            tar.addfile(entry)
-            _pack(tar, path, f"{entry.name}/")
-        elif stat.S_ISREG(about.st_mode):
-            entry.size, entry.mode = about.st_size, 0o755 if about.st_mode & stat.S_IXUSR else 0o644
-            with path.open("rb") as file:
-                tar.addfile(entry, file)
+        copy = cleanup.enter_context(tempfile.TemporaryFile())
+        if isinstance(content, Tree):
+            content.pack(copy)
         else:
-            raise ValueError(f"{path} is neither a regular file nor a directory: links are not followed")
+            _spool(content, copy)
+        copy.seek(0)
+        cleanup.pop_all()
+        return copy
+
+
+def _spool(path: Path, copy: IO[bytes]) -> None:
+    with path.open("rb") as pipe:
+        while copy.write(pipe.read(1 << 20)):
+            if copy.tell() > _SPOOLED_MAX:
+                raise OSError(f"{path} gives more than {_SPOOLED_MAX} bytes: save it as a file")
 
 
 def _digest(file: IO[bytes]) -> tuple[str, int]:

@@ -1,0 +1,62 @@
+"""Patterns in the form of `.gitignore`. The command line has the same rules in `src/cli/ignore.rs`."""
+
+import codecs
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+# A set such as [!a-c], an escaped byte, or any other byte.
+_TOKEN = re.compile(rb"\[(?:[!^].|[^!^])[^\]]*\]|\\.|\*+|.", re.DOTALL)
+
+# An incomplete set or escape matches nothing.
+_SPECIAL = {b"?": b"[^/]", b"[": b"(?!)", b"\\": b"(?!)"}
+
+
+class Pattern(NamedTuple):
+    # Matches absolute paths.
+    regex: re.Pattern[bytes]
+    is_negated: bool
+    needs_directory: bool
+
+
+def parse(text: bytes, base: Path) -> list[Pattern]:
+    """The patterns of a file that applies below `base`."""
+    if text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        text = text.decode("utf-16", "replace").encode()
+    lines = (line.removesuffix(b"\r") for line in text.removeprefix(codecs.BOM_UTF8).split(b"\n"))
+    trimmed = (re.sub(rb"(?<!\\) +$", b"", line) for line in lines)
+    return [_pattern(line, base) for line in trimmed if line and not line.startswith(b"#")]
+
+
+def ignores(patterns: Sequence[Pattern], path: Path, is_directory: bool) -> bool | None:
+    """Whether the last pattern that matches `path` leaves it out. `None` if none matches."""
+    name = os.fsencode(path.as_posix())
+    for pattern in reversed(patterns):
+        if (is_directory or not pattern.needs_directory) and pattern.regex.fullmatch(name):
+            return not pattern.is_negated
+    return None
+
+
+def _pattern(line: bytes, base: Path) -> Pattern:
+    body = line.removeprefix(b"!").removesuffix(b"/")
+    parts = body.removeprefix(b"/").split(b"/") if b"/" in body else [b"**", body]
+    # `a/**` matches everything in `a`, but not `a`.
+    if parts[-1] == b"**":
+        parts.append(b"*")
+    below = (b"(?:/[^/]+)*" if part == b"**" else b"/" + _TOKEN.sub(_translate, part) for part in parts)
+    regex = re.escape(os.fsencode(base.as_posix().rstrip("/"))) + b"".join(below)
+    return Pattern(re.compile(regex), line.startswith(b"!"), line.endswith(b"/"))
+
+
+def _translate(match: re.Match[bytes]) -> bytes:
+    token = match[0]
+    if token.startswith(b"*"):
+        return b"[^/]*"
+    if len(token) <= 2:
+        return _SPECIAL.get(token, re.escape(token[-1:]))
+    is_negated = token[1] in b"!^"
+    ranges = re.findall(rb".-.|.", token[1 + is_negated : -1], re.DOTALL)
+    members = bytes(byte for ends in ranges for byte in range(ends[0], ends[-1] + 1))
+    return (b"(?![/%b])[^/]" if is_negated else b"(?=[/%b])[^/]") % re.escape(members)

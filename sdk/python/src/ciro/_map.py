@@ -1,0 +1,159 @@
+"""Submits the jobs of a `map` in batches.
+
+Invariants
+
+* An input that can change is read before the caller's iterable is asked for the next.
+* A job's id follows from the key and the inputs up to its own, whatever proxies are on the way.
+* Every exception tells which jobs exist.
+"""
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import uuid
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from ._ends import Ends
+from ._errors import ApiError, SubmissionRefused
+from ._jobs import AsyncJob
+from ._submission import Input, submission
+from ._tasks import in_order
+from ._transport import NO_ROOM, Retries, Transport, log
+from ._uploads import Uploads
+
+# A batch has at most so many jobs, and ends with the first job beyond so many bytes. The ids depend on both.
+_BATCH_JOBS = 500
+_BATCH_BYTES = 1 << 20
+
+# Inputs that are read or uploaded at the same time, and the bytes that are taken from the caller for that.
+_INPUTS_AT_ONCE = 4
+_GROUP_BYTES = 12 << 20
+
+# How long an interrupted map waits for the answer to its last request.
+_LAST_ANSWER_SECS = 10
+
+
+def groups(inputs: Iterable[Input]) -> Iterator[list[Input]]:
+    """The inputs in portions, each of which must be read before the next is taken."""
+    if isinstance(inputs, str | bytes | os.PathLike):
+        raise TypeError("map takes several inputs, such as a list; submit takes one")
+    group, size, is_lazy = list[Input](), 0, not isinstance(inputs, list | tuple)
+    for given in inputs:
+        content = bytes(given) if isinstance(given, bytearray | memoryview) else given
+        group.append(content)
+        size += len(content) if isinstance(content, bytes | str) else 0
+        if len(group) == _BATCH_JOBS or size > _GROUP_BYTES or (is_lazy and isinstance(content, os.PathLike)):
+            yield group
+            group, size = [], 0
+    yield group
+
+
+def name_jobs(error: BaseException, accepted: list[str], key: str) -> None:
+    """Adds the jobs that go on to an exception of any type, and says how to get them again."""
+    vars(error).update(accepted=accepted, key=key)
+    jobs = f"{len(accepted)} jobs were" if accepted else "a job may have been"
+    if len(accepted) == 1:
+        jobs = f"job {accepted[0]} was"
+    note = f"{jobs} accepted, and not cancelled: the same call with key={key!r} continues"
+    if isinstance(error, Exception) and hasattr(error, "add_note"):
+        error.add_note(note)
+    elif accepted or not isinstance(error, Exception):
+        # The traceback of an interruption is often not shown.
+        log.warning("%s", note)
+
+
+class Mapper:
+    def __init__(
+        self, transport: Transport, ends: Ends, uploads: Uploads, common: dict[str, Any], key: str | None
+    ) -> None:
+        self._transport, self._ends, self._uploads, self._common = transport, ends, uploads, common
+        self._key = key or uuid.uuid4().hex
+        # By the position of their inputs.
+        self._jobs: dict[int, AsyncJob] = {}
+        self._batch, self._batch_bytes = list[bytes](), 0
+        self._request: asyncio.Task[list[Any]] | None = None
+        # The smallest request that a proxy has refused.
+        self._refused_bytes = float("inf")
+
+    async def add(self, group: list[Input]) -> None:
+        """Reads the inputs, and submits each batch that is full."""
+        lines = in_order((submission(self._common, content, self._uploads) for content in group), _INPUTS_AT_ONCE)
+        async with contextlib.aclosing(lines):
+            async for line in lines:
+                self._batch.append(line)
+                self._batch_bytes += len(line)
+                if len(self._batch) == _BATCH_JOBS or self._batch_bytes > _BATCH_BYTES:
+                    await self._flush()
+
+    async def finish(self) -> list[AsyncJob]:
+        await self._flush()
+        return self._accepted()
+
+    async def abort(self, error: BaseException) -> None:
+        """Names the jobs that exist in `error`, including those of a request that is under way."""
+        if self._request is None:
+            vars(error).update(accepted=[], key=self._key)
+            return
+        try:
+            await asyncio.wait_for(asyncio.gather(self._request, return_exceptions=True), _LAST_ANSWER_SECS)
+        except asyncio.TimeoutError:
+            log.warning("the last batch was not answered, so its jobs may exist too")
+        name_jobs(error, [job.id for job in self._accepted()], self._key)
+
+    def _accepted(self) -> list[AsyncJob]:
+        return [self._jobs[position] for position in sorted(self._jobs)]
+
+    async def _flush(self) -> None:
+        batch, self._batch, self._batch_bytes = self._batch, [], 0
+        if batch:
+            await self._submit(batch, len(self._jobs), 0)
+
+    async def _submit(self, lines: list[bytes], start: int, first: int) -> None:
+        """Submits the lines from `first` on of the batch at `start`, in halves if they are too many for a proxy."""
+        body, half = b"\n".join(lines), len(lines) // 2
+        if len(body) < self._refused_bytes or not half:
+            try:
+                return await self._post_until_accepted(body, start, first)
+            except ApiError as error:
+                if error.status != 413 or isinstance(error, SubmissionRefused) or not half:
+                    raise
+                self._refused_bytes = len(body)
+        await self._submit(lines[:half], start, first)
+        return await self._submit(lines[half:], start, first + half)
+
+    async def _post_until_accepted(self, body: bytes, start: int, first: int) -> None:
+        """Repeats a request until all of it has found room. Its key keeps accepted jobs from being made twice."""
+        retries = Retries(self._transport.patience)
+        while True:
+            self._request = asyncio.create_task(self._post(body, start, first))
+            # A cancel leaves the request running, for `abort`.
+            await asyncio.wait([self._request])
+            if not (refused := self._request.result()):
+                return
+            if final := next((item for item in refused if item["problem"]["code"] not in NO_ROOM), None):
+                raise _refusal(final, start + first + final["index"])
+            await retries.wait_for_room(ApiError.of(refused[0]["status"], refused[0]["problem"]), 1)
+
+    async def _post(self, body: bytes, start: int, first: int) -> list[Any]:
+        """Notes the accepted jobs, and returns the refused items."""
+        key = f"{hashlib.sha256(self._key.encode()).hexdigest()}-{start}"
+        headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": key, "Prefer": "return=minimal"}
+        query = {"first_index": first} if first else None
+        async with self._ends.listening() as is_unbroken:
+            answer = await self._transport.call("POST", "/jobs/batch", query, body=body, headers=headers)
+            for item in answer["results"]:
+                if item["status"] < 400:
+                    # Nodes of version 0.2.0 answer with the whole job.
+                    job = item.get("job", item)
+                    end = self._ends.expect(job["id"], job["state"], answer["applied_index"]) if is_unbroken() else None
+                    self._jobs[start + first + item["index"]] = AsyncJob(self._transport, self._ends, job["id"], end)
+        return [item for item in answer["results"] if item["status"] >= 400]
+
+
+def _refusal(item: Any, index: int) -> SubmissionRefused:
+    problem = {**item["problem"], "detail": f"input {index}: {item['problem']['detail']}"}
+    error = SubmissionRefused.of(item["status"], problem)
+    error.index = index
+    return error

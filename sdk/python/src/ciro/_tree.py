@@ -1,0 +1,136 @@
+"""Selects the files of a directory, and packs them. The command line makes the same bytes: see `src/cli/tree.rs`.
+
+Invariants
+
+* Links to files are followed. Other links, sockets and pipes are left out with a warning.
+* `exclude` wins over `.ciroignore`, that over the defaults, and those over `.gitignore`.
+"""
+
+import os
+import shutil
+import stat
+import warnings
+from collections.abc import Sequence
+from pathlib import Path
+from typing import IO
+
+from . import _ignore
+from ._ignore import Pattern
+from ._transport import log
+
+# Names that usually have secrets, and those that a project needs on no other machine.
+_PRIVATE = b".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519"
+_LOCAL = b".venv\n__pycache__\n.DS_Store\n._*"
+
+# Larger files are not searched for a private key.
+_KEY_BYTES_MAX = 16 << 10
+
+_ENTRIES_MAX = 100_000
+
+# Paths that a message names.
+_NAMED_MAX = 12
+
+
+class Tree:
+    """The selected entries of a directory. Making one blocks, and tells the user what may be unexpected."""
+
+    def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str]) -> None:
+        self.size = 0
+        self._root, self._is_project = directory.resolve(), is_project
+        self._excluded = _ignore.parse(os.fsencode("\n".join(exclude)), self._root)
+        self._private_names = _ignore.parse(_PRIVATE, self._root)
+        self._entries: list[Path] = []
+        self._ignored: list[Path] = []
+        self._unusable: list[Path] = []
+        self._private: list[Path] = []
+        defaults = self._private_names + _ignore.parse(_LOCAL, self._root) if is_project else []
+        self._list(self._root, defaults, _patterns_of_repository(self._root) if is_project else [])
+        self._report(directory)
+
+    def pack(self, archive: IO[bytes]) -> None:
+        """Entries are sorted and have no times or owners, so equal trees have equal digests."""
+        archive.write(_header(b".", b"5", 0o755, 0, user=b"ciro"))
+        for path in self._entries:
+            name, about = os.fsencode(path.relative_to(self._root).as_posix()), path.stat()
+            if stat.S_ISDIR(about.st_mode):
+                archive.write(_header(name, b"5", 0o755, 0))
+                continue
+            archive.write(_header(name, b"0", 0o755 if about.st_mode & stat.S_IXUSR else 0o644, about.st_size))
+            with path.open("rb") as file:
+                shutil.copyfileobj(file, archive)
+                if file.tell() != about.st_size:
+                    raise OSError(f"{path} changed while it was read")
+            archive.write(bytes(-about.st_size % 512))
+        archive.write(bytes(1024))
+
+    def _list(self, directory: Path, own: list[Pattern], of_git: list[Pattern]) -> None:
+        own = own + _patterns_in(directory, ".ciroignore")
+        of_git = of_git + _patterns_in(directory, ".gitignore") if self._is_project else []
+        patterns = of_git + own + self._excluded
+        for path in sorted(directory.iterdir(), key=os.fsencode):
+            is_directory = stat.S_ISDIR(path.lstat().st_mode)
+            is_ignored = _ignore.ignores(patterns, path, is_directory)
+            # A virtual environment of Python may have any name.
+            if is_ignored or (is_ignored is None and self._is_project and (path / "pyvenv.cfg").exists()):
+                self._ignored.append(path)
+            elif is_directory:
+                self._add(path, 0)
+                self._list(path, own, of_git)
+            elif path.is_file():
+                self._add(path, path.stat().st_size)
+            else:
+                self._unusable.append(path)
+
+    def _add(self, path: Path, size: int) -> None:
+        if len(self._entries) == _ENTRIES_MAX:
+            raise ValueError(f"{self._root} has more than {_ENTRIES_MAX} files and directories: use exclude=")
+        self._entries.append(path)
+        self.size += size
+        is_key = 0 < size <= _KEY_BYTES_MAX and b"PRIVATE KEY-----" in path.read_bytes()
+        if is_key or _ignore.ignores(self._private_names, path, False):
+            self._private.append(path)
+
+    def _report(self, shown: Path) -> None:
+        log.info("sending %d bytes of %s: %s", self.size, shown, self._named(self._entries))
+        if self._ignored:
+            log.info("left out of %s: %s", shown, self._named(self._ignored))
+        if names := self._named(self._unusable):
+            warnings.warn(f"left out of {shown}, because only files and links to files are sent: {names}", stacklevel=1)
+        if names := self._named(self._private):
+            advice = "unless exclude= or .ciroignore names them"
+            warnings.warn(f"workers can read these in {shown}, {advice}: {names}", stacklevel=1)
+
+    def _named(self, paths: list[Path]) -> str:
+        first = sorted(paths, key=lambda path: len(path.parts))[:_NAMED_MAX]
+        more = f" and {len(paths) - len(first)} more" if len(paths) > len(first) else ""
+        return ", ".join(str(path.relative_to(self._root)) for path in first) + more
+
+
+def _patterns_of_repository(root: Path) -> list[Pattern]:
+    """The patterns that a git repository has above `root`."""
+    top = next((above for above in [root, *root.parents] if (above / ".git").exists()), None)
+    if top is None:
+        return []
+    patterns = _patterns_in(top, ".git/info/exclude")
+    for above in reversed(root.parents):
+        if above.is_relative_to(top):
+            patterns += _patterns_in(above, ".gitignore")
+    return patterns
+
+
+def _patterns_in(directory: Path, name: str) -> list[Pattern]:
+    try:
+        return _ignore.parse((directory / name).read_bytes(), directory)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def _header(name: bytes, kind: bytes, mode: int, size: int, user: bytes = b"") -> bytes:
+    """A header of GNU tar. `tarfile` pads names and checksums in another way than the command line."""
+    long_name = b""
+    if len(name) > 100:
+        long_name = _header(b"././@LongLink", b"L", 0o644, len(name) + 1) + name + bytes(512 - len(name) % 512)
+    size_field = b"%011o\0" % size if size < 8**11 else b"\x80" + size.to_bytes(11, "big")
+    before = name[:100].ljust(100, b"\0") + b"%07o\0%07o\0%07o\0%b%011o\0" % (mode, 0, 0, size_field, 0)
+    after = (kind + bytes(100) + b"ustar  \0" + user).ljust(356, b"\0")
+    return long_name + before + b"%07o\0" % sum(before + b" " * 8 + after) + after
