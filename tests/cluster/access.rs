@@ -367,7 +367,7 @@ async fn when_all_tokens_are_lost_the_socket_of_every_node_lets_people_in() {
     assert!(refused.contains("last token"), "{refused}");
     cluster.cli(0, &["token", "revoke", "--force", id_of(&lost)]);
 
-        // Three commands that wait for batches hold this many connections.
+    // Three commands that wait for batches hold this many connections.
     let socket = cluster.nodes[0].dir.join("data/admin.sock");
     let held: Vec<_> = (0..96).map(|_| answered_connection(&socket)).collect();
     run(&mut cluster.local(0, &["status"]));
