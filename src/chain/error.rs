@@ -76,6 +76,9 @@ pub enum RejectionKind {
     InsufficientBalance,
     /// The bounds are lower than validation requires, or than the block's prices.
     InsufficientBounds,
+    /// The bound for gas is above the network's limit for one transaction.
+    TooMuchGas,
+
     /// Another transaction with the same nonce is waiting, and the fee does not exceed that one's enough to replace it.
     Underpriced,
     /// A call reverts, with the contract's message in lower case.
@@ -93,6 +96,8 @@ impl RejectionKind {
             Self::Duplicate => "duplicate",
             Self::InsufficientBalance => "insufficient_balance",
             Self::InsufficientBounds => "insufficient_bounds",
+            Self::TooMuchGas => "too_much_gas",
+
             Self::Underpriced => "underpriced",
             Self::Reverting(code) => code,
             Self::BadSignature => "bad_signature",

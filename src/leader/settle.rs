@@ -142,6 +142,9 @@ struct Settler<E> {
     gas_estimates: Option<GasEstimates>,
     /// Limit of calls in a transaction while a larger one can not be paid or estimated.
     call_limit: Option<usize>,
+
+    /// Limit of the gas of a transaction's calls. It is halved when the network refuses a bound as too high.
+    gas_limit: u64,
     parking: ParkingState,
     /// Tokens for escrow. `None`: unknown, or the contract takes no token.
     funds: Option<EscrowBudget>,
@@ -229,6 +232,7 @@ impl<E: Environment> Settler<E> {
             l1: L1Finality::default(),
             gas_estimates: None,
             call_limit: None,
+            gas_limit: gas::CALLS_MAX,
             parking: ParkingState::default(),
             funds: None,
             payouts: Payouts::default(),
@@ -322,7 +326,9 @@ impl<E: Environment> Settler<E> {
         TransactionLimits {
             calls: self.call_limit.unwrap_or(most).min(most),
             felts: FELTS,
-            gas: affordable.map_or(gas::CALLS_MAX, |(most, prices)| gas::calls_within(most, prices, self.options.tip)),
+            gas: affordable
+                .map_or(gas::CALLS_MAX, |(most, prices)| gas::calls_within(most, prices, self.options.tip))
+                .min(self.gas_limit),
             escrow: self.funds.map_or(u128::MAX, |funds| funds.left()),
         }
     }

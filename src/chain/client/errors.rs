@@ -129,6 +129,8 @@ fn not_valid(text: &str) -> Option<RejectionKind> {
     let has = |parts: &[&str]| parts.iter().any(|part| lower.contains(part));
     if is_about_nonce(text) {
         Some(RejectionKind::NonceUsed)
+    } else if has(&["gas amount is too high", "gasamounttoohigh", "gas_amount_too_high"]) {
+        Some(RejectionKind::TooMuchGas)
     } else if has(&["exceed balance", "exceeds balance", "exceedbalance", "exceedsbalance"]) {
         Some(RejectionKind::InsufficientBalance)
     } else if has(&[

@@ -329,6 +329,10 @@ impl<E: Environment> Settler<E> {
             Err(SendError::Refused(refused)) => {
                 let kind = refusal(&refused.kind);
                 history.refused(kind, refused.kind == RejectionKind::Duplicate);
+
+                if refused.kind == RejectionKind::TooMuchGas {
+                    self.gas_limit = newest.items.iter().flat_map(|item| &item.calls).map(gas::of).sum::<u64>() / 2;
+                }
                 debug!(nonce, transaction = %newest.hash, %refused, "transaction refused by the Starknet node");
                 self.alarm_refused(nonce, &refused);
                 Ok(refused.kind == RejectionKind::Duplicate)
@@ -398,6 +402,6 @@ fn refusal(kind: &RejectionKind) -> Refusal {
         RejectionKind::NonceUsed | RejectionKind::Duplicate => Refusal::NonceUsed,
         RejectionKind::InsufficientBounds | RejectionKind::Underpriced => Refusal::FeeTooLow,
         RejectionKind::InsufficientBalance | RejectionKind::BadSignature => Refusal::Retryable,
-        RejectionKind::Reverting(_) | RejectionKind::Other => Refusal::Final,
+        RejectionKind::Reverting(_) | RejectionKind::Other | RejectionKind::TooMuchGas => Refusal::Final,
     }
 }
