@@ -27,6 +27,8 @@ pub struct Files {
     s3_path_style: bool,
     s3_access_key: String,
     s3_secret_key: Secret,
+    s3_credentials_file: PathBuf,
+
     s3_direct: bool,
 }
 
@@ -67,6 +69,12 @@ pub(super) const KEYS: &[Key] = &[
         EMPTY,
         "Its secret. Do not write it into the file: set CIRO__FILES__S3_SECRET_KEY.",
     )),
+    word(
+        "files.s3_credentials_file",
+        rule::path,
+        EMPTY,
+        "In place of the two keys: a file with credentials, also temporary ones. It is read for each request.",
+    ),
     flag("files.s3_direct", OFF, "Workers download inputs from the bucket, by URLs that are valid for 15 minutes."),
 ];
 
@@ -81,6 +89,8 @@ impl Config {
             path_style: files.s3_path_style,
             access_key: files.s3_access_key,
             secret_key: files.s3_secret_key,
+            credentials_file: Some(files.s3_credentials_file).filter(|path| !path.as_os_str().is_empty()),
+
             direct: files.s3_direct,
         };
         let is_default = files.directory.as_os_str().is_empty();
@@ -109,6 +119,12 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
         ("files.s3_access_key", &files.s3_access_key),
         ("files.s3_secret_key", files.s3_secret_key.expose()),
     ];
+    let has_file = !files.s3_credentials_file.as_os_str().is_empty();
+    let (together, unused) = together.split_at(if has_file { 2 } else { together.len() });
+    if let Some((key, _)) = unused.iter().find(|(_, value)| !value.is_empty()) {
+        refuse(key, "must be empty, because files.s3_credentials_file is set".to_owned());
+    }
+
     let set = together.iter().find(|(_, value)| !value.is_empty());
     if let Some(((set, _), (missing, _))) = set.zip(together.iter().find(|(_, value)| value.is_empty())) {
         refuse(missing, format!("is empty, but a bucket needs it, and {set} is set"));

@@ -69,7 +69,7 @@ impl Files {
         let Some(bucket) = &self.0.bucket else { return };
         let (mut known, mut listed_at) = (BTreeSet::new(), None);
         loop {
-            if listed_at.is_none_or(|at: std::time::Instant| at.elapsed() > LIST_EVERY) || bucket.error().is_some() {
+            if listed_at.is_none_or(|at: std::time::Instant| at.elapsed() > LIST_EVERY) {
                 let cluster_id = self.0.client.read(|state| state.cluster_id());
                 if let Ok(objects) = bucket.list(cluster_id).await {
                     let now = self.0.client.log_now();

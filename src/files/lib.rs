@@ -205,6 +205,8 @@ impl Opened {
         tasks.spawn_until_stopped("files-copy", files.clone().copy_missing());
         tasks.spawn_until_stopped("files-delete", files.clone().delete_unnamed());
         tasks.spawn_until_stopped("files-verify", files.clone().verify_copies());
+        tasks.spawn_until_stopped("files-bucket", files.clone().watch_bucket());
+
         tasks.spawn_until_stopped("files-disk", files.clone().watch_disk());
         files
     }

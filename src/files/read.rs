@@ -60,6 +60,28 @@ impl Files {
         self.0.inventory.lock().lost_at(sha256).is_some()
     }
 
+    /// As [`Self::read_part`], for a reader that goes on with the next bytes.
+    pub(super) async fn read_in_order(
+        &self,
+        sha256: Digest,
+        file: File,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes, Error> {
+        let (Place::Bucket(object), Some(bucket)) = (file.place, &self.0.bucket) else {
+            return self.read_part(sha256, file, offset, length).await;
+        };
+        let mut bytes = BytesMut::new();
+        for (offset, piece) in blob_store::parts(offset..offset + u64::from(length), BUCKET_PART) {
+            let start = offset / BUCKET_PART * BUCKET_PART;
+            let size = u32::try_from(BUCKET_PART.min(file.size - start)).unwrap_or_default();
+            let part = bucket.read_ahead.part(object, start);
+            let part = part.get_or_try_init(|| self.read_part(sha256, file, start, size)).await?;
+            bytes.extend_from_slice(&part[usize::try_from(offset - start).unwrap_or_default()..][..piece as usize]);
+        }
+        Ok(bytes.freeze())
+    }
+
     pub(super) async fn read_part(&self, sha256: Digest, file: File, offset: u64, length: u32) -> Result<Bytes, Error> {
         let Place::Bucket(object) = file.place else {
             return self.read_from_members(FileRef { sha256, size: file.size }, offset, length).await;

@@ -83,7 +83,7 @@ impl Files {
             Location::Stored(file) => file,
             Location::Parent(parent) => return self.read_output(parent, range).await,
         };
-        let read = self.read_part(sha256, file, range.offset, range.length).await;
+        let read = self.read_in_order(sha256, file, range.offset, range.length).await;
         read.map_err(|error| if matches!(error, Error::Lost(_)) { GONE } else { FAILED })
     }
 

@@ -77,6 +77,22 @@ impl Files {
         Ok(timeout(CHECK_WAIT, check).await.is_ok_and(|checked| checked.is_ok()))
     }
 
+    /// Tests the bucket at the start, and while it has an error.
+    pub(super) async fn watch_bucket(self) {
+        let Some(bucket) = &self.0.bucket else { return };
+        let (mut has_passed, least) = (false, self.0.options.copy_grace / 4);
+        let mut pause = least;
+        self.0.client.wait_until(|state| state.cluster_id() != 0).await;
+        loop {
+            if !has_passed || bucket.error().is_some() {
+                has_passed = bucket.test(self.0.client.read(|state| state.cluster_id())).await.is_ok();
+            }
+            tokio::time::sleep(pause).await;
+            // A test leaves an object if the key may not delete.
+            pause = if has_passed { least } else { (pause + least).min(least * 30) };
+        }
+    }
+
     /// Makes a file of this node's disk durable, and commits the command that gives it its entry.
     pub(super) async fn store(&self, file: FileRef, command: impl Fn(Copies) -> FileCommand) -> Result<(), Error> {
         let Some(bucket) = &self.0.bucket else { return self.store_on_members(file, command).await };

@@ -1,5 +1,7 @@
 //! Stored files in a bucket of a real S3 server, which `scripts/s3.sh` starts.
 
+mod clouds;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -53,7 +55,7 @@ async fn a_bucket_has_the_files_and_its_failures_are_named() {
     })
     .await;
 
-    let file = random(777);
+    let (file, before) = (random(777), objects(root.path()));
     put(&cluster.client, 0, &file).await;
     server.kill();
     let refused = put(&cluster.client, 0, b"another").await;
@@ -63,8 +65,9 @@ async fn a_bucket_has_the_files_and_its_failures_are_named() {
         refused.body
     );
     until_health(&cluster, 0, "degraded", "the bucket can not be used").await;
-    fs::remove_file(objects(root.path()).into_iter().find(|path| path.metadata().unwrap().len() == 777).unwrap())
-        .unwrap();
+    // MinIO has a directory for each object.
+    let object = objects(root.path()).into_iter().find(|path| !before.contains(path)).unwrap();
+    fs::remove_file(&object).or_else(|_| fs::remove_dir_all(&object)).unwrap();
     let _server = serve(root.path(), port).await;
     assert_eq!(get(&cluster.client, 0, &name(&file)).await.unwrap().0, 410);
     until_health(&cluster, 0, "degraded", "1 files are lost").await;

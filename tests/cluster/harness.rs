@@ -4,7 +4,9 @@ pub mod checks;
 pub mod client;
 pub mod cluster;
 pub mod history;
+pub mod http_proxy;
 pub mod intruder;
+
 pub mod links;
 pub mod load;
 pub mod machine;
