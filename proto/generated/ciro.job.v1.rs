@@ -120,6 +120,12 @@ pub struct Container {
     /// the result is the directory /work/outputs; else standard output
     #[prost(bool, tag = "4")]
     pub outputs: bool,
+    /// keep the image's HOME and working directory
+    #[prost(bool, tag = "5")]
+    pub image_defaults: bool,
+    /// in place of the image's; empty: none
+    #[prost(string, optional, tag = "6")]
+    pub entrypoint: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A file that the coordinators store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

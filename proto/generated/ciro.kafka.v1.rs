@@ -100,6 +100,12 @@ pub struct Job {
     /// the job whose output is the input, named as in after; feature level 4
     #[prost(string, optional, tag = "32")]
     pub input_of: ::core::option::Option<::prost::alloc::string::String>,
+    /// keep the image's HOME and working directory; feature level 4
+    #[prost(bool, optional, tag = "33")]
+    pub image_defaults: ::core::option::Option<bool>,
+    /// in place of the image's; empty = none; feature level 4
+    #[prost(string, optional, tag = "34")]
+    pub entrypoint: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Holds the results of strangers until trusted workers have checked a sample.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -157,6 +157,9 @@ struct CapabilitiesBody {
     tee: &'static str,
     /// Parts of the protocol that the worker supports beyond the first release. Empty below feature level 3.
     features: Vec<String>,
+
+    /// As images name it, such as amd64 or arm64. Null for older workers.
+    architecture: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -225,6 +228,11 @@ impl CapabilitiesBody {
                 Tee::Full => "full",
             },
             features: has.features().to_vec(),
+            architecture: has
+                .features()
+                .iter()
+                .find_map(|it| it.strip_prefix(ciro_domain::container::ARCHITECTURE))
+                .map(str::to_owned),
         }
     }
 }

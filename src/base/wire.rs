@@ -20,7 +20,9 @@ pub use mesh::{
     GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, reach, refused,
     signed_bids, signed_result,
 };
-pub use resources::{container_from_proto, container_to_proto, resources_from_proto, resources_to_proto};
+pub use resources::{
+    container_from_proto, container_to_proto, image_options_from_proto, resources_from_proto, resources_to_proto,
+};
 
 /// Generated from `proto/` by `proto/generator`, so building the programs needs no protobuf compiler.
 #[allow(clippy::all, clippy::pedantic, missing_docs)]
@@ -49,7 +51,8 @@ pub const NOT_READY: &str = "not_ready";
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 3] = ["logs", ciro_domain::resources::FEATURE, ciro_domain::files::TREES];
+pub const FEATURES: [&str; 4] =
+    ["logs", ciro_domain::resources::FEATURE, ciro_domain::files::TREES, ciro_domain::container::IMAGE_OPTIONS];
 
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.
 pub const ANNOUNCED_MAX: usize = 512;

@@ -82,7 +82,11 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
                 workers.items.iter_mut().for_each(summarize_free);
                 workers.items.iter_mut().for_each(name_trust);
             }
-            if remote.json || !by_region {
+            if remote.json {
+                return workers.show("workers", COLUMNS, remote);
+            }
+            workers.items.iter().flat_map(causes).take(CAUSES_MAX).for_each(|cause| output::say(&cause));
+            if !by_region {
                 return workers.show("workers", COLUMNS, remote);
             }
             regions(&workers.items).try_for_each(|(region, workers)| {
@@ -103,7 +107,19 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
 }
 
-/// Adds "(not ready)" or "(paused)" to the types that the worker does not bid for. `worker get` shows why.
+/// Most causes that are printed with a list. `worker get` has the others.
+const CAUSES_MAX: usize = 20;
+
+/// Why the worker is not ready for some jobs.
+fn causes(worker: &Value) -> impl Iterator<Item = String> {
+    let broken = worker["unavailable"].as_array().into_iter().flatten().filter(|it| it["reason"] == "not_ready");
+    broken.map(|it| {
+        let [id, kind, detail] = [&worker["id"], &it["type"], &it["detail"]].map(output::cell);
+        format!("worker {id} is not ready for {kind}: {detail}")
+    })
+}
+
+/// Adds "(not ready)" or "(paused)" to the types that the worker does not bid for.
 fn mark_unavailable(worker: &mut Value) {
     let unavailable = worker["unavailable"].as_array().cloned().unwrap_or_default();
     for kind in worker["capabilities"]["job_types"].as_array_mut().into_iter().flatten() {

@@ -199,7 +199,7 @@ impl JobSpec {
                 self.kind.clone_from(kind);
                 self.requirements = Default::default();
                 self.remove_extensions(|it| matches!(it, E::Container(_) | E::Resources(_) | E::GpuModel(_)));
-                self.remove_extensions(|it| matches!(it, E::SecretNames(_) | E::SecretsFile(_)));
+                self.remove_extensions(|it| matches!(it, E::ImageOptions(_) | E::SecretNames(_) | E::SecretsFile(_)));
             }
         }
     }

@@ -18,6 +18,12 @@ pub const ARGS_BYTES: usize = 32 << 10;
 /// The error of an attempt whose image could not be pulled. It costs the worker nothing.
 pub const IMAGE_UNAVAILABLE: &str = "image_unavailable";
 
+/// Features of workers: they know [`ImageOptions`]; their engine cannot use their GPUs; and the prefix of their
+/// architecture.
+pub const IMAGE_OPTIONS: &str = "image_options";
+pub const NO_IMAGE_GPUS: &str = "no_image_gpus";
+pub const ARCHITECTURE: &str = "arch:";
+
 const DEFAULT_REGISTRY: &str = "docker.io";
 
 /// The time that a pull has at least, in seconds.
@@ -32,6 +38,21 @@ pub struct Container {
     pub workdir: String,
     /// The result is a directory. Otherwise it is standard output.
     pub outputs: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageOptions {
+    /// The container keeps the home and the working directory of its image.
+    pub image_defaults: bool,
+    /// Replaces the image's entry point and its command. Empty: there is none.
+    pub entrypoint: Option<String>,
+}
+
+impl ImageOptions {
+    /// podman would take an entry point that begins with `[` for a list, and Docker would not.
+    pub fn is_valid(&self) -> bool {
+        self.entrypoint.as_ref().is_none_or(|it| it.len() <= NAME_MAX && !it.contains('\0') && !it.starts_with('['))
+    }
 }
 
 impl Container {
@@ -68,6 +89,13 @@ pub fn pull_secs(timeout_secs: u32) -> u32 {
 }
 
 impl JobSpec {
+    pub fn image_options(&self) -> Option<&ImageOptions> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::ImageOptions(options) => Some(&**options),
+            _ => None,
+        })
+    }
+
     pub fn container(&self) -> Option<&Container> {
         self.extensions.iter().find_map(|extension| match extension {
             JobExtension::Container(container) => Some(&**container),

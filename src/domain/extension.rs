@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::check::{Check, CheckOf, Checking};
-use super::container::Container;
+use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
 use super::feature_level::{EXTENSIONS, FIRST, MARKET};
 use super::files::{AcceptedInputs, Attachment, FileRef};
@@ -69,6 +69,8 @@ pub enum JobExtension {
     /// An exit code of the job's program ends the job.
     ExitIsFinal,
 
+    ImageOptions(Box<ImageOptions>),
+
     // Only `apply` adds the following ones.
     Checking(Box<Checking>),
     CheckOf(Box<CheckOf>),
@@ -98,6 +100,8 @@ impl JobExtension {
             Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
             Self::Resources(_) | Self::GpuModel(_) => "resources",
             Self::Container(_) => "image",
+            Self::ImageOptions(options) if options.image_defaults => "image_defaults",
+            Self::ImageOptions(_) => "entrypoint",
             Self::Workers(_) | Self::TrustedRuns(_) => "requirements.workers",
             Self::Check(_) | Self::Checking(_) | Self::CheckOf(_) => "check",
             Self::ExtraRuns(_) => "redundancy",
@@ -115,7 +119,7 @@ impl JobExtension {
             Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) | Self::Metered => true,
 
-            Self::AllowsFailedParents | Self::ExitIsFinal => true,
+            Self::AllowsFailedParents | Self::ExitIsFinal | Self::ImageOptions(_) => true,
         }
     }
 
@@ -134,6 +138,7 @@ impl JobExtension {
             Self::SecretsFile(_) => size_of::<FileRef>(),
             Self::Workers(choice) => (choice.only.len() + choice.except.len()) * size_of::<WorkerId>(),
             Self::Check(check) => check.text_bytes(),
+            Self::ImageOptions(options) => options.entrypoint.as_ref().map_or(0, text),
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
         }
@@ -153,6 +158,7 @@ impl Extension for JobExtension {
             Self::EndedParents(_) | Self::Workers(_) | Self::Check(_) | Self::Checking(_) => MARKET,
             Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => MARKET,
+            Self::ImageOptions(_) => MARKET,
         }
     }
 }

@@ -3,14 +3,15 @@
 //! [`misfits`] lists each unmet requirement with the wanted and the offered value. [`fits`] only says whether there
 //! are any, which is faster for many jobs and workers.
 //!
-//! To win a job, a worker must also accept the way in which the job pays ([`obstacles`], [`may_win`]). Only the
-//! auction checks this.
+//! To win a job, a worker must also accept the way in which the job pays, and be able to give its image a GPU
+//! ([`obstacles`], [`may_win`]). Only the auction checks this, so nodes of earlier releases accept the same awards.
 //!
 //! Capabilities are declared at registration. The current load ([`CurrentLoad`]) comes from a bid or a measurement;
 //! without it only the capabilities are checked.
 //!
 //! Absent: `preferred_regions` is not a requirement. It counts in the score of an offer.
 
+use super::container::NO_IMAGE_GPUS;
 use super::encoding::encode;
 use super::job::JobSpec;
 use super::metering;
@@ -93,7 +94,7 @@ pub fn fits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool 
 /// Everything that prevents `worker` from winning a job: unmet requirements, and the way in which the job pays.
 pub fn obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Vec<UnmetRequirement> {
     let mut found = misfits(spec, worker, live);
-    if let Some((requirement, wanted, offered)) = payment_obstacle(spec, worker) {
+    if let Some((requirement, wanted, offered)) = auction_obstacle(spec, worker) {
         found.push(UnmetRequirement { requirement, wanted: wanted.to_owned(), offered: offered.to_owned() });
     }
     found
@@ -109,7 +110,7 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
         missing_frameworks(spec, worker).next().is_some(),
         live.is_some_and(|live| overloaded(spec, &live)),
         live.is_some_and(|live| too_far(spec, &live)),
-        payment_obstacle(spec, worker).is_some(),
+        auction_obstacle(spec, worker).is_some(),
     ];
     let refused_inputs = worker.capabilities.refused_inputs(spec).len();
     shortages(spec, worker).count() + refused_inputs + one.into_iter().filter(|lacks| *lacks).count()
@@ -117,11 +118,11 @@ pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad
 
 /// Whether [`obstacles`] is empty, without building the list.
 pub fn may_win(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool {
-    payment_obstacle(spec, worker).is_none() && fits(spec, worker, live)
+    auction_obstacle(spec, worker).is_none() && fits(spec, worker, live)
 }
 
 /// The requirement, and its wanted and offered values.
-fn payment_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(&'static str, &'static str, &'static str)> {
+fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(&'static str, &'static str, &'static str)> {
     let has = &worker.capabilities;
     if spec.settlement.is_some() && !has.payout_address.is_some_and(|address| address.is_address()) {
         Some(("payout_address", "an account on chain to be paid to", "none"))
@@ -129,6 +130,8 @@ fn payment_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(&'static str, &'
         Some(("settlement", "a worker that takes unsettled jobs", "price.only_settled"))
     } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
         Some(("metered", "prices by the hour", "none"))
+    } else if spec.container().and(spec.resources()).is_some_and(|it| it.gpus > 0) && has.has_feature(NO_IMAGE_GPUS) {
+        Some(("resources", "GPUs in a container", "an engine that cannot use them"))
     } else {
         None
     }
@@ -164,6 +167,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.is_metered().then_some(b'm'));
 
     bytes.extend(spec.needs_trees().then_some(b't'));
+    bytes.extend(spec.image_options().map(|_| b'i'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {
         bytes.push(mark);

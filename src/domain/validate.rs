@@ -323,6 +323,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         JobExtension::Resources(resources) => RESOURCES_MAX.covers(*resources),
         JobExtension::GpuModel(model) => return name("gpu_model", model),
+        JobExtension::ImageOptions(options) => options.is_valid(),
+
         JobExtension::Container(container) => container.invalid_field().is_none(),
     };
     ensure(is_valid, || format!("{} is beyond its limits", extension.field()))

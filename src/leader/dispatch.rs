@@ -219,7 +219,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         secrets: job.spec.secrets_file().map(wire::file_to_proto),
         file_max_bytes: *file_max_bytes,
         resources: wire::resources_to_proto(&job.spec),
-        container: job.spec.container().map(wire::container_to_proto),
+        container: wire::container_to_proto(&job.spec),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
         wait_ms: *wait_ms,
 

@@ -160,6 +160,12 @@ pub struct Submission {
     pub workdir: Option<String>,
     /// The container's result is the directory /work/outputs. By default it is standard output.
     pub outputs: Option<bool>,
+
+    /// The container keeps its image's HOME, caches and working directory. Needs feature level 4.
+    pub image_defaults: Option<bool>,
+    /// A program in place of the image's entry point and command; empty for none. Needs feature level 4.
+    #[schema(max_length = 256)]
+    pub entrypoint: Option<String>,
     #[serde(default, deserialize_with = "trust::read_check")]
     #[schema(schema_with = trust::check_schema)]
     pub check: Option<CheckDto>,

@@ -51,6 +51,8 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         outputs: job.outputs,
         check: job.check.map(check_options),
         metered: job.metered,
+        image_defaults: job.image_defaults,
+        entrypoint: job.entrypoint,
         input_of: job.input_of,
         allow_failed_parents: job.allow_failed_parents,
     };

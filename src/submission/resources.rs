@@ -1,6 +1,6 @@
 //! Validation of the resources that a job reserves, and of its container.
 
-use ciro_domain::container::{ARGS_BYTES, ARGS_MAX, Container, NAME_MAX, full_image_name};
+use ciro_domain::container::{ARGS_BYTES, ARGS_MAX, Container, ImageOptions, NAME_MAX, full_image_name};
 use ciro_domain::extension::JobExtension;
 use ciro_domain::resources::Resources;
 use serde::Deserialize;
@@ -37,7 +37,7 @@ pub struct ResourcesDto {
 }
 
 pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, FieldError> {
-    let container = container(submission)?;
+    let (container, options) = (container(submission)?, image_options(submission)?);
     if submission.resources.is_none() && container.is_none() {
         return Ok(Vec::new());
     }
@@ -55,7 +55,18 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
     };
     let model = dto.gpu_model.as_deref().map(gpu_model).transpose()?;
     let container = container.map(|container| JobExtension::Container(container.into()));
-    Ok([JobExtension::Resources(resources)].into_iter().chain(model).chain(container).collect())
+    Ok([JobExtension::Resources(resources)].into_iter().chain(model).chain(container).chain(options).collect())
+}
+
+fn image_options(submission: &Submission) -> Result<Option<JobExtension>, FieldError> {
+    let options = ImageOptions {
+        image_defaults: submission.image_defaults == Some(true),
+        entrypoint: submission.entrypoint.clone(),
+    };
+    if !options.is_valid() {
+        return Err(invalid("entrypoint", format!("entrypoint must be one program of at most {NAME_MAX} bytes")));
+    }
+    Ok((options != ImageOptions::default()).then(|| JobExtension::ImageOptions(options.into())))
 }
 
 fn gpu_model(model: &str) -> Result<JobExtension, FieldError> {
@@ -70,7 +81,13 @@ fn container(submission: &Submission) -> Result<Option<Container>, FieldError> {
     let (args, workdir) = (submission.args.clone().unwrap_or_default(), submission.workdir.clone().unwrap_or_default());
     let outputs = submission.outputs.unwrap_or_default();
     let Some(name) = &submission.image else {
-        let given = [("args", !args.is_empty()), ("workdir", !workdir.is_empty()), ("outputs", outputs)];
+        let given = [
+            ("args", !args.is_empty()),
+            ("workdir", !workdir.is_empty()),
+            ("outputs", outputs),
+            ("image_defaults", submission.image_defaults == Some(true)),
+            ("entrypoint", submission.entrypoint.is_some()),
+        ];
         let stray = given.into_iter().find(|(_, is_given)| *is_given);
         return stray.map_or(Ok(None), |(field, _)| Err(invalid(field, format!("{field} needs an image"))));
     };

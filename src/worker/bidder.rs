@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
@@ -85,6 +86,9 @@ pub struct WorkerCapacity<'a> {
     /// Most bytes of the stored files of one job.
     pub stored_max: u64,
     pub pool: &'a ResourcePool,
+
+    /// The images that it cannot run now.
+    pub unavailable: &'a [UnavailableType],
     pub room: u32,
     pub load_permille: u32,
     pub waiting: WaitingTerms<'a>,
@@ -201,6 +205,9 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
         job.image.is_empty() && terms.images.is_empty() || is_image_allowed(&terms.images, &job.image),
         Skip::Image,
     )?;
+    let gpus = job.resources.as_ref().map_or(0, |asked| asked.gpus);
+    require(!capacity.unavailable.iter().any(|it| it.covers_image(&job.image, gpus)), Skip::Unavailable)?;
+
     require(job.timeout_secs <= terms.max_run_secs, Skip::Timeout)?;
     require(capacity.secs_left.is_none_or(|left| u64::from(job.timeout_secs) <= left), Skip::PastHours)?;
     require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;

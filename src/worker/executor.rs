@@ -45,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ciro_base::soft_state::UnavailableType;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::traces::Parent;
 use ciro_base::wire::wasm::named;
@@ -265,13 +266,9 @@ impl Executor {
     }
 
     /// Starts to probe the container engine and the servers of job types.
-    pub fn watch_readiness(&self, tasks: &Tasks) {
-        let engine = self.job_type_configs.values().find_map(|job_type_config| match &job_type_config.action {
-            Action::Container(container) => Some(Arc::clone(&container.engine)),
-            _ => None,
-        });
-        if let Some(engine) = engine {
-            tasks.spawn_until_stopped("container engine", engine.watch());
+    pub fn watch_readiness(&self, tasks: &Tasks, gpus: &tokio::sync::watch::Receiver<crate::gpu::Gpus>) {
+        if let Some(container) = self.any_container_type() {
+            tasks.spawn_until_stopped("container engine", Arc::clone(&container.engine).watch(gpus.clone()));
         }
         for (kind, job_type_config) in &self.job_type_configs {
             if let Action::Http(server) = &job_type_config.action {
@@ -284,9 +281,24 @@ impl Executor {
     pub fn why_not_ready(&self, kind: &str) -> Option<String> {
         match self.action(kind)? {
             Action::Http(server) => server.why_not_ready(),
-            Action::Container(container) => container.engine.info().err(),
+            Action::Container(container) => container.engine.why_not_ready(),
             _ => None,
         }
+    }
+
+    /// The jobs with images that this worker cannot run although its engine is ready.
+    pub fn unavailable_for_images(&self) -> Vec<UnavailableType> {
+        let Some(container) = self.any_container_type() else { return vec![] };
+        let images = container.pulled.refused().into_iter().map(|(name, why)| UnavailableType::of_image(&name, why));
+        container.engine.why_no_gpus().map(UnavailableType::of_image_gpus).into_iter().chain(images).collect()
+    }
+
+    /// All such types share their engine and their images.
+    fn any_container_type(&self) -> Option<&ContainerType> {
+        self.job_type_configs.values().find_map(|config| match &config.action {
+            Action::Container(container) => Some(container),
+            _ => None,
+        })
     }
 
     fn action(&self, kind: &str) -> Option<&Action> {

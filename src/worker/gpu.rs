@@ -97,7 +97,7 @@ impl Gpus {
             warn!(reason, "nvidia-smi has failed: this worker offers no graphics card until it works");
         }
         for Card { id, model, memory_mb, .. } in self.offered() {
-            info!(id, model, memory_mb, "offering a graphics card");
+            info!(id, model, memory_mb, "offering a GPU");
             if memory_mb == 0 {
                 warn!(id, "the driver does not report this card's memory: set capabilities.gpu_memory_mb");
             }

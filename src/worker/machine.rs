@@ -26,6 +26,23 @@ pub(super) fn free_gb(path: &Path) -> u64 {
     free_bytes(existing).unwrap_or(0) / 1_000_000_000
 }
 
+/// This machine's architecture, as images name it.
+pub(super) fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "x86" => "386",
+        "powerpc64" => "ppc64le",
+        other => other,
+    }
+}
+
+/// Whether this machine runs images of an architecture without emulation. Some images name none.
+pub(super) fn runs(of_image: &str) -> bool {
+    ["", architecture(), std::env::consts::ARCH].contains(&of_image)
+        || matches!((architecture(), of_image), ("amd64", "386") | ("arm64", "arm"))
+}
+
 pub(super) fn free_bytes(path: &Path) -> Option<u64> {
     statvfs(path).ok().map(|disk| disk.blocks_available() * disk.fragment_size())
 }

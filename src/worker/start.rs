@@ -326,7 +326,7 @@ impl Resources {
         let output_server = OutputServer::new(output_policy.blobs.clone(), logs.clone());
         let executor =
             Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
-        executor.watch_readiness(tasks);
+        executor.watch_readiness(tasks, &gpus);
         let stop = CancellationToken::new();
         let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());
         let attempt_runner = Arc::new(AttemptRunner {

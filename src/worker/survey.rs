@@ -61,16 +61,16 @@ async fn ask(mut settings: Settings, tasks: &Tasks) -> Result<Cluster, String> {
     })
 }
 
-/// Tests the container engine, if a job type needs one.
+/// Tests the container engine, if a job type needs one. Returns why images get no GPUs, if so.
 ///
 /// # Errors
 ///
 /// The engine does not answer, or cannot enforce the limits of jobs.
-pub async fn engine(settings: &Settings) -> Result<(), String> {
+pub async fn engine(settings: &Settings) -> Result<Option<String>, String> {
     for job_type in settings.job_type_configs.values() {
         if let Action::Container(container) = &job_type.action {
-            return container.engine.test().await;
+            return container.engine.test(&settings.gpus).await;
         }
     }
-    Ok(())
+    Ok(None)
 }

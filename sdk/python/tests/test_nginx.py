@@ -1,5 +1,6 @@
 """Both clients behind a real nginx with its default limits, which sends each request to the next of three nodes."""
 
+import getpass
 import hashlib
 import os
 import signal
@@ -20,16 +21,17 @@ def nginx(devnet, tmp_path_factory):
     directory = tmp_path_factory.mktemp("nginx")
     servers = "".join(f"server {url.removeprefix('http://')};" for url in devnet.urls())
     paths = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = f"127.0.0.1:{listener.getsockname()[1]}"
+    # The socket keeps the port from others, and does not listen.
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{holder.getsockname()[1]}"
         site = f"upstream all {{ {servers} }} server {{ listen {address}; location / {{ proxy_pass http://all; }} }}"
-        config = f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths} {site} }}"
-        (directory / "conf").write_text(config)
-        # nginx takes over the sockets that this variable names.
-        listener.setblocking(False)
-        env = {"NGINX": f"{listener.fileno()};", "PATH": f"{os.environ['PATH']}:/usr/sbin"}
+        http = f"http {{ access_log off; {paths} {site} }}"
+        (directory / "conf").write_text(f"daemon off; user {getpass.getuser()}; pid pid; events {{}} {http}")
         command = ["nginx", "-p", directory, "-c", "conf", "-e", "errors"]
-        with subprocess.Popen(command, env=env, pass_fds=[listener.fileno()]) as process:
+        with subprocess.Popen(command, env={"PATH": f"{os.environ['PATH']}:/usr/sbin"}) as process:
+            until((directory / "pid").exists)
             yield f"http://{address}"
             process.terminate()
 

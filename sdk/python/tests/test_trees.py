@@ -64,11 +64,11 @@ def test_both_clients_select_the_files_that_git_does_and_make_the_same_bytes(cli
     print("seed", seed)
     rng = random.Random(seed)
     names = ["a", "b", "a.b", "a b", "a-", "#a", "!a", "ä", "[a]", "{a,b}", "n" * 100, "\udcff"]
-    globs = [*names, "*", "**", "?", "a*", "*.b", "*a*b", "[a-c]", "[!a]*", "[]a]", "[a", r"\#a", r"\!a", r"\[a]"]
+    globs = [*names, "*", "**", "?", "a*", "*.b", "*a*b", "[a-c]", "[!a]*", "[]a]", r"\#a", r"\!a", r"\[a]"]
 
     def line():
         parts = "/".join(rng.choices(globs, k=rng.choice([1, 1, 2, 3])))
-        return rng.choice(["", "", "!", "/", "!/"]) + parts + rng.choice(["", "", "/", " ", "\r"])
+        return rng.choice(["", "", "!", "/", "!/"]) + parts + rng.choice(["", "", "/", " ", "\r", "[a"])
 
     def fill(directory, depth):
         directory.mkdir()

@@ -47,11 +47,26 @@ pub struct ContainerBody {
     workdir: Option<String>,
     /// Whether the result is a directory.
     outputs: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    image_defaults: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    entrypoint: Option<String>,
 }
 
 pub fn container(spec: &JobSpec) -> Option<ContainerBody> {
     let Container { image, args, workdir, outputs } = spec.container()?.clone();
-    Some(ContainerBody { image, args, workdir: Some(workdir).filter(|path| !path.is_empty()), outputs })
+    let options = spec.image_options().cloned().unwrap_or_default();
+    let (image_defaults, entrypoint) = (options.image_defaults.then_some(true), options.entrypoint);
+    Some(ContainerBody {
+        image,
+        args,
+        workdir: Some(workdir).filter(|path| !path.is_empty()),
+        outputs,
+        image_defaults,
+        entrypoint,
+    })
 }
 
 #[derive(Serialize, ToSchema)]

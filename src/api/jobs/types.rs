@@ -71,7 +71,7 @@ fn job_types(state: &State, heartbeats: &Heartbeats) -> JobTypes {
             let images = has.accepted_inputs().iter().filter(|of| of.kind == *kind).flat_map(|of| &of.images);
             let room = NAMES_MAX.saturating_sub(job_type.images.len());
             job_type.images.extend(images.take(room).cloned());
-            if takes_jobs && heartbeats.unavailable(worker.id, kind).is_none() {
+            if takes_jobs && heartbeats.unavailable(worker.id, |it| it.kind == *kind).is_none() {
                 job_type.ready_workers += 1;
                 job_type.slots += u64::from(has.max_parallel_jobs);
                 job_type.free_slots += u64::from(state.free_slots(worker));

@@ -175,9 +175,9 @@ impl Heartbeats {
         self.lock().heard.get(&worker).map(|heard| (heard.load_permille, heard.room))
     }
 
-    /// Why the worker does not bid for this job type, as of its last heartbeat.
-    pub fn unavailable(&self, worker: WorkerId, kind: &str) -> Option<UnavailableType> {
-        self.lock().heard.get(&worker)?.unavailable.iter().find(|unavailable| unavailable.kind == kind).cloned()
+    /// Why the worker does not bid for certain jobs, as of its last heartbeat.
+    pub fn unavailable(&self, worker: WorkerId, applies: impl Fn(&UnavailableType) -> bool) -> Option<UnavailableType> {
+        self.lock().heard.get(&worker)?.unavailable.iter().find(|it| applies(it)).cloned()
     }
 
     /// The progress of an attempt, from the last heartbeat of its worker.

@@ -25,7 +25,7 @@ impl Progress {
 
     /// Creates a progress report with a printable message of limited length. `None` if it is empty.
     pub fn new(permille: Option<u32>, message: &str) -> Option<Self> {
-        let message = printable(message);
+        let message = printable(message, MESSAGE_MAX);
         let permille = permille.map(|permille| permille.min(1_000));
         (permille.is_some() || !message.is_empty()).then_some(Self { permille, message })
     }
@@ -45,11 +45,11 @@ impl Progress {
 }
 
 /// The start of a worker's text, without control characters.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str, most_bytes: usize) -> String {
     let mut size = 0;
     let fits = |char: &char| {
         size += char.len_utf8();
-        size <= MESSAGE_MAX
+        size <= most_bytes
     };
     let text: String = text.chars().map(|char| if char.is_control() { ' ' } else { char }).take_while(fits).collect();
     text.trim().to_owned()

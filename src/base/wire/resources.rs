@@ -1,7 +1,7 @@
 //! Conversions of a job's reserved resources and its container.
 
 use ciro_domain::JobSpec;
-use ciro_domain::container::Container;
+use ciro_domain::container::{Container, ImageOptions};
 use ciro_domain::resources::Resources;
 
 use super::proto::job::v1 as proto;
@@ -15,13 +15,18 @@ pub fn resources_from_proto(from: &proto::Resources) -> Resources {
     Resources { millicpus: from.millicpus, ram_mb: from.ram_mb, gpus: from.gpus }
 }
 
-pub fn container_to_proto(from: &Container) -> proto::Container {
-    let Container { image, args, workdir, outputs } = from.clone();
-    proto::Container { image, args, workdir, outputs }
+pub fn container_to_proto(spec: &JobSpec) -> Option<proto::Container> {
+    let Container { image, args, workdir, outputs } = spec.container()?.clone();
+    let ImageOptions { image_defaults, entrypoint } = spec.image_options().cloned().unwrap_or_default();
+    Some(proto::Container { image, args, workdir, outputs, image_defaults, entrypoint })
+}
+
+pub fn image_options_from_proto(from: &proto::Container) -> ImageOptions {
+    ImageOptions { image_defaults: from.image_defaults, entrypoint: from.entrypoint.clone() }
 }
 
 /// `None` if a field is beyond its limits.
 pub fn container_from_proto(from: proto::Container) -> Option<Container> {
-    let proto::Container { image, args, workdir, outputs } = from;
+    let proto::Container { image, args, workdir, outputs, .. } = from;
     Some(Container { image, args, workdir, outputs }).filter(|container| container.invalid_field().is_none())
 }

@@ -16,6 +16,13 @@ pub struct Args {
     /// The container's working directory. By default /work, which has the attachments; without a command, the image's
     #[arg(long, value_name = "PATH")]
     workdir: Option<String>,
+    /// Keep the image's own HOME, caches and working directory, as `docker run` does. Attachments stay in /work
+    #[arg(long)]
+    image_defaults: bool,
+    /// Run this program in place of the image's entry point; '' for none
+    #[arg(long, value_name = "PROGRAM")]
+    entrypoint: Option<String>,
+
     /// The container's result is the directory /work/outputs, not its standard output. --output-dir implies this
     #[arg(long)]
     outputs: bool,
@@ -72,6 +79,8 @@ impl Args {
             ("image", self.image.as_deref().map(Value::from)),
             ("args", (!words.is_empty()).then(|| json!(words))),
             ("workdir", self.workdir.as_deref().map(Value::from)),
+            ("image_defaults", self.image_defaults.then_some(json!(true))),
+            ("entrypoint", self.entrypoint.as_deref().map(Value::from)),
             ("outputs", self.outputs.then_some(json!(true))),
         ];
         spec.extend(fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));

@@ -244,8 +244,9 @@ fn working_engine(draft: &Draft, runtime: &Runtime) -> Option<&'static str> {
             .check()
             .map_err(|why| if why.contains("was not found") { "it is not installed".to_owned() } else { why });
         match settings.and_then(|settings| runtime.block_on(survey::engine(&settings))) {
-            Ok(()) => {
+            Ok(no_gpus) => {
                 say(&format!("The container engine {engine} answers, and can limit jobs."));
+                no_gpus.inspect(|why| say(&format!("Images get no GPUs yet: {}", printable(why))));
                 return Some(engine);
             }
             Err(why) => say(&format!("The container engine {engine} cannot be used: {}", printable(&why))),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
-use crate::container::{is_image_allowed, pull_secs};
+use crate::container::{IMAGE_OPTIONS, is_image_allowed, pull_secs};
 use crate::dependencies::OutputsOf;
 use crate::extension::{JobExtension, WorkerExtension};
 use crate::ids::Digest;
@@ -162,12 +162,11 @@ impl Capabilities {
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
     pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(&'static str, String, String)> {
-        if spec.needs_trees() && !self.has_feature(TREES) {
-            return vec![(
-                "files",
-                "a worker that lays out projects and empty directories".to_owned(),
-                "an older version".to_owned(),
-            )];
+        let needed = [("files", TREES, spec.needs_trees()), ("image", IMAGE_OPTIONS, spec.image_options().is_some())];
+        if let Some((field, feature, _)) =
+            needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))
+        {
+            return vec![(field, format!("a worker with the feature {feature}"), "an older version".to_owned())];
         }
 
         let none = AcceptedInputs::default();

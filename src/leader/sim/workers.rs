@@ -236,6 +236,7 @@ impl World {
         let offer = WorkerCapacity {
             secs_left: None,
             unpaid_clients: &[],
+            unavailable: &[],
             capabilities: &hand.capabilities,
             terms: &hand.terms,
             expected_ms: &hand.slots.expected_ms,

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::soft_state::UnavailableType;
+use ciro_domain::container::NO_IMAGE_GPUS;
+use ciro_domain::extension::WorkerExtension;
 use tracing::warn;
 
 use super::{Agent, Parts};
@@ -90,7 +92,24 @@ impl Agent {
             let not_ready = || self.parts.attempt_runner.executor.why_not_ready(kind).map(|why| (false, why));
             paused.or_else(not_ready).map(|(paused, detail)| UnavailableType { kind: kind.clone(), paused, detail })
         };
-        self.settings.terms.keys().filter_map(unavailable).collect()
+        let of_images = self.parts.attempt_runner.executor.unavailable_for_images();
+        self.settings.terms.keys().filter_map(unavailable).chain(of_images).collect()
+    }
+
+    /// Tells the leader whether images get GPUs here, so that it sets none aside for a job that this worker skips.
+    pub(super) fn declare_image_gpus(&mut self) {
+        let lacks =
+            self.parts.attempt_runner.executor.unavailable_for_images().iter().any(UnavailableType::is_of_image_gpus);
+        if lacks == self.settings.capabilities.has_feature(NO_IMAGE_GPUS) {
+            return;
+        }
+        for extension in &mut self.settings.capabilities.extensions {
+            if let WorkerExtension::Features(features) = extension {
+                features.retain(|feature| feature != NO_IMAGE_GPUS);
+                features.extend(lacks.then(|| NO_IMAGE_GPUS.to_owned()));
+            }
+        }
+        self.parts.register.send_replace(super::register(&self.settings));
     }
 
     /// The terms of the job types that this worker bids for now.

@@ -79,6 +79,8 @@ impl Agent {
             },
             secs_left: secs_left.filter(|_| !owner.run_past_hours),
             unpaid_clients: &owner.unpaid_limit.map(|limit| self.unpaid.refused(limit, now)).unwrap_or_default(),
+            unavailable: &self.parts.attempt_runner.executor.unavailable_for_images(),
+
             turn: rand::random(),
         };
         // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.

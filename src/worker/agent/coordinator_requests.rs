@@ -138,6 +138,8 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
             .filter(|all| all.iter().all(|name| files::is_attachment_name(name)))?,
         name: Some(assignment.name).filter(|name| !name.is_empty() && !name.contains('\0')),
         file_max_bytes: assignment.file_max_bytes,
+        image_options: assignment.container.as_ref().map(wire::image_options_from_proto).unwrap_or_default(),
+
         container: assignment.container.map_or(Some(None), |from| wire::container_from_proto(from).map(Some))?,
         grant: Default::default(),
         share: Default::default(),

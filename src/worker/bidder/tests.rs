@@ -39,6 +39,7 @@ impl Shop {
         WorkerCapacity {
             secs_left: None,
             unpaid_clients: &[],
+            unavailable: &[],
             capabilities: &self.capabilities,
             terms: &self.terms,
             expected_ms: &self.expected_ms,

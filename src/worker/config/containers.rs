@@ -11,6 +11,7 @@ pub struct Containers {
     /// Further options of `create`.
     pub options: Vec<String>,
     pub image_cache_mb: u64,
+    pub tag_check_secs: u64,
     pub max_disk_mb: u64,
     pub max_processes: u64,
     pub accept_missing_limits: bool,
@@ -22,6 +23,7 @@ impl Default for Containers {
             engine: vec!["podman".to_owned()],
             options: vec![],
             image_cache_mb: 50 << 10,
+            tag_check_secs: 300,
             max_disk_mb: 20 << 10,
             max_processes: 2_048,
             accept_missing_limits: false,

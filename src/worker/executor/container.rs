@@ -1,7 +1,7 @@
 //! Runs a client's image with podman or docker.
 //!
 //! The steps are `pull` if necessary, `create`, `start --attach`, and always `rm --force`. Separate steps tell an error
-//! of the engine from an exit code of the job. The container gets one directory of the host, `/work`.
+//! of the engine from an exit code of the job. Of the host, the container gets only directories of its attempt.
 //!
 //! Invariants
 //!
@@ -9,24 +9,37 @@
 //! * `create` is never interrupted, so the removal finds its container.
 //! * Files of the container are read only after it was removed, so it can not change them meanwhile.
 
+mod advice;
 mod engine;
+mod gpu_access;
 mod guard;
 mod images;
 mod info;
 mod options;
+mod pull;
+mod readiness;
+mod spool;
+mod trial;
 mod usage;
+mod writable;
 
 use std::io;
-use std::os::unix::fs::lchown;
+
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::engine::{Ready, START_FAILED, start_failure};
+use self::options::Writable;
+use self::pull::Pull;
+use self::spool::Spool;
+use self::writable::Copier;
 use ciro_base::wire;
 use ciro_domain::container::{Container, is_image_allowed};
-use tokio::process::{Child, ChildStderr, ChildStdout};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, ChildStderr};
 use tokio::sync::oneshot;
 
 use self::options::Creation;
@@ -42,10 +55,6 @@ use crate::job_logs::Stream;
 use crate::running_attempts::Cause;
 pub use engine::{Engine, EngineSettings};
 pub use images::Images;
-
-/// Texts by which programs report that they could not fork, and that they found no network.
-const NO_PROCESS: [&str; 3] = ["can't fork", "cannot fork", "fork: "];
-const NO_NETWORK: [&str; 5] = ["unreachable", "bad address", "name resolution", "resolve", "service not known"];
 
 /// A job type that runs images.
 #[derive(Clone, Debug)]
@@ -73,7 +82,8 @@ enum RunEnd {
 /// The engine's client, attached to a container.
 struct Attached {
     child: Child,
-    stdout: ChildStdout,
+    stdout: pipe::Receiver,
+    spool: Option<Spool>,
     stderr: ChildStderr,
 }
 
@@ -85,11 +95,27 @@ struct Run<'a> {
     sink: Sink<'a>,
     place: &'a AttemptDir,
     name: String,
+    /// The state of the engine when the attempt began.
+    ready: Ready,
+    devices: Vec<String>,
 }
 
 /// The directory that is `/work` in the container.
 fn mounted(place: &AttemptDir) -> PathBuf {
     place.scratch("work")
+}
+
+/// All directories that the container can write to.
+fn written(place: &AttemptDir) -> [PathBuf; 2] {
+    [mounted(place), place.scratch("copies")]
+}
+
+/// The options for the job's GPUs, or why the engine cannot give them.
+fn devices(ready: &Ready, work: &Attempt) -> Result<Vec<String>, String> {
+    match work.extras.grant.cards.as_deref().unwrap_or_default() {
+        [] => Ok(vec![]),
+        cards => Ok(ready.gpus.clone()?.options(cards)),
+    }
 }
 
 pub(super) fn progress_file(place: &AttemptDir) -> PathBuf {
@@ -113,14 +139,22 @@ pub(super) async fn run(
         ));
     };
     let engine = &job_type.engine;
-    let run = Run { job_type, container, work, sink, place, name: engine.container_name(work.key) };
+    let (devices, ready) = match engine.ready().and_then(|ready| Ok((devices(&ready, work)?, ready))) {
+        Ok(both) => both,
+        Err(why) => return AttemptResult::Failed(Failure::retryable(wire::NOT_READY, why)),
+    };
+    let run = Run { job_type, container, work, sink, place, name: engine.container_name(work.key), ready, devices };
+    let pull = Pull { engine, work, name: &container.image, progress, scratch: place.scratch("") };
     let mut stopped = pin!(asked_to_stop(stop));
     let prepared = tokio::select! {
-        prepared = async { tokio::try_join!(job_type.pulled.get(engine, work, &container.image, progress), run.lay_out()) } => prepared,
+        prepared = async { tokio::try_join!(job_type.pulled.get(&pull), run.lay_out()) } => prepared,
         cause = &mut stopped => return AttemptResult::stopped(cause),
     };
     let ended = match prepared {
-        Ok((image, ())) => run.create_and_run(&image, stopped).await,
+        Ok((image, ())) => match run.make_writable(&image, stopped.as_mut()).await {
+            Ok(writable) => run.create_and_run(&image, &writable, stopped).await,
+            Err(end) => end,
+        },
         Err(failure) => RunEnd::Failed(failure),
     };
     match ended {
@@ -136,30 +170,60 @@ pub(super) async fn run(
 }
 
 impl Run<'_> {
-    /// Fills the mounted directory, and gives it to the container's user.
+    /// Fills the mounted directory.
     async fn lay_out(&self) -> Result<(), Failure> {
         let (directory, has_outputs) = (mounted(self.place), self.container.outputs);
         self.work.extras.lay_out(self.place, &directory).await?;
         if has_outputs && directory.join(options::OUTPUTS).is_file() {
             return Err(Failure::permanent("input_refused", "an attached file has the name of the directory outputs"));
         }
-        let finish = move |_: &_| {
-            if has_outputs {
-                std::fs::create_dir_all(directory.join(options::OUTPUTS))?;
-            }
-            if nix::unistd::geteuid().is_root() { give_away(&directory) } else { Ok(()) }
-        };
-        let finished = self.place.write(finish).await.flatten();
-        finished.map_err(|error| Failure::of_worker("workspace", format!("prepare the container's directory: {error}")))
+        if has_outputs {
+            tokio::fs::create_dir_all(directory.join(options::OUTPUTS)).await.map_err(of_workspace)?;
+        }
+        Ok(())
+    }
+
+    /// Copies the image's writable directories, and gives them and the mounted one to the container's user.
+    async fn make_writable(
+        &self,
+        image: &images::Image,
+        stopped: Pin<&mut impl Future<Output = Cause>>,
+    ) -> Result<Writable, RunEnd> {
+        let (engine, [mounted, copies]) = (&self.job_type.engine, written(self.place));
+        let has_image_defaults = self.work.extras.image_options.image_defaults;
+        let copier =
+            Copier { engine, image, source: format!("{}-source", self.name), has_image_defaults, copies, mounted };
+        let mut writable = Writable::default();
+        if copier.is_needed() {
+            let copied = match copier.create_source(self.ready.info.is_podman).await {
+                Ok(()) => tokio::select! {
+                    copied = copier.copy() => copied.map_err(RunEnd::Failed),
+                    cause = stopped => Err(RunEnd::Stopped(cause)),
+                },
+                Err(failure) => Err(RunEnd::Failed(failure)),
+            };
+            engine.remove(&copier.source).await;
+            writable = copied?;
+        }
+        let directories = written(self.place);
+        let given = self.place.write(move |_| directories.iter().try_for_each(|it| options::give_away(it))).await;
+        // An image's paths can be the cause, so this must not pause the worker.
+        given.flatten().map_err(|error| RunEnd::Failed(start_failure(format!("prepare its directories: {error}"))))?;
+        Ok(writable)
     }
 
     /// Returns [`RunEnd::Exited`] only for a success.
-    async fn create_and_run(&self, image: &images::Image, stopped: Pin<&mut impl Future<Output = Cause>>) -> RunEnd {
+    async fn create_and_run(
+        &self,
+        image: &images::Image,
+        writable: &Writable,
+        stopped: Pin<&mut impl Future<Output = Cause>>,
+    ) -> RunEnd {
         let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
         let mut attached = None;
         let run = async {
-            let mut usage = Usage::before_start(&engine.settings, mounted(self.place)).await;
-            usage.container_id = self.create(image, usage.max_disk_bytes).await?;
+            let mut usage = Usage::before_start(&engine.settings, written(self.place)).await;
+            usage.container_id = self.create(image, writable, usage.max_disk_bytes).await?;
             let attached = attached.insert(self.start().map_err(|error| start_failure(error.to_string()))?);
             let end = tokio::select! {
                 end = attached.until_exit(self) => end,
@@ -187,7 +251,7 @@ impl Run<'_> {
     }
 
     /// Returns the container's id.
-    async fn create(&self, image: &images::Image, max_disk_bytes: u64) -> Result<String, Failure> {
+    async fn create(&self, image: &images::Image, writable: &Writable, max_disk_bytes: u64) -> Result<String, Failure> {
         let Self { job_type, container, work, name, place, .. } = self;
         let secrets_file = place.scratch("secrets");
         if !work.extras.secrets.is_empty() {
@@ -196,7 +260,9 @@ impl Run<'_> {
         }
         let creation = Creation {
             settings: &job_type.engine.settings,
-            info: &job_type.engine.info().map_err(start_failure)?,
+            info: &self.ready.info,
+            writable,
+            devices: &self.devices,
             has_network: job_type.has_network,
             container,
             work,
@@ -205,7 +271,7 @@ impl Run<'_> {
             secrets_file: &secrets_file,
             max_disk_bytes,
         };
-        let created = job_type.engine.create(name, creation.arguments()?).await;
+        let created = job_type.engine.create(name, creation.arguments()).await;
         // Otherwise it goes with the attempt's directory.
         let _ = tokio::fs::remove_file(&secrets_file).await;
         created.map_err(|message| start_failure(work.extras.hide_secrets(&message)))
@@ -219,18 +285,30 @@ impl Run<'_> {
             Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
             None => Stdio::piped(),
         });
+        let (spool, stdout) = if self.ready.info.is_podman || self.container.outputs {
+            let (sender, stdout) = pipe::pipe()?;
+            command.stdout(sender.into_blocking_fd()?);
+            (None, stdout)
+        } else {
+            let (spool, stdout) = Spool::create(&self.place.scratch("stdout"))?;
+            command.stdout(spool.file.try_clone()?);
+            (Some(spool), stdout)
+        };
         let mut child = command.spawn()?;
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Attached { child, stdout, stderr })
+        let stderr = child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        Ok(Attached { child, stdout, spool, stderr })
     }
 
     /// The cause of an exit without success.
     async fn why(&self, status: ExitStatus, mut usage: Usage, killed_before: u64) -> Failure {
         let words = process::last_words(self.work);
         let (state, exit_code) = (self.job_type.engine.state(&self.name).await, status.code().unwrap_or(KILLED));
-        let has = |texts: &[&str]| texts.iter().any(|text| words.to_lowercase().contains(text));
+        let advice = advice::of(&words, self.job_type.has_network, self.work.extras.image_options.image_defaults);
+        // If only a child was killed, the sole trace that older versions of podman leave is their monitor's file.
+        let was_killed =
+            cgroup::killed_on_machine() > killed_before && (exit_code == KILLED || self.place.scratch("oom").exists());
         let failure = match state {
-            Some(state) if state.oom_killed || (exit_code == KILLED && cgroup::killed_on_machine() > killed_before) => {
+            Some(state) if state.oom_killed || was_killed => {
                 let limit = self.work.extras.grant.resources.unwrap_or_default().ram_mb;
                 Failure::permanent(
                     "out_of_memory",
@@ -239,16 +317,14 @@ impl Run<'_> {
             }
             Some(state) if state.has_exited() => match usage.exceeded().await {
                 Some(failure) => failure,
-                None if has(&["file too large", "file size limit"]) => usage.disk_limit(),
-                None if has(&NO_PROCESS) => usage.too_many_processes(),
+                None if advice::lacks_disk(&words) => usage.disk_limit(),
+                None if advice::lacks_processes(&words) => usage.too_many_processes(),
                 None => {
-                    let is_offline = !self.job_type.has_network && has(&NO_NETWORK);
-                    let detail = if is_offline { "this job type gives containers no network" } else { "" };
                     let retryable = !self.job_type.permanent_exit_codes.contains(&exit_code);
-                    Failure { retryable, ..Failure::permanent("exit_code", detail) }
+                    Failure { retryable, ..Failure::permanent("exit_code", advice) }
                 }
             },
-            _ => return start_failure(words),
+            _ => return start_failure(format!("{words}\n{advice}").trim().to_owned()),
         };
         Failure { exit_code, detail: format!("{words}\n{}", failure.detail).trim().to_owned(), ..failure }
     }
@@ -258,28 +334,16 @@ impl Run<'_> {
         if !matches!(failure.code, START_FAILED | ciro_domain::container::IMAGE_UNAVAILABLE) {
             return failure;
         }
-        self.job_type.engine.probe().await.map_or_else(|why| Failure::retryable(wire::NOT_READY, why), |()| failure)
-    }
-}
-
-const START_FAILED: &str = "container_start";
-
-fn start_failure(message: String) -> Failure {
-    Failure::retryable(START_FAILED, message)
-}
-
-/// Gives a tree to [`options::NOBODY`]. Blocks.
-fn give_away(directory: &Path) -> io::Result<()> {
-    let mut left = vec![directory.to_owned()];
-    while let Some(path) = left.pop() {
-        lchown(&path, Some(options::NOBODY), Some(options::NOBODY))?;
-        if path.symlink_metadata()?.is_dir() {
-            for entry in path.read_dir()? {
-                left.push(entry?.path());
-            }
+        match self.job_type.engine.probe().await.and_then(|ready| devices(&ready, self.work)) {
+            Ok(devices) if devices == self.devices => failure,
+            Ok(_) => Failure::retryable(wire::NOT_READY, "the engine's names for the GPUs have changed"),
+            Err(why) => Failure::retryable(wire::NOT_READY, why),
         }
     }
-    Ok(())
+}
+
+fn of_workspace(error: io::Error) -> Failure {
+    Failure::of_worker("workspace", format!("prepare the container's directory: {error}"))
 }
 
 impl Attached {
@@ -287,7 +351,7 @@ impl Attached {
     async fn until_exit(&mut self, run: &Run<'_>) -> RunEnd {
         let (log, state) = (&run.work.log, &PipeState::default());
         let stdout = Watched { source: &mut self.stdout, state, log, stream: Stream::Stdout };
-        let stderr = Watched { source: &mut self.stderr, state, log, stream: Stream::Stderr };
+        let stderr = Watched { source: &mut self.stderr, state: &PipeState::default(), log, stream: Stream::Stderr };
         let stdin = self.child.stdin.take();
         let result = async {
             if run.container.outputs {
@@ -302,9 +366,24 @@ impl Attached {
         let exit = async {
             let (status, (), ()) =
                 tokio::join!(self.child.wait(), pipes::drain(stderr), pipes::feed(stdin, &run.work.input));
+            self.spool.iter().for_each(Spool::end);
+
             status.map_err(|error| RunEnd::Failed(Failure::of_worker("wait", error.to_string())))
         };
-        tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| RunEnd::Exited(status, taken))
+        let end =
+            tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| RunEnd::Exited(status, taken));
+        let exit_ms = async { run.job_type.engine.state(&run.name).await?.finished_ms() };
+        match (&end, &self.spool) {
+            (RunEnd::Exited(status, _), Some(spool))
+                if status.success() && !spool.is_whole(state.bytes(), exit_ms).await =>
+            {
+                RunEnd::Failed(Failure::retryable(
+                    "no_output",
+                    "Docker has passed on the output too late, and may have cut it",
+                ))
+            }
+            _ => end,
+        }
     }
 
     async fn draining(&mut self, work: &Attempt, step: impl Future<Output = ()>) {

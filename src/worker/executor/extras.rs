@@ -16,7 +16,7 @@ use ciro_base::tasks::Tasks;
 use ciro_blobs::archive;
 use ciro_blobs::blob_store::Pin;
 use ciro_blobs::outputs::{NOTICE, Outputs};
-use ciro_domain::container::Container;
+use ciro_domain::container::{Container, ImageOptions};
 use ciro_domain::files::{Attachment, FileRef};
 
 use super::workspace::AttemptDir;
@@ -43,6 +43,7 @@ pub struct Extras {
     /// The largest output that the cluster stores.
     pub file_max_bytes: u64,
     pub container: Option<Container>,
+    pub image_options: ImageOptions,
     pub grant: Grant,
     pub share: Arc<Share>,
     pub is_metered: bool,

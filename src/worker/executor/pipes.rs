@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
-use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
+use tokio::process::{ChildStderr, ChildStdin};
 use tokio_util::sync::CancellationToken;
 
 use crate::job_logs::{AttemptLog, Stream};
@@ -90,7 +90,7 @@ pub(super) async fn drain(mut source: Watched<'_, impl AsyncRead + Unpin>) {
 /// Reads both outputs into the log during `step`, so that a process that prints while it ends is not blocked. Then
 /// reads what is left in them.
 pub(super) async fn drain_during(
-    stdout: &mut ChildStdout,
+    stdout: &mut (impl AsyncRead + AsFd + Unpin),
     stderr: &mut ChildStderr,
     log: &AttemptLog,
     step: impl Future<Output = ()>,
@@ -132,7 +132,7 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", "echo result; seq 5000 >&2"]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let mut stdout = ChildStdout::from_std(child.stdout.take().unwrap()).unwrap();
+        let mut stdout = tokio::process::ChildStdout::from_std(child.stdout.take().unwrap()).unwrap();
         let mut stderr = ChildStderr::from_std(child.stderr.take().unwrap()).unwrap();
         // This blocks, so the runtime does not learn that the pipes are readable.
         child.wait().unwrap();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_base::wire;
+use ciro_domain::container::ARCHITECTURE;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::files::{AcceptedInputs, is_variable_name};
 
@@ -58,6 +59,7 @@ pub(super) fn extensions(
     });
     let accepted =
         Some(accepted.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(WorkerExtension::AcceptedInputs);
-    let features = wire::FEATURES.into_iter().chain(of_prices).map(str::to_owned).collect();
+    let features = wire::FEATURES.into_iter().chain(of_prices).map(str::to_owned);
+    let features = features.chain([format!("{ARCHITECTURE}{}", crate::machine::architecture())]).collect();
     [WorkerExtension::Features(features)].into_iter().chain(accepted).collect()
 }

@@ -1,6 +1,7 @@
 //! Checks the settings for clients' images.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ciro_domain::container::full_image_pattern;
 
@@ -37,7 +38,11 @@ pub(super) fn engine(layered: &Layered) -> Result<Option<SharedEngine>, config::
         max_processes: keys.max_processes,
         accept_missing_limits: keys.accept_missing_limits,
     });
-    let pulled = Images::new(file.worker.data_dir.join("images.json"), keys.image_cache_mb << 20);
+    let pulled = Images::new(
+        file.worker.data_dir.join("images.json"),
+        keys.image_cache_mb << 20,
+        Duration::from_secs(keys.tag_check_secs),
+    );
     Ok(Some((Arc::new(engine), Arc::new(pulled))))
 }
 

@@ -46,6 +46,8 @@ class JobOptions(TypedDict, total=False):
     args: Sequence[str | float | os.PathLike[str]]
     workdir: str
     outputs: bool
+    image_defaults: bool
+    entrypoint: str
     resources: Mapping[str, float | str]
     requirements: Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
     priority: int

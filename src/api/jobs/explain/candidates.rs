@@ -69,7 +69,7 @@ impl Candidates {
         heartbeats: &Heartbeats,
         now: impl Fn(WorkerId) -> (CurrentLoad, Option<u32>),
     ) -> Self {
-        let unavailable = |worker: &Worker| heartbeats.unavailable(worker.id, &job.spec.kind);
+        let unavailable = |worker: &Worker| heartbeats.unavailable(worker.id, |it| it.covers(&job.spec));
         let mut crowd = Self { known: workers.len(), ..Self::default() };
         let mut seen = Vec::with_capacity(workers.len());
         for (worker, state) in workers {
@@ -130,7 +130,7 @@ impl WorkerFit {
         lacks.extend(job.has_worker(worker.id).then(has_run));
         lacks.extend(unavailable.map(|unavailable| UnmetRequirement {
             requirement: "ready",
-            wanted: format!("to take {} jobs now", unavailable.kind),
+            wanted: format!("to take {} jobs now", job.spec.kind),
             offered: unavailable.describe(),
         }));
         let body = |lack: UnmetRequirement| MisfitBody {

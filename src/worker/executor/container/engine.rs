@@ -1,7 +1,4 @@
-//! The command line of podman or docker, and whether that engine is ready.
-//!
-//! The engine is ready when it answers, enforces the limits, and has no container left that this worker should have
-//! removed. Until then the worker does not bid for images.
+//! The command line of podman or docker, and the last finding of [`super::readiness`].
 //!
 //! A container has two labels: one of the data directory, by which the next start finds it, and one of this process,
 //! by which its [`Guard`] does.
@@ -11,15 +8,21 @@ use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use ciro_domain::Digest;
 use parking_lot::Mutex;
 use serde::Deserialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::process::Command;
 use tokio::sync::Notify;
-use tracing::{info, warn};
+use tracing::info;
+
+use super::gpu_access::GpuAccess;
+use crate::executor::Failure;
+use crate::gpu::Gpus;
 
 use super::guard::Guard;
 use super::info::Info;
@@ -28,8 +31,11 @@ use crate::running_attempts::Key;
 /// Time for one command, which shows no progress. Some storage drivers copy the whole image for each container.
 const COMMAND_LIMIT: Duration = Duration::from_secs(900);
 
-/// Pause between probes while the engine is not ready.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const START_FAILED: &str = "container_start";
+
+pub(super) fn start_failure(message: String) -> Failure {
+    Failure::retryable(START_FAILED, message)
+}
 
 #[derive(Debug, Default)]
 pub struct EngineSettings {
@@ -53,8 +59,17 @@ pub struct Engine {
     guard: OnceLock<Guard>,
     /// Containers that are still to be removed.
     leftovers: Mutex<BTreeSet<String>>,
-    probed: Mutex<Result<Info, String>>,
-    failed: Notify,
+    probed: Mutex<Result<Ready, String>>,
+    pub(super) failed: Notify,
+    /// The GPUs to try. A probe holds the lock.
+    pub(super) gpus: tokio::sync::Mutex<Gpus>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Ready {
+    pub info: Info,
+    /// How containers get GPUs, or why they cannot.
+    pub gpus: Result<GpuAccess, String>,
 }
 
 /// The state of a container, from `inspect`.
@@ -64,9 +79,16 @@ pub(super) struct State {
     status: String,
     #[serde(rename = "OOMKilled")]
     pub oom_killed: bool,
+    #[serde(rename = "FinishedAt", default)]
+    finished_at: String,
 }
 
 impl State {
+    pub fn finished_ms(&self) -> Option<i64> {
+        let at = OffsetDateTime::parse(&self.finished_at, &Rfc3339).ok()?;
+        Some(at.unix_timestamp() * 1_000 + i64::from(at.millisecond()))
+    }
+
     /// False if its program never ran, or still runs.
     pub fn has_exited(&self) -> bool {
         matches!(self.status.as_str(), "exited" | "stopped")
@@ -82,62 +104,45 @@ impl Engine {
             leftovers: Mutex::default(),
             probed: Mutex::new(Err("the first probe is under way".to_owned())),
             failed: Notify::new(),
+            gpus: Default::default(),
         }
     }
 
     /// # Errors
     ///
     /// Why the engine is not ready.
-    pub fn info(&self) -> Result<Info, String> {
+    pub(super) fn ready(&self) -> Result<Ready, String> {
         self.probed.lock().clone()
     }
 
-    /// Probes the engine whenever it is not ready, until the task is cancelled.
-    pub async fn watch(self: Arc<Self>) {
-        let mut logged = None;
-        loop {
-            match self.probe().await.and_then(|()| self.info()) {
-                Ok(Info { missing_limits, .. }) => {
-                    info!("the container engine is ready");
-                    if !missing_limits.is_empty() {
-                        warn!(limits = missing_limits.join(", "), "containers run without these limits, as configured");
-                    }
-                    logged = None;
-                    self.failed.notified().await;
-                }
-                Err(reason) => {
-                    if logged.replace(reason.clone()).as_ref() != Some(&reason) {
-                        warn!(reason, "the container engine is not ready: no bids for images until it is");
-                    }
-                    tokio::time::sleep(PROBE_INTERVAL).await;
-                }
-            }
-        }
+    pub fn why_not_ready(&self) -> Option<String> {
+        self.probed.lock().as_ref().err().cloned()
     }
 
-    pub(super) async fn probe(&self) -> Result<(), String> {
-        let probed = self.check().await;
-        self.note(probed.clone());
-        probed.map(drop)
+    /// Why an engine that is ready gives containers no GPUs.
+    pub fn why_no_gpus(&self) -> Option<String> {
+        self.probed.lock().as_ref().ok()?.gpus.as_ref().err().cloned()
     }
 
-    fn note(&self, probed: Result<Info, String>) {
-        if std::mem::replace(&mut *self.probed.lock(), probed).is_ok() && self.info().is_err() {
+    pub(super) fn note(&self, probed: Result<Ready, String>) {
+        let rank = |probed: &Result<Ready, String>| probed.as_ref().ok().map(|ready| ready.gpus.is_ok());
+        if rank(&probed) < rank(&std::mem::replace(&mut *self.probed.lock(), probed)) {
             self.failed.notify_one();
         }
     }
 
-    /// As a probe, but it leaves the containers of a running worker alone.
-    pub(crate) async fn test(&self) -> Result<(), String> {
-        self.accept(self.ask_info().await?).map(drop)
+    pub(super) async fn import(&self, archive: std::fs::File, name: &str) -> Result<(), String> {
+        let mut command = self.command(["import", "-", name]);
+        command.stdin(archive);
+        answer(command).await.map(drop)
     }
 
-    async fn ask_info(&self) -> Result<Info, String> {
+    pub(super) async fn ask_info(&self) -> Result<Info, String> {
         Info::parse(&self.ask(["info", "--format", "{{json .}}"]).await?)
     }
 
-    async fn check(&self) -> Result<Info, String> {
-        let info = self.ask_info().await?;
+    /// Removes the containers of earlier processes, and those whose removal has failed.
+    pub(super) async fn remove_leftovers(&self) -> Result<(), String> {
         if self.guard.get().is_none() {
             let listed =
                 self.ask(["ps", "--all", "--quiet", "--filter", &format!("label={}", self.worker_label())]).await?;
@@ -152,15 +157,7 @@ impl Engine {
             info!(container = name, "removed a container that was left over");
             self.leftovers.lock().remove(&name);
         }
-        self.accept(info)
-    }
-
-    fn accept(&self, info: Info) -> Result<Info, String> {
-        if !info.missing_limits.is_empty() && !self.settings.accept_missing_limits {
-            let limits = info.missing_limits.join(", ");
-            return Err(format!("the engine can not limit {limits}: see containers.accept_missing_limits"));
-        }
-        Ok(info)
+        Ok(())
     }
 
     /// A copy of the data directory has another label, so it leaves the containers of the original alone.

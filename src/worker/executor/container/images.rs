@@ -1,38 +1,42 @@
 //! Pulls images, and removes the least recently used ones beyond a bound.
 //!
-//! An image is pulled if it is missing, and every time if its tag is `latest`. A name below `localhost/` is never
-//! pulled: podman gives it to images that were built on the machine.
+//! An image is pulled if it is missing, and again after some minutes if its tag is `latest`. A name below
+//! `localhost/` is never pulled: podman gives it to images that were built on the machine.
 //!
 //! Invariants
 //!
 //! * Only images that this worker has pulled are removed. `images.json` lists them across restarts.
+//! * Attempts that need the same name take turns, and share the outcome of a pull.
+
 //! * No image is removed while an attempt needs it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ciro_base::files;
-use ciro_base::soft_state::Progress;
 use ciro_base::tasks::Tasks;
-use ciro_domain::container::{IMAGE_UNAVAILABLE, pull_secs};
+use ciro_base::{clock, files, wire};
+use ciro_domain::container::IMAGE_UNAVAILABLE;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tracing::{info, warn};
 
-use super::engine::{Engine, message_in};
-use crate::executor::progress::ProgressBoard;
-use crate::executor::{Attempt, Failure};
-use crate::job_logs::Stream;
+use super::engine::Engine;
+use super::pull::Pull;
+use crate::executor::Failure;
 use crate::machine;
 
-/// A pull ends when the engine's disk has less than this free, in bytes.
-const FREE_MIN: u64 = 256 << 20;
-const FREE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Images are removed while the engine's disk has less than this free, in bytes. They may take more than their size.
+const FREE_WANTED: u64 = 2 << 30;
 
-/// Most bytes that are read of each output of a pull.
-const MESSAGES_MAX: u64 = 1 << 20;
+/// How long the failed pull of a missing image is not repeated. Its client may be pushing it just now.
+const FAILURE_KEPT: Duration = Duration::from_secs(10);
+
+/// How long the worker does not bid for an image of another architecture. Its tag may move.
+const FOREIGN_KEPT: Duration = Duration::from_secs(300);
+
+/// When a name was last pulled, and how that ended.
+type LastPull = tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>;
 
 /// An image that is present, from `image inspect`.
 #[derive(Debug, Default, Deserialize)]
@@ -40,6 +44,9 @@ const MESSAGES_MAX: u64 = 1 << 20;
 pub struct Image {
     pub id: String,
     size: u64,
+    #[serde(default)]
+    architecture: String,
+
     #[serde(default)]
     pub config: Config,
     /// Keeps the image from being removed.
@@ -51,10 +58,17 @@ pub struct Image {
 #[serde(rename_all = "PascalCase", default)]
 pub struct Config {
     pub working_dir: String,
+    pub user: String,
 
     /// Each as `NAME=VALUE`.
     pub env: Option<Vec<String>>,
     pub volumes: Option<BTreeMap<String, serde::de::IgnoredAny>>,
+}
+
+impl Config {
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.env.iter().flatten().rev().find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,40 +86,31 @@ pub struct Images {
     /// The least recently used first.
     pulled: tokio::sync::Mutex<Vec<Pulled>>,
     pins: parking_lot::Mutex<Vec<Weak<String>>>,
+
+    /// The time after which the registry is asked for `latest` again.
+    tag_check: Duration,
+    last_pulls: parking_lot::Mutex<BTreeMap<String, Arc<LastPull>>>,
+    /// The names of images for other architectures, with the time and the reason of their refusal.
+    foreign: parking_lot::Mutex<BTreeMap<String, (Instant, String)>>,
 }
 
 impl Images {
-    pub fn new(file: PathBuf, max_bytes: u64) -> Self {
+    pub fn new(file: PathBuf, max_bytes: u64, tag_check: Duration) -> Self {
         let pulled: Vec<_> =
             std::fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-        Self { file, max_bytes, pulled: pulled.into(), pins: Default::default() }
+        let (pins, last_pulls, foreign) = Default::default();
+        Self { file, max_bytes, pulled: pulled.into(), pins, tag_check, last_pulls, foreign }
     }
 
     /// The image with this full name. If a pull fails, one that is present is used.
-    pub async fn get(
-        &self,
-        engine: &Engine,
-        work: &Attempt,
-        name: &str,
-        progress: &ProgressBoard,
-    ) -> Result<Image, Failure> {
+    pub(super) async fn get(&self, pull: &Pull<'_>) -> Result<Image, Failure> {
+        let Pull { engine, name, .. } = *pull;
         let unavailable = |why: &str| Failure::retryable(IMAGE_UNAVAILABLE, format!("pull {name}: {why}"));
-        let say = |line: String| work.log.append(Stream::Stderr, format!("ciro-worker: {line}\n").as_bytes());
-        let (pin, is_local) = (self.pin(name), name.starts_with("localhost/"));
-        let mut image = inspect(engine, name).await;
-        let id_before = image.as_ref().map(|image| image.id.clone());
-        if !is_local && (image.is_none() || name.ends_with(":latest")) {
-            say(format!("pulling {name}"));
-            let pulled = pull(engine, work, name, progress).await;
-            progress.forget(work.key);
-            match pulled {
-                Ok(()) => image = inspect(engine, name).await,
-                Err(why) if image.is_some() => say(format!("using the image that is present: {why}")),
-                Err(why) => return Err(unavailable(&why)).inspect_err(|_| say(why.clone())),
-            }
-        }
-        let image = image.ok_or_else(|| unavailable("this worker does not have the image"))?;
-        let is_ours = self.note_use(name, &image, id_before.as_ref() != Some(&image.id)).await;
+        let pin = self.pin(name);
+        pull.show(name);
+        let current = self.current(pull).await.inspect_err(|why| pull.say(why));
+        pull.progress.forget(pull.work.key);
+        let (image, is_ours) = current.map_err(|why| unavailable(&why))?;
         if is_ours && image.size > self.max_bytes {
             drop(pin);
             self.shrink(engine).await;
@@ -117,7 +122,67 @@ impl Images {
         } else if is_ours {
             self.shrink(engine).await;
         }
+        self.check_architecture(pull, &image)?;
         Ok(Image { _pin: pin, ..image })
+    }
+
+    /// The image after a pull, if one is due, and whether this worker has ever pulled it.
+    async fn current(&self, pull: &Pull<'_>) -> Result<(Image, bool), String> {
+        let Pull { engine, name, .. } = *pull;
+        let turn = self.turn(name);
+        let mut last = turn.lock().await;
+        let mut image = inspect(engine, name).await;
+        let id_before = image.as_ref().map(|image| image.id.clone());
+        let is_due = match (&image, &*last) {
+            _ if name.starts_with("localhost/") => false,
+            (None, Some((at, Err(why)))) if at.elapsed() < FAILURE_KEPT => return Err(why.clone()),
+            (None, _) => true,
+            (Some(present), last) => {
+                let may_have_moved = name.ends_with(":latest") || !machine::runs(&present.architecture);
+                may_have_moved && last.as_ref().is_none_or(|(at, _)| at.elapsed() >= self.tag_check)
+            }
+        };
+        if is_due {
+            self.shrink(engine).await;
+            let pulled = pull.run(image.is_some()).await;
+            *last = Some((clock::instant(), pulled.clone()));
+            match pulled {
+                Ok(()) => image = inspect(engine, name).await,
+                Err(why) if image.is_some() => pull.say(&format!("using the image that is present: {why}")),
+                Err(why) => return Err(why),
+            }
+        }
+        let image = image.ok_or("this worker does not have the image")?;
+        let is_ours = self.note_use(name, &image, id_before.as_ref() != Some(&image.id)).await;
+        Ok((image, is_ours))
+    }
+
+    fn turn(&self, name: &str) -> Arc<LastPull> {
+        let kept = self.tag_check.max(FAILURE_KEPT);
+        let is_recent =
+            |turn: &LastPull| turn.try_lock().is_ok_and(|last| last.iter().any(|(at, _)| at.elapsed() < kept));
+        let mut all = self.last_pulls.lock();
+        all.retain(|_, turn| Arc::strong_count(turn) > 1 || is_recent(turn));
+        Arc::clone(all.entry(name.to_owned()).or_default())
+    }
+
+    /// Returns the job without using an attempt if this machine cannot run its image.
+    fn check_architecture(&self, pull: &Pull<'_>, image: &Image) -> Result<(), Failure> {
+        if machine::runs(&image.architecture) {
+            return Ok(());
+        }
+        let (theirs, ours) = (&image.architecture, machine::architecture());
+        let why = format!("the image is for {theirs:.20}: for this worker, build it with --platform linux/{ours}");
+        pull.say(&why);
+        self.foreign.lock().insert(pull.name.to_owned(), (clock::instant(), why.clone()));
+        Err(Failure::retryable(wire::NOT_READY, why))
+    }
+
+    /// The names of the images that this worker does not bid for now, each with the reason.
+    pub fn refused(&self) -> Vec<(String, String)> {
+        let mut foreign = self.foreign.lock();
+        foreign.retain(|_, (at, _)| at.elapsed() < FOREIGN_KEPT);
+        foreign.iter().map(|(name, (_, why))| (name.clone(), why.clone())).collect()
     }
 
     fn pin(&self, name: &str) -> Arc<String> {
@@ -153,8 +218,10 @@ impl Images {
         let mut pulled = self.pulled.lock().await;
         let mut order = pulled.clone();
         order.sort_by_key(|image| image.size <= self.max_bytes);
+        let free = || engine.ready().ok().and_then(|ready| machine::free_bytes(&ready.info.store));
         for image in order {
-            if pulled.iter().map(|image| image.size).sum::<u64>() <= self.max_bytes {
+            let fit = pulled.iter().map(|image| image.size).sum::<u64>() <= self.max_bytes;
+            if fit && free().is_none_or(|free| free >= FREE_WANTED) {
                 return;
             } else if !self.is_pinned(&image) && remove(engine, &image).await {
                 pulled.retain(|other| other.id != image.id);
@@ -171,7 +238,7 @@ impl Images {
     }
 }
 
-async fn inspect(engine: &Engine, name: &str) -> Option<Image> {
+pub(super) async fn inspect(engine: &Engine, name: &str) -> Option<Image> {
     serde_json::from_str::<Vec<Image>>(&engine.ask(["image", "inspect", name]).await.ok()?).ok()?.pop()
 }
 
@@ -187,42 +254,4 @@ async fn remove(engine: &Engine, image: &Pulled) -> bool {
     }
     info!(id = image.id, names = ?image.names, bytes = image.size, "removed an image");
     true
-}
-
-/// Shows each line of the engine as the attempt's progress.
-async fn pull(engine: &Engine, work: &Attempt, name: &str, progress: &ProgressBoard) -> Result<(), String> {
-    let mut child = engine.command(["pull", name]).spawn().map_err(|error| error.to_string())?;
-    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).ok_or("no output")?;
-    let show = |line: &str| {
-        Progress::new(None, &format!("pulling the image: {line}"))
-            .into_iter()
-            .for_each(|it| progress.report(work.key, it));
-    };
-    show(name);
-    let ended = async { tokio::join!(child.wait(), read_lines(stdout, &show), read_lines(stderr, &show)) };
-    let store = engine.info()?.store;
-    let secs = pull_secs(u32::try_from(work.timeout.as_secs()).unwrap_or(u32::MAX));
-    tokio::select! {
-        (status, _, messages) = ended => match status.map_err(|error| error.to_string())? {
-            status if status.success() => Ok(()),
-            status => Err(message_in(&messages).unwrap_or_else(|| status.to_string())),
-        },
-        () = until_full(&store) => Err("the worker's disk is full".to_owned()),
-        () = tokio::time::sleep(Duration::from_secs(secs.into())) => Err(format!("not complete after {secs} s")),
-    }
-}
-
-async fn read_lines(output: impl tokio::io::AsyncRead + Unpin, show: &impl Fn(&str)) -> String {
-    let (mut lines, mut all) = (BufReader::new(output.take(MESSAGES_MAX)).lines(), String::new());
-    while let Ok(Some(line)) = lines.next_line().await {
-        show(&line);
-        all.extend([&line, "\n"]);
-    }
-    all
-}
-
-async fn until_full(store: &Path) {
-    while machine::free_bytes(store).is_none_or(|free| free >= FREE_MIN) {
-        tokio::time::sleep(FREE_CHECK_INTERVAL).await;
-    }
 }

@@ -11,6 +11,9 @@ pub struct Info {
     pub is_rootless: bool,
     /// The directory of its images.
     pub store: PathBuf,
+    /// Its storage driver is vfs.
+    pub copies_layers: bool,
+
     /// The limits that it would ignore.
     pub missing_limits: Vec<&'static str>,
 }
@@ -34,13 +37,23 @@ impl Info {
             return Err("a rootless daemon can not share files with an ordinary user of a container: use podman".into());
         }
         let is_rootless = host["security"]["rootless"] == true;
+        // Without a user session podman falls back to cgroupfs. It then lists the controllers, and ignores the limits.
+        let is_powerless = is_rootless && (host["cgroupVersion"] == "v1" || host["cgroupManager"] == "cgroupfs");
+        let copies_layers = all["store"]["graphDriverName"] == "vfs" || all["Driver"] == "vfs";
+
         let holds = |controller, field: &str| match is_podman {
-            true => lists(&host["cgroupControllers"], controller) && !(is_rootless && host["cgroupVersion"] == "v1"),
+            true => lists(&host["cgroupControllers"], controller) && !is_powerless,
             false => all[field] == true,
         };
         let missing = LIMITS.into_iter().filter(|(_, controller, field)| !holds(controller, field));
         let store = all["store"]["graphRoot"].as_str().or(all["DockerRootDir"].as_str()).unwrap_or_default().into();
-        Ok(Self { is_podman, is_rootless, store, missing_limits: missing.map(|(limit, ..)| limit).collect() })
+        Ok(Self {
+            is_podman,
+            is_rootless,
+            store,
+            copies_layers,
+            missing_limits: missing.map(|(limit, ..)| limit).collect(),
+        })
     }
 }
 
@@ -60,6 +73,10 @@ mod tests {
         assert_eq!(missing(&podman("v2", json!(["cpu", "memory", "pids"]))).unwrap(), "");
         assert_eq!(missing(&podman("v2", json!(["memory", "pids"]))).unwrap(), "processors");
         assert_eq!(missing(&podman("v1", json!(["cpu", "memory", "pids"]))).unwrap(), "memory processors processes");
+        let mut without_session = podman("v2", json!(["cpu", "memory", "pids"]));
+        without_session["host"]["cgroupManager"] = "cgroupfs".into();
+        assert_eq!(missing(&without_session).unwrap(), "memory processors processes");
+
         assert_eq!(missing(&json!({"MemoryLimit": false, "CpuCfsQuota": true, "PidsLimit": true})).unwrap(), "memory");
         assert_eq!(missing(&json!({"ServerErrors": ["Cannot connect"]})).unwrap_err(), "Cannot connect");
         assert!(missing(&json!({"SecurityOptions": ["name=rootless"]})).unwrap_err().contains("use podman"));

@@ -7,7 +7,7 @@
 //! * Secrets are only in a file, because process lists show arguments.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ciro_domain::container::Container;
 use ciro_domain::files::is_variable_name;
@@ -26,7 +26,10 @@ pub const OUTPUTS: &str = "outputs";
 pub const PROGRESS_FILE: &str = ".ciro-progress";
 
 /// The user and group of containers if the worker is root.
-pub const NOBODY: u32 = 65_534;
+const NOBODY: u32 = 65_534;
+
+/// The name of the container's user. Docker gives it none, and libraries such as PyTorch fail without one.
+pub const USER: &str = "ciro";
 
 const CONFINEMENT: [&str; 9] = [
     "--interactive",
@@ -47,6 +50,15 @@ const PODMAN_CONFINEMENT: [&str; 3] = ["--http-proxy=false", "--systemd=false", 
 /// Seconds after the job's timeout at which podman ends a container by itself, if worker and guard are both gone.
 const BACKSTOP_SECS: u64 = 360;
 
+/// The directories that a container can write to beside `/work` and `/tmp`: see [`super::writable`].
+#[derive(Default)]
+pub struct Writable {
+    /// Each path in the container, with its copy on the host. One without a copy is empty, and in memory.
+    pub mounts: Vec<(String, Option<PathBuf>)>,
+    /// `None`: `/work`.
+    pub home: Option<String>,
+}
+
 pub struct Creation<'a> {
     pub settings: &'a EngineSettings,
     pub info: &'a Info,
@@ -55,31 +67,33 @@ pub struct Creation<'a> {
     pub work: &'a Attempt,
     pub image: &'a Image,
     pub mounted: &'a Path,
+    pub writable: &'a Writable,
+    /// The options for its GPUs.
+    pub devices: &'a [String],
     pub secrets_file: &'a Path,
     pub max_disk_bytes: u64,
 }
 
 impl Creation<'_> {
-    pub fn arguments(&self) -> Result<Vec<String>, Failure> {
+    pub fn arguments(&self) -> Vec<String> {
         let mut all: Vec<String> = CONFINEMENT.map(str::to_owned).into();
         if self.info.is_podman {
             all.extend(PODMAN_CONFINEMENT.map(str::to_owned));
             all.push(format!("--timeout={}", self.work.timeout.as_secs() + BACKSTOP_SECS));
         }
         all.extend((!self.has_network).then(|| "--network=none".to_owned()));
-        all.extend(self.user().into_iter().chain(self.limits()).chain(self.mounts()?).chain(self.variables()));
-        let cards = self.work.extras.grant.cards.iter().flatten();
-        all.extend(cards.map(|card| format!("--device=nvidia.com/gpu={card}")));
+        all.extend(self.user().into_iter().chain(self.limits()).chain(self.mounts()).chain(self.variables()));
+        all.extend(self.devices.iter().cloned());
+        all.push(format!("--workdir={}", self.workdir()));
+        all.extend(self.work.extras.image_options.entrypoint.iter().map(|program| format!("--entrypoint={program}")));
         all.extend(self.settings.create_options.iter().cloned());
         all.extend(["--".to_owned(), self.image.id.clone()]);
         all.extend(self.container.args.iter().cloned());
-        Ok(all)
+        all
     }
 
-    /// The worker's own user, so that it can read and remove what the container writes. Never root.
     fn user(&self) -> Vec<String> {
-        let (user, group) =
-            if geteuid().is_root() { (NOBODY, NOBODY) } else { (geteuid().as_raw(), getegid().as_raw()) };
+        let (user, group) = user_ids();
         let mapping = self.info.is_rootless.then(|| "--userns=keep-id".to_owned());
         mapping.into_iter().chain([format!("--user={user}:{group}")]).collect()
     }
@@ -107,32 +121,29 @@ impl Creation<'_> {
         limits
     }
 
-    /// An image's volumes are kept in memory: on the engine's disk they would have no limit.
-    fn mounts(&self) -> Result<Vec<String>, Failure> {
-        let volumes = self.image.config.volumes.iter().flatten().map(|(path, _)| path.trim_end_matches('/'));
-        let volumes = volumes.filter(|path| ![WORK, "/tmp"].contains(path)).chain(["/tmp"]);
-        let in_memory = |path: &str| {
-            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._- ".contains(&byte);
-            if path.starts_with('/') && path.bytes().all(is_plain) && !Path::new(path).starts_with(WORK) {
-                return Ok(format!("--tmpfs={path}:rw,exec,nosuid,nodev,mode=1777"));
-            }
-            Err(Failure::permanent("input_refused", format!("the image's volume {path:?} is not supported")))
+    fn mounts(&self) -> Vec<String> {
+        let own = [("/tmp".to_owned(), None), (WORK.to_owned(), Some(self.mounted.to_owned()))];
+        let option = |(path, copy): &(String, Option<PathBuf>)| match copy {
+            Some(copy) => format!("--volume={}:{path}:Z", copy.display()),
+            None => format!("--tmpfs={path}:rw,exec,nosuid,nodev,mode=1777"),
         };
-        let of_image = Some(&self.image.config.working_dir).filter(|_| self.container.args.is_empty());
-        let workdir = [Some(&self.container.workdir), of_image].into_iter().flatten().find(|path| !path.is_empty());
-        let own = [
-            format!("--volume={}:{WORK}:Z", self.mounted.display()),
-            format!("--workdir={}", workdir.map_or(WORK, String::as_str)),
-        ];
-        volumes.map(in_memory).chain(own.map(Ok)).collect()
+        self.writable.mounts.iter().chain(&own).map(option).collect()
+    }
+
+    fn workdir(&self) -> &str {
+        let keeps = self.work.extras.image_options.image_defaults;
+        let of_image = Some(&self.image.config.working_dir).filter(|_| keeps || self.container.args.is_empty());
+        let named = [Some(&self.container.workdir), of_image].into_iter().flatten().find(|path| !path.is_empty());
+        named.map_or(if keeps { "/" } else { WORK }, String::as_str)
     }
 
     fn variables(&self) -> Vec<String> {
         let extras = &self.work.extras;
-        let of_image = self.image.config.env.iter().flatten().filter_map(|pair| Some(pair.split_once('=')?.0));
-        let unset = environment::defaults(self.work).filter(|(name, _)| of_image.clone().all(|set| set != *name));
-        let defaults: BTreeMap<&'static str, String> = unset.chain([("HOME", WORK.to_owned())]).collect();
-        let mut all: BTreeMap<&str, String> = defaults;
+        let defaults = environment::defaults(self.work).chain(["USER", "LOGNAME"].map(|name| (name, USER.to_owned())));
+        let is_unset = |name: &str| self.image.config.variable(name).is_none() && !extras.secrets.contains_key(name);
+        let mut all: BTreeMap<&str, String> =
+            defaults.filter(|(name, _)| is_unset(name)).collect::<BTreeMap<&'static str, _>>();
+        all.insert("HOME", self.writable.home.as_deref().unwrap_or(WORK).to_owned());
 
         let of_client = extras.env.iter().filter(|(name, _)| is_variable_name(name));
         all.extend(of_client.map(|(name, value)| (name.as_str(), value.clone())));
@@ -145,6 +156,25 @@ impl Creation<'_> {
         let file = (!extras.secrets.is_empty()).then(|| format!("--env-file={}", self.secrets_file.display()));
         file.into_iter().chain(all.into_iter().map(|(name, value)| format!("--env={name}={value}"))).collect()
     }
+}
+
+/// The worker's own user and group, so that it can read and remove what the container writes. Never root.
+pub fn user_ids() -> (u32, u32) {
+    if geteuid().is_root() { (NOBODY, NOBODY) } else { (geteuid().as_raw(), getegid().as_raw()) }
+}
+
+/// Gives a tree to the container's user. Blocks.
+pub fn give_away(directory: &Path) -> std::io::Result<()> {
+    let mut left = Vec::from_iter((geteuid().is_root() && directory.exists()).then(|| directory.to_owned()));
+    while let Some(path) = left.pop() {
+        std::os::unix::fs::lchown(&path, Some(NOBODY), Some(NOBODY))?;
+        if path.symlink_metadata()?.is_dir() {
+            for entry in path.read_dir()? {
+                left.push(entry?.path());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The content of the file with the secrets. It has one on each line.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ciro_base::clock;
@@ -26,8 +26,9 @@ const FILE_BYTES_MIN: u64 = 4_096;
 
 #[derive(Clone)]
 pub struct Usage {
-    directory: PathBuf,
-    /// The size of the attachments, which do not count.
+    /// `/work`, and the copies of the image's directories. They are on one disk.
+    directories: [PathBuf; 2],
+    /// The size of the attachments and the copies, which do not count.
     bytes_at_start: u64,
     pub max_disk_bytes: u64,
     max_processes: u64,
@@ -37,14 +38,14 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub async fn before_start(settings: &EngineSettings, directory: PathBuf) -> Self {
-        let measured = directory.clone();
+    pub async fn before_start(settings: &EngineSettings, directories: [PathBuf; 2]) -> Self {
+        let measured = directories.clone();
         let bytes = Tasks::new().spawn_blocking(move || tree_bytes(&measured, u64::MAX)).await;
         Self {
             bytes_at_start: bytes.ok().and_then(Result::ok).unwrap_or(0),
-            max_disk_bytes: settings.max_disk_bytes.min(machine::free_bytes(&directory).unwrap_or(u64::MAX) / 2),
+            max_disk_bytes: settings.max_disk_bytes.min(machine::free_bytes(&directories[0]).unwrap_or(u64::MAX) / 2),
             max_processes: settings.max_processes,
-            directory,
+            directories,
             container_id: String::new(),
             group: None,
         }
@@ -83,7 +84,7 @@ impl Usage {
             return Some(self.too_many_processes());
         }
         let most = self.bytes_at_start.saturating_add(self.max_disk_bytes);
-        let detail = match tree_bytes(&self.directory, most) {
+        let detail = match tree_bytes(&self.directories, most) {
             Ok(bytes) if bytes.saturating_add(self.deleted_bytes()) < most => return None,
             Ok(_) => return Some(self.disk_limit()),
             Err(error) => format!("the container's files can not be measured: {error}"),
@@ -99,7 +100,7 @@ impl Usage {
     }
 
     fn deleted_bytes(&self) -> u64 {
-        let device = self.directory.metadata().map_or(0, |about| about.dev());
+        let device = self.directories[0].metadata().map_or(0, |about| about.dev());
         let pids = self.group.iter().flat_map(|group| cgroup::processes(group));
         let descriptors = pids.flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten());
         let files = descriptors.filter_map(|entry| fs::metadata(entry.path()).ok());
@@ -112,9 +113,9 @@ fn disk_bytes(file: &Metadata) -> u64 {
     file.blocks().saturating_mul(512).max(FILE_BYTES_MIN)
 }
 
-/// The size of a tree that may change meanwhile. Counting ends at `most`.
-fn tree_bytes(root: &Path, most: u64) -> io::Result<u64> {
-    let (mut left, mut bytes) = (vec![root.to_owned()], 0_u64);
+/// The size of trees that may change meanwhile. Counting ends at `most`.
+fn tree_bytes(roots: &[PathBuf], most: u64) -> io::Result<u64> {
+    let (mut left, mut bytes) = (roots.to_vec(), 0_u64);
     while let Some(directory) = left.pop() {
         for entry in unless_gone(fs::read_dir(directory))?.into_iter().flatten() {
             let Some(entry) = unless_gone(entry)? else { break };
