@@ -22,7 +22,7 @@ cd "$ROOT" || exit 1
 TIERS=(
   {format,unit,integration,smoke}:quick
   {scripts,go,alerts,clippy,seeds,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
-  {features,proto,stories,upgrade,wan,s3,examples,fuzz_archives,places,manifests,kubernetes,packages,image}:all
+  {features,proto,stories,upgrade,wan,s3,engines,examples,fuzz_archives,places,manifests,kubernetes,packages,image}:all
   {docs,dependencies,advisories,fuzz}:all
 )
 STEPS=("${TIERS[@]%:*}")
@@ -58,7 +58,7 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries || return
-  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench examples || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench tests/model_image examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
@@ -154,6 +154,9 @@ step_python() {
 
 step_s3() {
   command -v micromamba >/dev/null || command -v rclone >/dev/null || skip 'an S3 server needs rclone or micromamba' || return
+  scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket:: || return
+  command -v micromamba >/dev/null || { leave_out 'MinIO needs micromamba'; return 0; }
+  export CIRO_S3_SERVER=minio
   scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
 }
 

@@ -26,13 +26,43 @@ need_podman() {
 }
 
 step_containers() {
-  local -a skipped=(--skip images::measure)
+  local -a skipped=(--skip images::measure --skip ::slow_)
   need_podman || return
   command -v docker >/dev/null || { skipped+=(--skip images::docker); leave_out "docker's client is not installed"; }
   [ "$ALL" = no ] || export CIRO_TEST_CONTAINERS=100
   at_a_time 1
   some_tests --test cluster -- --ignored images:: "${skipped[@]}" && debug_network containers || return
   BASE=$IMAGE PATH=$CIRO_BIN_DIR:$PATH examples/image/run.sh "$ROOT/run/image" && images_on_devnet
+}
+
+# The long scenarios on podman, and all scenarios on Docker's daemon that do not need podman.
+step_engines() {
+  local client
+  need_podman && client=$(scripts/docker.sh fetch) && CIRO_TEST_MODEL_TREE=$(model_tree) || return
+  export CIRO_TEST_MODEL_TREE PATH=$PATH:$client
+  at_a_time 1
+  CIRO_TEST_ENGINE=docker some_tests --test cluster -- --ignored images:: --skip images::measure --skip images::docker \
+    --skip only_its_own_cards --skip engine_ignores_limits &&
+    some_tests --test cluster -- --ignored images::foreign::slow_ images::hosts::slow_
+}
+
+# Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.
+model_tree() {
+  local archive tree tools
+  local -a packages=(onnxruntime==1.22.0 huggingface_hub==0.35.3 tokenizers==0.22.1 numpy==2.2.6)
+  archive=$(cache_dir)/model-tree-$(cksum <tests/model_image/embed.py | cut -d ' ' -f 1).tar tree=$STORE/model
+  [ -e "$archive" ] || {
+    cp -a "$(debian_tree)" "$tree" && cp /etc/resolv.conf /etc/hosts "$tree/etc" && mkdir "$tree/app" "$tree/data" &&
+      chroot "$tree" sh -c 'apt-get update -qq && apt-get install -y -qq --no-install-recommends python3 >/dev/null' &&
+      chroot "$tree" python3 -m venv --without-pip /opt/venv &&
+      tools=$(python_tools hub "${packages[1]}") &&
+      "$tools/pip" install --quiet --only-binary :all: --python-version 3.11 \
+        --target "$tree/opt/venv/lib/python3.11/site-packages" "${packages[@]}" &&
+      "$tools/hf" download --quiet --cache-dir "$tree/root/.cache/huggingface/hub" Xenova/all-MiniLM-L6-v2 tokenizer.json onnx/model.onnx &&
+      cp tests/model_image/embed.py "$tree/app" && printf '%s\n' 'a young cat' 'a tax return' >"$tree/data/texts" &&
+      tar -C "$tree" -cf "$archive.part" . && mv "$archive.part" "$archive"
+  } >&2 || return
+  printf '%s' "$archive"
 }
 
 images_on_devnet() {

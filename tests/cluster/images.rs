@@ -1,5 +1,8 @@
 //! Clients' images on a real podman: results, confinement, limits, pulls, and the end of every container.
 
+mod foreign;
+mod hosts;
+
 use std::fs;
 use std::time::Duration;
 
@@ -8,11 +11,26 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::Cluster;
-use crate::harness::podman::{Podman, has_cgroups_v1};
+use crate::harness::podman::{Podman, has_cgroups_v1, is_docker};
 use crate::harness::programs::{clean, coordinator, run};
 use crate::{files, gpus, secs, until};
 
 const SMALL: [&str; 4] = ["--cpus", "0.4", "--memory", "128m"];
+
+/// The engine's own `run`.
+const BARE_RUN: [&str; 6] =
+    ["run", "--rm", "--network=none", "--ulimit=nofile=1024", "--ulimit=nproc=4096", "--cgroup-parent=ciro-test"];
+
+/// Declares CDI devices of these names while the file exists. Each is `/dev/NAME` in a container.
+fn cdi_devices(names: &[String]) -> tempfile::NamedTempFile {
+    let node = |name| json!({"path": format!("/dev/{name}"), "type": "c", "major": 1, "minor": 3});
+    let devices: Value =
+        names.iter().map(|name| json!({"name": name, "containerEdits": {"deviceNodes": [node(name)]}})).collect();
+    fs::create_dir_all("/var/run/cdi").unwrap();
+    let spec = tempfile::Builder::new().suffix(".json").tempfile_in("/var/run/cdi").unwrap();
+    fs::write(&spec, json!({"cdiVersion": "0.3.0", "kind": "nvidia.com/gpu", "devices": devices}).to_string()).unwrap();
+    spec
+}
 
 /// One node, and a worker with this engine.
 async fn cluster_with(podman: &Podman, engine: &[String], keys: &str) -> Cluster {
@@ -129,6 +147,7 @@ async fn a_container_without_bounds_is_stopped_with_the_cause_and_harms_no_other
     cluster.client.in_state(0, &beside, "running", secs(60)).await;
     let cases = [
         ("x=x; while :; do x=$x$x; done", "out_of_memory", "its 128 MiB"),
+        ("(x=x; while :; do x=$x$x; done); exit 1", "out_of_memory", "its 128 MiB"),
         ("cat /dev/zero >/tmp/file", "disk_limit", "its 32 MiB"),
         ("while head -c 30000000 /dev/zero >/tmp/$((n += 1)); do :; done; exit 137", "out_of_memory", "its 128 MiB"),
         ("while :; do sleep 99 & done", "too_many_processes", "32 processes"),
@@ -163,7 +182,9 @@ async fn a_container_without_bounds_is_stopped_with_the_cause_and_harms_no_other
 async fn pulls_fail_with_their_reason_follow_latest_and_stay_within_the_bound() {
     let podman = Podman::start().await;
     let size_mb = (fs::metadata("/bin/busybox").unwrap().len() >> 20) + 1;
-    let cluster = cluster_with(&podman, &podman.engine, &format!("image_cache_mb = {}", 2 * size_mb + 1)).await;
+    let cluster =
+        cluster_with(&podman, &podman.engine, &format!("tag_check_secs = 0\nimage_cache_mb = {}", 2 * size_mb + 1))
+            .await;
     let (code, detail) = error(&cluster, &submit(&cluster, &format!("{}/none:1", podman.registry), &[], "")).await;
     assert!(code == "image_unavailable" && detail.contains("manifest unknown"), "{code}: {detail}");
     assert_eq!(reputation(&cluster).await, 500);
@@ -176,8 +197,10 @@ async fn pulls_fail_with_their_reason_follow_latest_and_stay_within_the_bound() 
     for (name, version) in [("a", "1"), ("a", "2"), ("b:1", "3"), ("c:1", "4")] {
         assert_eq!(output(&cluster, &podman.push(name, version, &[]), &["--", "cat", "/version"]).trim(), version);
     }
-    let listed = podman.ask(&["images", "--sort=repository", "--format={{.Repository}}"]);
-    assert_eq!(listed.replace(&podman.registry, ""), "/b\n/c\n/operators\n");
+    let listed = podman.ask(&["images", "--format={{.Repository}}"]).replace(&podman.registry, "");
+    let mut names: Vec<&str> = listed.lines().collect();
+    names.sort_unstable();
+    assert_eq!(names, ["/b", "/c", "/operators", "localhost/ciro-trial"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,6 +214,7 @@ async fn no_container_outlives_a_cancel_a_timeout_or_its_worker() {
     for round in 0..rounds {
         // Lost jobs cost reputation, so each round has a worker of its own.
         let worker = cluster.add_worker_with(&config);
+        cluster.until_worker_logged(worker, "the container engine is ready").await;
         let options = ["--timeout-secs", if round % 5 == 1 { "1" } else { "600" }];
         let ids = [0; 4].map(|_| submit(&cluster, &image, &options, "exec sleep 600"));
         // With each round, the end comes at another step of the containers' start.
@@ -234,11 +258,7 @@ async fn a_container_has_only_its_own_cards() {
     let podman = Podman::start().await;
     let image = podman.push("tools:1", "1", &[]);
     let cards = [0; 2].map(|_| format!("GPU-{:032x}", rand::random::<u128>()));
-    let device = |card| json!({"name": card, "containerEdits": {"deviceNodes": [{"path": format!("/dev/{card}"), "type": "c", "major": 1, "minor": 3}]}});
-    fs::create_dir_all("/var/run/cdi").unwrap();
-    let spec = tempfile::Builder::new().suffix(".json").tempfile_in("/var/run/cdi").unwrap();
-    let devices = cards.each_ref().map(device);
-    fs::write(&spec, json!({"cdiVersion": "0.3.0", "kind": "nvidia.com/gpu", "devices": devices}).to_string()).unwrap();
+    let _devices = cdi_devices(&cards);
     let mut cluster = Cluster::start(1, 0).await;
     gpus::add_worker(&mut cluster, &gpus::listing(&cards), &podman.worker(&podman.engine, ""));
 
@@ -264,7 +284,7 @@ async fn a_worker_whose_engine_ignores_limits_takes_no_images() {
     cluster.add_worker_with(&podman.worker(&engine.split(' ').map(str::to_owned).collect::<Vec<_>>(), ""));
     let id = submit(&cluster, &format!("{}/tools:1", podman.registry), &[], "");
     until(secs(60), "explain names the cause", async || {
-        cluster.cli(0, &["job", "explain", &id]).contains("can not limit memory, processors, processes").then_some(())
+        cluster.cli(0, &["job", "explain", &id]).contains("cannot limit memory, processors, processes").then_some(())
     })
     .await;
     // A rootless podman leaves a process that keeps its namespace.
@@ -288,8 +308,7 @@ async fn measure_the_start_of_a_present_image() {
         };
         Duration::from_millis(secs * 1_000 + micros / 1_000 - begun)
     };
-    let bare =
-        ["run", "--rm", "--network=none", "--ulimit=nofile=1024", "--ulimit=nproc=4096", "--cgroup-parent=ciro-test"];
+
     let (mut ours, mut engines) = (vec![], vec![]);
     for turn in 0..21 {
         let body = json!({"type": "container", "payload": "", "image": image, "args": ["sh", "-c", script]});
@@ -297,7 +316,7 @@ async fn measure_the_start_of_a_present_image() {
         let id = cluster.client.accepted(0, &turn.to_string(), &body).await.body["id"].as_str().unwrap().to_owned();
         cluster.client.get_within(0, &format!("/jobs/{id}?wait=terminal&timeout_secs=60"), secs(70)).await;
         ours.push(since(begun, cluster.cli(0, &["job", "result", &id])));
-        engines.push(since(clock::now().0, podman.ask(&[&bare[..], &[&image, "sh", "-c", script]].concat())));
+        engines.push(since(clock::now().0, podman.ask(&[&BARE_RUN[..], &[&image, "sh", "-c", script]].concat())));
     }
     ours.sort();
     engines.sort();

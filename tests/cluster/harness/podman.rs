@@ -1,4 +1,5 @@
-//! A real podman with a store of its own, and a registry with an image of busybox.
+//! A real podman with a store of its own, and a registry with an image of busybox. With `CIRO_TEST_ENGINE=docker`,
+//! podman only builds the images, and a daemon of Docker runs them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,12 +17,24 @@ pub struct Podman {
     pub registry: String,
     /// The command up to its subcommand.
     pub engine: Vec<String>,
+    podman: Vec<String>,
+
     servers: Vec<Process>,
     dir: TempDir,
 }
 
 pub fn has_cgroups_v1() -> bool {
     Path::new("/sys/fs/cgroup/memory").is_dir()
+}
+
+pub fn is_docker() -> bool {
+    std::env::var("CIRO_TEST_ENGINE").is_ok_and(|engine| engine == "docker")
+}
+
+fn command(words: &[String]) -> Command {
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    command
 }
 
 impl Podman {
@@ -42,7 +55,24 @@ impl Podman {
              --tmpdir={at}/tmp --events-backend=file"
         );
         until(secs(30), "the registry listens", async || std::net::TcpStream::connect(&registry).ok()).await;
-        Self { engine: engine.split(' ').map(str::to_owned).collect(), registry, servers: vec![server], dir }
+        let podman: Vec<String> = engine.split(' ').map(str::to_owned).collect();
+        let mut started = Self { engine: podman.clone(), podman, registry, servers: vec![server], dir };
+        if is_docker() {
+            started.start_daemon().await;
+        }
+        started
+    }
+
+    async fn start_daemon(&mut self) {
+        // Its mounts end with it.
+        let mut daemon = Command::new("unshare");
+        daemon.args(["--mount", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/docker.sh")]).arg(self.dir.path());
+        self.servers.push(Process::spawn("dockerd", &mut daemon, &self.path("docker.log")));
+        self.engine = vec!["docker".to_owned(), format!("--host=unix://{}", self.path("docker.sock").display())];
+        until(secs(120), "Docker answers", async || {
+            command(&self.engine).arg("ps").output().unwrap().status.success().then_some(())
+        })
+        .await;
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -50,25 +80,25 @@ impl Podman {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.engine[0]);
-        command.args(&self.engine[1..]);
-        command
+        command(&self.podman)
     }
 
     pub fn ask(&self, arguments: &[&str]) -> String {
-        run(self.command().args(arguments))
+        run(command(&self.engine).args(arguments))
     }
 
-    /// Puts busybox into the registry, with a file `/version` and these lines of a Containerfile. The store keeps nothing.
+    /// Puts busybox into the registry, with a file `/version` and these lines of a Containerfile or options of
+    /// `import`. The store keeps nothing.
     pub fn push(&self, name: &str, version: &str, changes: &[&str]) -> String {
         let script = r#"mkdir -p "$0/bin" "$0/app" && cd "$0" && cp /bin/busybox bin && echo "$1" >version &&
             for tool in $(bin/busybox --list); do [ -e "bin/$tool" ] || ln -s busybox "bin/$tool"; done && tar -cf "$0.tar" ."#;
         run(Command::new("sh").args(["-c", script]).arg(self.path("root")).arg(version));
         let (draft, full) = ("localhost/draft", format!("{}/{name}", self.registry));
-        let changes = changes.iter().map(|change| format!("--change={change}"));
+        let changes =
+            changes.iter().map(|it| if it.starts_with('-') { (*it).to_owned() } else { format!("--change={it}") });
         run(self.command().arg("import").args(changes).arg(self.path("root.tar")).arg(draft));
-        self.ask(&["push", draft, &full]);
-        self.ask(&["rmi", draft]);
+        run(self.command().args(["push", draft, &full]));
+        run(self.command().args(["rmi", draft]));
         full
     }
 
@@ -104,7 +134,9 @@ impl Podman {
 impl Drop for Podman {
     fn drop(&mut self) {
         // A failed test may have left containers, and podman mounts its store.
-        self.command().args(["rm", "--all", "--force"]).output().ok();
+        let listed =
+            command(&self.engine).args(["ps", "--all", "--quiet"]).output().map(|it| it.stdout).unwrap_or_default();
+        command(&self.engine).args(["rm", "--force"]).args(String::from_utf8_lossy(&listed).lines()).output().ok();
         Command::new("umount").arg(self.path("store/overlay")).output().ok();
     }
 }
