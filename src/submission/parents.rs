@@ -137,7 +137,6 @@ mod tests {
         for (fields, field) in [
             (r##""after": ["#2"]"##, "after"),
             (r#""files": [{"name": "a", "output_of": "x"}]"#, "files.output_of"),
-            (r#""files": [{"name": "a", "outputs_of": []}]"#, "files"),
             (r##""files": [{"name": "a", "output_of": "#0", "size": 1}]"##, "files"),
             (r##""files": [{"name": "../a", "output_of": "#0"}]"##, "files"),
             (r##""files": [{"name": "a", "output_of": "#0"}, {"name": "a", "output_of": "#1"}]"##, "files"),

@@ -99,6 +99,6 @@ mod tests {
         let sent = proto::UnavailableType { r#type: "a".to_owned(), paused: false, detail: "\u{1b}x".repeat(500) };
         let heard = UnavailableType::from_proto(vec![sent; 50]);
         assert_eq!(heard.len(), 4);
-        assert!(heard[0].describe().starts_with("not ready: x x") && heard[0].detail.len() <= 128, "{heard:?}");
+        assert!(heard[0].describe().starts_with("not ready: x x") && heard[0].detail.len() <= DETAIL_MAX, "{heard:?}");
     }
 }

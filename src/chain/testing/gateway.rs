@@ -21,8 +21,8 @@ pub struct Network {
     /// The least price of L2 gas that the gateway accepts. Blocks say 8.
     pub gateway_l2_price: u128,
 
-    /// A transaction with more calls is refused for its gas.
-    pub calls_max: Option<u128>,
+    /// The limit for the L2 gas of a transaction. At `Some(0)`, it is set just below the next transaction's bound.
+    pub gas_max: Option<u128>,
     /// The account's balance in the fee token and the payment token, according to nodes and to the gateway.
     pub balance: u128,
     pub gateway_balance: u128,
@@ -57,7 +57,7 @@ impl Gateway {
             price: 1_000,
             gateway_price: 1_000,
             gateway_l2_price: 8,
-            calls_max: None,
+            gas_max: None,
             token_paused: None,
             balance: 10_u128.pow(20),
             gateway_balance: 10_u128.pow(20),
@@ -209,7 +209,10 @@ impl Network {
             self.refused.push(why.clone());
             return Answer::Error(63, json!(why));
         }
-        if self.calls_max.is_some_and(|most| number(&transaction["calldata"][0]) > most) {
+        if self.gas_max == Some(0) {
+            self.gas_max = Some(of("l2_gas", "max_amount") - 1);
+        }
+        if self.gas_max.is_some_and(|most| of("l2_gas", "max_amount") > most) {
             return self.refuse(format!("Max gas amount is too high: {}.", of("l2_gas", "max_amount")));
         }
 

@@ -107,7 +107,7 @@ fn a_child_that_allows_failed_parents_lacks_only_outputs_that_do_not_exist() {
     let (mut state, mut table) = (start(), child(3, &[1, 2]));
     let Command::Submit(submit) = &mut table else { unreachable!() };
     submit.spec.set_extension(JobExtension::AllowsFailedParents);
-    for command in [child(1, &[]), child(2, &[]), table] {
+    for command in [Command::RaiseLevel { to: 4 }, child(1, &[]), child(2, &[]), table] {
         apply(&mut state, command).unwrap();
     }
     run(&mut state, job(1), false).unwrap();

@@ -197,7 +197,7 @@ async fn events_are_read_again_from_before_the_oldest_block_that_is_kept() {
 async fn a_transaction_with_too_much_gas_is_split() {
     let world = World::new().await;
     world.submit(std::iter::once(register(1, Some(address(1)))).chain((1..=6).flat_map(|job| life(job, 1)))).await;
-    world.gateway.network().calls_max = Some(14);
+    world.gateway.network().gas_max = Some(0);
     world.run_until("settlement", async || world.is_settled()).await;
     assert!(world.gateway.network().refused[0].contains("too high"));
     assert!(world.gateway.network().landed.len() > 1);
