@@ -89,7 +89,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         let mut headers = BTreeMap::new();
         while let Some((name, value)) = self.line().await?.split_once(':') {
-            headers.insert(name.to_ascii_lowercase(), value.trim().to_owned());
+            let append = |earlier: &mut String| earlier.extend([", ", value.trim()]);
+            headers.entry(name.to_ascii_lowercase()).and_modify(append).or_insert_with(|| value.trim().to_owned());
         }
         let length = headers.get("content-length").map_or(0, |length| length.parse().unwrap());
         let mut body = vec![0; length];
