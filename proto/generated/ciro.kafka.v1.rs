@@ -106,6 +106,25 @@ pub struct Job {
     /// in place of the image's; empty = none; feature level 4
     #[prost(string, optional, tag = "34")]
     pub entrypoint: ::core::option::Option<::prost::alloc::string::String>,
+    /// store the directory outputs at this interval; feature level 4
+    #[prost(uint32, optional, tag = "35")]
+    pub save_every_secs: ::core::option::Option<u32>,
+    /// the first attempt finds it in outputs
+    #[prost(message, optional, tag = "36")]
+    pub resume_from: ::core::option::Option<Checkpoint>,
+    /// uploaded files that the job only reads; feature level 4
+    #[prost(message, repeated, tag = "37")]
+    pub shared: ::prost::alloc::vec::Vec<Attachment>,
+}
+/// The checkpoint of an earlier job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Checkpoint {
+    /// 64 hex digits
+    #[prost(string, optional, tag = "1")]
+    pub sha256: ::core::option::Option<::prost::alloc::string::String>,
+    /// bytes
+    #[prost(uint64, optional, tag = "2")]
+    pub size: ::core::option::Option<u64>,
 }
 /// Holds the results of strangers until trusted workers have checked a sample.
 #[derive(Clone, PartialEq, ::prost::Message)]

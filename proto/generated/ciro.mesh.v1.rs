@@ -496,6 +496,15 @@ pub struct Assignment {
     /// of parent_outputs; they exist even if no output is in them
     #[prost(string, repeated, tag = "20")]
     pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// 0: no checkpoints
+    #[prost(uint32, tag = "21")]
+    pub save_every_secs: u32,
+    /// an archive that becomes the directory outputs
+    #[prost(message, optional, tag = "22")]
+    pub checkpoint: ::core::option::Option<super::super::job::v1::FileRef>,
+    /// read-only; a name with a path adds a file to a directory
+    #[prost(message, repeated, tag = "23")]
+    pub shared: ::prost::alloc::vec::Vec<super::super::job::v1::Attachment>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {
@@ -579,10 +588,10 @@ pub struct LogPart {
     #[prost(bool, tag = "5")]
     pub merged: bool,
 }
-/// A worker may only read, and only the files of attempts that it holds.
+/// A worker may only read the files of attempts that it holds, and save their checkpoints.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileRequest {
-    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub body: ::core::option::Option<file_request::Body>,
 }
 /// Nested message and enum types in `FileRequest`.
@@ -604,7 +613,23 @@ pub mod file_request {
         Verify(super::VerifyCopy),
         #[prost(message, tag = "6")]
         Upload(super::UploadPart),
+        #[prost(message, tag = "7")]
+        Save(super::SaveCheckpoint),
     }
+}
+/// The receiver is to copy a checkpoint from the sender, like an output. Repeated until the answer is final.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SaveCheckpoint {
+    #[prost(message, optional, tag = "1")]
+    pub attempt: ::core::option::Option<AttemptRef>,
+    /// counts the saves of the attempt, from 1
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    #[prost(message, optional, tag = "3")]
+    pub file: ::core::option::Option<super::super::job::v1::FileRef>,
+    /// the attempt's run time when the checkpoint was packed
+    #[prost(uint64, tag = "4")]
+    pub used_ms: u64,
 }
 /// A part of a client's upload, for the member at which the upload began. Needs feature level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -641,6 +666,7 @@ pub struct VerifyCopy {
 pub struct FileReply {
     /// To copy: empty if the file is on disk, else copying, no_room, disk_failed or failed.
     /// To verify: intact, repaired, checking, missing or lost.
+    /// To save: empty if the checkpoint is stored, else copying, failed (ask another node) or refused.
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
     /// to copy: grows while the receiver copies any file
@@ -661,4 +687,7 @@ pub struct FileReply {
     /// to upload: JSON with the size of the draft, or with its end
     #[prost(string, tag = "7")]
     pub upload: ::prost::alloc::string::String,
+    /// to save: the reason, for people
+    #[prost(string, tag = "8")]
+    pub detail: ::prost::alloc::string::String,
 }

@@ -66,6 +66,10 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
         api.client().wait_linearizable(api.limits().read_deadline).await?;
     }
     let file = entry(&api, key).ok_or(FileError::Unknown(key.sha256))?;
+    if file.kind == Kind::Checkpoint && !file.is_spare {
+        // The job's next checkpoint then leaves this one in place. If the command fails, the download may still succeed.
+        let _ = api.client().submit(FileCommand::Downloaded(key).into(), api.limits().write_deadline).await;
+    }
     let content = FileRef { sha256: key.sha256, size: file.size };
     download::answer(&request, content, async |range| body(&api, &request, key, file, range).await).await
 }

@@ -23,6 +23,7 @@ pub(crate) mod read;
 pub mod receipt;
 mod requirements;
 mod rerun;
+mod result_body;
 mod runs;
 mod secrets;
 mod submit;
@@ -245,7 +246,7 @@ fn parts() -> Vec<Route> {
             .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/result", "Get the result of a completed job", read::result)
             .fresh()
-            .answers::<body::ResultBody>(200, "The output, its digest and the worker's signature")
+            .answers::<result_body::ResultBody>(200, "The output, its digest and the worker's signature")
             .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::ArchiveDamaged]),
         Route::get(
             Need::SeeJobs,

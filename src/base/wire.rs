@@ -14,7 +14,8 @@ pub use convert::{
     location_from_proto, location_to_proto, price_from_bytes, price_to_bytes, requirements_to_proto,
 };
 pub use files::{
-    attachment_from_proto, attachment_to_proto, file_from_proto, file_to_proto, parent_output_from_proto, variable,
+    attachment_from_proto, attachment_to_proto, file_from_proto, file_to_proto, parent_output_from_proto,
+    shared_from_proto, variable,
 };
 pub use mesh::{
     GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, reach, refused,
@@ -51,8 +52,14 @@ pub const NOT_READY: &str = "not_ready";
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 4] =
-    ["logs", ciro_domain::resources::FEATURE, ciro_domain::files::TREES, ciro_domain::container::IMAGE_OPTIONS];
+pub const FEATURES: [&str; 6] = [
+    "logs",
+    ciro_domain::resources::FEATURE,
+    ciro_domain::files::TREES,
+    ciro_domain::container::IMAGE_OPTIONS,
+    ciro_domain::checkpoints::FEATURE,
+    ciro_domain::files::shared::FEATURE,
+];
 
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.
 pub const ANNOUNCED_MAX: usize = 512;

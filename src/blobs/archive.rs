@@ -140,6 +140,13 @@ pub enum Content {
     /// The regular file with the bytes and the executable bit.
     File(PathBuf),
     Text(String),
+    /// The content of an entry of another archive.
+    Part {
+        of: PathBuf,
+        offset: u64,
+        size: u64,
+        is_executable: bool,
+    },
 }
 
 /// The bytes that an entry with a content of `size` bytes takes in an archive.
@@ -170,6 +177,12 @@ pub fn pack(entries: &Entries, out: impl Write, max_bytes: u64) -> Result<(), Er
             Content::Text(text) => {
                 let header = header(EntryType::Regular, false, text.len() as u64);
                 append(&mut builder, header, name, &mut text.as_bytes()).map_err(at(name))?;
+            }
+            &Content::Part { ref of, offset, size, is_executable } => {
+                let mut file = File::open(of).map_err(at(of))?;
+                io::Seek::seek(&mut file, io::SeekFrom::Start(offset)).map_err(at(of))?;
+                append(&mut builder, header(EntryType::Regular, is_executable, size), name, &mut file.take(size))
+                    .map_err(at(name))?;
             }
             Content::File(path) => {
                 let about = fs::symlink_metadata(path).map_err(at(path))?;

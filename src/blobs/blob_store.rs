@@ -18,6 +18,7 @@
 
 mod damage;
 mod names;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +43,7 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
 pub use self::damage::Condition;
 use self::names::{BLOCKS, DAMAGED, DRAFT};
+pub use self::room::Reserved;
 
 /// Bytes of a block. Each block has its own digest.
 pub const BLOCK: u64 = 256 * 1024;

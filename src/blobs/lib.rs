@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod blob_store;
+pub mod checkpoint;
 pub mod disk;
 
 pub mod outputs;

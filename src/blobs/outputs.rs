@@ -67,6 +67,17 @@ impl Outputs<'_> {
     ///
     /// The disk has failed, or the files are too large.
     pub fn pack(&self, out: impl Write) -> Result<usize, Error> {
+        let mut walk = self.walk()?;
+        walk.add_notice();
+        archive::pack(&walk.entries, out, self.max_bytes).map(|()| walk.left_out)
+    }
+
+    /// The entries that can be packed, without a notice.
+    pub(super) fn entries(&self) -> Result<Entries, Error> {
+        Ok(self.walk()?.entries)
+    }
+
+    fn walk(&self) -> Result<Walk<'_>, Error> {
         let root = Turn { is_copy: false, entries: 0, name: PathBuf::new(), source: PathBuf::new(), is_link: false };
         let (turns, entries) = ([root].into(), Entries::new());
         let mut walk =
@@ -75,8 +86,7 @@ impl Outputs<'_> {
             let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
             walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
         }
-        walk.add_notice();
-        archive::pack(&walk.entries, out, self.max_bytes).map(|()| walk.left_out)
+        Ok(walk)
     }
 
     /// The target of a link below the root, as the job would have found it. `None` unless it is below the root too.

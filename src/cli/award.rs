@@ -213,6 +213,7 @@ pub(super) fn weights(job: &Value) -> Option<Weights> {
 fn evidence(shown: &Value) -> Option<Evidence> {
     let offers = shown["offers"].as_array()?.iter().map(offer).collect::<Option<Vec<_>>>()?;
     Some(Evidence {
+        left_out: 0,
         scale: Scale { price: read(&shown["scale"]["price"])?, expected_ms: number(&shown["scale"]["expected_ms"])? },
         bids: number(&shown["bids"])?,
         offers: offers.into(),
@@ -289,7 +290,7 @@ mod tests {
         };
         let others = (2..).zip(others).map(|(n, fate)| offer(n, 400, *fate));
         let offers = std::iter::once(offer(1, 500, Fate::Won)).chain(others).collect();
-        Evidence { scale: Scale { price: Price(1), expected_ms: 1 }, bids: 4, offers, proof: None }
+        Evidence { scale: Scale { price: Price(1), expected_ms: 1 }, bids: 4, offers, proof: None, left_out: 0 }
     }
 
     fn line(cause: &str, attempt: u32, n: u8) -> Value {

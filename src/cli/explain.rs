@@ -68,6 +68,9 @@ fn sentences(answer: &Value) -> Vec<String> {
         Some(first),
         Some(if answer["reason"] == "price_too_low" { amounts::in_text(&detail) } else { detail }),
         award(answer),
+        answer["bids_left_out"].as_u64().filter(|bids| *bids > 0).map(|bids| {
+            format!("A worker that has its files or its image was preferred to {}.", counted(bids, "other bid"))
+        }),
         queue_position(answer),
         price(answer).map(|text| amounts::in_text(&text)),
     ];

@@ -85,6 +85,9 @@ pub enum Command {
         /// Replace files in --output-dir that have other contents
         #[arg(long, requires = "output_dir")]
         overwrite: bool,
+        /// The newest checkpoint of one job, also while it runs: unpacked into --output-dir, or else as a tar archive
+        #[arg(long, conflicts_with = "overwrite")]
+        saved: bool,
     },
     /// Show the standard output and standard error of a job, running or ended
     Logs(logs::Args),
@@ -152,6 +155,10 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Retry(jobs) => groups::change(&client, &jobs, Change::Retry, remote).await,
         Command::Wait { jobs, timeout } => {
             groups::wait(&client, &jobs, Limit::new(Duration::from_secs(timeout)), remote).await
+        }
+        Command::Result { jobs, output, output_dir, saved: true, .. } => {
+            let id = jobs.single().ok_or_else(|| Failure::usage("--saved takes the id of one job"))?;
+            until_interrupted(super::saved::fetch(&client, id, output.as_deref(), output_dir.as_deref(), remote)).await
         }
         Command::Result { jobs, output_dir: Some(directory), overwrite, .. } => {
             until_interrupted(output_dir::save_all(&client, &jobs, &directory, overwrite, remote)).await

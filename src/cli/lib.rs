@@ -54,6 +54,7 @@ mod rerun;
 mod restore;
 mod restore_files;
 mod run;
+mod saved;
 mod series;
 mod setup;
 mod start;

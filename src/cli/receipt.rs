@@ -327,6 +327,9 @@ fn metered_payment(receipt: &Value) -> Result<String, String> {
     let used_ms: u64 = number(&receipt["metered"]["used_ms"]).ok_or("it has no used_ms")?;
     let timeout_secs: u32 = number(&receipt["metered"]["timeout_secs"]).ok_or("it has no timeout_secs")?;
     let [award] = listed_awards(receipt)?[..] else { return Err("a metered job has only one run".to_owned()) };
+    if let Some(attempts) = receipt["metered"]["attempts"].as_array() {
+        return saved_payment(receipt, attempts, award, timeout_secs);
+    }
     let bid: Price = stated(award, "price")?;
     let due = metering::charge(bid, used_ms, timeout_secs);
     for run in runs(receipt).unwrap_or_default() {
@@ -337,6 +340,36 @@ fn metered_payment(receipt: &Value) -> Result<String, String> {
     match stated::<Price>(receipt, "price")? {
         price if price == due => Ok(format!("{due} for {used_ms} ms, at a bid of {bid} for {timeout_secs} s")),
         price => Err(format!("the worker is owed {due}, not {price}")),
+    }
+}
+
+/// The bill of a job with checkpoints. `award` is that of its last paid attempt.
+fn saved_payment(receipt: &Value, attempts: &[Value], award: &Value, timeout_secs: u32) -> Result<String, String> {
+    if !attempts.last().is_some_and(|last| ["attempt", "worker_id", "price"].iter().all(|it| last[it] == award[it])) {
+        return Err("the last paid attempt is not that of the award".to_owned());
+    }
+    let owed = |paid: &Value| {
+        let due = metering::charge(
+            stated(paid, "price")?,
+            number(&paid["used_ms"]).ok_or("it has no used_ms")?,
+            timeout_secs,
+        );
+        if stated::<Price>(paid, "owed")? == due {
+            Ok(due)
+        } else {
+            Err(format!("attempt {} is owed {due}", paid["attempt"]))
+        }
+    };
+    let due: Price = attempts.iter().map(owed).sum::<Result<_, String>>()?;
+    match stated::<Price>(receipt, "price")? {
+        price if price != due => Err(format!("the workers are owed {due}, not {price}")),
+        _ if stated(receipt, "max_price").is_ok_and(|most: Price| due > most) => {
+            Err(format!("{due} is above max_price"))
+        }
+        _ => Ok(format!(
+            "{due} for {} attempts; only the issuer vouches for their times and the earlier bids",
+            attempts.len()
+        )),
     }
 }
 

@@ -89,7 +89,7 @@ fn check_destination(path: &Path) -> Result<(), Failure> {
 }
 
 /// Creates the directory for the outputs, before the job costs time and money.
-fn empty_directory(path: &Path) -> Result<&Path, Failure> {
+pub(super) fn empty_directory(path: &Path) -> Result<&Path, Failure> {
     let failed = |error| Failure { kind: Kind::Usage, ..cannot("create", path, &error) };
     std::fs::create_dir_all(path).map_err(failed)?;
     if std::fs::read_dir(path).map_err(failed)?.next().is_some() {

@@ -4,6 +4,7 @@
 mod container;
 mod extras;
 mod parents;
+mod resume;
 mod sender;
 mod trust;
 
@@ -72,6 +73,8 @@ pub struct JobArgs {
     container: container::Args,
     #[command(flatten)]
     parents: parents::Args,
+    #[command(flatten)]
+    resume: resume::Args,
     /// The job type; workers declare which types they run
     #[arg(long = "type", short = 't', value_name = "TYPE")]
     kind: Option<String>,
@@ -153,11 +156,18 @@ pub struct JobArgs {
 
 impl JobArgs {
     /// The submission without its payload.
-    fn spec(&self) -> Result<Map<String, Value>, Failure> {
-        let mut spec = match &self.spec {
-            Some(path) => read_spec(path)?,
-            None => Map::new(),
-        };
+    fn spec(&self, earlier: Option<resume::Earlier>) -> Result<Map<String, Value>, Failure> {
+        let is_described = self.kind.is_some() || self.spec.is_some() || self.container.has_image();
+        let model = earlier.as_ref().filter(|_| !is_described);
+        let base = self.spec.as_deref().map(read_spec).transpose()?.or(model.map(resume::Earlier::submission));
+        let mut spec = self.with_flags(base.unwrap_or_default())?;
+        let has_input = !self.named().is_empty() || self.payload.is_some() || self.reference.is_given();
+        model.map_or(Ok(()), |job| job.add_input(&mut spec, has_input))?;
+        earlier.map_or(Ok(()), |job| job.add_checkpoint(&mut spec))?;
+        Ok(spec)
+    }
+
+    fn with_flags(&self, mut spec: Map<String, Value>) -> Result<Map<String, Value>, Failure> {
         if self.module.is_given() {
             spec.entry("type").or_insert_with(|| json!("wasm"));
         }
@@ -170,6 +180,7 @@ impl JobArgs {
         set("priority", self.priority.map(Value::from));
         set("max_price", self.max_price.clone().map(Value::from));
         set("metered", self.metered.then_some(Value::Bool(true)));
+        set("save_every_secs", self.resume.save_every.map(Value::from));
         set("deadline", self.deadline.clone().map(Value::from));
         set("timeout_secs", self.timeout_secs.map(Value::from));
         set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));
@@ -297,7 +308,7 @@ fn read_spec(path: &Path) -> Result<Map<String, Value>, Failure> {
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
-    let spec = args.job.spec()?;
+    let spec = args.job.spec(args.job.resume.earlier(client).await?)?;
     let sources = args.job.inputs(&spec, client).await?;
     let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, client, then).await?;
     if log.is_single() {
@@ -309,7 +320,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
 
 /// Submits a single job, and returns it.
 pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) -> Result<Value, Failure> {
-    let mut spec = args.spec()?;
+    let mut spec = args.spec(args.resume.earlier(client).await?)?;
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
     }

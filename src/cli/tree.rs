@@ -30,6 +30,9 @@ const KEY_BYTES_MAX: u64 = 16 << 10;
 
 /// Paths that a message names.
 const NAMED_MAX: usize = 12;
+/// In a shared directory, up to so many files of at least this size are sent on their own.
+const LARGE_MAX: usize = 250;
+const LARGE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -80,6 +83,25 @@ impl Tree {
 
     pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
         self.entries.iter().filter(|(_, content)| matches!(content, Content::File(_))).map(|(name, _)| name)
+    }
+
+    /// Removes the largest files, and returns them with their names below `top`.
+    pub fn take_large(&mut self, top: &str) -> Vec<(String, PathBuf)> {
+        let large = self.entries.iter().filter_map(|(name, content)| {
+            let Content::File(path) = content else { return None };
+            let size = path.metadata().ok()?.len();
+            let shown = format!("{top}/{}", name.to_str()?);
+            let is_name = shown.len() <= ciro_domain::files::shared::PATH_MAX && !shown.contains(char::is_control);
+            (size >= LARGE_BYTES && is_name).then(|| (size, shown, name.clone(), path.clone()))
+        });
+        let mut large: Vec<_> = large.collect();
+        large.sort();
+        let take = |(size, shown, name, path)| {
+            self.entries.remove::<PathBuf>(&name);
+            self.bytes = self.bytes.saturating_sub(size);
+            (shown, path)
+        };
+        large.into_iter().rev().take(LARGE_MAX).map(take).collect()
     }
 
     fn report(&self, directory: &Path, purpose: Purpose) {

@@ -45,3 +45,11 @@ fn read_hidden(terminal: &Stdin, usual: &Termios, prompt: &str) -> io::Result<St
         line => String::from_utf8(line.to_vec()).map_err(io::Error::other),
     }
 }
+
+/// A number of seconds, or a duration with a unit.
+pub fn seconds(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .ok()
+        .or_else(|| ciro_base::text_input::parse_duration(text, 1_000))
+        .ok_or("expected seconds, or a duration such as 90s, 10m or 2h")
+}

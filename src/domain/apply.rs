@@ -15,6 +15,7 @@ mod access;
 mod accounts;
 mod callbacks;
 mod chain;
+mod checkpoints;
 mod checks;
 mod children;
 mod disconnected_runs;
@@ -410,8 +411,11 @@ impl Applier<'_> {
         if job.lot().is_some() {
             return self.waste_attempt(id, attempt, cause, error);
         }
-        let failures = job.failures.saturating_add(1);
+        let failures = job.failures.saturating_add((!job.is_free_loss(attempt, &error.code)).into());
         let retried = delay_ms.filter(|_| failures < job.failures_max());
+        if let Some(ended) = retried.and_then(|_| self.end_without_budget(id, attempt)) {
+            return ended;
+        }
         let next = self.state.now.after_ms(retried.unwrap_or(0));
         let change = |job: &mut Job| {
             job.failures = failures;

@@ -73,6 +73,9 @@ pub struct Evidence {
     pub offers: Box<[ScoredBid]>,
     /// Proof that the winner signed its bid.
     pub proof: Option<Box<Proof>>,
+    /// Bids that the leader left out, because a worker that has the job's data bid no higher a price.
+    #[serde(skip)]
+    pub left_out: u8,
 }
 
 /// [`Evidence`] in compact form, as the log and the state keep it for every job.
@@ -96,21 +99,30 @@ struct Compact {
 impl PackedEvidence {
     /// `None` if the first bid is not the winner's.
     pub fn of(evidence: Evidence) -> Option<Self> {
-        let Evidence { scale, bids, offers, proof } = evidence;
+        let Evidence { scale, bids, offers, proof, left_out } = evidence;
         let mut offers = offers.into_vec().into_iter();
         let ScoredBid { terms, cost, fate: Fate::Won, .. } = offers.next()? else { return None };
         let won = BidTerms { price: Price(0), ..terms };
         let compact = Compact { scale, bids, won, cost, others: offers.collect(), proof };
-        bincode::serde::encode_to_vec(compact, bincode::config::standard()).ok().map(|bytes| Self(bytes.into()))
+        let mut bytes = bincode::serde::encode_to_vec(compact, bincode::config::standard()).ok()?;
+        // Earlier releases ignore a byte at the end.
+        bytes.extend((left_out > 0).then_some(left_out));
+        Some(Self(bytes.into()))
     }
 
     /// The evidence of an award to `worker` for `price`. `None` if the bytes are damaged.
     pub fn open(&self, worker: WorkerId, price: Price) -> Option<Evidence> {
         let config = bincode::config::standard().with_limit::<SEALED_MAX>();
-        let (compact, _): (Compact, _) = bincode::serde::decode_from_slice(&self.0, config).ok()?;
+        let (compact, length): (Compact, _) = bincode::serde::decode_from_slice(&self.0, config).ok()?;
         let Compact { scale, bids, won, cost, others, proof } = compact;
         let won = ScoredBid { worker, terms: BidTerms { price, ..won }, cost, fate: Fate::Won };
-        Some(Evidence { scale, bids, offers: std::iter::once(won).chain(others).collect(), proof })
+        Some(Evidence {
+            scale,
+            bids,
+            offers: std::iter::once(won).chain(others).collect(),
+            proof,
+            left_out: self.0.get(length).copied().unwrap_or(0),
+        })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -274,7 +286,7 @@ impl<'a> Market<'a> {
         }
         let (price, bids) = (won.terms.price, u32::try_from(self.offers.len()).unwrap_or(u32::MAX));
         let offers = std::iter::once(won).chain(others).take(OFFERS_MAX).collect();
-        let evidence = Evidence { scale: self.scale, bids, offers, proof: None };
+        let evidence = Evidence { scale: self.scale, bids, offers, proof: None, left_out: 0 };
         Some(Win { job: self.job.id, attempt: self.job.attempt.checked_add(1)?, worker, price, evidence })
     }
 }
@@ -308,7 +320,7 @@ fn terms(job: &Job, bid: &Bid, worker: &Worker, known: &BTreeMap<WorkerId, Bidde
 
 /// Whether an attempt of `job` already failed on `worker`. A machine that cannot run the job fails fast, so it is
 /// always idle and would win every further attempt.
-fn let_down(job: &Job, worker: WorkerId) -> bool {
+pub fn let_down(job: &Job, worker: WorkerId) -> bool {
     job.history.iter().any(|line| line.worker == Some(worker) && line.cause.counts_against_worker())
 }
 

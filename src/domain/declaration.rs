@@ -160,7 +160,7 @@ fn file_level(command: &FileCommand) -> u32 {
     match command {
         Put { .. } | Renew { .. } | Downloaded(_) | Remove(_) | Expire { .. } => EXTENSIONS,
         AcceptOutput { .. } | SetQuotas(_) => EXTENSIONS,
-        Evict { .. } | ForgetOutput(_) => MARKET,
+        Evict { .. } | ForgetOutput(_) | Save { .. } => MARKET,
     }
 }
 

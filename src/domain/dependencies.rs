@@ -210,7 +210,10 @@ impl JobSpec {
 
     /// Whether the job's command gets a directory of files.
     pub fn has_files(&self) -> bool {
-        !self.attachments().is_empty() || !self.outputs_of().iter().all(OutputsOf::is_input) || self.is_judge()
+        !self.attachments().is_empty()
+            || !self.shared().is_empty()
+            || !self.outputs_of().iter().all(OutputsOf::is_input)
+            || self.is_judge()
     }
 
     pub fn awaits_parents(&self) -> bool {

@@ -22,6 +22,7 @@ use super::ids::{JobId, WorkerId};
 use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
+use crate::checkpoints::Saving;
 
 /// The memory for a parent with its index entry, or for an output with its digest.
 const PARENT_BYTES: usize = 64;
@@ -70,6 +71,11 @@ pub enum JobExtension {
     ExitIsFinal,
 
     ImageOptions(Box<ImageOptions>),
+    /// See [`super::checkpoints`].
+    SaveEverySecs(u32),
+    ResumeFrom(FileRef),
+    /// See [`super::files::shared`].
+    Shared(Box<[Attachment]>),
 
     // Only `apply` adds the following ones.
     Checking(Box<Checking>),
@@ -82,6 +88,7 @@ pub enum JobExtension {
     InputKept,
     /// The time that a metered job pays for. Added when it ends.
     UsedMs(u64),
+    Saving(Box<Saving>),
 }
 
 impl JobExtension {
@@ -106,6 +113,9 @@ impl JobExtension {
             Self::Check(_) | Self::Checking(_) | Self::CheckOf(_) => "check",
             Self::ExtraRuns(_) => "redundancy",
             Self::InputKept => "payload",
+            Self::SaveEverySecs(_) | Self::Saving(_) => "save_every_secs",
+            Self::ResumeFrom(_) => "resume_from",
+            Self::Shared(_) => "shared",
             Self::Metered | Self::UsedMs(_) => "metered",
         }
     }
@@ -120,6 +130,8 @@ impl JobExtension {
             Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) | Self::Metered => true,
 
             Self::AllowsFailedParents | Self::ExitIsFinal | Self::ImageOptions(_) => true,
+            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Shared(_) => true,
+            Self::Saving(_) => false,
         }
     }
 
@@ -132,7 +144,10 @@ impl JobExtension {
             Self::After(parents) => parents.len() * PARENT_BYTES,
             Self::OutputsOf(all) => all.iter().map(|of| of.jobs.len() * (of.name.len() + PARENT_BYTES)).sum(),
             Self::Container(it) => it.args.iter().chain([&it.image, &it.workdir]).map(text).sum(),
-            Self::Attachments(all) => all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum(),
+            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Saving(_) => 0,
+            Self::Attachments(all) | Self::Shared(all) => {
+                all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum()
+            }
             Self::Env(env) => env.keys().chain(env.values()).map(text).sum(),
             Self::SecretNames(names) => names.iter().map(text).sum(),
             Self::SecretsFile(_) => size_of::<FileRef>(),
@@ -159,6 +174,7 @@ impl Extension for JobExtension {
             Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => MARKET,
             Self::ImageOptions(_) => MARKET,
+            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Saving(_) | Self::Shared(_) => MARKET,
         }
     }
 }

@@ -15,6 +15,7 @@
 mod job_inputs;
 mod outputs;
 mod queries;
+pub mod shared;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,7 +92,6 @@ pub struct File {
     pub is_spare: bool,
 }
 
-/// An entry that is made again keeps the later of its two kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     Upload,
@@ -100,12 +100,20 @@ pub enum Kind {
     Secrets,
     /// An output that waits for the check of its lot. Only judges get it.
     Held,
+    /// The saved outputs of an unfinished job, with no other use. The attempt's next checkpoint replaces it.
+    Checkpoint,
 }
 
 impl Kind {
     /// Whether clients may list and read such files.
     pub fn is_visible(self) -> bool {
-        matches!(self, Self::Upload | Self::Output)
+        matches!(self, Self::Upload | Self::Output | Self::Checkpoint)
+    }
+
+    /// The kind of an entry that is made again: the later one, except that any other use outlasts a checkpoint.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        if self.max(other) == Self::Checkpoint { self.min(other) } else { self.max(other) }
     }
 }
 
@@ -161,7 +169,7 @@ pub enum FileCommand {
         key: FileKey,
         kind: Kind,
     },
-    /// An output was downloaded whole.
+    /// An output was downloaded whole, or the download of a checkpoint begins.
     Downloaded(FileKey),
     Remove(FileKey),
     /// Removes up to this many files whose time is over.
@@ -181,6 +189,11 @@ pub enum FileCommand {
     },
     /// Gives up on an [`Unstored`] output.
     ForgetOutput(FileKey),
+    /// Makes an entry for a checkpoint, and records it with its job.
+    Save {
+        save: Box<crate::checkpoints::Save>,
+        copies: Copies,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -77,6 +77,19 @@ fn check_checked(state: &State, job: &Job) {
     }
 }
 
+/// An unfinished job has all its checkpoints, and the contract can pay what any job owes.
+fn check_saved(state: &State, job: &Job) {
+    let is_stored = |it: &crate::checkpoints::Checkpoint| {
+        state.files().get(&crate::files::FileKey::of(job.source, it.file.sha256)).is_some()
+    };
+    assert!(job.state.is_final() || job.spec.checkpoints().iter().all(is_stored), "{} has lost a checkpoint", job.id);
+    assert!(job.spec.checkpoints().is_sorted_by(|a, b| a.attempt < b.attempt));
+    let owed: Vec<u128> = job.saved_shares().values().map(|amount| amount.0).filter(|amount| *amount > 0).collect();
+    assert!(job.spec.max_price.is_none_or(|most| owed.iter().sum::<u128>() <= most.0), "{} owes too much", job.id);
+    assert!(owed.len() <= crate::checkpoints::PAYEES_MAX);
+    assert!(job.state.is_final() || !job.runs.is_empty() || job.budget_obstacle().is_none(), "{} is stuck", job.id);
+}
+
 fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert_eq!(job.id, id);
     let holders: BTreeSet<WorkerId> = job.runs_held().map(|run| run.award.worker).collect();
@@ -88,6 +101,7 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
     check_runs(state, job);
     check_checked(state, job);
+    check_saved(state, job);
     assert!(job.runs.iter().all(|run| job.owed(run) <= Some(run.award.price)), "{id} owes more than a bid");
     assert_eq!(job.used_ms().is_some(), job.spec.is_metered() && job.state.is_final() && job.is_billed());
     assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_run()), "{id} runs before its parents");
@@ -292,6 +306,8 @@ pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply])
         // Unchanged jobs are shared between the states.
         let touched = is.job(job.id).filter(|now| !Arc::ptr_eq(now, job));
         let Some(now) = touched.filter(|now| now.submitted_index == job.submitted_index) else { continue };
+        let newest = |job: &Job| job.spec.checkpoints().last().map(|last| (last.attempt, last.number));
+        assert!(newest(now) >= newest(job), "a checkpoint went back in time");
         let reopened = now.history.iter().filter(|line| line.cause == Cause::Reopened && line.index == is.applied());
         if reopened.count() > 0 {
             assert!(now.attempt >= job.attempt);
@@ -331,9 +347,10 @@ fn check_untold(was: &State, is: &State, record: &LogEntry) {
     }
 }
 
-/// The part of a finished job that never changes: without the callback and the award evidence.
+/// The part of a finished job that never changes: without the callback, the award evidence and the checkpoints.
 fn kept(job: &Job) -> Job {
     let mut job = Job { callback: None, ..job.clone() };
+    job.spec.change_saving(|saving| saving.checkpoints.clear());
     job.runs.iter_mut().for_each(|run| run.award.evidence = None);
     job
 }

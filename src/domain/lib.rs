@@ -15,6 +15,7 @@ pub mod boxed_default;
 pub mod callback;
 pub mod chain;
 pub mod check;
+pub mod checkpoints;
 pub mod clearing;
 pub mod command;
 pub mod container;

@@ -152,7 +152,7 @@ pub(super) fn batch_id(source: Source, spec: &JobSpec) -> BatchId {
     let image = spec.container().map(|container| &container.image);
     let mut bytes = Vec::new();
     // Writing to memory does not fail.
-    let _ = encode((source, &spec.client_address, &spec.kind, image, spec.check()), &mut bytes);
+    let _ = encode((source, &spec.client_address, &spec.kind, image, spec.shared(), spec.check()), &mut bytes);
     Digest::of(&bytes)
 }
 

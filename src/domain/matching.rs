@@ -167,6 +167,8 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.is_metered().then_some(b'm'));
 
     bytes.extend(spec.needs_trees().then_some(b't'));
+    bytes.extend(spec.saves().then_some(b'c'));
+    bytes.extend(spec.shared().first().map(|_| b's'));
     bytes.extend(spec.image_options().map(|_| b'i'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {

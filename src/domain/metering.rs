@@ -1,7 +1,7 @@
 //! Metered jobs, which pay for the time that they use: bid × time used ÷ timeout.
 //!
 //! Such a job also pays when a cancel, its deadline, its timeout or its own exit code ends it. An attempt that is lost,
-//! or that fails because of its worker, is free.
+//! or that fails because of its worker, is free, except for the time that it has [saved](super::checkpoints).
 //!
 //! Invariants
 //!
@@ -12,6 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::extension::{JobExtension, WorkerExtension};
+use crate::run::Run;
 use crate::worker::Capabilities;
 use crate::{Job, JobSpec, JobState, Price};
 
@@ -40,6 +41,17 @@ pub fn charge(bid: Price, used_ms: u64, timeout_secs: u32) -> Price {
     Price(bid.0 / timeout_ms * used_ms + (bid.0 % timeout_ms * used_ms).div_ceil(timeout_ms))
 }
 
+/// The longest time whose [`charge`] is at most `amount`, up to the timeout.
+pub fn bought_ms(bid: Price, amount: Price, timeout_secs: u32) -> u64 {
+    let timeout_ms = u128::from(timeout_secs) * 1_000;
+    let bought = match amount.0.checked_mul(timeout_ms) {
+        _ if amount >= bid => timeout_ms,
+        Some(product) => product / bid.0,
+        None => amount.0 / bid.0.div_ceil(timeout_ms),
+    };
+    u64::try_from(bought).unwrap_or(u64::MAX)
+}
+
 impl Capabilities {
     pub fn hourly_prices(&self) -> Option<HourlyPrices> {
         self.extensions.iter().find_map(|extension| match extension {
@@ -56,8 +68,13 @@ impl JobSpec {
 }
 
 impl Job {
-    /// The time that a metered job pays for, once it has ended.
+    /// The time that a metered job pays for, once it has ended. A job with checkpoints that has failed and owes nothing has
+    /// none, so that it can be retried.
     pub fn used_ms(&self) -> Option<u64> {
+        if let paid @ [_, ..] = self.paid_runs() {
+            let owes = self.state.is_final() && paid.iter().any(|paid| self.charge_for(paid).0 > 0);
+            return (owes || self.state == JobState::Completed).then(|| paid.iter().map(|paid| paid.used_ms).sum());
+        }
         self.spec.extensions.iter().find_map(|extension| match extension {
             JobExtension::UsedMs(ms) => Some(*ms),
             _ => None,
@@ -67,6 +84,13 @@ impl Job {
     /// Whether the job has ended with a payment, which may be 0. Such a job has a receipt.
     pub fn is_billed(&self) -> bool {
         self.state == JobState::Completed || self.used_ms().is_some()
+    }
+
+    /// The last run that a billed job pays for.
+    pub fn billed_run(&self) -> Option<&Run> {
+        let last_paid = self.paid_runs().last().map(|paid| &paid.run);
+        let leading = self.leading_run().filter(|run| last_paid.is_none_or(|paid| paid.attempt == run.attempt));
+        leading.or(last_paid).filter(|_| self.is_billed())
     }
 
     /// Whether the job has ended without a payment, so that its escrow goes back.

@@ -210,12 +210,14 @@ impl Job {
     /// failure, so one must be left.
     pub fn needs_run(&self) -> bool {
         let disconnected = self.runs.iter().filter(|run| run.is_disconnected()).count();
-        let lost = u32::try_from(disconnected).unwrap_or(u32::MAX);
+        let unsaved = self.runs.iter().filter(|run| run.is_disconnected() && !self.has_saved(run.attempt)).count();
+        let lost = u32::try_from(unsaved).unwrap_or(u32::MAX);
         !self.awaits_chain
             && !self.spec.awaits_parents()
             && !self.state.is_final()
             && self.runs.len() - disconnected < self.runs_max()
             && self.failures.saturating_add(lost) < self.failures_max()
+            && self.budget_obstacle().is_none()
     }
 
     /// Whether the worker already has a run or a vote of this job.
@@ -278,6 +280,12 @@ impl Job {
     /// `None` until the job has ended.
     pub fn owed(&self, run: &Run) -> Option<Price> {
         self.state.is_final().then(|| match self.used_ms() {
+            Some(_) if self.spec.saves() => self
+                .paid_runs()
+                .iter()
+                .filter(|paid| paid.run.attempt == run.attempt)
+                .map(|paid| self.charge_for(paid))
+                .sum(),
             Some(used_ms) => metering::charge(run.award.price, used_ms, self.spec.timeout_secs),
             None if self.counts(run) => run.award.price,
             None => Price(0),
@@ -287,7 +295,8 @@ impl Job {
     /// The workers that the job pays, with their amounts, which may be 0.
     pub fn shares(&self) -> impl Iterator<Item = (WorkerId, Price)> {
         let billed = self.runs.iter().filter(|run| self.counts(run) || self.used_ms().is_some());
-        billed.filter_map(|run| Some((run.award.worker, self.owed(run)?)))
+        let of_runs = billed.filter(|_| !self.spec.saves()).filter_map(|run| Some((run.award.worker, self.owed(run)?)));
+        of_runs.chain(self.saved_shares().into_iter().filter(|_| self.is_billed()))
     }
 
     /// The amount owed to all workers. `None` until the job has ended.

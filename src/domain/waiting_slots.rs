@@ -54,6 +54,7 @@ impl Job {
             && spec.redundancy <= 1
             && !spec.needs_more_than_a_slot()
             && !needs_files
+            && !spec.saves()
             && spec.input.size.saturating_add(extended as u64) <= JOB_MAX_BYTES
             && self.failures.saturating_add(1) < self.failures_max()
     }

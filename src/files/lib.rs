@@ -14,6 +14,7 @@
 
 mod bucket;
 mod census;
+mod checkpoints;
 mod copies;
 mod directory;
 mod disk;
@@ -141,6 +142,7 @@ struct Shared {
     disk: disk::Disk,
     bucket: Option<bucket::Bucket>,
     uploads: uploads::Uploads,
+    saves: checkpoints::Saves,
     downloads: download::Downloads,
     repair: repair::Progress,
     inventory: Mutex<inventory::Inventory>,
@@ -190,6 +192,7 @@ impl Opened {
             disk,
             bucket,
             uploads: Default::default(),
+            saves: Default::default(),
             downloads: Default::default(),
             repair: Default::default(),
             lost_objects: Default::default(),

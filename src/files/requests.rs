@@ -30,6 +30,7 @@ impl Files {
             Body::Link(sha256) => {
                 FileReply { url: self.link(peer, wire::digest(&sha256)?).await, ..Default::default() }
             }
+            Body::Save(save) => self.answer_save(peer, &save).await?,
             Body::Copy(file) if is_member => self.answer_copy(peer, wire::file_from_proto(&file)?).await,
             Body::CheckCopies(question) if is_member => self.answer_check(&question),
             Body::Verify(VerifyCopy { file, begin }) if is_member => {

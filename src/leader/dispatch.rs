@@ -198,6 +198,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
     let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment } = item;
     let input = &job.spec.input;
+    let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
     // A worker downloads a parent's output like any stored file.
     let uri = job.spec.input_parent().map(|_| ciro_domain::files::URI).or(input.uri.as_deref());
@@ -210,7 +211,10 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
             uri: uri.unwrap_or_default().to_owned(),
             inline: payload.as_ref().map(|bytes| bytes::Bytes::copy_from_slice(bytes)).unwrap_or_default(),
         }),
-        timeout_secs: job.spec.timeout_secs,
+        timeout_secs: bought_secs.unwrap_or(job.spec.timeout_secs).max(1),
+        save_every_secs: job.spec.save_every_secs().unwrap_or(0),
+        checkpoint: job.spec.start_checkpoint().map(wire::file_to_proto),
+        shared: job.spec.shared().iter().map(wire::attachment_to_proto).collect(),
         lease_ms: u32::try_from(*lease_ms).unwrap_or(u32::MAX),
         request_id: job.id.to_string(),
         traceparent: traces::traceparent(job.id, traces::Name::Run(*attempt)).unwrap_or_default(),

@@ -45,6 +45,8 @@ const OMISSION_GRACE_MS: u64 = 2_000;
 
 /// Age at which a run's short first lease is renewed: most runs end before.
 const LASTING_MS: u64 = 2_000;
+/// The size that is assumed for a job's next checkpoint, unless its last one was larger.
+const CHECKPOINT_BYTES_MIN: u64 = 32 << 20;
 
 /// How long a step waits for answers to renewals.
 const ANSWERS_WAIT: Duration = Duration::from_millis(100);
@@ -215,7 +217,7 @@ impl Leases {
     /// Whether the worker should have ended the attempt at its timeout, more than a lease ago.
     fn overran(&self, key: Key, job: &Job, award: &Award, input: LeaseInput) -> bool {
         let began = award.started_at.unwrap_or(award.assigned_at);
-        let download = Duration::from_millis(job.spec.download_ms());
+        let download = Duration::from_millis(job.spec.download_ms() + last_saves_ms(job));
         let longest = download + Duration::from_secs(job.spec.timeout_secs.into()) + input.lease;
         let seen = self.seen.get(&key).map(|first| input.instant.saturating_duration_since(*first));
         input.at.since(began) > millis(longest) && seen.is_some_and(|seen| seen > longest)
@@ -283,6 +285,12 @@ fn is_due(award: &Award, now: Timestamp, lease: Duration) -> bool {
     let (left, first) = (award.lease_until.since(now), award.lease_until.since(award.assigned_at));
     let lasts = now.since(award.assigned_at) >= LASTING_MS || left < first * 2 / 3;
     lasts && left < millis(lease) * 2 / 3
+}
+
+/// The time for two checkpoints on the slowest link: the one under way at the timeout, and the last one.
+fn last_saves_ms(job: &Job) -> u64 {
+    let bytes = job.spec.start_checkpoint().map_or(0, |file| file.size).max(CHECKPOINT_BYTES_MIN);
+    if job.spec.saves() { 2 * bytes / ciro_domain::files::RATE_MIN } else { 0 }
 }
 
 fn lost_run(job: JobId, attempt: u32, worker: WorkerId) -> Command {

@@ -20,14 +20,16 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let attachments = submission.files.as_deref().and_then(|all| files::attachments(all).transpose());
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
-    let metered = (submission.metered == Some(true)).then(|| metered(submission));
+    let saving = super::checkpoints::extensions(submission)?;
+    let metered = (submission.metered == Some(true) || !saving.is_empty()).then(|| metered(submission));
     let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
     let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
 
     let simple =
         [submission.name.as_deref().map(name), grace, attachments, env, secrets, metered, exit].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
-    simple.chain(others.chain(super::trust::extensions(submission)?).map(Ok)).collect()
+    let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
+    saving.into_iter().map(Ok).chain(simple).chain(others.map(Ok)).collect()
 }
 
 fn metered(submission: &Submission) -> Result<JobExtension, FieldError> {

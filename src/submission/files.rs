@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_base::secret::Secret;
 use ciro_domain::extension::JobExtension;
 use ciro_domain::files::PROJECT;
+use ciro_domain::files::shared;
 use ciro_domain::files::{ATTACHMENTS_MAX, Attachment, ENV_BYTES, FileRef, is_attachment_name, is_variable_name};
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -50,17 +51,39 @@ pub(super) fn attachments(files: &[AttachmentDto]) -> Result<Option<JobExtension
     if !files.iter().all(|file| is_valid(file) && names.insert(&file.name)) {
         return Err(invalid("files", "files must have different names of 1 to 255 bytes, without a slash".to_owned()));
     }
-    let check = |file: &AttachmentDto| {
-        let Some((sha256, size)) = file.sha256.as_ref().zip(file.size) else {
-            return Err(invalid("files", "an uploaded item of files must have sha256 and size".to_owned()));
-        };
-        let (sha256, size) = (digest("files.sha256", sha256)?, integer("files.size", Some(size), 0..=SIZE_MAX, 0)?);
-        Ok(Attachment { name: file.name.clone(), file: FileRef { sha256, size }, unpack: file.unpack })
-    };
+
     let uploads = files.iter().filter(|file| file.output_of.is_none() && file.outputs_of.is_none());
-    let mut all: Box<[Attachment]> = uploads.map(check).collect::<Result<_, _>>()?;
+    let mut all: Box<[Attachment]> =
+        uploads.map(|file| uploaded(file, ["files", "files.sha256", "files.size"])).collect::<Result<_, _>>()?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok((!all.is_empty()).then_some(JobExtension::Attachments(all)))
+}
+
+fn uploaded(file: &AttachmentDto, [list, of_sha256, of_size]: [&'static str; 3]) -> Result<Attachment, FieldError> {
+    let Some((sha256, size)) = file.sha256.as_ref().zip(file.size) else {
+        return Err(invalid(list, format!("an uploaded item of {list} must have sha256 and size")));
+    };
+    let (sha256, size) = (digest(of_sha256, sha256)?, integer(of_size, Some(size), 0..=SIZE_MAX, 0)?);
+    Ok(Attachment { name: file.name.clone(), file: FileRef { sha256, size }, unpack: file.unpack })
+}
+
+pub(super) fn shared(submission: &super::Submission) -> Result<Option<JobExtension>, FieldError> {
+    let Some(given @ [_, ..]) = submission.shared.as_deref() else { return Ok(None) };
+    let refuse = |rule: &str| Err(invalid("shared", format!("shared must have {rule}")));
+    if given.iter().any(|item| item.output_of.is_some() || item.outputs_of.is_some()) {
+        return refuse("only uploaded files");
+    }
+    let items = given.iter().map(|item| uploaded(item, ["shared", "shared.sha256", "shared.size"]));
+    let mut items: Box<[Attachment]> = items.collect::<Result<_, _>>()?;
+    items.sort_by(|a, b| a.name.cmp(&b.name));
+    if !shared::are_valid(&items) {
+        return refuse("at most 64 different names without a colon, and 512 items with the paths below its archives");
+    }
+    let is_taken = |name: &str| name == "outputs" || submission.files.iter().flatten().any(|file| file.name == name);
+    if items.iter().any(|item| is_taken(&item.name)) {
+        return refuse("other names than outputs, and than those in files");
+    }
+    Ok(Some(JobExtension::Shared(items)))
 }
 
 /// A number counts as its text.

@@ -8,6 +8,7 @@
 //! submission is a retry, so callers use [`ValidSubmission::deadline_ahead`] when they know.
 
 mod callback;
+mod checkpoints;
 pub mod decode;
 pub mod escalation;
 mod extensions;
@@ -177,6 +178,15 @@ pub struct Submission {
     /// Wait only for the end of the parents. The outputs of those that did not complete are missing in `files`. Needs
     /// feature level 4.
     pub allow_failed_parents: Option<bool>,
+    /// Store the directory `outputs` at this interval, for the next attempt. Implies `metered`. Needs feature level 4.
+    #[schema(value_type = Option<u32>, minimum = 1, maximum = 604800)]
+    pub save_every_secs: Option<Int>,
+    #[serde(default, deserialize_with = "decode::object")]
+    pub resume_from: Option<checkpoints::CheckpointDto>,
+    /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.
+    /// Needs feature level 4.
+    #[schema(max_items = 512)]
+    pub shared: Option<Vec<AttachmentDto>>,
 }
 
 /// An error in a field.

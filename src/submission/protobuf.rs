@@ -5,6 +5,7 @@
 
 use ciro_base::wire::proto::kafka::v1 as proto;
 
+use super::checkpoints::CheckpointDto;
 use super::decode::Int;
 use super::escalation::EscalationDto;
 use super::settlement::from_fields;
@@ -51,6 +52,11 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         outputs: job.outputs,
         check: job.check.map(check_options),
         metered: job.metered,
+        save_every_secs: int(job.save_every_secs),
+        resume_from: job
+            .resume_from
+            .map(|from| CheckpointDto { sha256: from.sha256().to_owned(), size: Int(from.size().into()) }),
+        shared: Some(job.shared.into_iter().map(attachment).collect()),
         image_defaults: job.image_defaults,
         entrypoint: job.entrypoint,
         input_of: job.input_of,

@@ -91,6 +91,7 @@ fn container(submission: &Submission) -> Result<Option<Container>, FieldError> {
         let stray = given.into_iter().find(|(_, is_given)| *is_given);
         return stray.map_or(Ok(None), |(field, _)| Err(invalid(field, format!("{field} needs an image"))));
     };
+    let outputs = outputs || submission.save_every_secs.is_some();
     let container = Container { image: full_image_name(name.trim()).unwrap_or_default(), args, workdir, outputs };
     let (field, rule) = match container.invalid_field() {
         Some("image") => ("image", "a name in lower case, such as python:3.12 or ghcr.io/acme/train:v1".to_owned()),

@@ -136,7 +136,12 @@ fn check(dto: &CheckDto) -> Result<Check, FieldError> {
 /// Refuses a check that does not go with the job's other fields.
 pub(super) fn ensure_check_fits(spec: &JobSpec) -> Result<(), FieldError> {
     let Some(check) = spec.check() else { return Ok(()) };
-    let mut names = spec.attachments().iter().map(|file| &file.name).chain(spec.outputs_of().iter().map(|of| &of.name));
+    let mut names = spec
+        .attachments()
+        .iter()
+        .chain(spec.shared())
+        .map(|file| &file.name)
+        .chain(spec.outputs_of().iter().map(|of| &of.name));
     let (field, rule) = match (&check.judge, spec.container()) {
         _ if spec.redundancy > 1 => ("check", "must not be given with redundancy"),
         (Some(_), _) if names.any(|name| name == CLAIMED) => ("files", "must leave the name claimed to the judge"),

@@ -151,9 +151,15 @@ impl Agent {
         let grace_ends = clock::instant() + grace;
         let finished = self.steps_until(inputs, grace_ends, |agent| agent.parts.running_attempts.is_idle()).await;
         self.steps_until(inputs, grace_ends, |agent| !agent.parts.output_server.is_being_read()).await;
+        self.parts.running_attempts.stop_all(Cause::Stopping);
+        if !self.parts.attempt_runner.checkpoints.is_idle() {
+            info!("storing the last checkpoints of the running jobs");
+        }
+        while !self.parts.attempt_runner.checkpoints.is_idle() && !self.displaced {
+            self.step(inputs).await;
+        }
         let end = clock::instant() + self.settings.longest_stop_grace() + STOP_LIMIT;
         if !finished {
-            self.parts.running_attempts.stop_all(Cause::Stopping);
             self.steps_until(inputs, end, |agent| agent.parts.running_attempts.is_idle()).await;
         }
         let until = if grace.is_zero() { clock::instant() } else { end };

@@ -22,6 +22,8 @@ use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
 use super::slots::{Claim, Slot, Slots};
 use super::stored_files::StoredFiles;
+use crate::checkpoints::Checkpoints;
+use crate::shared_files::SharedFiles;
 
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
 const DETAIL_MAX: usize = 3 * 1024;
@@ -31,6 +33,8 @@ const TOLD_TO_STOP: [i32; 3] = [129, 130, 143];
 
 /// Longest delay until the worker notices a signal that both it and its job received.
 const STOP_NOTICED: Duration = Duration::from_secs(1);
+/// Checkpoints that can wait for their copy: that of an interval, and those before and after a stop.
+const CHECKPOINTS_MAX: usize = 3;
 
 /// What all attempts share.
 pub(super) struct AttemptRunner {
@@ -38,6 +42,8 @@ pub(super) struct AttemptRunner {
     pub executor: Executor,
     pub inputs: Arc<Inputs>,
     pub stored_files: StoredFiles,
+    pub shared_files: Arc<SharedFiles>,
+    pub checkpoints: Checkpoints,
     pub output_policy: OutputPolicy,
     pub logs: JobLogs,
     pub outbox: Outbox,
@@ -131,10 +137,35 @@ impl AttemptRunner {
 
     /// Fetches the files of the job, then runs it.
     async fn execute(&self, mut work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
+        let began = clock::instant();
         match unless_ended(self.prepare(&mut work), &mut stop).await {
+            Ok(()) if work.extras.save_every.is_some() => Box::pin(self.run_and_save(&work, stop, began)).await,
             Ok(()) => self.executor.run(&work, stop).await,
             Err(ended) => ended,
         }
+    }
+
+    /// A failure is reported only after its last checkpoint, since the report ends the attempt's right to save.
+    async fn run_and_save(
+        &self,
+        work: &Attempt,
+        stop: oneshot::Receiver<Cause>,
+        began: std::time::Instant,
+    ) -> AttemptResult {
+        if let Some(file) = work.extras.checkpoint {
+            work.tell(&format!("attempt {} continues from a checkpoint of {} bytes", work.key.1, file.size));
+        }
+        let ((queue, packed), needless) = (mpsc::channel(CHECKPOINTS_MAX), CancellationToken::new());
+        let run = async {
+            let mut work = work.clone();
+            work.extras.checkpoints_to = Some(crate::executor::Destination { queue, began });
+            let ended = self.executor.run(&work, stop).await;
+            if !matches!(ended, AttemptResult::Failed(_)) {
+                needless.cancel();
+            }
+            ended
+        };
+        tokio::join!(run, needless.run_until_cancelled(self.checkpoints.store_all(work, packed))).0
     }
 
     /// Downloads the files of the job, and reads the input into memory if the executor needs it there.
@@ -143,6 +174,7 @@ impl AttemptRunner {
         if loads {
             inputs::check_loadable(work.input_source.size())?;
         }
+        self.shared_files.bring(work, &self.stored_files).await?;
         self.stored_files.bring_extras(work).await?;
         let pin = match work.input_source.clone() {
             InputSource::Inline => return Ok(()),

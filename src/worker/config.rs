@@ -325,6 +325,8 @@ pub struct Job {
     pub client_env: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub client_secrets: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checkpoints: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permanent_exit_codes: Vec<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]

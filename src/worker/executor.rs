@@ -24,6 +24,7 @@ mod pipes;
 mod process;
 mod procfs;
 mod progress;
+mod saver;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -32,12 +33,15 @@ mod wasm;
 mod workspace;
 
 pub use container::{ContainerType, Engine, EngineSettings, Images};
+pub(crate) use extras::allow_running;
 pub use extras::{ClientVariables, Extras};
 pub use http::Server;
 pub use output::OutputPolicy;
 pub use process::Program;
+pub use saver::{Destination, Packed};
 pub use wasm::Sandbox;
 pub use workspace::Workspace;
+pub(crate) use workspace::remove as remove_tree;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -74,6 +78,13 @@ pub struct Attempt {
     pub trace: Option<Parent>,
     pub log: Arc<AttemptLog>,
     pub extras: Extras,
+}
+
+impl Attempt {
+    /// Adds a line of the worker to the job's log.
+    pub(crate) fn tell(&self, message: &str) {
+        self.log.append(crate::job_logs::Stream::Stderr, format!("ciro-worker: {message}\n").as_bytes());
+    }
 }
 
 /// Where the input of an attempt comes from.
@@ -385,6 +396,9 @@ pub fn kill_everything(root: &Path) {
 
 fn check_input(work: &Attempt, job_type_config: &JobTypeConfig) -> Result<(), Failure> {
     match &job_type_config.action {
+        Action::Command(program) if work.extras.save_every.is_some() && !program.has_checkpoints => {
+            return Err(Failure::retryable("input_forbidden", "this worker has no checkpoints for the job's type"));
+        }
         Action::Command(program) => work.extras.check(&program.client, program.takes_attachments())?,
         Action::Container(_) => {}
         _ => work.extras.check(&ClientVariables::default(), false)?,

@@ -28,14 +28,15 @@ const QUIET_MS: u64 = 3_000;
 #[derive(Clone, Debug)]
 pub(super) struct OutputServer {
     pub blobs: BlobStore,
+    checkpoints: BlobStore,
     logs: JobLogs,
     reads: Arc<Semaphore>,
     read_at: Arc<AtomicU64>,
 }
 
 impl OutputServer {
-    pub fn new(blobs: BlobStore, logs: JobLogs) -> Self {
-        Self { blobs, logs, reads: Arc::new(Semaphore::new(READS_MAX)), read_at: Arc::default() }
+    pub fn new(blobs: BlobStore, checkpoints: BlobStore, logs: JobLogs) -> Self {
+        Self { blobs, checkpoints, logs, reads: Arc::new(Semaphore::new(READS_MAX)), read_at: Arc::default() }
     }
 
     /// Whether the leader is probably copying an output, or about to. If the worker ends now, its job runs again.
@@ -69,7 +70,9 @@ impl OutputServer {
 
     async fn read_output(&self, digest: &Digest, range: &FetchRange) -> FetchReply {
         self.read_at.store(clock::now().0, Ordering::Relaxed);
-        match self.blobs.read(digest, range.offset, range.length).await {
+        let is_checkpoint = self.blobs.size(digest).is_none();
+        let blobs = if is_checkpoint { &self.checkpoints } else { &self.blobs };
+        match blobs.read(digest, range.offset, range.length).await {
             Ok(data) => FetchReply { data, ..FetchReply::default() },
             Err(missing) => FetchReply { code: code(digest, &missing).to_owned(), ..FetchReply::default() },
         }

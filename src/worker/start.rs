@@ -35,6 +35,8 @@ use super::share::Share;
 use super::slots::Slots;
 use super::stored_files::StoredFiles;
 use super::{Error, Settings, cgroup, control, gpu};
+use crate::checkpoints::Checkpoints;
+use crate::shared_files::SharedFiles;
 use ciro_blobs::blob_store::{self, BlobStore};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
@@ -290,6 +292,8 @@ pub(super) struct Resources {
 /// The cache of fetched inputs, the store of large outputs, and the logs of jobs.
 #[derive(Clone)]
 pub(super) struct Stores {
+    checkpoints: BlobStore,
+    shared_files: Arc<SharedFiles>,
     inputs: Arc<Inputs>,
     output_policy: OutputPolicy,
     logs: JobLogs,
@@ -322,8 +326,9 @@ impl Resources {
         tasks.spawn_until_stopped("reporter", reporter.run());
 
         let (done, ended) = mpsc::channel(DONE_MAX);
-        let Stores { inputs, output_policy, logs } = stores;
-        let output_server = OutputServer::new(output_policy.blobs.clone(), logs.clone());
+        let Stores { inputs, output_policy, logs, checkpoints, shared_files } = stores;
+
+        let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
         let executor =
             Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
         executor.watch_readiness(tasks, &gpus);
@@ -334,6 +339,8 @@ impl Resources {
             executor,
             inputs,
             stored_files,
+            shared_files,
+            checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone()),
             output_policy,
             logs,
             outbox,
@@ -375,15 +382,29 @@ pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<Stores, 
     let logs =
         JobLogs::open(&path, transfers.job_logs).map_err(|source| Error::File { path, action: "open", source })?;
     let (blob_stores, swept_logs) = ([cache.clone(), store.clone()], logs.clone());
+    let path = settings.data_dir.join("shared");
+    let shared_files = Arc::new(SharedFiles::open(&path, cache.clone()).map_err(|source| Error::File {
+        path,
+        action: "open",
+        source,
+    })?);
+    let (trees, keep) = (Arc::clone(&shared_files), transfers.keep);
     tasks.spawn_until_stopped("sweep", async move {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
+            trees.sweep(keep);
             blob_stores.iter().for_each(BlobStore::sweep);
             swept_logs.sweep(clock::now()).await;
         }
     });
     let output_policy = OutputPolicy { blobs: store, inline_max: transfers.inline_bytes };
-    Ok(Stores { inputs: Arc::new(Inputs::new(transfers.inputs.clone(), cache)?), output_policy, logs })
+    Ok(Stores {
+        inputs: Arc::new(Inputs::new(transfers.inputs.clone(), cache)?),
+        output_policy,
+        logs,
+        checkpoints: open("checkpoints", transfers.store_bytes)?,
+        shared_files,
+    })
 }
 
 /// Recovers the state of an earlier process: undelivered reports, and attempts that it did not finish.

@@ -33,12 +33,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Small files that are downloaded at the same time, since each takes a round trip.
 const SMALL_AT_ONCE: usize = 8;
+/// At this many checked files, all are checked again.
+const CHECKED_MAX: usize = 10_000;
 
 pub(super) struct StoredFiles {
     inputs: Arc<Inputs>,
     coordinators: CoordinatorClient,
     /// Attempts that need the same file take turns.
     turns: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
+    /// The size and modification time that cached files had when this process checked them.
+    checked: Mutex<BTreeMap<Digest, (u64, std::time::SystemTime)>>,
 }
 
 /// Where the parts of a download go.
@@ -49,7 +53,7 @@ enum Target<'a> {
 
 impl StoredFiles {
     pub fn new(inputs: Arc<Inputs>, coordinators: CoordinatorClient) -> Self {
-        Self { inputs, coordinators, turns: Mutex::default() }
+        Self { inputs, coordinators, turns: Mutex::default(), checked: Mutex::default() }
     }
 
     /// Downloads the attachments, the outputs of the parents and the secrets.
@@ -65,6 +69,9 @@ impl StoredFiles {
             let pins: Vec<Pin> = downloads.try_collect().await?;
             attachments.iter_mut().zip(pins).for_each(|((_, fetched), pin)| *fetched = Some(Arc::new(pin)));
         }
+        if let Some(file) = work.extras.checkpoint {
+            work.extras.checkpoint_file = Some(Arc::new(self.file(file).await?));
+        }
         if let Some(file) = work.extras.secrets_file {
             work.extras.secrets = self.secrets(file).await?;
         }
@@ -76,7 +83,7 @@ impl StoredFiles {
         let (turn, blobs) = (self.turn(file.sha256), self.inputs.cache());
         let _turn = turn.lock().await;
         if let Some(pin) = blobs.pin(&file.sha256)
-            && blobs.verify(&file.sha256).await.is_ok()
+            && self.is_intact(&pin, file.sha256, async { blobs.verify(&file.sha256).await.is_ok() }).await
         {
             debug!(sha256 = %file.sha256, "file found in the cache");
             return Ok(pin);
@@ -87,7 +94,24 @@ impl StoredFiles {
             None => (self.through_coordinators(file).await?, "coordinators"),
         };
         info!(sha256 = %file.sha256, bytes = file.size, from, took_ms = started.elapsed().as_millis(), "file downloaded");
+        self.is_intact(&pin, file.sha256, async { true }).await;
         Ok(pin)
+    }
+
+    /// Runs `check` unless the file has passed one and looks the same as then.
+    async fn is_intact(&self, pin: &Pin, sha256: Digest, check: impl Future<Output = bool>) -> bool {
+        let about = tokio::fs::metadata(pin.path()).await;
+        let Ok(stamp) = about.and_then(|about| Ok((about.len(), about.modified()?))) else { return false };
+        let is_known = self.checked.lock().get(&sha256) == Some(&stamp);
+        if self.inputs.cache().size(&sha256) != Some(stamp.0) || !(is_known || check.await) {
+            return false;
+        }
+        let mut checked = self.checked.lock();
+        if checked.len() >= CHECKED_MAX {
+            checked.clear();
+        }
+        checked.insert(sha256, stamp);
+        true
     }
 
     fn turn(&self, sha256: Digest) -> Arc<tokio::sync::Mutex<()>> {

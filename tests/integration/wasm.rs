@@ -186,6 +186,7 @@ async fn limited_by(limits: Args, shell: &str, script: &str) -> AttemptResult {
     let directory = tempfile::tempdir().unwrap();
     let arguments = limits.wrap(Path::new(shell), &["-c".to_owned(), script.to_owned()]);
     let program = Program {
+        has_checkpoints: false,
         path: PathBuf::from(env!("CARGO_BIN_EXE_ciro-worker")),
         arguments,
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),

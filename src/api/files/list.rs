@@ -96,7 +96,7 @@ impl FileBody {
         Self {
             sha256: key.sha256.to_string(),
             size: file.size,
-            kind: if file.kind == Kind::Output { "output" } else { "upload" },
+            kind: if file.kind == Kind::Upload { "upload" } else { "output" },
             owner: hex::encode(key.owner.0),
             client: clients.get(&key.owner).map(|name| (*name).to_owned()),
             place: if file.place == Place::Members { "nodes" } else { "bucket" },

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_base::soft_state::Progress;
 use ciro_domain::archive::Archived;
-use ciro_domain::job::{Cause, Job, Outcome, Retry, Source};
+use ciro_domain::job::{Cause, Job, Retry, Source};
 use ciro_domain::{State, WorkerId};
 use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
@@ -114,6 +114,15 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     files: Option<Vec<AttachmentBody>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    shared: Option<Vec<AttachmentBody>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    save_every_secs: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    saved: Option<inputs::CheckpointBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     env: Option<BTreeMap<String, String>>,
@@ -269,14 +278,13 @@ impl JobBody {
             timeout_secs: job.spec.timeout_secs,
             disconnect_grace_secs: job.disconnect_grace_secs(),
             error: job.error.as_deref().map(ErrorBody::of),
-            input: InputBody {
-                sha256: job.spec.input.sha256.to_string(),
-                size: job.spec.input.size,
-                uri: job.spec.input.uri.as_deref().map(without_query),
-            },
+            input: InputBody::of(&job.spec.input),
             after: Some(job.spec.parents().iter().map(ToString::to_string).collect())
                 .filter(|ids: &Vec<_>| !ids.is_empty()),
             files: inputs::attachments(&job.spec),
+            shared: inputs::shared(&job.spec),
+            save_every_secs: job.spec.save_every_secs(),
+            saved: inputs::saved(job),
             env: job.spec.env().cloned(),
             secret_names: inputs::secret_names(&job.spec),
             container: inputs::container(&job.spec),
@@ -320,6 +328,12 @@ impl JobBody {
     #[must_use]
     pub fn old_if(self, is_old: bool) -> Self {
         if is_old { Self { kept_by: "history", ..self } } else { self }
+    }
+}
+
+impl InputBody {
+    fn of(input: &ciro_domain::job::Input) -> Self {
+        Self { sha256: input.sha256.to_string(), size: input.size, uri: input.uri.as_deref().map(without_query) }
     }
 }
 
@@ -409,70 +423,6 @@ impl JobStatus {
             next_attempt_at: body.next_attempt_at,
             error: body.error,
             applied_index: state.applied(),
-        }
-    }
-}
-
-/// The result of a completed job.
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobResult)]
-pub struct ResultBody {
-    #[schema(format = "uuid")]
-    job_id: String,
-    attempt: u32,
-    worker_id: String,
-    /// The output in base64.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false, content_encoding = "base64")]
-    output: Option<String>,
-    /// In place of `output` if that is large. GET /jobs/{id}/output downloads it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    output_ref: Option<OutputRef>,
-    output_sha256: String,
-    exit_code: i32,
-    duration_ms: u64,
-    /// The worker's ed25519 signature in base64.
-    #[schema(content_encoding = "base64")]
-    signature: String,
-    /// The worker's ed25519 key in base64.
-    #[schema(content_encoding = "base64")]
-    worker_public_key: String,
-    /// Of a checked job: passed, trusted, or unchecked if its batch was not repeatable.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    check_state: Option<&'static str>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct OutputRef {
-    sha256: String,
-    /// In bytes.
-    size: u64,
-    /// False: only the worker has it, because its time is over or the store had no room.
-    stored: bool,
-}
-
-impl ResultBody {
-    pub fn of(state: &State, job: &Job, outcome: &Outcome) -> Self {
-        let output = state.output(job.id).map(|output| json_format::base64(output));
-        let reference = || OutputRef {
-            sha256: outcome.output_sha256.to_string(),
-            size: outcome.output_size,
-            stored: state.stored_output(job).is_some(),
-        };
-        Self {
-            job_id: job.id.to_string(),
-            attempt: outcome.attempt,
-            worker_id: outcome.worker.to_string(),
-            check_state: job.check_state(),
-            output_ref: output.is_none().then(reference),
-            output,
-            output_sha256: outcome.output_sha256.to_string(),
-            exit_code: outcome.exit_code,
-            duration_ms: outcome.duration_ms,
-            signature: json_format::base64(&outcome.signature),
-            worker_public_key: json_format::base64(&outcome.worker.0),
         }
     }
 }

@@ -97,6 +97,8 @@ pub struct Explanation {
     /// By worker, for the bids that lost the award on their cost: about the highest price at which each would have won.
     /// A bid that no price would have helped is left out.
     winning_prices: BTreeMap<String, String>,
+    /// Bids that were left out, because a worker that has the job's large files or image bid no higher a price.
+    bids_left_out: u8,
     /// With redundancy: the awards of all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -250,6 +252,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         attempts: attempts::of(job),
         award: job.leading_run().map(AwardBody::of),
         winning_prices: bids::winning_prices(job),
+        bids_left_out: bids::evidence(job).map_or(0, |evidence| evidence.left_out),
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(AwardBody::of).collect()),
         runs: RunBody::all(job),
         check: glance.check.clone(),

@@ -2,6 +2,7 @@
 
 use ciro_domain::JobSpec;
 use ciro_domain::container::Container;
+use ciro_domain::files::Attachment;
 use ciro_domain::resources::Resources;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -23,7 +24,15 @@ pub struct AttachmentBody {
 pub fn attachments(spec: &JobSpec) -> Option<Vec<AttachmentBody>> {
     let uploads = spec.attachments().iter().map(|upload| (upload.clone(), None));
     let outputs = spec.output_attachments().map(|(parent, output)| (output, Some(parent)));
-    let all = uploads.chain(outputs).map(|(of, parent)| AttachmentBody {
+    bodies(uploads.chain(outputs))
+}
+
+pub fn shared(spec: &JobSpec) -> Option<Vec<AttachmentBody>> {
+    bodies(spec.shared().iter().map(|item| (item.clone(), None)))
+}
+
+fn bodies(files: impl Iterator<Item = (Attachment, Option<ciro_domain::JobId>)>) -> Option<Vec<AttachmentBody>> {
+    let all = files.map(|(of, parent)| AttachmentBody {
         name: of.name,
         sha256: of.file.sha256.to_string(),
         size: of.file.size,
@@ -91,4 +100,27 @@ impl ResourcesBody {
 
 pub fn resources(spec: &JobSpec) -> Option<ResourcesBody> {
     Some(ResourcesBody { gpu_model: spec.gpu_model().map(str::to_owned), ..ResourcesBody::of(spec.resources()?) })
+}
+
+/// The newest checkpoint: a tar archive that the job's client gets with GET /files/{sha256}. No worker has signed it.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Checkpoint)]
+pub struct CheckpointBody {
+    sha256: String,
+    size: u64,
+    /// 0 for the job's `resume_from`.
+    attempt: u32,
+    #[schema(format = DateTime)]
+    saved_at: String,
+}
+
+pub fn saved(job: &ciro_domain::Job) -> Option<CheckpointBody> {
+    let own = job.spec.checkpoints().last().map(|last| (last.file, last.attempt, last.at));
+    let (file, attempt, at) = own.or_else(|| Some((job.spec.resume_from()?, 0, job.submitted_at)))?;
+    Some(CheckpointBody {
+        sha256: file.sha256.to_string(),
+        size: file.size,
+        attempt,
+        saved_at: crate::json_format::time(at),
+    })
 }

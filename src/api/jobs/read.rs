@@ -8,8 +8,9 @@ use ciro_domain::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
-use super::body::{JobBody, JobStatus, ResultBody};
+use super::body::{JobBody, JobStatus};
 use super::events_body::{JobEvents, TransitionBody};
+use super::result_body::ResultBody;
 use super::{ended, progress};
 use crate::consistency::{self, ReadAt};
 use crate::problem::{Code, Problem};

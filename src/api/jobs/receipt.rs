@@ -65,6 +65,13 @@ struct Receipt {
     files: Option<Vec<AttachmentBody>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
+    shared: Option<Vec<AttachmentBody>>,
+    /// The digest of the checkpoint from which the job started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    resume_from: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     env: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -119,6 +126,20 @@ struct Metered {
     end: String,
     /// Only if the job has no result, and `runs` is therefore empty.
     award: Option<AwardBody>,
+    /// With checkpoints: each attempt that is paid. The job owes their sum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    attempts: Option<Vec<PaidAttempt>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct PaidAttempt {
+    attempt: u32,
+    worker_id: String,
+    /// The worker's bid.
+    price: String,
+    used_ms: u64,
+    owed: String,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -172,6 +193,8 @@ impl Receipt {
             input_sha256: job.spec.input.sha256.to_string(),
             input_size: job.spec.input.size,
             files: inputs::attachments(&job.spec),
+            shared: inputs::shared(&job.spec),
+            resume_from: job.spec.resume_from().map(|file| file.sha256.to_string()),
             env: job.spec.env().cloned(),
             container: inputs::container(&job.spec),
             resources: inputs::resources(&job.spec),
@@ -204,7 +227,7 @@ impl Receipt {
 
 fn format_of(job: &Job) -> u32 {
     let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
-    if is_overruled || job.spec.checking().is_some() || job.spec.is_metered() {
+    if is_overruled || job.spec.checking().is_some() || job.spec.is_metered() || !job.spec.shared().is_empty() {
         5
     } else if job.spec.has_files() || job.spec.env().is_some() || job.spec.container().is_some() {
         4
@@ -215,11 +238,19 @@ fn format_of(job: &Job) -> u32 {
 
 impl Metered {
     fn of(job: &Job) -> Option<Self> {
+        let attempts = job.paid_runs().iter().map(|paid| PaidAttempt {
+            attempt: paid.run.attempt,
+            worker_id: paid.run.award.worker.to_string(),
+            price: paid.run.award.price.to_string(),
+            used_ms: paid.used_ms,
+            owed: job.charge_for(paid).to_string(),
+        });
         Some(Self {
             used_ms: job.used_ms()?,
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
-            award: job.runs.first().filter(|_| job.outcome.is_none()).map(AwardBody::of),
+            award: job.billed_run().filter(|_| job.outcome.is_none()).map(AwardBody::of),
+            attempts: job.spec.saves().then(|| attempts.collect()),
         })
     }
 }

@@ -76,14 +76,17 @@ fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit,
 }
 
 fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
-    use JobExtension::{Checking, ExtraRuns, InputKept, Released, TrustedRuns, UsedMs};
+    use JobExtension::{Checking, ExtraRuns, InputKept, Released, Saving, TrustedRuns, UsedMs};
     let mut spec = JobSpec { deadline: None, tags: vec![tag.to_owned()], ..job.spec.clone() };
     spec.remove_extensions(|it| {
-        matches!(it, Released(_) | Checking(_) | TrustedRuns(_) | ExtraRuns(_) | InputKept | UsedMs(_))
+        matches!(it, Released(_) | Checking(_) | TrustedRuns(_) | ExtraRuns(_) | InputKept | UsedMs(_) | Saving(_))
     });
     let mut choice = spec.workers().cloned().unwrap_or_default();
     choice.except.extend(job.runs.iter().filter(|run| job.counts(run)).map(|run| run.award.worker));
+    // The result rests on the checkpoints of these workers too.
+    choice.except.extend(job.paid_runs().iter().map(|paid| paid.run.award.worker));
     choice.except.sort_unstable();
+    choice.except.dedup();
     spec.set_extension(JobExtension::Workers(choice.into()));
     spec
 }

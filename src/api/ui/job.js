@@ -58,6 +58,7 @@ export function jobPage({ id, query, draw }) {
           "div",
           {},
           output(job, preview),
+          checkpoint(job),
           checkCard(job),
           card("Details", details(job)),
           inputs(job),
@@ -198,10 +199,24 @@ function output({ id, container, state }, preview) {
 }
 
 /** @param {Job} job */
-function inputs({ input, files = [], name, finished_at }) {
+function checkpoint({ id, saved, save_every_secs, state }) {
+  if (!save_every_secs || state === "completed") return null;
+  const every = `Its outputs are saved every ${duration(save_every_secs * 1000)}.`;
+  if (!saved) return card("Checkpoint", note(`There is none yet. ${every}`));
+  const url = urlOf("/files/{sha256}", { sha256: saved.sha256 });
+  return card(
+    "Checkpoint",
+    note(`From ${time(saved.saved_at)}. ${every}`),
+    h("div.actions", {}, download(`Download ${bytes(saved.size)}`, url, `${id}.saved.tar`, ["submit"])),
+  );
+}
+
+/** @param {Job} job */
+function inputs({ input, files = [], shared = [], name, finished_at }) {
   const all = [
     ...(input.uri === "ciro:" ? [{ ...input, name: name ?? "input", unpack: false }] : []),
     ...files.filter((file) => !file.output_of),
+    ...shared,
   ];
   /** @type {Column<(typeof all)[number]>[]} */
   const columns = [

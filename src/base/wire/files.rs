@@ -30,6 +30,14 @@ pub fn parent_output_from_proto(from: proto::Attachment) -> Option<Attachment> {
     from.name.splitn(2, '/').all(is_attachment_name).then_some(Attachment { name: from.name, file, unpack: false })
 }
 
+/// `None` unless the items are valid together.
+pub fn shared_from_proto(from: Vec<proto::Attachment>) -> Option<Vec<Attachment>> {
+    let item = |from: proto::Attachment| {
+        Some(Attachment { file: file_from_proto(&from.file?)?, name: from.name, unpack: from.unpack })
+    };
+    from.into_iter().map(item).collect::<Option<Vec<_>>>().filter(|items| ciro_domain::files::shared::are_valid(items))
+}
+
 pub fn variable((name, value): (&String, &String)) -> proto::Variable {
     proto::Variable { name: name.clone(), value: value.clone() }
 }

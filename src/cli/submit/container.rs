@@ -63,7 +63,7 @@ pub(crate) fn mebibytes(text: &str) -> Result<u64, &'static str> {
 }
 
 impl Args {
-    fn has_image(&self) -> bool {
+    pub fn has_image(&self) -> bool {
         self.image.is_some()
     }
 

@@ -19,6 +19,9 @@ pub struct Args {
     /// The name . sends a project's files themselves, without .git, .env, .venv and what .gitignore names
     #[arg(long = "attach", value_name = "[NAME=]PATH")]
     attachments: Vec<String>,
+    /// As --attach, for files that the job only reads, such as a model. A worker unpacks them once for all its jobs
+    #[arg(long = "share", value_name = "[NAME=]PATH")]
+    shared: Vec<String>,
 
     /// Leave this out of directories, as a line of .gitignore or .ciroignore would; repeat the option for several
     #[arg(long = "exclude", value_name = "PATTERN")]
@@ -37,7 +40,7 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
 
 impl Args {
     pub fn has_attachments(&self) -> bool {
-        !self.attachments.is_empty()
+        !self.attachments.is_empty() || !self.shared.is_empty()
     }
 
     /// Warns of `--attach data/*`, from which a shell makes one attachment and many inputs.
@@ -76,6 +79,15 @@ impl Args {
     /// Adds the attachments to a submission. Returns their contents, which are still to be uploaded.
     pub async fn attach(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Content>, Failure> {
         let mut contents = Vec::new();
+        for argument in self.attachments.iter().chain(&self.shared) {
+            forget(spec, name_and_path(argument)?.0);
+        }
+        for argument in &self.shared {
+            for (name, unpack, content) in self.shared_items(argument, client).await? {
+                super::append(spec, "shared", content.as_attachment(&name, unpack))?;
+                contents.push(content);
+            }
+        }
         for argument in &self.attachments {
             let (name, path) = name_and_path(argument)?;
             let purpose = if name == PROJECT { Purpose::Project } else { Purpose::Attachment };
@@ -84,6 +96,36 @@ impl Args {
             contents.push(content);
         }
         Ok(contents)
+    }
+
+    /// The name of each item, whether it is an archive, and its content.
+    async fn shared_items(&self, argument: &str, client: &Client) -> Result<Vec<(String, bool, Content)>, Failure> {
+        let (name, path) = name_and_path(argument)?;
+        if name == PROJECT {
+            return Err(Failure::usage("--share needs a name for the directory, such as --share data=."));
+        }
+        let single = async |path: &Path| content_of(path, Purpose::Attachment, &[], client).await;
+        if !path.is_dir() {
+            return Ok(vec![(name.to_owned(), false, single(path).await?)]);
+        }
+        let mut tree = crate::tree::Tree::select(path, Purpose::Attachment, &self.excluded)?;
+        let mut items = Vec::new();
+        for (name, file) in tree.take_large(name) {
+            items.push((name, false, single(&file).await?));
+        }
+        items.push((name.to_owned(), true, Content::of_tree(tree, path, client).await?));
+        Ok(items)
+    }
+}
+
+/// Removes the files of this name that a spec has, since flags win over it.
+fn forget(spec: &mut Map<String, Value>, name: &str) {
+    for list in ["files", "shared"] {
+        if let Some(items) = spec.get_mut(list).and_then(Value::as_array_mut) {
+            items.retain(|item| {
+                item["sha256"].is_null() || item["name"].as_str().and_then(|it| it.split('/').next()) != Some(name)
+            });
+        }
     }
 }
 

@@ -29,12 +29,12 @@ fn an_input_on_the_command_line_wins_over_the_spec() {
     let path = file.path().to_str().unwrap();
     std::fs::write(path, r#"{"type":"sha256","payload":"aGk="}"#).unwrap();
     let reference = ["--input-uri", "https://example.org/x", "--sha256", "00", "--size", "1"];
-    let spec = line(&[&["--spec", path][..], &reference[..]].concat()).unwrap().spec().unwrap();
+    let spec = line(&[&["--spec", path][..], &reference[..]].concat()).unwrap().spec(None).unwrap();
     assert!(spec.contains_key("input") && !spec.contains_key("payload"));
 
     std::fs::write(path, r#"{"type":"sha256","input":{"uri":"https://example.org/x"}}"#).unwrap();
     let args = line(&["--spec", path, "--payload", "hi"]).unwrap();
-    let spec = args.spec().unwrap();
+    let spec = args.spec(None).unwrap();
     let sources = args.sources(&spec).unwrap();
     let body = sender::with_payload(&spec, &sources[0].read().unwrap());
     assert_eq!(body, json!({ "type": "sha256", "payload": "aGk=" }));
@@ -51,12 +51,13 @@ fn a_payload_may_begin_with_a_dash() {
 #[test]
 fn the_callback_flag_sets_the_callback_url() {
     let args = line(&["--type", "a", "--callback", "https://example.org/x"]).unwrap();
-    assert_eq!(args.spec().unwrap()["callback_url"], "https://example.org/x");
+    assert_eq!(args.spec(None).unwrap()["callback_url"], "https://example.org/x");
 }
 
 #[test]
 fn settlement_flags_work_alone_and_together() {
-    let of = |words: &[&str]| line(&[&["--type", "a"], words].concat()).unwrap().spec().unwrap()["settlement"].clone();
+    let of =
+        |words: &[&str]| line(&[&["--type", "a"], words].concat()).unwrap().spec(None).unwrap()["settlement"].clone();
     assert_eq!(of(&["--settlement", "settle_later"]), "settle_later");
     let both = of(&["--settlement", "settle_later", "--confirmation", "accepted_l1"]);
     assert_eq!(both, json!({ "policy": "settle_later", "confirmation": "accepted_l1" }));

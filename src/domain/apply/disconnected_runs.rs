@@ -60,6 +60,7 @@ impl Applier<'_> {
         let lost = self.change(id, |job| {
             match job.lot() {
                 Some(_) => job.spec.change_checking(|checking| count_waste(checking, has_fallback)),
+                None if job.has_saved(attempt) => {}
                 None => job.failures = job.failures.saturating_add(1),
             }
             job.runs.retain(|run| run.attempt != attempt);

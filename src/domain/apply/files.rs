@@ -18,7 +18,7 @@ impl Applier<'_> {
             FileCommand::Put { key, size, kind, ref copies } => self.put_file(key, size, kind, copies)?,
             FileCommand::Renew { key, kind } => {
                 let file = self.known_file(key)?;
-                self.set_file(key, Some(File { kind: file.kind.max(kind), used_at: now, is_spare: false, ..file }));
+                self.set_file(key, Some(File { kind: file.kind.with(kind), used_at: now, is_spare: false, ..file }));
             }
             FileCommand::Downloaded(key) => {
                 let file = self.known_file(key)?;
@@ -39,6 +39,7 @@ impl Applier<'_> {
             FileCommand::AcceptOutput { job, attempt, ref copies } => {
                 return self.accept_output(job, attempt, copies.as_ref());
             }
+            FileCommand::Save { ref save, ref copies } => return self.save(save, copies),
             FileCommand::SetQuotas(quotas) => self.state.files.quotas = quotas,
             FileCommand::Evict { bytes } => {
                 let evicted = self.state.spare_on_members(bytes).unwrap_or_default();
@@ -53,7 +54,7 @@ impl Applier<'_> {
         self.state.files.get(&key).filter(|file| file.kind != Kind::Secrets).ok_or(FileError::Unknown(key.sha256))
     }
 
-    fn set_file(&mut self, key: FileKey, file: Option<File>) {
+    pub(super) fn set_file(&mut self, key: FileKey, file: Option<File>) {
         match file {
             Some(file) => self.state.files.insert(key, file),
             None => self.state.files.remove(&key),
@@ -94,7 +95,7 @@ impl Applier<'_> {
         }
     }
 
-    fn put_file(&mut self, key: FileKey, size: u64, kind: Kind, copies: &Copies) -> Result<(), FileError> {
+    pub(super) fn put_file(&mut self, key: FileKey, size: u64, kind: Kind, copies: &Copies) -> Result<(), FileError> {
         let place = match copies {
             Copies::Members(holders) if is_majority(holders, &self.state.members.voters()) => Place::Members,
             Copies::Members(_) => return Err(FileError::TooFewCopies),
@@ -105,8 +106,8 @@ impl Applier<'_> {
             self.remove_files(evicted, |removals| &mut removals.evicted);
         }
         // Whoever brings the bytes of an output that only its worker had, brings that output.
-        let kind = if self.state.files.unstored.remove(&key).is_some() { kind.max(Kind::Output) } else { kind };
-        let kind = self.state.files.get(&key).map_or(kind, |file| file.kind.max(kind));
+        let kind = if self.state.files.unstored.remove(&key).is_some() { kind.with(Kind::Output) } else { kind };
+        let kind = self.state.files.get(&key).map_or(kind, |file| file.kind.with(kind));
         self.set_file(key, Some(File { size, kind, place, used_at: self.state.now, is_spare: false }));
         Ok(())
     }
@@ -139,7 +140,7 @@ impl Applier<'_> {
     pub(super) fn deliver_held_file(&mut self, held: FileKey, source: Source) {
         let Some(file) = self.state.files.get(&held) else { return };
         let key = FileKey::of(source, held.sha256);
-        let kind = self.state.files.get(&key).map_or(Kind::Output, |known| known.kind.max(Kind::Output));
+        let kind = self.state.files.get(&key).map_or(Kind::Output, |known| known.kind.with(Kind::Output));
         self.set_unstored(key, None);
         self.set_file(key, Some(File { kind, used_at: self.state.now, is_spare: false, ..file }));
     }
@@ -180,9 +181,10 @@ impl Applier<'_> {
         let Some(job) = self.state.jobs.get(&id) else { return };
         for key in job.needed_files().collect::<Vec<_>>() {
             let Some(file) = self.state.files.get(&key) else { continue };
-            let is_spare = file.is_spare || file.kind == Kind::Upload;
+            let is_spare = file.is_spare || matches!(file.kind, Kind::Upload | Kind::Checkpoint);
             let stays = file.kind != Kind::Secrets || self.state.holds_file(&key);
             self.set_file(key, stays.then_some(File { used_at: self.state.now, is_spare, ..file }));
         }
+        self.keep_last_checkpoint(id);
     }
 }

@@ -300,6 +300,9 @@ impl Applier<'_> {
     /// Ends a run without a failure of its job.
     pub(super) fn reopen_declined(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
         self.current_run(id, attempt, Some(worker))?;
+        if let Some(ended) = self.end_without_budget(id, attempt) {
+            return ended;
+        }
         let next = self.state.now.after_ms(DECLINE_DELAY_MS);
         self.transition(id, Some(attempt), Cause::Declined, |job| give_up(job, attempt, next))
     }
@@ -380,7 +383,16 @@ impl Applier<'_> {
         let more = !hopeless && failures < job.failures_max();
         let cause = if more && retryable { Cause::Retry } else { Cause::Failed };
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
+        let is_free = job.is_free_loss(fail.attempt, &fail.code);
         self.count_failure(fail)?;
+        if is_free {
+            return self.attempt_failed(fail.job, fail.attempt, Cause::Retry, error, Some(0));
+        }
+        if fail.code == "input_refused"
+            && let Some(reply) = self.fall_back(fail.job, fail.attempt, &error)
+        {
+            return reply;
+        }
         // With redundancy a single worker cannot end a job.
         if is_redundant && !retryable {
             return self.vote(fail.job, fail.attempt, Vote::Failure(error), &[]);

@@ -15,7 +15,10 @@ impl Applier<'_> {
         let job = self.job(id)?;
         let Some(run) = job.runs.first().filter(|_| job.spec.is_metered()) else { return Ok(()) };
         let logged_ms = run.voted_at().unwrap_or(self.state.now).since(run.award.assigned_at);
-        let used_ms = reported_ms.min(logged_ms).min(u64::from(job.spec.timeout_secs) * 1_000);
+        let used_ms = reported_ms.min(logged_ms).min(job.time_limit_ms(run));
+        if job.spec.saves() {
+            return self.note_paid_time(id, used_ms).map(drop);
+        }
         self.change(id, |job| job.spec.set_extension(JobExtension::UsedMs(used_ms))).map(drop)
     }
 
@@ -30,13 +33,22 @@ impl Applier<'_> {
 
     /// Ends the job if it pays for this failure. Any other failure is treated as usual.
     pub(super) fn fail_after(&mut self, fail: &Fail, duration_ms: u64) -> Reply {
-        let (job, _) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
+        let (job, run) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
         if !job.spec.is_metered() || job.lot().is_some() || !is_paid_failure(&fail.code) {
             return self.fail(fail);
         }
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
+        let is_shortened = job.time_limit_ms(run) < u64::from(job.spec.timeout_secs) * 1_000;
         self.count_failure(fail)?;
         self.meter(fail.job, duration_ms)?;
+        if fail.code == "timeout" && is_shortened {
+            return self.fail_for_budget(fail.job, fail.attempt, "the attempts have used up max_price");
+        }
+        if fail.code != "timeout"
+            && let Some(reply) = self.fall_back(fail.job, fail.attempt, &error)
+        {
+            return reply;
+        }
         self.attempt_failed(fail.job, fail.attempt, Cause::Failed, error, None)
     }
 }

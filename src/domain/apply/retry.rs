@@ -46,7 +46,8 @@ impl Applier<'_> {
             )));
         };
         let payload = if keeps_payload(job) { usize::try_from(job.spec.input.size).unwrap_or(usize::MAX) } else { 0 };
-        let (source, spec) = (job.source, job.spec.clone());
+        let (source, mut spec) = (job.source, job.spec.clone());
+        spec.change_saving(|saving| *saving = saving.restarted());
         self.check_files(source, &spec)?;
         self.room_for(source, &spec, payload.saturating_add(text_bytes(&spec)))?;
         self.room_for_client(source, &spec)?;
@@ -54,6 +55,7 @@ impl Applier<'_> {
             job.state = JobState::Pending;
             job.failures = 0;
             job.clear_round();
+            job.spec.change_saving(|saving| *saving = saving.restarted());
             job.finished_at = None;
             job.queued_at = now;
             job.next_attempt_at = now;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
+use crate::checkpoints;
 use crate::container::{IMAGE_OPTIONS, is_image_allowed, pull_secs};
 use crate::dependencies::OutputsOf;
 use crate::extension::{JobExtension, WorkerExtension};
@@ -126,9 +127,13 @@ impl JobSpec {
     pub fn input_files(&self) -> impl Iterator<Item = FileRef> {
         let input = self.has_stored_input().then_some(FileRef { sha256: self.input.sha256, size: self.input.size });
         let outputs = self.parent_outputs().into_iter().flatten().filter(|output| output.is_stored);
-        let files =
-            self.attachments().iter().map(|attachment| attachment.file).chain(outputs.map(|output| output.file));
-        input.into_iter().chain(files).chain(self.secrets_file())
+        let files = self
+            .attachments()
+            .iter()
+            .chain(self.shared())
+            .map(|attachment| attachment.file)
+            .chain(outputs.map(|output| output.file));
+        input.into_iter().chain(files).chain(self.secrets_file()).chain(self.start_checkpoint())
     }
 
     /// The time for the job's image, and for its files on the slowest link, in milliseconds.
@@ -143,10 +148,11 @@ impl JobSpec {
 }
 
 impl Job {
-    /// The files that must stay while the job is unfinished: its inputs, and the outputs that runs have voted for.
+    /// The files that must stay while the job is unfinished: inputs, checkpoints, and outputs that runs have voted for.
     pub(crate) fn needed_files(&self) -> impl Iterator<Item = FileKey> {
         let votes = self.runs.iter().filter_map(Run::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
-        let inputs = self.spec.input_files().map(|file| FileKey::of(self.source, file.sha256));
+        let saved = self.spec.checkpoints().iter().map(|checkpoint| checkpoint.file).chain(self.spec.resume_from());
+        let inputs = self.spec.input_files().chain(saved).map(|file| FileKey::of(self.source, file.sha256));
         inputs.chain(votes.map(|sha256| self.output_key(sha256)))
     }
 }
@@ -162,7 +168,12 @@ impl Capabilities {
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
     pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(&'static str, String, String)> {
-        let needed = [("files", TREES, spec.needs_trees()), ("image", IMAGE_OPTIONS, spec.image_options().is_some())];
+        let needed = [
+            ("files", TREES, spec.needs_trees()),
+            ("image", IMAGE_OPTIONS, spec.image_options().is_some()),
+            ("shared", super::shared::FEATURE, !spec.shared().is_empty()),
+            ("save_every_secs", checkpoints::FEATURE, spec.saves()),
+        ];
         if let Some((field, feature, _)) =
             needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))
         {
@@ -183,7 +194,9 @@ impl Capabilities {
             .then(|| ("files", "a command with {files}".to_owned(), String::new()));
         let env = refused_names("env", spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
         let secrets = refused_names("secrets", spec.secret_names().iter(), &accepted.secrets);
-        [files, env, secrets].into_iter().flatten().collect()
+        let saves = (spec.saves() && !self.has_feature(&checkpoints::feature_of(&spec.kind)))
+            .then(|| ("save_every_secs", "a command with checkpoints = true".to_owned(), String::new()));
+        [files, env, secrets, saves].into_iter().flatten().collect()
     }
 }
 

@@ -1,5 +1,6 @@
 //! A market at feature level 4, for the tests of trust, votes and lots.
 
+mod checkpoints;
 mod lots;
 mod metering;
 mod standing;
@@ -78,9 +79,11 @@ fn registration(n: u8) -> Command {
     let mut command = fixture::register(worker(n), 8);
     let judge = AcceptedInputs { kind: "wordcount".to_owned(), attachments: true, ..AcceptedInputs::default() };
     if let Command::RegisterWorker { capabilities, .. } = &mut command {
-        capabilities.extensions =
-            [WorkerExtension::AcceptedInputs(vec![judge]), WorkerExtension::Features(vec!["metered".to_owned()])]
-                .into();
+        capabilities.extensions = [
+            WorkerExtension::AcceptedInputs(vec![judge]),
+            WorkerExtension::Features(["metered", "checkpoints", "checkpoints:sha256"].map(str::to_owned).into()),
+        ]
+        .into();
         capabilities.payout_address = Some(u128::from(n).into());
     }
     command

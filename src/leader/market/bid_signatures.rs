@@ -64,7 +64,7 @@ mod tests {
         let worker = Identity::from_secret([1; 32]);
         let answers = BTreeMap::from([(worker.id(), answer(&worker))]);
         let signed = VerifiedBids::check(worker.id(), &answers).expect("it is signed");
-        let evidence = Evidence { scale: Default::default(), bids: 1, offers: Box::new([]), proof: None };
+        let evidence = Evidence { scale: Default::default(), bids: 1, offers: Box::new([]), proof: None, left_out: 0 };
         let win = Win { job: JobId([3; 16]), attempt: 1, worker: worker.id(), price: Price(3), evidence };
         let proof = signed.proof(&win).expect("it is among the bids");
         let leaf = bid_proof::Leaf { job: win.job, attempt: 1, price: Price(3), expected_ms: 3 };

@@ -23,6 +23,7 @@ use super::backfill::Backfill;
 use super::bid_signatures::VerifiedBids;
 use super::fanout::{CongestionWindow, Recipients, ResponseRate, widened};
 use super::far_bids::{self, Reservations};
+use super::holders::Holders;
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
@@ -105,6 +106,7 @@ pub(crate) struct RoundPlanner {
     pub offers: Offers,
     slots: u32,
     trials: NewcomerTrials,
+    holders: Holders,
     passes: Passes,
     pub(super) tailor: Tailor,
     /// The first group of workers for the next round.
@@ -310,6 +312,7 @@ impl RoundPlanner {
     ) -> Reservations {
         round.split_overpriced(&mut bids);
         round.drop_unusable_bids(&mut bids);
+        self.holders.prefer(round, &mut bids, now);
         self.trials.clone().hold_trial(round, &mut bids, now);
         far_bids::reserve(round, &bids, awaited)
     }
@@ -332,8 +335,13 @@ impl RoundPlanner {
     ) -> RoundResult {
         let overpriced = round.split_overpriced(&mut bids);
         round.drop_unusable_bids(&mut bids);
+        let left_out = self.holders.prefer(round, &mut bids, now);
         self.trials.hold_trial(round, &mut bids, now);
-        let wins = award(round, &mut bids, answers, blame);
+        let mut wins = award(round, &mut bids, answers, blame);
+        for win in &mut wins {
+            win.evidence.left_out = left_out.get(&win.job).map_or(0, |count| u8::try_from(*count).unwrap_or(u8::MAX));
+        }
+        self.holders.note(round, &wins, now);
         self.passes.count(round, answers, &bids, &wins);
         self.update_backoffs(round, &bids, &wins, response_rate, now);
         RoundResult { wins, bids, overpriced }

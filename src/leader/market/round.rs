@@ -271,7 +271,7 @@ pub(super) fn able<'a>(state: &'a State, fresh: &BTreeSet<WorkerId>) -> impl Ite
 
 /// A job as announced at `now`: the price that it offers may rise while it waits.
 pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
-    let attached = job.spec.attachments().iter().map(|attachment| attachment.file);
+    let attached = job.spec.attachments().iter().chain(job.spec.shared()).map(|attachment| attachment.file);
     let outputs = job.spec.output_attachments().map(|(_, output)| output.file);
     proto::OpenJob {
         id: bytes::Bytes::copy_from_slice(&job.id.0),

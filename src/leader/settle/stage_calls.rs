@@ -105,7 +105,7 @@ impl SettlementContext {
 
     fn settle(&self, state: &State, request: StageRequest) -> StageResult {
         let job = request.job;
-        let Some(worker) = job.leading_run().filter(|_| job.is_billed()).map(|run| run.award.worker) else {
+        let Some(worker) = job.billed_run().map(|run| run.award.worker) else {
             return StageResult::Nothing;
         };
         // A metered job may pay without a result. Its digest is then zero.

@@ -132,7 +132,9 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         parent_outputs: outputs.collect::<Option<_>>()?,
         env: assignment.env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
         secrets_file: assignment.secrets.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
-        secrets: Default::default(),
+        shared: wire::shared_from_proto(assignment.shared)?,
+        save_every: Some(Duration::from_secs(assignment.save_every_secs.into())).filter(|every| !every.is_zero()),
+        checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
 
         directories: Some(assignment.directories)
             .filter(|all| all.iter().all(|name| files::is_attachment_name(name)))?,
@@ -141,9 +143,8 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         image_options: assignment.container.as_ref().map(wire::image_options_from_proto).unwrap_or_default(),
 
         container: assignment.container.map_or(Some(None), |from| wire::container_from_proto(from).map(Some))?,
-        grant: Default::default(),
-        share: Default::default(),
         is_metered: assignment.payment.is_some_and(|payment| payment.metered),
+        ..Extras::default()
     };
     let claimed = if input.sha256.is_empty() { None } else { Some(wire::digest(&input.sha256)?) };
     let input_source = match input.uri.as_str() {

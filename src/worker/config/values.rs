@@ -34,6 +34,7 @@ pub(super) fn model() -> Value {
         pass_env: vec![text.clone()],
         client_env: texts,
         client_secrets: vec![text],
+        checkpoints: true,
         permanent_exit_codes: vec![0],
         max_input_bytes: number,
         max_output_bytes: number,

@@ -7,7 +7,7 @@
 //!
 //! * Nothing of a job reaches the engine as an option or in its environment: see [`options`].
 //! * `create` is never interrupted, so the removal finds its container.
-//! * Files of the container are read only after it was removed, so it can not change them meanwhile.
+//! * Files of the container are read only while it is frozen or after it was removed, so it cannot change them.
 
 mod advice;
 mod engine;
@@ -16,6 +16,7 @@ mod guard;
 mod images;
 mod info;
 mod options;
+mod pause;
 mod pull;
 mod readiness;
 mod spool;
@@ -48,6 +49,7 @@ use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::process::{self, KILLED, asked_to_stop};
 use super::progress::ProgressBoard;
+use super::saver::{Saver, is_own_exit};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::cgroup;
@@ -105,6 +107,11 @@ fn mounted(place: &AttemptDir) -> PathBuf {
     place.scratch("work")
 }
 
+/// The directory with the result, and its path in the container.
+fn outputs(place: &AttemptDir) -> (PathBuf, PathBuf) {
+    (mounted(place).join(options::OUTPUTS), Path::new(options::WORK).join(options::OUTPUTS))
+}
+
 /// All directories that the container can write to.
 fn written(place: &AttemptDir) -> [PathBuf; 2] {
     [mounted(place), place.scratch("copies")]
@@ -159,10 +166,7 @@ pub(super) async fn run(
     };
     match ended {
         RunEnd::Exited(_, Some(taken)) | RunEnd::OutputRefused(taken) => sink.end(taken).await,
-        RunEnd::Exited(_, None) => {
-            let outputs = (mounted(place).join(options::OUTPUTS), Path::new(options::WORK).join(options::OUTPUTS));
-            process::output_directory(work, sink, place, outputs).await
-        }
+        RunEnd::Exited(_, None) => process::output_directory(work, sink, place, outputs(place)).await,
         RunEnd::Failed(failure) => AttemptResult::Failed(run.unless_engine_is_down(failure).await),
         RunEnd::TimedOut => AttemptResult::Failed(process::timed_out(work)),
         RunEnd::Stopped(cause) => AttemptResult::stopped(cause),
@@ -180,7 +184,7 @@ impl Run<'_> {
         if has_outputs {
             tokio::fs::create_dir_all(directory.join(options::OUTPUTS)).await.map_err(of_workspace)?;
         }
-        Ok(())
+        self.work.extras.restore(self.place, directory).await
     }
 
     /// Copies the image's writable directories, and gives them and the mounted one to the container's user.
@@ -220,23 +224,40 @@ impl Run<'_> {
         stopped: Pin<&mut impl Future<Output = Cause>>,
     ) -> RunEnd {
         let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
-        let mut attached = None;
+        let (mut attached, mut has_exited) = (None, false);
+        let mut saver = Saver::new(self.work, self.place, outputs(self.place), self.sink.max);
         let run = async {
             let mut usage = Usage::before_start(&engine.settings, written(self.place)).await;
             usage.container_id = self.create(image, writable, usage.max_disk_bytes).await?;
             let attached = attached.insert(self.start().map_err(|error| start_failure(error.to_string()))?);
-            let end = tokio::select! {
-                end = attached.until_exit(self) => end,
-                failure = usage.until_exceeded() => RunEnd::Failed(failure),
-                () = tokio::time::sleep(self.work.timeout) => RunEnd::TimedOut,
-                cause = stopped => RunEnd::Stopped(cause),
+            let mut freezer = pause::Freezer { engine, container_id: usage.container_id.clone() };
+            let until_end = async {
+                tokio::select! {
+                    end = attached.until_exit(self) => end,
+                    failure = usage.until_exceeded() => RunEnd::Failed(failure),
+                    () = tokio::time::sleep(self.work.timeout) => RunEnd::TimedOut,
+                    cause = stopped => RunEnd::Stopped(cause),
+                }
             };
+            let end = saver.during(&mut freezer, until_end).await;
             match end {
                 RunEnd::Exited(status, _) if !status.success() => {
-                    return Err(self.why(status, usage, killed_before).await);
+                    let failure = self.why(status, usage, killed_before).await;
+                    has_exited = failure.code == "exit_code" && is_own_exit(status.code());
+                    return Err(failure);
                 }
                 RunEnd::TimedOut | RunEnd::Stopped(_) => {
+                    let saves = self.work.extras.save_every.is_some()
+                        && !matches!(end, RunEnd::Stopped(cause) if !cause.allows_saving());
+                    if saves {
+                        saver.save_paused(&mut freezer).await;
+                    }
                     attached.draining(self.work, engine.stop(&self.name, self.job_type.stop_grace)).await;
+                    has_exited = saves
+                        && engine
+                            .state(&self.name)
+                            .await
+                            .is_some_and(|state| state.has_exited() && is_own_exit(state.exit_code));
                 }
                 _ => {}
             }
@@ -246,6 +267,9 @@ impl Run<'_> {
         match &mut attached {
             Some(attached) => attached.draining(self.work, engine.remove(&self.name)).await,
             None => engine.remove(&self.name).await,
+        }
+        if has_exited {
+            saver.save_ended(!matches!(end, RunEnd::Failed(_))).await;
         }
         end
     }

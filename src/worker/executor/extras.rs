@@ -24,6 +24,7 @@ use super::{Attempt, Failure};
 use crate::job_logs::Stream;
 use crate::resource_pool::Grant;
 use crate::share::Share;
+use crate::shared_tree::SharedTree;
 
 #[derive(Clone, Debug, Default)]
 pub struct Extras {
@@ -47,6 +48,14 @@ pub struct Extras {
     pub grant: Grant,
     pub share: Arc<Share>,
     pub is_metered: bool,
+    pub shared: Vec<Attachment>,
+    /// By their names, once they were fetched.
+    pub shared_trees: Vec<(String, Arc<SharedTree>)>,
+    pub save_every: Option<std::time::Duration>,
+    pub checkpoints_to: Option<super::Destination>,
+    /// The checkpoint to start from, and its bytes once they were fetched.
+    pub checkpoint: Option<FileRef>,
+    pub checkpoint_file: Option<Arc<Pin>>,
 }
 
 /// The variables that the operator lets clients set for a command.
@@ -68,7 +77,8 @@ impl Extras {
     /// The leader sends no such job, unless the worker was started with another configuration a moment ago.
     pub(super) fn check(&self, allowed: &ClientVariables, takes_attachments: bool) -> Result<(), Failure> {
         let is_allowed = self.container.is_none()
-            && (takes_attachments || (self.attachments.is_empty() && self.parent_outputs.is_empty()))
+            && (takes_attachments
+                || (self.attachments.is_empty() && self.parent_outputs.is_empty() && self.shared.is_empty()))
             && self.env.keys().all(|name| allowed.env.contains_key(name))
             && self.secrets.keys().all(|name| allowed.secrets.contains(name));
         let detail = "this worker does not accept the job's image, files, variables or secrets for its type";
@@ -79,6 +89,7 @@ impl Extras {
     pub(super) async fn lay_out(&self, place: &AttemptDir, directory: &Path) -> Result<(), Failure> {
         let (mut attachments, outputs) = (self.attachments.clone(), self.parent_outputs.clone());
         let (directory, directories) = (directory.to_owned(), self.directories.clone());
+        let (shared, is_container) = (self.shared_trees.clone(), self.container.is_some());
         // The project comes first, and the other files replace its entries.
         attachments.sort_by_key(|(attachment, _)| !attachment.is_project());
         let bytes = attachments.iter().chain(&outputs).map(|(attachment, _)| attachment.file.size).sum();
@@ -92,9 +103,25 @@ impl Extras {
                 remove(&path).and_then(|()| std::fs::create_dir(&path)).map_err(|error| of_disk(&error))?;
             }
 
+            for (name, tree) in &shared {
+                place_shared(tree, &directory.join(name), is_container).map_err(|error| of_disk(&error))?;
+            }
             outputs.iter().try_for_each(|(output, pin)| layout.add(pin.as_deref(), &output.name, archive::is_packed))
         };
         place.write(lay_out).await.map_err(|error| of_disk(&error))?
+    }
+
+    /// Replaces `outputs` in `directory` with the checkpoint, if the attempt starts from one.
+    pub(super) async fn restore(&self, place: &AttemptDir, directory: PathBuf) -> Result<(), Failure> {
+        let Some(pin) = self.checkpoint_file.clone() else { return Ok(()) };
+        let restore = move |stop: &AtomicBool| {
+            Layout { directory: &directory, limits: archive::Limits::new(0, stop), stop }.add(
+                Some(&pin),
+                "outputs",
+                |_| true,
+            )
+        };
+        place.write(restore).await.map_err(|error| of_disk(&error))?
     }
 
     /// The text without secrets. That of an error goes into the cluster's log.
@@ -128,6 +155,16 @@ impl Layout<'_> {
     }
 }
 
+/// Makes a link for a command, or a mount point, which the engine would otherwise create as root.
+fn place_shared(tree: &SharedTree, path: &Path, is_container: bool) -> io::Result<()> {
+    remove(path)?;
+    match is_container {
+        true if tree.path().is_dir() => std::fs::create_dir(path),
+        true => File::create_new(path).map(drop),
+        false => std::os::unix::fs::symlink(tree.expose(), path),
+    }
+}
+
 fn remove(path: &Path) -> io::Result<()> {
     match path.symlink_metadata() {
         Ok(about) if about.is_dir() => std::fs::remove_dir_all(path),
@@ -137,7 +174,7 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Makes a script or a program executable. A single file comes without its mode: browsers and outputs have none.
-fn allow_running(path: &Path) -> io::Result<()> {
+pub(crate) fn allow_running(path: &Path) -> io::Result<()> {
     let (file, mut start) = (File::open(path)?, vec![]);
     (&file).take(4).read_to_end(&mut start)?;
     if start.starts_with(b"#!") || start == b"\x7fELF" {

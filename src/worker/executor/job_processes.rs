@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::procfs::{self, Stat};
 use super::progress;
+use super::saver::Pausable;
 
 /// After this time the kernel may have gone through all ids, so a scan lists all processes.
 const IDS_ASCEND_FOR: Duration = Duration::from_secs(1);
@@ -108,6 +109,21 @@ impl JobProcesses {
         self.scan().await.into_iter().filter(is_chosen).for_each(|process| signal(&process, Signal::SIGKILL));
     }
 
+    /// Returns when a scan finds only processes that had stopped before it began.
+    async fn stop_all(&mut self) -> Vec<i32> {
+        let mut stopped = Vec::new();
+        loop {
+            let live = self.scan().await;
+            if live.iter().all(|process| stopped.contains(&process.pid)) {
+                return stopped;
+            }
+            self.signal_all(&live, Signal::SIGSTOP);
+            sleep(END_POLL).await;
+            let find = move || live.iter().map(|process| process.pid).filter(|pid| procfs::is_stopped(*pid)).collect();
+            stopped = Tasks::new().spawn_blocking(find).await.unwrap_or_default();
+        }
+    }
+
     async fn until_ended(&mut self, is_awaited: impl Fn(&Stat) -> bool) {
         while self.scan().await.iter().any(&is_awaited) {
             sleep(END_POLL).await;
@@ -173,6 +189,25 @@ impl JobProcesses {
             members.insert(child.pid);
         }
         members.iter().map(|pid| young[pid]).collect()
+    }
+}
+
+impl Pausable for JobProcesses {
+    /// A process may wait for a slow disk, or for its stopped child after `vfork`. So each try waits longer.
+    async fn pause(&mut self) -> Result<Vec<i32>, String> {
+        for limit_ms in [200, 1_000, 5_000, 30_000] {
+            if let Ok(pids) = timeout(Duration::from_millis(limit_ms), self.stop_all()).await {
+                return Ok(pids);
+            }
+            self.resume().await;
+            sleep(END_POLL).await;
+        }
+        Err("the job's processes do not pause".to_owned())
+    }
+
+    async fn resume(&mut self) {
+        let live = self.scan().await;
+        self.signal_all(&live, Signal::SIGCONT);
     }
 }
 

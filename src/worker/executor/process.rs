@@ -22,6 +22,7 @@ use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
+use super::saver::{Saver, is_own_exit};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure, FailureScope, progress};
 use crate::job_logs::{AttemptLog, Stream};
@@ -52,6 +53,8 @@ pub struct Program {
     /// Time between SIGTERM and SIGKILL.
     pub stop_grace: Duration,
     pub client: ClientVariables,
+    /// Whether the command continues from what it finds in `{outputs}`.
+    pub has_checkpoints: bool,
 }
 
 impl Program {
@@ -140,13 +143,25 @@ pub(super) async fn run(
         Ok(running) => running,
         Err(failure) => return AttemptResult::Failed(failure),
     };
-    let end = tokio::select! {
-        end = running.until_output_ends(program, work, sink, place) => end,
-        () = late => RunEnd::TimedOut,
-        cause = stopped => RunEnd::Stopped(cause),
+    let mut saver = Saver::new(work, place, (place.scratch("outputs"), place.scratch("outputs")), sink.max);
+    let mut processes = running.processes.clone();
+    let run = async {
+        tokio::select! {
+            end = running.until_output_ends(program, work, sink, place) => end,
+            () = late => RunEnd::TimedOut,
+            cause = stopped => RunEnd::Stopped(cause),
+        }
     };
+    let end = saver.during(&mut processes, run).await;
+    let is_interrupted =
+        matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving());
+    if is_interrupted || matches!(end, RunEnd::Failed(status) if is_own_exit(status.code())) {
+        saver.save_paused(&mut processes).await;
+    }
     let is_disk_broken = running.is_disk_broken;
-    running.end(program, &work.log).await;
+    if is_own_exit(running.end(program, &work.log).await) && is_interrupted {
+        saver.save_ended(true).await;
+    }
     match judge(program, work, end, sink, place).await {
         AttemptResult::Failed(failure) if is_disk_broken && failure.exit_code != 0 => {
             AttemptResult::Failed(Failure { retryable: true, scope: FailureScope::Worker, ..failure })
@@ -171,6 +186,7 @@ async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Resul
     }
     if program.mentions(OUTPUTS) {
         tokio::fs::create_dir(place.scratch("outputs")).await.map_err(|error| of_worker("create outputs", error))?;
+        work.extras.restore(place, place.directory.clone()).await?;
     }
     if program.takes_attachments() { work.extras.lay_out(place, &place.scratch("files")).await } else { Ok(()) }
 }
@@ -312,11 +328,11 @@ impl Running {
         }
     }
 
-    /// Ends what still runs.
-    async fn end(mut self, program: &Program, log: &AttemptLog) {
+    /// Ends what still runs, and returns the command's exit code.
+    async fn end(mut self, program: &Program, log: &AttemptLog) -> Option<i32> {
         pipes::drain_during(&mut self.stdout, &mut self.stderr, log, self.processes.end_all(program.stop_grace)).await;
         // Reaps the command. If it has survived SIGKILL, the runtime does that later.
-        let _ = self.child.try_wait();
+        self.child.try_wait().ok()??.code()
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! All functions block, and a process may end at any moment: then they answer as if it had never existed.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read as _;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -91,6 +93,37 @@ pub(super) fn input_pipe(pid: i32) -> Option<u64> {
 pub(super) fn has_open(pid: i32, file: &Path) -> bool {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target: PathBuf| target.starts_with(file))
+}
+
+/// Whether all threads of the process are stopped or have ended.
+pub(super) fn is_stopped(pid: i32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let state = |line: Vec<u8>| line.get(line.iter().rposition(|byte| *byte == b')')? + 2).copied();
+    threads.filter_map(|thread| state(fs::read(thread.path().join("stat")).ok()?)).all(|state| b"TtZX".contains(&state))
+}
+
+/// The inodes that these processes have open for writing on the disk of `near`, or mapped for writing anywhere.
+pub(super) fn written_inodes(pids: &[i32], near: &Path) -> std::io::Result<BTreeSet<u64>> {
+    let (device, mut inodes) = (near.metadata()?.dev(), BTreeSet::new());
+    for pid in pids.iter().filter(|pid| stat(**pid).is_some_and(|stat| stat.is_live_process)) {
+        // The mode of a descriptor's link says how the file was opened.
+        let written = fs::read_dir(format!("/proc/{pid}/fd"))?
+            .flatten()
+            .filter(|link| link.metadata().is_ok_and(|about| about.mode() & 0o200 != 0));
+        // An overlay over several file systems gives its files another device than its directories.
+        let is_near = |link: &Path, file: &fs::Metadata| {
+            file.dev() == device || link.read_link().is_ok_and(|path| path.starts_with(near))
+        };
+        let files = written.filter_map(|link| link.path().metadata().ok().filter(|file| is_near(&link.path(), file)));
+        inodes.extend(files.map(|file| file.ino()));
+        for mapping in String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/maps"))?).lines() {
+            let mut fields = mapping.split_ascii_whitespace();
+            if fields.nth(1).is_some_and(|mode| mode.contains('w') && mode.ends_with('s')) {
+                inodes.extend(fields.nth(2).and_then(|inode| inode.parse::<u64>().ok()));
+            }
+        }
+    }
+    Ok(inodes)
 }
 
 #[cfg(test)]

@@ -98,6 +98,7 @@ fn program(sandbox: &Sandbox, work: &Attempt, place: &AttemptDir) -> Program {
         module: place.scratch(MODULE),
     };
     Program {
+        has_checkpoints: false,
         path: sandbox.runner.clone(),
         arguments: args.to_vec(),
         environment: BTreeMap::new(),

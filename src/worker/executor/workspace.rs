@@ -138,7 +138,7 @@ fn clear(directory: &Path) {
 }
 
 /// Removes a directory, even if parts of it are read-only, as in Go's module cache.
-fn remove(directory: &Path) -> io::Result<()> {
+pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             unlock(directory);

@@ -27,6 +27,9 @@ pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<
     if mentions("{output}") && mentions("{outputs}") {
         return refuse("command", "has {output} and {outputs}: a job has one result".to_owned());
     }
+    if job.checkpoints && !mentions("{outputs}") {
+        return refuse("checkpoints", "needs a command with {outputs}; images always have checkpoints".to_owned());
+    }
     // Without `client_env`, such text may be part of an older script.
     let named = job.command.iter().flat_map(|argument| argument.split("{env.").skip(1));
     let mut unknown =
@@ -60,6 +63,9 @@ pub(super) fn extensions(
     let accepted =
         Some(accepted.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(WorkerExtension::AcceptedInputs);
     let features = wire::FEATURES.into_iter().chain(of_prices).map(str::to_owned);
+    let saving =
+        job_types.iter().filter(|(_, it)| matches!(&it.action, Action::Command(program) if program.has_checkpoints));
+    let features = features.chain(saving.map(|(kind, _)| ciro_domain::checkpoints::feature_of(kind)));
     let features = features.chain([format!("{ARCHITECTURE}{}", crate::machine::architecture())]).collect();
     [WorkerExtension::Features(features)].into_iter().chain(accepted).collect()
 }

@@ -54,7 +54,15 @@ pub(super) fn program(
     let (path, arguments) = limits::wrapped(layered, kind, job, path, arguments)?;
     let stop_grace = stop_grace(layered, kind, job)?;
     let client = ClientVariables { env: job.client_env.clone(), secrets: job.client_secrets.clone() };
-    Ok(Program { path, arguments, environment, permanent_exit_codes, stop_grace, client })
+    Ok(Program {
+        path,
+        arguments,
+        environment,
+        permanent_exit_codes,
+        stop_grace,
+        client,
+        has_checkpoints: job.checkpoints,
+    })
 }
 
 pub(super) fn stop_grace(layered: &Layered, kind: &str, job: &config::Job) -> Result<Duration, config::Error> {

@@ -76,10 +76,14 @@ pub fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<(&'st
     Some(("price_too_low", detail))
 }
 
+pub fn evidence(job: &Job) -> Option<ciro_domain::auction::Evidence> {
+    let award = &job.leading_run()?.award;
+    award.evidence.as_ref()?.open(award.worker, award.price)
+}
+
 /// For each worker whose bid lost the job's award, the price at which it would have won.
 pub fn winning_prices(job: &Job) -> BTreeMap<String, String> {
-    let award = job.leading_run().map(|run| &run.award);
-    let evidence = award.and_then(|award| award.evidence.as_ref()?.open(award.worker, award.price));
+    let evidence = evidence(job);
     let weights = ciro_domain::score::weights(&job.spec);
     let prices = evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights, job.spec.max_price.is_some()));
     prices.map(|(worker, price)| (worker.to_string(), price.to_string())).collect()

@@ -27,6 +27,7 @@ pub(super) fn file_kind(act: &FileCommand) -> &'static str {
         FileCommand::SetQuotas(_) => "file set_quotas",
         FileCommand::Evict { .. } => "file evict",
         FileCommand::ForgetOutput(_) => "file forget_output",
+        FileCommand::Save { .. } => "file save",
     }
 }
 

@@ -79,6 +79,8 @@ pub(super) struct State {
     status: String,
     #[serde(rename = "OOMKilled")]
     pub oom_killed: bool,
+    #[serde(rename = "ExitCode")]
+    pub exit_code: Option<i32>,
     #[serde(rename = "FinishedAt", default)]
     finished_at: String,
 }

@@ -127,7 +127,13 @@ impl Creation<'_> {
             Some(copy) => format!("--volume={}:{path}:Z", copy.display()),
             None => format!("--tmpfs={path}:rw,exec,nosuid,nodev,mode=1777"),
         };
-        self.writable.mounts.iter().chain(&own).map(option).collect()
+        let shared = self
+            .work
+            .extras
+            .shared_trees
+            .iter()
+            .map(|(name, tree)| format!("--volume={}:{WORK}/{name}:ro,z", tree.path().display()));
+        self.writable.mounts.iter().chain(&own).map(option).chain(shared).collect()
     }
 
     fn workdir(&self) -> &str {

@@ -1,0 +1,72 @@
+//! Results as clients see them.
+
+use ciro_domain::State;
+use ciro_domain::job::{Job, Outcome};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::json_format;
+
+/// The result of a completed job.
+#[derive(Serialize, ToSchema)]
+#[schema(as = JobResult)]
+pub struct ResultBody {
+    #[schema(format = "uuid")]
+    job_id: String,
+    attempt: u32,
+    worker_id: String,
+    /// The output in base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false, content_encoding = "base64")]
+    output: Option<String>,
+    /// In place of `output` if that is large. GET /jobs/{id}/output downloads it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    output_ref: Option<OutputRef>,
+    output_sha256: String,
+    exit_code: i32,
+    duration_ms: u64,
+    /// The worker's ed25519 signature in base64.
+    #[schema(content_encoding = "base64")]
+    signature: String,
+    /// The worker's ed25519 key in base64.
+    #[schema(content_encoding = "base64")]
+    worker_public_key: String,
+    /// Of a checked job: passed, trusted, or unchecked if its batch was not repeatable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check_state: Option<&'static str>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct OutputRef {
+    sha256: String,
+    /// In bytes.
+    size: u64,
+    /// False: only the worker has it, because its time is over or the store had no room.
+    stored: bool,
+}
+
+impl ResultBody {
+    pub fn of(state: &State, job: &Job, outcome: &Outcome) -> Self {
+        let output = state.output(job.id).map(|output| json_format::base64(output));
+        let reference = || OutputRef {
+            sha256: outcome.output_sha256.to_string(),
+            size: outcome.output_size,
+            stored: state.stored_output(job).is_some(),
+        };
+        Self {
+            job_id: job.id.to_string(),
+            attempt: outcome.attempt,
+            worker_id: outcome.worker.to_string(),
+            check_state: job.check_state(),
+            output_ref: output.is_none().then(reference),
+            output,
+            output_sha256: outcome.output_sha256.to_string(),
+            exit_code: outcome.exit_code,
+            duration_ms: outcome.duration_ms,
+            signature: json_format::base64(&outcome.signature),
+            worker_public_key: json_format::base64(&outcome.worker.0),
+        }
+    }
+}

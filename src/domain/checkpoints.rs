@@ -1,0 +1,206 @@
+//! Jobs whose directory `outputs` is stored while they run, so that a later attempt continues from it.
+//!
+//! Such a job is [metered](super::metering), and may owe several workers. Bids are for the whole timeout, as usual. An
+//! attempt runs only as long as the rest of `max_price` buys at its bid.
+//!
+//! Invariants
+//!
+//! * Only the newest run saves, and its saves count in the order of their numbers.
+//! * The last checkpoint of each attempt is stored until the job ends.
+//! * All attempts together are owed at most `max_price`, and belong to at most [`PAYEES_MAX`] workers.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::extension::JobExtension;
+use crate::files::FileRef;
+use crate::job::Cause;
+use crate::metering::{bought_ms, charge};
+use crate::run::Run;
+use crate::{Job, JobId, JobSpec, Price, Timestamp, WorkerId};
+
+/// The feature of workers that save the outputs of containers. For a command, see [`feature_of`].
+pub const FEATURE: &str = "checkpoints";
+/// The error code of a job that can pay for no further attempt.
+pub const BUDGET_USED: &str = "budget_used";
+/// The contract pays at most this many workers for one job.
+pub const PAYEES_MAX: usize = 8;
+/// Bounds the record of a job whose workers ask for nothing.
+pub const PAID_RUNS_MAX: usize = 64;
+/// Saves of an attempt beside one for each interval: before and after its program is stopped, and one for drift.
+const EXTRA_SAVES: u64 = 3;
+
+/// The feature of workers that save the outputs of this job type's command.
+pub fn feature_of(kind: &str) -> String {
+    format!("{FEATURE}:{kind}")
+}
+
+/// A worker's request to store a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Save {
+    pub job: JobId,
+    pub attempt: u32,
+    pub worker: WorkerId,
+    /// Counts the saves of the attempt, from 1.
+    pub number: u32,
+    pub file: FileRef,
+    /// The attempt's run time when the checkpoint was packed.
+    pub used_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    pub attempt: u32,
+    pub number: u32,
+    pub file: FileRef,
+    pub at: Timestamp,
+    /// An attempt that started from it failed without saving, so no other starts from it.
+    pub is_suspect: bool,
+}
+
+/// A run, without the evidence of its award, and the time that it is paid for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PaidRun {
+    pub run: Run,
+    pub used_ms: u64,
+}
+
+/// Both lists have at most one item for each attempt, in their order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Saving {
+    pub checkpoints: Vec<Checkpoint>,
+    pub paid: Vec<PaidRun>,
+}
+
+impl Saving {
+    /// The record of a job that is retried by command. It owes nothing, and continues from its newest checkpoint.
+    pub(crate) fn restarted(&self) -> Self {
+        let newest = self.checkpoints.last().map(|last| Checkpoint { is_suspect: false, ..*last });
+        Self { checkpoints: newest.into_iter().collect(), paid: vec![] }
+    }
+}
+
+impl JobSpec {
+    pub fn save_every_secs(&self) -> Option<u32> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::SaveEverySecs(secs) => Some(*secs),
+            _ => None,
+        })
+    }
+
+    pub fn saves(&self) -> bool {
+        self.save_every_secs().is_some()
+    }
+
+    pub fn resume_from(&self) -> Option<FileRef> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::ResumeFrom(file) => Some(*file),
+            _ => None,
+        })
+    }
+
+    fn saving(&self) -> Option<&Saving> {
+        self.extensions.iter().find_map(|extension| match extension {
+            JobExtension::Saving(saving) => Some(&**saving),
+            _ => None,
+        })
+    }
+
+    /// Does nothing for a job that does not save.
+    pub(crate) fn change_saving(&mut self, change: impl FnOnce(&mut Saving)) {
+        if self.saves() {
+            let mut saving = self.saving().cloned().unwrap_or_default();
+            change(&mut saving);
+            self.set_extension(JobExtension::Saving(saving.into()));
+        }
+    }
+
+    pub fn checkpoints(&self) -> &[Checkpoint] {
+        self.saving().map_or(&[], |saving| &saving.checkpoints)
+    }
+
+    /// The archive that the next attempt finds in `outputs`.
+    pub fn start_checkpoint(&self) -> Option<FileRef> {
+        let newest = self.checkpoints().iter().rfind(|checkpoint| !checkpoint.is_suspect);
+        newest.map(|checkpoint| checkpoint.file).or(self.resume_from())
+    }
+}
+
+impl Job {
+    pub fn paid_runs(&self) -> &[PaidRun] {
+        self.spec.saving().map_or(&[], |saving| &saving.paid)
+    }
+
+    pub fn charge_for(&self, paid: &PaidRun) -> Price {
+        charge(paid.run.award.price, paid.used_ms, self.spec.timeout_secs)
+    }
+
+    /// The amounts of the paid runs so far, by worker.
+    pub(crate) fn saved_shares(&self) -> BTreeMap<WorkerId, Price> {
+        let mut shares = BTreeMap::<WorkerId, Price>::new();
+        for paid in self.paid_runs() {
+            let share = shares.entry(paid.run.award.worker).or_default();
+            share.0 = share.0.saturating_add(self.charge_for(paid).0);
+        }
+        shares
+    }
+
+    /// How long a run may last: the timeout, or less if earlier attempts have used a part of `max_price`.
+    pub fn time_limit_ms(&self, run: &Run) -> u64 {
+        let earlier = self.paid_runs().iter().filter(|paid| paid.run.attempt < run.attempt);
+        let spent: Price = earlier.map(|paid| self.charge_for(paid)).sum();
+        let left = self.spec.max_price.map_or(u128::MAX, |most| most.0.saturating_sub(spent.0));
+        bought_ms(run.award.price, Price(left), self.spec.timeout_secs)
+    }
+
+    /// Why the job can pay for no further attempt, if so.
+    pub fn budget_obstacle(&self) -> Option<&'static str> {
+        let last = self.paid_runs().last()?;
+        let shares = self.saved_shares();
+        let spent: Price = shares.values().copied().sum();
+        let second = charge(last.run.award.price, 1_000, self.spec.timeout_secs);
+        if self.spec.max_price.is_some_and(|most| most.0.saturating_sub(spent.0) < second.0) {
+            Some("the attempts have used up max_price")
+        } else if shares.values().filter(|amount| amount.0 > 0).count() >= PAYEES_MAX {
+            Some("8 workers are owed, which is the limit for one job")
+        } else {
+            (self.paid_runs().len() >= PAID_RUNS_MAX).then_some("the job has had 64 attempts")
+        }
+    }
+
+    pub fn has_saved(&self, attempt: u32) -> bool {
+        self.spec.checkpoints().last().is_some_and(|checkpoint| checkpoint.attempt == attempt)
+    }
+
+    /// Whether an attempt that ends with this error code uses up no retry: it has saved, and lost its worker.
+    pub(crate) fn is_free_loss(&self, attempt: u32, code: &str) -> bool {
+        let losses =
+            ["worker_lost", "worker_stopping", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost"];
+        self.has_saved(attempt) && losses.contains(&code)
+    }
+
+    /// Whether the checkpoint is new. A run that a cancel or the deadline has ended may still store its last ones.
+    ///
+    /// # Errors
+    ///
+    /// Why the checkpoint is refused.
+    pub fn wants(&self, save: &Save, now: Timestamp) -> Result<bool, &'static str> {
+        let every_ms = u64::from(self.spec.save_every_secs().ok_or("the job has no checkpoints")?) * 1_000;
+        let is_interrupted =
+            self.history.last().is_some_and(|line| matches!(line.cause, Cause::Cancelled | Cause::DeadlinePassed));
+        let run = self.runs.last().filter(|run| (run.attempt, run.award.worker) == (save.attempt, save.worker));
+        let run = run.filter(|_| !self.state.is_final() || is_interrupted).ok_or("the attempt has ended")?;
+        // Half the interval leaves room for a log whose clock has stood still.
+        let allowed = self.finished_at.unwrap_or(now).since(run.award.assigned_at) / (every_ms / 2) + EXTRA_SAVES;
+        if u64::from(save.number) > allowed {
+            return Err("the attempt saves too often");
+        }
+        let is_late = self
+            .spec
+            .checkpoints()
+            .last()
+            .is_some_and(|last| (last.attempt, last.number) >= (save.attempt, save.number));
+        Ok(!is_late && self.spec.start_checkpoint() != Some(save.file))
+    }
+}

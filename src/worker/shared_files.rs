@@ -1,0 +1,115 @@
+//! Keeps the [trees](crate::shared_tree) of shared files from one job to the next, within the room of the input cache.
+//!
+//! A tree that a job uses stays. The others go when their room is needed, the least recently used first. A tree that
+//! a command has changed is built again, while running jobs keep the old one.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_blobs::blob_store::{BlobStore, footprint};
+use ciro_domain::Digest;
+use ciro_domain::files::Attachment;
+use parking_lot::Mutex;
+
+use crate::executor::{Attempt, Failure, remove_tree};
+use crate::shared_tree::SharedTree;
+use crate::stored_files::StoredFiles;
+
+/// Attempts that need the same tree take turns.
+type Slot = Arc<tokio::sync::Mutex<Option<Arc<SharedTree>>>>;
+
+pub(super) struct SharedFiles {
+    root: PathBuf,
+    cache: BlobStore,
+    /// By the digest of their items, with their last use.
+    slots: Mutex<BTreeMap<Digest, (Slot, Instant)>>,
+}
+
+fn is_unused(slot: &Slot) -> bool {
+    Arc::strong_count(slot) == 1
+        && slot.try_lock().is_ok_and(|tree| tree.iter().all(|tree| Arc::strong_count(tree) == 1))
+}
+
+impl SharedFiles {
+    /// Removes the trees of an earlier process. Blocks.
+    pub fn open(root: &Path, cache: BlobStore) -> io::Result<Self> {
+        ciro_base::files::make_directory(root)?;
+        // A tree that cannot be removed is in nobody's way.
+        root.read_dir()?
+            .flatten()
+            .filter(|entry| entry.path().extension().is_some_and(|it| it == "tree"))
+            .for_each(|entry| drop(remove_tree(&entry.path())));
+        Ok(Self { root: root.canonicalize()?, cache, slots: Mutex::default() })
+    }
+
+    /// Removes trees that were not used for `keep`.
+    pub fn sweep(&self, keep: Duration) {
+        self.slots.lock().retain(|_, (slot, used)| used.elapsed() < keep || !is_unused(slot));
+    }
+
+    /// Gives the attempt its trees, and leaves room for its other files.
+    pub async fn bring(&self, work: &mut Attempt, files: &StoredFiles) -> Result<(), Failure> {
+        let mut groups: BTreeMap<&str, Vec<Attachment>> = BTreeMap::new();
+        for item in &work.extras.shared {
+            groups.entry(item.top_and_rest().0).or_default().push(item.clone());
+        }
+        groups.values_mut().for_each(|items| items.sort_by(|a, b| a.name.cmp(&b.name)));
+        // All slots are taken first, so that no tree of this job makes room for another.
+        let slots: Vec<Slot> = groups.values().map(|items| self.slot(items)).collect();
+        for ((name, items), slot) in groups.into_iter().zip(slots) {
+            work.extras.shared_trees.push((name.to_owned(), self.tree(&slot, items, files).await?));
+        }
+        let attached = work.extras.attachments.iter().chain(&work.extras.parent_outputs).map(|(item, _)| item.file);
+        let sizes = attached.chain(work.extras.checkpoint).map(|file| file.size).chain([work.input_source.size()]);
+        self.make_room(sizes.filter(|size| *size > 0).map(footprint).sum());
+        Ok(())
+    }
+
+    fn slot(&self, items: &[Attachment]) -> Slot {
+        let line = |item: &Attachment| format!("{} {} {}\n", item.file.sha256, item.unpack, item.top_and_rest().1);
+        let key = Digest::of(items.iter().map(line).collect::<String>().as_bytes());
+        let mut slots = self.slots.lock();
+        let slot = slots.remove(&key).map(|(slot, _)| slot).unwrap_or_default();
+        slots.insert(key, (Arc::clone(&slot), clock::instant()));
+        slot
+    }
+
+    async fn tree(&self, slot: &Slot, items: Vec<Attachment>, files: &StoredFiles) -> Result<Arc<SharedTree>, Failure> {
+        let mut known = slot.lock().await;
+        if let Some(tree) = known.clone() {
+            if let Ok(Some(tree)) = Tasks::new().spawn_blocking(|| tree.is_unchanged().then_some(tree)).await {
+                return Ok(tree);
+            }
+            tracing::warn!("a job has changed its shared files: they are unpacked again");
+            *known = None;
+        }
+        // Cached files are pinned first, or the download of another could displace them.
+        let _cached: Vec<_> = items.iter().map(|item| self.cache.pin(&item.file.sha256)).collect();
+        let copies =
+            |item: &Attachment| u64::from(self.cache.size(&item.file.sha256).is_none()) + 2 * u64::from(item.unpack);
+        self.make_room(items.iter().map(|item| footprint(item.file.size) * copies(item)).sum());
+        let mut fetched = Vec::new();
+        for item in items {
+            let pin = files.file(item.file).await?;
+            fetched.push((item, pin));
+        }
+        let (directory, cache) = (self.root.join(format!("{:016x}.tree", rand::random::<u64>())), self.cache.clone());
+        let built = Tasks::new().spawn_blocking(move || SharedTree::build(directory, fetched, &cache)).await;
+        let tree = built.map_err(|error| Failure::of_worker("workspace", error.to_string()))??;
+        Ok(Arc::clone(known.insert(Arc::new(tree))))
+    }
+
+    fn make_room(&self, bytes: u64) {
+        let mut slots = self.slots.lock();
+        while !slots.is_empty() && !self.cache.could_take(bytes) {
+            let unused = slots.iter().filter(|(_, (slot, _))| is_unused(slot));
+            let Some((&oldest, _)) = unused.min_by_key(|(_, (_, used))| *used) else { return };
+            slots.remove(&oldest);
+        }
+    }
+}
