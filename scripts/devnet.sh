@@ -227,6 +227,7 @@ write_configuration() {
   "$(bin ciro-coordinator)" generate-config test "$RUN/node.toml" >"$RUN/setup.log" 2>&1 \
     || { tail_of_log "$RUN/setup.log"; die "generate-config failed"; }
   cp "$ROOT/config/worker.toml" "$RUN/worker.toml" || die "config/worker.toml is missing"
+  allow_functions
 }
 
 container_engine() {
@@ -235,6 +236,16 @@ container_engine() {
     "$engine" info >/dev/null 2>&1 && { printf '%s' "$engine"; return 0; }
   done
   return 1
+}
+
+# Python functions run with this machine's Python. That is no sandbox: a client can do all that this user can.
+allow_functions() {
+  python3 - >>"$RUN/worker.toml" <<'PYTHON'
+import json, os, sys
+command = [os.path.realpath(sys.executable), "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]
+print("\n[jobs.python%d_%d]" % sys.version_info[:2], "command = " + json.dumps(command), sep="\n")
+print('env = { PYTHONHASHSEED = "0" }', 'client_secrets = ["FUNCTION_SECRETS"]', "checkpoints = true", sep="\n")
+PYTHON
 }
 
 # allow_images ENGINE. The images are the developer's own, so an engine without limits will do.
@@ -314,7 +325,7 @@ up() {
   [[ "$nodes" =~ ^[1-9]$ ]] || die "the number of nodes must be from 1 to 9, not '$nodes'"
   [[ "$workers" =~ ^[0-9]{1,2}$ ]] || die "the number of workers must be from 0 to 99, not '$workers'"
   case "$kafka" in embedded | apache | none) ;; *) die "--kafka must be embedded, apache or none, not '$kafka'" ;; esac
-  need_tools curl jq setsid:util-linux awk:mawk
+  need_tools curl jq python3 setsid:util-linux awk:mawk
   check_run_dir
   if anything_running; then
     [ "$chain" = no ] || has_chain || die "the running network in $RUN has no chain. Stop it first: scripts/devnet.sh down"

@@ -2,7 +2,7 @@
 # Checks and tests the Python package in sdk/python. Installs the tools for that into the cache.
 #
 #   scripts/python.sh check               ruff on source, tests and examples; mypy --strict on source and examples
-#   scripts/python.sh test [OPTION...]    pytest with these options, against development networks; then the example
+#   scripts/python.sh test [OPTION...]    pytest with these options, against development networks; without -k, the examples too
 #   scripts/python.sh install             installs the directory, a wheel and a git URL, each into a new environment
 #   scripts/python.sh bench               jobs per second of `map`, beside `bench e2e`
 #
@@ -11,8 +11,8 @@ set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 SDK=$ROOT/sdk/python
-PACKAGES=(numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1 typing_extensions==4.15.0
-  pytest==8.4.2 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
+PACKAGES=(uv==0.9.5 cloudpickle==3.1.1 openai==2.6.1 numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1
+  typing_extensions==4.15.0 pytest==8.4.2 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
 
 use_tools() {
   local tools
@@ -28,7 +28,7 @@ use_programs() {
 
 check() {
   local example
-  local -a examples=("$ROOT"/examples/*/{client,submit}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
+  local -a examples=("$ROOT"/examples/*/{client,submit,sweep}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
@@ -69,7 +69,7 @@ case ${1:-} in
     use_tools
     use_programs
     (cd "$SDK" && pytest -p no:cacheprovider "${@:2}")
-    "$ROOT/examples/pipeline/run.sh" "$ROOT/run/pipeline"
+    [ "${2:-}" = -k ] || "$ROOT/examples/pipeline/run.sh" "$ROOT/run/pipeline"
     ;;
   install) install ;;
   bench) use_tools && use_programs && bench ;;

@@ -32,7 +32,8 @@ step_containers() {
   [ "$ALL" = no ] || export CIRO_TEST_CONTAINERS=100
   at_a_time 1
   some_tests --test cluster -- --ignored images:: "${skipped[@]}" && debug_network containers || return
-  BASE=$IMAGE PATH=$CIRO_BIN_DIR:$PATH examples/image/run.sh "$ROOT/run/image" && images_on_devnet
+  BASE=$IMAGE PATH=$CIRO_BIN_DIR:$PATH examples/image/run.sh "$ROOT/run/image" || return
+  CIRO_TEST_IMAGE=$IMAGE scripts/python.sh test -k container
 }
 
 # The long scenarios on podman, and all scenarios on Docker's daemon that do not need podman.
@@ -43,7 +44,10 @@ step_engines() {
   at_a_time 1
   CIRO_TEST_ENGINE=docker some_tests --test cluster -- --ignored images:: --skip images::measure --skip images::docker \
     --skip only_its_own_cards --skip engine_ignores_limits &&
-    some_tests --test cluster -- --ignored images::foreign::slow_ images::hosts::slow_
+    some_tests --test cluster -- --ignored images::foreign::slow_ images::hosts::slow_ || return
+  # Debian's Python stands in for the official image. It must have the client's minor version.
+  command podman import --quiet "$CIRO_TEST_MODEL_TREE" localhost/python:3 >/dev/null && debug_programs || return
+  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_functions.py
 }
 
 # Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.
@@ -65,17 +69,10 @@ model_tree() {
   printf '%s' "$archive"
 }
 
-images_on_devnet() {
-  local said
-  scripts/devnet.sh up 1 --kafka none --containers || return
-  said=$(eval "$(scripts/devnet.sh env)" && ciro-coordinator job run --wait-timeout 120 --image "$IMAGE" -- echo hello)
-  scripts/devnet.sh down && [ "$said" = hello ]
-}
-
 step_examples() {
   need_tools ffmpeg python3 && debug_programs || return
   python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv || return
   export PATH=$CIRO_BIN_DIR:$PATH
-  examples/check/run.sh "$ROOT/run/check" || return
+  examples/check/run.sh "$ROOT/run/check" && examples/train/run.sh "$ROOT/run/train" || return
   examples/transcode/run.sh "$ROOT/run/transcode" && examples/embeddings/run.sh "$ROOT/run/embeddings"
 }

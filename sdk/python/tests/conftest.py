@@ -12,6 +12,7 @@ import pytest
 from ciro import Client
 
 ROOT = Path(__file__).parents[3]
+IMAGE = os.environ.get("CIRO_TEST_IMAGE")
 
 
 class Devnet:
@@ -25,6 +26,7 @@ class Devnet:
             "CIRO_WORKER__JOBS__SH__COMMAND": '["bash", "{input}", "{files}"]',
             "CIRO_WORKER__JOBS__SH__CLIENT_SECRETS": '["DB_NAME", "DB_PASSWORD"]',
             "CIRO_WORKER__JOBS__DIR__COMMAND": '["bash", "{input}", "{files}", "{outputs}"]',
+            "CIRO_WORKER__JOBS__DIR__CHECKPOINTS": "true",
             "CIRO_WORKER__JOBS__GUNZIP__COMMAND": '["sh", "-c", "gunzip $0; cd ${0%/*}; ls; cat *", "{named_input}"]',
             "RUST_LOG": "warn",
         }
@@ -35,6 +37,9 @@ class Devnet:
 
     def nodes(self):
         return json.loads(self("status", "--json"))["nodes"]
+
+    def workers(self):
+        return json.loads(self("status", "--json"))["workers"]
 
     def urls(self):
         return [node["api"] for node in self.nodes()]
@@ -56,7 +61,7 @@ def running(directory, *options):
 
 @pytest.fixture(scope="session")
 def devnet(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("devnet"), 3) as devnet:
+    with running(tmp_path_factory.mktemp("devnet"), 3, *["--containers"] * bool(IMAGE)) as devnet:
         yield devnet
 
 
@@ -64,6 +69,19 @@ def devnet(tmp_path_factory):
 def ciro(devnet):
     with Client(devnet.urls()) as client:
         yield client
+
+
+@pytest.fixture(params=["command", "container"] if IMAGE else ["command"])
+def script(request, ciro):
+    """Submits a shell script, which has its directories in $FILES and $OUT."""
+
+    def submit(text, **options):
+        if request.param == "command":
+            return ciro.submit("dir", f"FILES=$1 OUT=$2; {text}", **options)
+        args = ["sh", "-c", f"FILES=/work OUT=/work/outputs; {text}"]
+        return ciro.submit("container", image=IMAGE, args=args, outputs=True, **options)
+
+    return submit
 
 
 @pytest.fixture

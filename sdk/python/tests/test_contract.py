@@ -18,9 +18,10 @@ import ciro
 READ = {
     "BatchAnswer": ["results", "applied_index"],
     "BatchItem": ["index", "status", "job", "id", "state", "problem"],
+    "Checkpoint": ["sha256", "size"],
     "Currency": ["symbol", "decimals"],
     "FileList": ["max_file_bytes"],
-    "Job": ["id", "state", "attempt", "redundancy", "error"],
+    "Job": ["id", "state", "attempt", "redundancy", "error", "saved", "save_every_secs"],
     "JobResult": ["attempt", "worker_id", "output", "output_ref", "output_sha256", "duration_ms", "signature"],
     "JobStatus": ["id", "state", "applied_index"],
     "LogPart": ["data", "offset", "next_offset", "size", "ended"],
@@ -30,7 +31,13 @@ READ = {
 }
 WRITTEN = {
     "AttachmentIn": ["name", "sha256", "size", "unpack", "output_of", "outputs_of"],
-    "Submission": ["type", "payload", "input", "input_of", *ciro.JobOptions.__annotations__.keys() - {"exclude"}],
+    "Submission": [
+        "type",
+        "payload",
+        "input",
+        "input_of",
+        *ciro.JobOptions.__annotations__.keys() - {"exclude", "save_every"},
+    ],
 }
 # The description has no schema of events. The other names are keys of the package's own dictionaries.
 NOT_DESCRIBED = {"after", "seq", "job_id", "first_available", "url", "token", "max_price", "files"}

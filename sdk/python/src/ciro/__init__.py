@@ -2,24 +2,36 @@
 
 from ._blocking import Client, Job, Jobs, Result
 from ._client import AsyncClient
-from ._errors import ApiError, CiroError, JobFailed, SubmissionRefused, Unreachable, VerificationError
+from ._errors import ApiError, CiroError, JobFailed, RemoteError, SubmissionRefused, Unreachable, VerificationError
+from ._functions.blocking import Call, Calls, Function
+from ._functions.calls import AsyncCall, AsyncCalls
+from ._functions.function import AsyncFunction
+from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs
 from ._results import AsyncResult
 from ._submission import Input, JobOptions
 
 __all__ = [
     "ApiError",
+    "AsyncCall",
+    "AsyncCalls",
     "AsyncClient",
+    "AsyncFunction",
     "AsyncJob",
     "AsyncJobs",
     "AsyncResult",
+    "Call",
+    "Calls",
     "CiroError",
     "Client",
+    "Function",
+    "FunctionOptions",
     "Input",
     "Job",
     "JobFailed",
     "JobOptions",
     "Jobs",
+    "RemoteError",
     "Result",
     "SubmissionRefused",
     "Unreachable",

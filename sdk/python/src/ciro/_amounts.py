@@ -12,13 +12,15 @@ _IN_TOKENS = re.compile(r"([0-9]*\.?[0-9]+)\s*([A-Za-z]{2}[A-Za-z0-9._-]*)")
 async def resolve_amounts(fields: dict[str, Any], transport: Transport) -> None:
     """Replaces the amounts of a submission with the texts that a node takes."""
     if "max_price" in fields:
-        fields["max_price"] = await _resolve(fields["max_price"], transport)
+        fields["max_price"] = await resolve_amount(fields["max_price"], transport)
     if escalation := fields.get("price_escalation"):
-        amounts = {key: await _resolve(escalation[key], transport) for key in ("start", "step") if key in escalation}
+        amounts = {
+            key: await resolve_amount(escalation[key], transport) for key in ("start", "step") if key in escalation
+        }
         fields["price_escalation"] = {**escalation, **amounts}
 
 
-async def _resolve(amount: object, transport: Transport) -> str:
+async def resolve_amount(amount: object, transport: Transport) -> str:
     written = _IN_TOKENS.fullmatch(str(amount).strip())
     if not written:
         return str(amount)

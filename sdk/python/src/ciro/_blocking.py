@@ -10,18 +10,23 @@ import os
 import selectors
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from typing_extensions import Self, Unpack
 
 from ._client import AsyncClient, naming_the_job
 from ._errors import CiroError, JobFailed
+from ._functions.function import P, R
+from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs, JobList
 from ._map import groups
 from ._results import AsyncResult, ResultFields
 from ._submission import Input, JobId, JobOptions
+
+if TYPE_CHECKING:
+    from ._functions.blocking import Function
 
 T = TypeVar("T")
 
@@ -106,6 +111,12 @@ class Client:
         """A job that was submitted before, by any program."""
         return Job(self, self._twin.job(job_id))
 
+    def function(self, **options: Unpack[FunctionOptions]) -> "Callable[[Callable[P, R]], Function[P, R]]":
+        """A decorator that gives a function the methods `remote`, `submit` and `map`."""
+        from ._functions.blocking import Function
+
+        return lambda function: Function(self, function, options)
+
     def run(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Result":
         """Submits a job and waits for its result."""
         with naming_the_job(key) as (key, accepted):
@@ -185,6 +196,10 @@ class Job(JobId):
     def result(self, timeout: float | None = None) -> "Result":
         """Waits as `wait` does. Raises JobFailed unless the job has completed."""
         return Result(self._client, self._client._loop.run(self._twin.result(timeout)))
+
+    def saved(self, directory: str | os.PathLike[str]) -> Path:
+        """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist."""
+        return self._client._loop.run(self._twin.saved(directory))
 
     def logs(self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None) -> Iterator[str]:
         """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""

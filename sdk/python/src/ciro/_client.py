@@ -4,12 +4,15 @@ import contextlib
 import hashlib
 import re
 import uuid
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from typing_extensions import Self, Unpack
 
 from ._ends import Ends
 from ._errors import JobFailed, Unreachable
+from ._functions.function import AsyncFunction, P, R
+from ._functions.launcher import Launcher
+from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs
 from ._map import Mapper, groups, name_jobs
 from ._results import AsyncResult
@@ -32,6 +35,7 @@ class AsyncClient:
     ) -> None:
         self._transport = Transport(find_nodes(nodes, token), patience)
         self._ends, self._uploads = Ends(self._transport), Uploads(self._transport)
+        self._launcher = Launcher(self._transport, self._ends, self._uploads)
 
     async def __aenter__(self) -> Self:
         return self
@@ -47,6 +51,10 @@ class AsyncClient:
     def job(self, job_id: str) -> AsyncJob:
         """A job that was submitted before, by any program."""
         return AsyncJob(self._transport, self._ends, job_id)
+
+    def function(self, **options: Unpack[FunctionOptions]) -> Callable[[Callable[P, R]], AsyncFunction[P, R]]:
+        """A decorator that gives a function the methods `remote`, `submit` and `map`."""
+        return lambda function: AsyncFunction(self._launcher, function, options)
 
     async def run(
         self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]

@@ -42,7 +42,20 @@ class Unreachable(CiroError):
 
 
 class VerificationError(CiroError):
-    """A digest, a signature or a node's certificate is wrong."""
+    """A digest, a signature, a node's certificate or the answer to a function call is wrong."""
+
+
+class RemoteError(CiroError):
+    """A function has raised an exception. If that was a common built-in one, such as ValueError, this is one too."""
+
+    job_id: str = ""
+    traceback: str = ""
+
+    def __str__(self) -> str:
+        return f"in job {self.job_id}:\n{self.traceback}"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return RemoteError, (self.code, self.detail), vars(self)
 
 
 class JobFailed(CiroError):

@@ -2,17 +2,19 @@
 
 import asyncio
 import contextlib
+import os
 import time
 import uuid
 import warnings
 from collections.abc import AsyncGenerator, Sequence
+from pathlib import Path
 from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from . import _logs
 from ._ends import End, Ends
 from ._errors import ApiError, JobFailed
-from ._results import AsyncResult
-from ._submission import JobId
+from ._results import AsyncResult, Download
+from ._submission import JobId, with_checkpoint
 from ._tasks import in_order
 from ._transport import Transport
 
@@ -70,6 +72,20 @@ class AsyncJob(JobId):
             # Or it was retried meanwhile.
             if job["state"] in ("failed", "cancelled"):
                 raise await self._failure(job)
+
+    async def saved(self, directory: str | os.PathLike[str]) -> Path:
+        """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist."""
+        tried = None
+        while True:
+            saved = (await with_checkpoint(self, self._transport))["saved"]
+            download = Download(self._transport, f"/files/{saved['sha256']}", saved["sha256"], saved["size"])
+            try:
+                return await download.extract(directory)
+            except ApiError as error:
+                # The next checkpoint may have replaced it.
+                if error.code != "unknown_file" or saved == tried:
+                    raise
+                tried = saved
 
     def logs(
         self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None

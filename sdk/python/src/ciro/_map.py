@@ -107,8 +107,22 @@ class Mapper:
 
     async def _flush(self) -> None:
         batch, self._batch, self._batch_bytes = self._batch, [], 0
-        if batch:
+        if self._common.get("secrets"):
+            # A batch takes no secrets.
+            for line in batch:
+                self._request = asyncio.create_task(self._post_alone(line, len(self._jobs)))
+                await asyncio.shield(self._request)
+        elif batch:
             await self._submit(batch, len(self._jobs), 0)
+
+    async def _post_alone(self, body: bytes, position: int) -> list[Any]:
+        headers = {"Content-Type": "application/json", "Idempotency-Key": self._key_at(position)}
+        job = await self._transport.call("POST", "/jobs", body=body, headers=headers)
+        self._jobs[position] = AsyncJob(self._transport, self._ends, job["id"])
+        return []
+
+    def _key_at(self, position: int) -> str:
+        return f"{hashlib.sha256(self._key.encode()).hexdigest()}-{position}"
 
     async def _submit(self, lines: list[bytes], start: int, first: int) -> None:
         """Submits the lines from `first` on of the batch at `start`, in halves if they are too many for a proxy."""
@@ -138,7 +152,7 @@ class Mapper:
 
     async def _post(self, body: bytes, start: int, first: int) -> list[Any]:
         """Notes the accepted jobs, and returns the refused items."""
-        key = f"{hashlib.sha256(self._key.encode()).hexdigest()}-{start}"
+        key = self._key_at(start)
         headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": key, "Prefer": "return=minimal"}
         query = {"first_index": first} if first else None
         async with self._ends.listening() as is_unbroken:

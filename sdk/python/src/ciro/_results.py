@@ -39,20 +39,12 @@ class ResultFields:
         return f"<result of job {self.job_id}, {self.size} bytes>"
 
 
-class AsyncResult(ResultFields):
-    def __init__(self, transport: Transport, job_id: str, answer: Any) -> None:
-        self._transport = transport
-        self.job_id, self.attempt, self.worker_id = job_id, answer["attempt"], answer["worker_id"]
-        self.sha256, self.duration_ms = answer["output_sha256"].removeprefix("0x"), answer["duration_ms"]
-        signed = uuid.UUID(job_id).bytes + self.attempt.to_bytes(4, "big") + bytes.fromhex(self.sha256)
-        if not has_signed(self.worker_id, b"ciro-result-v1\0" + signed, base64.b64decode(answer["signature"])):
-            raise VerificationError("wrong_signature", f"the result of job {job_id} is not signed by its worker")
-        self._inline = base64.b64decode(answer["output"]) if "output" in answer else None
-        self.size = answer["output_ref"]["size"] if self._inline is None else len(self._inline)
-        if self._inline is not None:
-            self._check(hashlib.sha256(self._inline).hexdigest())
-        if answer.get("check_state") == "unchecked":
-            warnings.warn("a result is not checked, because its batch is not repeatable: name a judge", stacklevel=1)
+class Download:
+    """Bytes with a known digest, which a node serves at `path` unless they are `inline`."""
+
+    def __init__(self, transport: Transport, path: str, sha256: str, size: int, inline: bytes | None = None) -> None:
+        self._transport, self._path, self._inline = transport, path, inline
+        self.sha256, self.size = sha256.removeprefix("0x"), size
 
     async def read(self) -> bytes:
         """The whole output, in memory."""
@@ -104,7 +96,9 @@ class AsyncResult(ResultFields):
 
     def _check(self, sha256: str) -> None:
         if sha256 != self.sha256:
-            raise VerificationError("wrong_digest", f"the output of job {self.job_id} is not what its worker signed")
+            raise VerificationError(
+                "wrong_digest", f"the bytes of {self._path} are not those that the worker delivered"
+            )
 
     async def _write(self, file: IO[bytes]) -> None:
         if self._inline is not None:
@@ -113,7 +107,7 @@ class AsyncResult(ResultFields):
         digest, written, retries = hashlib.sha256(), 0, Retries(self._transport.patience)
         while written < self.size:
             headers = {"Range": f"bytes={written}-"} if written else {}
-            async with await self._transport.open(f"/jobs/{self.job_id}/output", headers=headers) as response:
+            async with await self._transport.open(self._path, headers=headers) as response:
                 # A proxy may ignore the range.
                 skip = written if response.status == 200 else 0
                 with contextlib.suppress(*BROKEN):
@@ -127,6 +121,22 @@ class AsyncResult(ResultFields):
                 self._transport.leave(response)
                 await retries.pause(Unreachable("unreachable", f"the download broke after {written} bytes"))
         self._check(digest.hexdigest())
+
+
+class AsyncResult(ResultFields, Download):
+    def __init__(self, transport: Transport, job_id: str, answer: Any) -> None:
+        inline = base64.b64decode(answer["output"]) if "output" in answer else None
+        size = answer["output_ref"]["size"] if inline is None else len(inline)
+        super().__init__(transport, f"/jobs/{job_id}/output", answer["output_sha256"], size, inline)
+        self.job_id, self.attempt, self.worker_id = job_id, answer["attempt"], answer["worker_id"]
+        self.duration_ms = answer["duration_ms"]
+        signed = uuid.UUID(job_id).bytes + self.attempt.to_bytes(4, "big") + bytes.fromhex(self.sha256)
+        if not has_signed(self.worker_id, b"ciro-result-v1\0" + signed, base64.b64decode(answer["signature"])):
+            raise VerificationError("wrong_signature", f"the result of job {job_id} is not signed by its worker")
+        if self._inline is not None:
+            self._check(hashlib.sha256(self._inline).hexdigest())
+        if answer.get("check_state") == "unchecked":
+            warnings.warn("a result is not checked, because its batch is not repeatable: name a judge", stacklevel=1)
 
 
 def _inherit_access(new: Path, old: Path) -> None:

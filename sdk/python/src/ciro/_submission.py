@@ -6,12 +6,14 @@ import datetime
 import json
 import numbers
 import os
+import re
 import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, TypeAlias, TypedDict
 
 from ._amounts import resolve_amounts
+from ._errors import CiroError
 from ._transport import Transport
 from ._tree import Tree
 from ._uploads import Uploads, seekable
@@ -34,10 +36,13 @@ Input: TypeAlias = bytes | bytearray | memoryview | str | os.PathLike[str] | Job
 
 
 class JobOptions(TypedDict, total=False):
-    """Except for `files`, `exclude` and `after`, these are the fields of `POST /jobs`."""
+    """Except for the first six, these are the fields of `POST /jobs`."""
 
     files: Mapping[str, bytes | os.PathLike[str] | JobId | Sequence[JobId]]
     exclude: str | Sequence[str]
+    shared: Mapping[str, bytes | os.PathLike[str]]
+    save_every: int | str | datetime.timedelta
+    resume_from: JobId
     after: JobId | Sequence[JobId] | None
     allow_failed_parents: bool
     env: Mapping[str, str | float]
@@ -52,6 +57,7 @@ class JobOptions(TypedDict, total=False):
     requirements: Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
     priority: int
     timeout_secs: int
+    save_every_secs: int
     disconnect_grace_secs: int
     deadline: datetime.datetime | str
     max_price: int | str
@@ -82,14 +88,53 @@ async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transp
         fields["args"] = [_text(argument) for argument in args]
     if "after" in fields:
         fields["after"] = _ids("after", options["after"])
+    if "save_every" in fields:
+        fields["save_every_secs"] = _seconds(fields.pop("save_every"))
+    if earlier := options.get("resume_from"):
+        job = await with_checkpoint(earlier, transport)
+        fields["resume_from"] = {name: job["saved"][name] for name in ("sha256", "size")}
+        fields.setdefault("save_every_secs", job["save_every_secs"])
+    patterns = [exclude] if isinstance(exclude, str) else exclude
+    for name, source in fields.pop("shared", {}).items():
+        fields.setdefault("shared", []).extend(await shared_items(name, source, patterns, uploads))
     if "files" in fields:
-        patterns = [exclude] if isinstance(exclude, str) else exclude
         fields["files"] = [await _file(name, content, patterns, uploads) for name, content in options["files"].items()]
     return fields
 
 
 async def submission(common: dict[str, Any], content: Input, uploads: Uploads) -> bytes:
     return json.dumps({**await _input_fields(content, uploads), **common}, default=_plain).encode()
+
+
+async def with_checkpoint(job: JobId, transport: Transport) -> Any:
+    """The fields of a job that must have a checkpoint."""
+    (job_id,) = _ids("resume_from", job)
+    fields = await transport.call("GET", f"/jobs/{job_id}", {"consistency": "linearizable"})
+    if "saved" not in fields:
+        raise CiroError(
+            "no_checkpoint", f"job {job_id} has no checkpoint", "It needs save_every, and files in outputs."
+        )
+    return fields
+
+
+async def shared_items(name: str, content: object, exclude: Sequence[str], uploads: Uploads) -> list[dict[str, Any]]:
+    """The large files of a directory are items of their own."""
+    if not (isinstance(content, os.PathLike) and Path(content).is_dir()):
+        return [await _file(name, content, exclude, uploads)]
+    tree = await asyncio.to_thread(Tree, Path(content), False, exclude)
+    large = await asyncio.to_thread(tree.take_large, name)
+    items = [{"name": below, **await uploads.upload(path)} for below, path in large]
+    return [{"name": name, "unpack": True, **await uploads.upload(tree)}, *items]
+
+
+def _seconds(duration: object) -> object:
+    if isinstance(duration, datetime.timedelta):
+        return round(duration.total_seconds())
+    if not isinstance(duration, str):
+        return duration
+    if not (written := re.fullmatch(r"([0-9]+) *([smhd])", duration)):
+        raise ValueError(f"{duration!r} is no duration: expected seconds, or a text such as '90s', '10m' or '2h'")
+    return int(written[1]) * {"s": 1, "m": 60, "h": 3600, "d": 86400}[written[2]]
 
 
 def _text(value: object) -> object:

@@ -7,6 +7,7 @@ Invariants
 """
 
 import os
+import re
 import shutil
 import stat
 import warnings
@@ -29,12 +30,15 @@ _ENTRIES_MAX = 100_000
 
 # Paths that a message names.
 _NAMED_MAX = 12
+# In a shared directory, up to so many files of at least this size are sent on their own.
+_LARGE_MAX = 250
+_LARGE_BYTES = 4 << 20
 
 
 class Tree:
     """The selected entries of a directory. Making one blocks, and tells the user what may be unexpected."""
 
-    def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str]) -> None:
+    def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str], reports: bool = True) -> None:
         self.size = 0
         self._root, self._is_project = directory.resolve(), is_project
         self._excluded = _ignore.parse(os.fsencode("\n".join(exclude)), self._root)
@@ -45,7 +49,25 @@ class Tree:
         self._private: list[Path] = []
         defaults = self._private_names + _ignore.parse(_LOCAL, self._root) if is_project else []
         self._list(self._root, defaults, _patterns_of_repository(self._root) if is_project else [])
-        self._report(directory)
+        if reports:
+            self._report(directory)
+
+    def files(self) -> list[Path]:
+        return [path.relative_to(self._root) for path in self._entries if path.is_file()]
+
+    def take_large(self, top: str) -> list[tuple[str, Path]]:
+        """Removes the largest files, and returns them with their names below `top`."""
+        large = []
+        for path in self._entries:
+            if (size := path.stat().st_size) >= _LARGE_BYTES and path.is_file():
+                name = f"{top}/{path.relative_to(self._root).as_posix()}"
+                if not re.search("[\\x00-\\x1f\\x7f-\\x9f\\ud800-\\udfff]", name) and len(name.encode()) <= 255:
+                    large.append((size, name, path))
+        large = sorted(large)[-_LARGE_MAX:]
+        taken = {path for _, _, path in large}
+        self._entries = [path for path in self._entries if path not in taken]
+        self.size -= sum(size for size, _, _ in large)
+        return [(name, path) for _, name, path in large]
 
     def pack(self, archive: IO[bytes]) -> None:
         """Entries are sorted and have no times or owners, so equal trees have equal digests."""

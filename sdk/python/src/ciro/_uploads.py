@@ -46,11 +46,16 @@ class Uploads:
         """Uploads an open file, and closes it."""
         with file:
             await self._check_size(file.seek(0, io.SEEK_END))
-            sha256, size = await asyncio.to_thread(_digest, file)
+            sha256, size = await asyncio.to_thread(digest_of, file)
             turn = self._turns.setdefault(sha256, asyncio.Lock())
             async with turn:
                 await self._send(file, sha256, size)
         return {"sha256": sha256, "size": size}
+
+    async def upload_known(self, path: Path, sha256: str) -> None:
+        """Reads the file only if the cluster lacks it."""
+        with path.open("rb") as file:
+            await self._send(file, sha256, file.seek(0, io.SEEK_END))
 
     async def _check_size(self, size: int) -> None:
         """Refuses what is too large for the cluster, before all of it is packed and read for its digest."""
@@ -110,7 +115,7 @@ def _spool(path: Path, copy: IO[bytes]) -> None:
                 raise OSError(f"{path} gives more than {_SPOOLED_MAX} bytes: save it as a file")
 
 
-def _digest(file: IO[bytes]) -> tuple[str, int]:
+def digest_of(file: IO[bytes]) -> tuple[str, int]:
     digest = hashlib.sha256()
     file.seek(0)
     while part := file.read(1 << 20):

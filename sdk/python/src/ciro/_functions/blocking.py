@@ -1,0 +1,94 @@
+"""The blocking twins of functions and calls."""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Generic, overload
+
+from .._blocking import Client, Job, Jobs
+from .._errors import CiroError
+from .calls import AsyncCall, AsyncCalls, Table
+from .function import P, R, Wrapper, arguments_of, naming_the_call
+from .options import FunctionOptions
+
+
+class Call(Generic[R]):
+    """One call. It goes on without this object."""
+
+    def __init__(self, client: Client, twin: AsyncCall[R]) -> None:
+        self.job, self.key, self._loop, self._twin = Job(client, twin.job), twin.key, client._loop, twin
+
+    def result(self, timeout: float | None = None) -> R:
+        """Raises the function's exception, or JobFailed. After TimeoutError the call goes on."""
+        try:
+            return self._loop.run(self._twin.result(timeout))
+        except CiroError as error:
+            # The frames of the event loop would hide the remote ones.
+            raise error.with_traceback(None) from None
+
+    def cancel(self) -> None:
+        self.job.cancel()
+
+
+class Calls(Generic[R]):
+    """The calls of a `map`. They go on without this object, and `key` finds them again."""
+
+    def __init__(self, client: Client, twin: AsyncCalls[R]) -> None:
+        self.jobs, self.key, self._loop, self._twin = Jobs(client, twin.jobs), twin.key, client._loop, twin
+
+    def __len__(self) -> int:
+        return len(self._twin)
+
+    @overload
+    def results(self) -> Iterator[R]: ...
+    @overload
+    def results(self, *, return_exceptions: bool) -> Iterator[R | CiroError]: ...
+    def results(self, *, return_exceptions: bool = False) -> Iterator[R | CiroError]:
+        """The results in the order of the calls. A failure is raised, or with `return_exceptions` yielded."""
+        for group in self._loop.iterate(self._twin._groups(ordered=True)):
+            yield from group.values(return_exceptions)
+
+    @overload
+    def as_completed(self) -> Iterator[tuple[int, R]]: ...
+    @overload
+    def as_completed(self, *, return_exceptions: bool) -> Iterator[tuple[int, R | CiroError]]: ...
+    def as_completed(self, *, return_exceptions: bool = False) -> Iterator[tuple[int, R | CiroError]]:
+        """The position and the result of each call, as they finish."""
+        for group in self._loop.iterate(self._twin._groups(ordered=False)):
+            yield from enumerate(group.values(return_exceptions), group.first)
+
+    def table(self) -> Table:
+        """A row for each call. The calls of one job share its seconds and its price evenly."""
+        return self._loop.run(self._twin.table())
+
+    def cancel(self) -> None:
+        """Cancels the calls that have not ended."""
+        self.jobs.cancel()
+
+
+class Function(Wrapper[P, R]):
+    def __init__(self, client: Client, function: Callable[P, R], options: FunctionOptions) -> None:
+        super().__init__(client._twin._launcher, function, options)
+        self._client = client
+
+    def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
+        call = self.submit(*args, **kwargs)
+        with naming_the_call(call.job.id, call.key):
+            return call.result()
+
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+        """Returns when the cluster has the call on disk."""
+        return Call(self._client, AsyncCall(self._client._loop.run(self._start([(args, kwargs)]))))
+
+    def map(
+        self,
+        items: Iterable[Any],
+        *,
+        key: str | None = None,
+        batch: int | None = None,
+        budget: int | str | None = None,
+        progress: bool | None = None,
+    ) -> Calls[R]:
+        """Submits a call for each item. See `AsyncFunction.map`."""
+        return Calls(
+            self._client, self._client._loop.run(self._start(arguments_of(items), key, batch, budget, progress))
+        )

@@ -1,0 +1,227 @@
+"""Calls that were submitted: their prints, their results, and a table of both parameters and results."""
+
+import asyncio
+import contextlib
+import io
+import tempfile
+from collections.abc import AsyncGenerator, Iterator
+from typing import Any, Generic, NamedTuple, TypeVar, overload
+
+from .._errors import CiroError, JobFailed, VerificationError
+from .._jobs import AsyncJob, AsyncJobs
+from .._results import AsyncResult
+from .._tasks import in_order
+from .._transport import log
+from . import answers
+from .options import FunctionOptions, is_checked
+
+R = TypeVar("R")
+
+_RESULT_BYTES = 256 << 20
+# So many jobs of a map are followed at once. The prints of the others come later.
+_FOLLOWED = 16
+# A result waits this long for the last prints, whose worker may be gone.
+_PRINTS_SECS = 10
+# After this time without a worker, the reason is logged.
+_EXPLAIN_SECS = 10
+
+
+class Group(NamedTuple):
+    """An ended job. `outcomes` has the value or the error of each of its calls."""
+
+    job: AsyncJob
+    first: int
+    outcomes: list[Any]
+    duration_ms: int | None
+
+    def values(self, return_exceptions: bool) -> Iterator[Any]:
+        for outcome in self.outcomes:
+            if isinstance(outcome, CiroError) and not return_exceptions:
+                raise outcome
+            yield outcome
+
+
+class Table(list[dict[str, Any]]):
+    """A list of rows, which prints in columns."""
+
+    def __repr__(self) -> str:
+        names = list(dict.fromkeys(name for row in self for name in row))
+        lines = [names, *([_cell(row.get(name)) for name in names] for row in self)]
+        widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+        return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+
+
+def _cell(value: object) -> str:
+    text = "-" if value is None else f"{value:.6g}" if isinstance(value, float) else " ".join(str(value).split())
+    return answers.printable(text if len(text) <= 60 else text[:59] + "…")
+
+
+class AsyncCalls(Generic[R]):
+    """The calls of a `map`. They go on without this object, and `key` finds them again."""
+
+    def __init__(
+        self, jobs: AsyncJobs, key: str, parameters: list[dict[str, Any]], size: int, options: FunctionOptions
+    ) -> None:
+        self.jobs, self.key = jobs, key
+        self._parameters, self._size, self._options = parameters, size, options
+        self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
+
+    def __len__(self) -> int:
+        return len(self._parameters)
+
+    @overload
+    def results(self) -> AsyncGenerator[R, None]: ...
+    @overload
+    def results(self, *, return_exceptions: bool) -> AsyncGenerator[R | CiroError, None]: ...
+    async def results(self, *, return_exceptions: bool = False) -> AsyncGenerator[R | CiroError, None]:
+        """The results in the order of the calls. A failure is raised, or with `return_exceptions` yielded."""
+        async with contextlib.aclosing(self._groups(ordered=True)) as groups:
+            async for group in groups:
+                for value in group.values(return_exceptions):
+                    yield value
+
+    @overload
+    def as_completed(self) -> AsyncGenerator[tuple[int, R], None]: ...
+    @overload
+    def as_completed(self, *, return_exceptions: bool) -> AsyncGenerator[tuple[int, R | CiroError], None]: ...
+    async def as_completed(self, *, return_exceptions: bool = False) -> AsyncGenerator[tuple[int, R | CiroError], None]:
+        """The position and the result of each call, as they finish."""
+        async with contextlib.aclosing(self._groups(ordered=False)) as groups:
+            async for group in groups:
+                for pair in enumerate(group.values(return_exceptions), group.first):
+                    yield pair
+
+    async def table(self) -> Table:
+        """A row for each call. The calls of one job share its seconds and its price evenly."""
+        groups, table = [group async for group in self._groups(ordered=True)], Table()
+        owed = [int(info["owed"] or 0) async for info in in_order(group.job.info() for group in groups)]
+        for group, amount in zip(groups, owed, strict=True):
+            count = len(group.outcomes)
+            seconds = None if group.duration_ms is None else group.duration_ms / 1000 / count
+            for place, outcome in enumerate(group.outcomes):
+                error = (outcome.detail or outcome.code) if isinstance(outcome, CiroError) else None
+                own = {
+                    "result": None if error else outcome,
+                    "error": error,
+                    "seconds": seconds,
+                    "price": (amount + place) // count,
+                }
+                given = self._parameters[group.first + place].items()
+                table.append({**{f"{name}_" if name in own else name: value for name, value in given}, **own})
+        return table
+
+    async def cancel(self) -> None:
+        """Cancels the calls that have not ended."""
+        await self.jobs.cancel()
+
+    async def _groups(self, ordered: bool) -> AsyncGenerator[Group, None]:
+        """A large result is downloaded only when its turn has come."""
+        places = {job.id: place for place, job in enumerate(self.jobs)}
+        # The prints of a checked or compared job are hidden until it has ended.
+        is_live = (
+            self._options.get("prints", True)
+            and not is_checked(self._options)
+            and self._options.get("redundancy", 1) == 1
+        )
+        followers = {job.id: asyncio.create_task(self._follow(job)) for job in self.jobs if is_live}
+        tasks = [*followers.values(), asyncio.create_task(self._explain_wait())]
+        try:
+            async with contextlib.aclosing(self._ends(ordered, followers)) as ends:
+                async for job, result in ends:
+                    yield await self._read(job, places[job.id] * self._size, result)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _ends(
+        self, ordered: bool, followers: "dict[str, asyncio.Task[None]]"
+    ) -> AsyncGenerator[tuple[AsyncJob, AsyncResult | JobFailed], None]:
+        if not ordered:
+            async with contextlib.aclosing(self.jobs.as_completed()) as jobs:
+                async for job in jobs:
+                    yield await self._end(job, followers.get(job.id))
+            return
+        with self.jobs._bar() as bar:
+            async with contextlib.aclosing(
+                in_order(self._end(job, followers.get(job.id)) for job in self.jobs)
+            ) as ends:
+                async for end in ends:
+                    bar.update()
+                    yield end
+
+    async def _end(
+        self, job: AsyncJob, follower: "asyncio.Task[None] | None"
+    ) -> tuple[AsyncJob, AsyncResult | JobFailed]:
+        result: AsyncResult | JobFailed
+        try:
+            result = await job.result()
+        except JobFailed as failure:
+            result = failure
+        if follower and job.id not in self._printed:
+            follower.cancel()
+            follower = None
+        if self._options.get("prints", True):
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(follower or self._print(job, follow=False), _PRINTS_SECS)
+        return job, result
+
+    async def _follow(self, job: AsyncJob) -> None:
+        async with self._followed:
+            await self._print(job, follow=True)
+
+    async def _print(self, job: AsyncJob, follow: bool) -> None:
+        """Skips the lines that an earlier wait has shown."""
+        shown, number = self._printed.setdefault(job.id, 0), 0
+        with contextlib.suppress(CiroError):
+            async with contextlib.aclosing(job.logs(follow=follow)) as lines:
+                async for line in lines:
+                    if (number := number + 1) > shown:
+                        self._printed[job.id] = number
+                        print(answers.printable(line), flush=True)
+
+    async def _explain_wait(self) -> None:
+        await asyncio.sleep(_EXPLAIN_SECS)
+        if (first := await self.jobs[0].explain())["state"] == "pending":
+            log.warning("job %s waits: %s", self.jobs[0].id, answers.printable(first["detail"]))
+
+    async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
+        count, most = min(self._size, len(self) - first), self._options.get("max_result_bytes", _RESULT_BYTES)
+        if isinstance(result, JobFailed):
+            return Group(job, first, [result] * count, None)
+        try:
+            if result.size > most:
+                raise answers.too_large(job.id, f"{result.size} bytes")
+            may_unpickle = self._options.get("pickle_results", False) and (await job.info())["worker_trusted"]
+            with io.BytesIO() if result.size < 1 << 20 else tempfile.TemporaryFile() as archive:
+                await result._write(archive)
+                archive.seek(0)
+                outcomes = await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle)
+        except VerificationError as error:
+            outcomes = [error] * count
+        return Group(job, first, outcomes, result.duration_ms)
+
+
+class AsyncCall(Generic[R]):
+    """One call. It goes on without this object."""
+
+    def __init__(self, calls: AsyncCalls[R]) -> None:
+        self.job, self.key, self._calls = calls.jobs[0], calls.key, calls
+
+    async def result(self, timeout: float | None = None) -> R:
+        """Raises the function's exception, or JobFailed. After TimeoutError the call goes on."""
+
+        async def value() -> R:
+            (only,) = [value async for value in self._calls.results()]
+            return only
+
+        reading = asyncio.create_task(value())
+        try:
+            await self.job.wait(timeout)
+            return await reading
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+
+    async def cancel(self) -> None:
+        await self.job.cancel()

@@ -1,0 +1,140 @@
+"""The wrapper that `AsyncClient.function` puts around a function."""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import operator
+import uuid
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from typing import Any, Generic, ParamSpec, TypeVar
+
+from typing_extensions import Self, Unpack
+
+from .._errors import Unreachable
+from .._jobs import AsyncJobs
+from .._map import name_jobs
+from .calls import AsyncCall, AsyncCalls
+from .launcher import Launcher, Work
+from .options import FunctionOptions, check, group_size
+from .pickling import Pickling, defining_modules
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+
+def arguments_of(items: Iterable[Any]) -> Iterable[Arguments]:
+    """A mapping has the keyword arguments of a call. Any other item is its only argument."""
+    if isinstance(items, str | bytes | Mapping):
+        raise TypeError("map takes an item for each call, such as a list; remote makes one call")
+    return (((), dict(item)) if isinstance(item, Mapping) else ((item,), {}) for item in items)
+
+
+class Wrapper(Generic[P, R]):
+    """The part that the blocking wrapper has too."""
+
+    def __init__(self, launcher: Launcher, function: Callable[P, R], options: FunctionOptions) -> None:
+        check(options)
+        functools.update_wrapper(self, function, updated=())
+        self._launcher, self._function, self._options = launcher, function, options
+        # A decorator runs before its module has the name. A function of a library is imported as usual.
+        if (
+            inspect.isfunction(function)
+            and getattr(inspect.getmodule(function), function.__name__, None) is not function
+        ):
+            defining_modules.add(function.__module__)
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Runs the function here."""
+        return self._function(*args, **kwargs)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """On a worker, a function that calls this one gets it without the wrapper."""
+        return operator.getitem, ((self._function,), 0)
+
+    def with_options(self, **options: Unpack[FunctionOptions]) -> Self:
+        """The same function with further or other options."""
+        other = object.__new__(type(self))
+        vars(other).update(vars(self), _options=self._options | options)
+        check(other._options)
+        return other
+
+    def _start(
+        self,
+        calls: Iterable[Arguments],
+        key: str | None = None,
+        batch: int | None = None,
+        budget: int | str | None = None,
+        progress: bool | None = False,
+    ) -> Coroutine[Any, Any, AsyncCalls[R]]:
+        """Pickles everything now, in the caller's thread. The coroutine submits the jobs."""
+        pickling, options, name = Pickling(), self._options, getattr(self._function, "__name__", "function")
+        function, frozen, parameters, names = pickling.dumps(self._function), [], [], None
+        for args, kwargs in calls:
+            names = names or self._positional_names(args, kwargs)
+            frozen.append(pickling.freeze(args, kwargs))
+            parameters.append(dict(zip(names, args, strict=False), **kwargs))
+        size, chosen = group_size(len(frozen), batch, options), key or options.get("key") or uuid.uuid4().hex
+        work = Work(
+            name,
+            function,
+            pickling.modules,
+            [frozen[at : at + size] for at in range(0, len(frozen), size)],
+            options,
+            budget,
+        )
+
+        async def submit() -> AsyncCalls[R]:
+            jobs = AsyncJobs(await self._launcher.launch(work, chosen), name, progress)
+            return AsyncCalls(jobs, chosen, parameters, size, options)
+
+        return submit()
+
+    def _positional_names(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        """Also raises TypeError for arguments that do not fit, before they cost a job."""
+        try:
+            signature = inspect.signature(self._function, follow_wrapped=False)
+        except ValueError:
+            return ["argument"]
+        signature.bind(*args, **kwargs)
+        return [*signature.parameters, "argument"]
+
+
+@contextlib.contextmanager
+def naming_the_call(job_id: str, key: str) -> Iterator[None]:
+    """Tells whoever stops waiting that the call goes on."""
+    try:
+        yield
+    except (KeyboardInterrupt, asyncio.CancelledError, Unreachable) as error:
+        name_jobs(error, [job_id], key)
+        raise
+
+
+class AsyncFunction(Wrapper[P, R]):
+    async def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
+        call = await self.submit(*args, **kwargs)
+        with naming_the_call(call.job.id, call.key):
+            return await call.result()
+
+    async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncCall[R]:
+        """Returns when the cluster has the call on disk."""
+        return AsyncCall(await self._start([(args, kwargs)]))
+
+    async def map(
+        self,
+        items: Iterable[Any],
+        *,
+        key: str | None = None,
+        batch: int | None = None,
+        budget: int | str | None = None,
+        progress: bool | None = None,
+    ) -> AsyncCalls[R]:
+        """Submits a call for each item: a mapping of keyword arguments, or else the only argument.
+
+        key: a later map with the same key, function and items returns the same calls.
+        batch: the number of calls in one job.
+        budget: the most that all jobs, their checks and their redundant runs cost together.
+        """
+        return await self._start(arguments_of(items), key, batch, budget, progress)

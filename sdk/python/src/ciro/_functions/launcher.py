@@ -1,0 +1,137 @@
+"""Turns the calls of a function into jobs. The function, its modules and its packages are their shared files."""
+
+import asyncio
+import hashlib
+import json
+import pickle
+import platform
+from typing import Any, NamedTuple, cast
+
+from .._amounts import resolve_amount
+from .._ends import Ends
+from .._errors import ApiError, CiroError
+from .._jobs import AsyncJob
+from .._map import Mapper, groups
+from .._submission import JobOptions, common_fields
+from .._tasks import in_order
+from .._transport import Transport
+from .._uploads import Uploads
+from . import modules, packages
+from .options import FunctionOptions, OwnOptions, is_checked, price_within
+
+_IMAGE = f"docker.io/library/python:{packages.VERSION}-slim"
+# The job type of workers that run functions without a container.
+_COMMAND = "python" + packages.VERSION.replace(".", "_")
+
+
+class Work(NamedTuple):
+    """A function and its calls, pickled."""
+
+    name: str
+    function: bytes
+    modules: set[str]
+    groups: list[list[object]]
+    options: FunctionOptions
+    budget: int | str | None = None
+
+
+class Launcher:
+    def __init__(self, transport: Transport, ends: Ends, uploads: Uploads) -> None:
+        self._transport, self._ends, self._uploads = transport, ends, uploads
+        # The digests of packages that the cluster had when this client last asked.
+        self._stored: set[str] = set()
+        self._installing = asyncio.Lock()
+
+    async def launch(self, work: Work, key: str) -> list[AsyncJob]:
+        try:
+            return await self._submit(work, key) if work.groups else []
+        except ApiError as error:
+            if error.code != "unknown_file":
+                raise
+        self._stored.clear()
+        return await self._submit(work, key)
+
+    async def _submit(self, work: Work, key: str) -> list[AsyncJob]:
+        kind = await self._job_type(work.options)
+        options, settings = _job_options(work, kind)
+        fields = await common_fields(kind, options, self._uploads, self._transport)
+        fields["shared"] = [*fields.get("shared", []), *await self._shared(work, _platform(work.options, kind))]
+        if work.budget is not None:
+            await self._limit_price(fields, work, key)
+        mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
+        try:
+            for portion in groups(pickle.dumps((settings, calls), 4) for calls in work.groups):
+                await mapper.add(portion)
+            return await mapper.finish()
+        except BaseException as error:
+            await mapper.abort(error)
+            raise
+
+    async def _job_type(self, options: FunctionOptions) -> str:
+        """A type that allows the image. Without any, the workers' own Python if it has the client's version."""
+        if "type" in options or "image" in options:
+            return options.get("type", "container")
+        offered = {it["type"]: it["images"] for it in (await self._transport.call("GET", "/job-types"))["job_types"]}
+        if "container" in offered and (_COMMAND not in offered or _IMAGE.startswith(tuple(offered["container"]))):
+            return "container"
+        if _COMMAND in offered:
+            return _COMMAND
+        raise CiroError(
+            "no_workers",
+            f"no worker runs images or Python {packages.VERSION}; their job types are: {', '.join(offered) or 'none'}",
+            f'A worker must allow the image {_IMAGE}. With type="container", the calls wait for one.',
+        )
+
+    async def _shared(self, work: Work, machine: str) -> list[dict[str, Any]]:
+        async with self._installing:
+            installed = await asyncio.to_thread(packages.prepare, work.options.get("packages", []), machine)
+            missing = [(path, item) for path, item in installed if item["sha256"] not in self._stored]
+            async for _ in in_order((self._uploads.upload_known(path, item["sha256"]) for path, item in missing), 4):
+                pass
+            self._stored.update(item["sha256"] for _, item in missing)
+        items = [{"name": ".ciro-function", **await self._uploads.upload(work.function)}]
+        exclude = work.options.get("exclude", [])
+        if own := await asyncio.to_thread(
+            modules.pack, work.modules, [exclude] if isinstance(exclude, str) else exclude
+        ):
+            items.append({"name": ".ciro-modules", "unpack": True, **await self._uploads.upload_file(own)})
+        return items + [item for _, item in installed]
+
+    async def _limit_price(self, fields: dict[str, Any], work: Work, key: str) -> None:
+        price = price_within(int(await resolve_amount(work.budget, self._transport)), len(work.groups), work.options)
+        fields["max_price"] = str(min(price, int(fields.get("max_price", price))))
+        if is_checked(work.options):
+            # Jobs with other shared files are another batch, so no other map's checks are drawn from these.
+            fields["shared"].append(
+                {"name": ".ciro-map", **await self._uploads.upload(hashlib.sha256(key.encode()).digest())}
+            )
+
+
+def _platform(options: FunctionOptions, kind: str) -> str:
+    is_local = kind == _COMMAND and platform.system() == "Linux"
+    return options.get("platform", platform.machine() if is_local else "x86_64")
+
+
+def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
+    """The options of the jobs, and the settings of their runner."""
+    options = work.options
+    job: dict[str, Any] = {name: value for name, value in options.items() if name not in OwnOptions.__annotations__}
+    env, secrets = job.pop("env", None) or {}, job.get("secrets") or {}
+    if options.get("trusted"):
+        needs = job.get("requirements") or {}
+        job["requirements"] = {**needs, "workers": {**needs.get("workers", {}), "trusted": True}}
+    if kind != _COMMAND:
+        args = [f"/work/{packages.NAME}/ciro_runner.py", "/work", "/work/outputs"]
+        # The order of a set must be the same on every worker, or a check would reject honest results.
+        job = {"image": _IMAGE, "entrypoint": "python3", **job, "args": args, "outputs": True}
+        job["env"] = {"PYTHONHASHSEED": "0", **env}
+    elif secrets:
+        # A command takes only the names that its worker lists.
+        job["secrets"] = {"FUNCTION_SECRETS": json.dumps(dict(secrets))}
+    machine = f"on {_platform(options, kind)}" if options.get("packages") else ""
+    return cast(JobOptions, {"name": work.name, **job}), {
+        "needs": f"Python {packages.VERSION} {machine}",
+        "env": {name: str(value) for name, value in env.items()},
+        "secrets": sorted(secrets),
+        "pickles": bool(options.get("pickle_results")),
+    }

@@ -1,0 +1,67 @@
+"""The options of a function, and the rules for grouping its calls and sharing a budget among their jobs."""
+
+import math
+from collections.abc import Mapping, Sequence
+from fractions import Fraction
+from typing import Literal, TypedDict
+
+from .._submission import JobOptions
+
+# A map makes about so many jobs, unless one would get more than so many calls.
+_JOBS = 64
+_CALLS_MAX = 5000
+# With fewer jobs, the samples of a check would cost too much of its budget.
+_CHECKED_JOBS = 2000
+# When every result is checked: a check for the job, and two for each of the strangers that may cheat on it.
+_CHECKS_MAX = 5
+# With a judge, more strangers may get the job.
+_JUDGED_MAX = 21
+
+
+class OwnOptions(TypedDict, total=False):
+    packages: Sequence[str]
+    platform: Literal["x86_64", "aarch64"]
+    type: str
+    key: str
+    trusted: bool
+    pickle_results: bool
+    max_result_bytes: int
+    prints: bool
+
+
+class FunctionOptions(OwnOptions, JobOptions, total=False):
+    """The options of a job, and those in docs/guides/functions.md."""
+
+
+def check(options: FunctionOptions) -> None:
+    if unknown := options.keys() - (FunctionOptions.__annotations__.keys() - {"args", "outputs", "workdir"}):
+        raise TypeError(f"a function has no option {min(unknown)}")
+    if isinstance(options.get("packages"), str):
+        raise TypeError('packages is a list, such as ["numpy"]')
+    if options.get("pickle_results") and not options.get("trusted"):
+        raise ValueError("pickle_results needs trusted=True: a pickle can run any code on this machine")
+
+
+def is_checked(options: FunctionOptions) -> bool:
+    return options.get("check") not in (None, False)
+
+
+def group_size(calls: int, batch: int | None, options: FunctionOptions) -> int:
+    if batch is not None and batch < 1:
+        raise ValueError("batch must be at least 1")
+    size = batch or min(math.ceil(calls / _JOBS), _CALLS_MAX)
+    if min(size, calls) > 1 and any(map(options.get, ["save_every", "save_every_secs", "resume_from"])):
+        raise ValueError("calls with checkpoints cannot share a job: pass batch=1")
+    return max(1, min(size, calls // _CHECKED_JOBS) if is_checked(options) else size)
+
+
+def price_within(budget: int, jobs: int, options: FunctionOptions) -> int:
+    """The highest price for each run with which all runs and checks stay within the budget."""
+    runs = Fraction(options.get("redundancy") or 1)
+    if is_checked(options):
+        given = options["check"] if isinstance(options["check"], Mapping) else {}
+        share = Fraction(math.ceil(Fraction(str(given.get("budget", 0.15))) * 1000), 1000)
+        checks_all = share >= 1 or Fraction(str(given.get("max_wrong", 1))) < Fraction(1, 1000)
+        most = _JUDGED_MAX if given.keys() & {"type", "args"} else _CHECKS_MAX
+        runs += most if checks_all else share
+    return budget // (runs * jobs)
