@@ -69,6 +69,12 @@ pub struct Capabilities {
     /// only shown: the bids decide
     #[prost(message, optional, tag = "20")]
     pub hourly_prices: ::core::option::Option<HourlyPrices>,
+    /// of the server of the job type `model`
+    #[prost(string, repeated, tag = "21")]
+    pub models: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// job types that post to a fixed URL
+    #[prost(string, repeated, tag = "22")]
+    pub http_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Amounts for one hour of what a job reserves.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

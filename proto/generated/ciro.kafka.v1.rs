@@ -115,6 +115,12 @@ pub struct Job {
     /// uploaded files that the job only reads; feature level 4
     #[prost(message, repeated, tag = "37")]
     pub shared: ::prost::alloc::vec::Vec<Attachment>,
+    /// for the type `model`; feature level 4
+    #[prost(string, optional, tag = "38")]
+    pub model: ::core::option::Option<::prost::alloc::string::String>,
+    /// by default /v1/chat/completions
+    #[prost(string, optional, tag = "39")]
+    pub model_path: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The checkpoint of an earlier job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

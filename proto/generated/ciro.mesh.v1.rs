@@ -505,6 +505,11 @@ pub struct Assignment {
     /// read-only; a name with a path adds a file to a directory
     #[prost(message, repeated, tag = "23")]
     pub shared: ::prost::alloc::vec::Vec<super::super::job::v1::Attachment>,
+    #[prost(string, tag = "24")]
+    pub model: ::prost::alloc::string::String,
+    /// such as /v1/chat/completions
+    #[prost(string, tag = "25")]
+    pub model_path: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {
@@ -558,6 +563,9 @@ pub struct LogRef {
     /// both streams, in the order in which they were printed
     #[prost(bool, tag = "3")]
     pub merged: bool,
+    /// answer when there are bytes or the attempt has ended, or after 2 s. Older workers answer at once
+    #[prost(bool, tag = "4")]
+    pub wait: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchReply {

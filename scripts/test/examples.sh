@@ -74,5 +74,7 @@ step_examples() {
   python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv || return
   export PATH=$CIRO_BIN_DIR:$PATH
   examples/check/run.sh "$ROOT/run/check" && examples/train/run.sh "$ROOT/run/train" || return
-  examples/transcode/run.sh "$ROOT/run/transcode" && examples/embeddings/run.sh "$ROOT/run/embeddings"
+  examples/transcode/run.sh "$ROOT/run/transcode" && examples/embeddings/run.sh "$ROOT/run/embeddings" || return
+  command -v llama-server micromamba >/dev/null || { leave_out 'examples/chat needs micromamba'; return 0; }
+  examples/chat/run.sh "$ROOT/run/chat"
 }

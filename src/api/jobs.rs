@@ -17,6 +17,7 @@ pub(crate) mod inputs;
 mod list;
 mod logs;
 mod newest;
+pub(crate) mod openai;
 mod output;
 pub(crate) mod progress;
 pub(crate) mod read;
@@ -116,6 +117,9 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         .problems(&accepted),
         rerun::route(&accepted),
     ]
+    .into_iter()
+    .chain(openai::routes(&accepted))
+    .collect()
 }
 
 fn changes() -> Vec<Route> {

@@ -114,7 +114,10 @@ impl Router {
                 Err(problem) if problem.code == Code::IndexAhead => None,
                 _ => session::of(&inbound.headers).ok().flatten(),
             };
-            let mut response = result.unwrap_or_else(|problem| problem.into_response(&id));
+            let mut response = result.unwrap_or_else(|problem| match inbound.path.starts_with("/v1/") {
+                true => crate::jobs::openai::errors::response(problem, &id),
+                false => problem.into_response(&id),
+            });
             // Streams go on after this, and end with the access of their caller.
             if head || response.body().size_hint().exact().is_some() {
                 inbound.connection.finish();

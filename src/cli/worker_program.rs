@@ -163,7 +163,9 @@ fn generate_config(path: &Path) -> anyhow::Result<()> {
 fn print_config(mut file: File) -> anyhow::Result<()> {
     for job in file.jobs.values_mut() {
         let headers = job.http.iter_mut().flat_map(|http| http.headers.values_mut());
-        for value in job.env.values_mut().chain(headers) {
+        for value in
+            job.env.values_mut().chain(headers).chain(job.server.iter_mut().flat_map(|it| it.headers.values_mut()))
+        {
             "(hidden)".clone_into(value);
         }
     }

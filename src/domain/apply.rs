@@ -29,6 +29,7 @@ mod metering;
 mod permanent_failures;
 pub(super) mod retention;
 mod retry;
+mod streams;
 mod trust;
 mod votes;
 mod workers;
@@ -311,6 +312,7 @@ impl Applier<'_> {
             Command::Access(act) => self.access(act),
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
             Command::NotReady { job, attempt, worker } => self.reopen_declined(*job, *attempt, *worker),
+            Command::Streamed { job, attempt } => self.note_streamed(*job, *attempt),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),
@@ -412,7 +414,7 @@ impl Applier<'_> {
             return self.waste_attempt(id, attempt, cause, error);
         }
         let failures = job.failures.saturating_add((!job.is_free_loss(attempt, &error.code)).into());
-        let retried = delay_ms.filter(|_| failures < job.failures_max());
+        let retried = delay_ms.filter(|_| failures < job.failures_max() && !job.spec.is_streamed());
         if let Some(ended) = retried.and_then(|_| self.end_without_budget(id, attempt)) {
             return ended;
         }

@@ -180,6 +180,11 @@ pub enum Command {
     },
     /// The payment token, as the leader has read it from the chain.
     SetCurrency(Option<Currency>),
+    /// A client has received a part of this attempt's output: see [`super::models`].
+    Streamed {
+        job: JobId,
+        attempt: u32,
+    },
 }
 
 impl From<FileCommand> for Command {

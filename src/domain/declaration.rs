@@ -80,7 +80,7 @@ impl Command {
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
             Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
             Self::File(command) => (file_level(command), Part::Files),
-            Self::Lot(_) | Self::FailAfter { .. } => (MARKET, Part::Records),
+            Self::Lot(_) | Self::FailAfter { .. } | Self::Streamed { .. } => (MARKET, Part::Records),
         }
     }
 
@@ -128,6 +128,7 @@ impl Command {
             | Self::Lot(_)
             | Self::FailAfter { .. }
             | Self::SetCurrency(_)
+            | Self::Streamed { .. }
             | Self::File(_) => return None,
         })
     }

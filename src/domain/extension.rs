@@ -23,6 +23,7 @@ use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
 use crate::checkpoints::Saving;
+use crate::models::{ModelRequest, Models};
 
 /// The memory for a parent with its index entry, or for an output with its digest.
 const PARENT_BYTES: usize = 64;
@@ -76,6 +77,8 @@ pub enum JobExtension {
     ResumeFrom(FileRef),
     /// See [`super::files::shared`].
     Shared(Box<[Attachment]>),
+    /// See [`super::models`].
+    Model(Box<ModelRequest>),
 
     // Only `apply` adds the following ones.
     Checking(Box<Checking>),
@@ -89,6 +92,7 @@ pub enum JobExtension {
     /// The time that a metered job pays for. Added when it ends.
     UsedMs(u64),
     Saving(Box<Saving>),
+    Streamed,
 }
 
 impl JobExtension {
@@ -116,6 +120,7 @@ impl JobExtension {
             Self::SaveEverySecs(_) | Self::Saving(_) => "save_every_secs",
             Self::ResumeFrom(_) => "resume_from",
             Self::Shared(_) => "shared",
+            Self::Model(_) | Self::Streamed => "model",
             Self::Metered | Self::UsedMs(_) => "metered",
         }
     }
@@ -131,7 +136,8 @@ impl JobExtension {
 
             Self::AllowsFailedParents | Self::ExitIsFinal | Self::ImageOptions(_) => true,
             Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Shared(_) => true,
-            Self::Saving(_) => false,
+            Self::Saving(_) | Self::Streamed => false,
+            Self::Model(_) => true,
         }
     }
 
@@ -144,7 +150,8 @@ impl JobExtension {
             Self::After(parents) => parents.len() * PARENT_BYTES,
             Self::OutputsOf(all) => all.iter().map(|of| of.jobs.len() * (of.name.len() + PARENT_BYTES)).sum(),
             Self::Container(it) => it.args.iter().chain([&it.image, &it.workdir]).map(text).sum(),
-            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Saving(_) => 0,
+            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Saving(_) | Self::Streamed => 0,
+            Self::Model(request) => text(&request.name),
             Self::Attachments(all) | Self::Shared(all) => {
                 all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum()
             }
@@ -173,7 +180,7 @@ impl Extension for JobExtension {
             Self::EndedParents(_) | Self::Workers(_) | Self::Check(_) | Self::Checking(_) => MARKET,
             Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => MARKET,
-            Self::ImageOptions(_) => MARKET,
+            Self::ImageOptions(_) | Self::Model(_) | Self::Streamed => MARKET,
             Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Saving(_) | Self::Shared(_) => MARKET,
         }
     }
@@ -192,13 +199,14 @@ pub enum WorkerExtension {
     Name(String),
     /// Only shown to other owners: the bids decide.
     HourlyPrices(HourlyPrices),
+    Models(Models),
 }
 
 impl Extension for WorkerExtension {
     fn level(&self) -> u32 {
         match self {
             Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
-            Self::Name(_) | Self::HourlyPrices(_) => MARKET,
+            Self::Name(_) | Self::HourlyPrices(_) | Self::Models(_) => MARKET,
         }
     }
 }

@@ -103,7 +103,9 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     check_checked(state, job);
     check_saved(state, job);
     assert!(job.runs.iter().all(|run| job.owed(run) <= Some(run.award.price)), "{id} owes more than a bid");
-    assert_eq!(job.used_ms().is_some(), job.spec.is_metered() && job.state.is_final() && job.is_billed());
+    let pays_for_time = job.spec.is_metered() || (job.spec.is_streamed() && job.outcome.is_none());
+    assert!(!job.spec.is_streamed() || job.runs.len() == 1, "{id} was streamed, and has left its attempt");
+    assert_eq!(job.used_ms().is_some(), pays_for_time && job.state.is_final() && job.is_billed());
     assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_run()), "{id} runs before its parents");
     assert!(job.failures <= job.failures_max() && job.failures <= job.attempt * job.redundancy() as u32);
     assert_eq!(job.finished_at.is_some(), job.state.is_final());

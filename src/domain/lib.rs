@@ -44,6 +44,7 @@ pub mod lots;
 pub mod matching;
 pub mod membership;
 pub mod metering;
+pub mod models;
 pub mod price_limit;
 pub mod queue;
 mod queue_key;

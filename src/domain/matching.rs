@@ -179,6 +179,9 @@ pub fn class(spec: &JobSpec) -> Class {
         let image = spec.container().map_or("", |container| &container.image);
         bytes.extend(format!("#{millicpus} {ram_mb} {gpus} {image} {}", spec.gpu_model().unwrap_or_default()).bytes());
     }
+    if let Some(request) = spec.model() {
+        bytes.extend(format!("\n{}\n", request.name).bytes());
+    }
     // The batch is included because it decides which strangers get a lot. Writing to memory does not fail.
     let batch = spec.checking().map(|checking| (checking.batch, checking.needs_trusted));
     if batch.is_some() || spec.workers().is_some() {

@@ -147,7 +147,8 @@ impl Job {
     /// Drops the runs and votes of the current round.
     pub(super) fn clear_round(&mut self) {
         self.runs = Vec::new();
-        self.spec.remove_extensions(|extension| matches!(extension, JobExtension::ExtraRuns(_)));
+        self.spec
+            .remove_extensions(|extension| matches!(extension, JobExtension::ExtraRuns(_) | JobExtension::Streamed));
     }
 
     fn trusted_runs(&self) -> &[u32] {
@@ -218,6 +219,7 @@ impl Job {
             && self.runs.len() - disconnected < self.runs_max()
             && self.failures.saturating_add(lost) < self.failures_max()
             && self.budget_obstacle().is_none()
+            && !self.spec.is_streamed()
     }
 
     /// Whether the worker already has a run or a vote of this job.

@@ -114,6 +114,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Decline { .. }
         | Command::NotReady { .. }
         | Command::File(_)
+        | Command::Streamed { .. }
         | Command::Child(_)
         | Command::Lot(_)
         | Command::SetCurrency(_)
@@ -321,7 +322,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         // Only `apply` adds these.
         JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => false,
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => false,
-        JobExtension::UsedMs(_) | JobExtension::Saving(_) => false,
+        JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => false,
+        JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
         JobExtension::ResumeFrom(_) => true,
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),
@@ -367,6 +369,7 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     extensions(&capabilities.extensions, |extension| match extension {
         WorkerExtension::Name(name) => ensure(is_worker_name(name), || "the name is not valid".to_owned()),
         WorkerExtension::HourlyPrices(_) => Ok(()),
+        WorkerExtension::Models(models) => ensure(models.are_valid(), || "the models are not valid".to_owned()),
         WorkerExtension::Features(features) => list("features", features),
         WorkerExtension::WaitingSlots(slots) => range("waiting_slots", (*slots).into(), 1, PARALLEL_MAX.into()),
         WorkerExtension::AcceptedInputs(all) => {

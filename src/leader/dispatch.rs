@@ -226,6 +226,8 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         container: wire::container_to_proto(&job.spec),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
         wait_ms: *wait_ms,
+        model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
+        model_path: job.spec.model().map_or("", |request| request.path.as_str()).to_owned(),
 
         name: job.spec.name().unwrap_or_default().to_owned(),
         directories: job.spec.outputs_of().iter().filter(|of| of.is_directory).map(|of| of.name.clone()).collect(),

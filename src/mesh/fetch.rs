@@ -31,7 +31,9 @@ const PARTS_AHEAD: usize = 16;
 /// How long a request for a part may go without progress, directly or through one member.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// The same for a coordinator, which may have to ask other members or a bucket.
+/// How long a worker holds a follower's request. Members of version 0.2.0 relay none that takes [`ANSWER_LIMIT`].
+pub const LOG_WAIT: Duration = Duration::from_secs(2);
+/// As [`ANSWER_LIMIT`], for a coordinator, which may have to ask other members or a bucket.
 const NODE_LIMIT: Duration = Duration::from_secs(10);
 
 /// How long a download that has begun waits for a worker that can not be reached, and the pause between its tries.
@@ -213,7 +215,7 @@ async fn ask_patiently(mesh: &Handle, source: Source, range: FetchRange) -> Resu
 async fn ask(mesh: &Handle, worker: WorkerId, question: &Bytes) -> Result<Bytes, Error> {
     let mut last = Error::Unreachable(worker);
     if mesh.is_connected(worker) {
-        match mesh.request(worker, Lane::Fetch, question.clone(), ANSWER_LIMIT).await {
+        match mesh.request(worker, Lane::Fetch, question.clone(), limit_for(question)).await {
             Err(error @ (Error::Unreachable(_) | Error::Timeout(_) | Error::Lost(_))) => last = error,
             answered => return answered,
         }
@@ -223,7 +225,7 @@ async fn ask(mesh: &Handle, worker: WorkerId, question: &Bytes) -> Result<Bytes,
     errand.extend_from_slice(question);
     let errand = errand.freeze();
     for member in mesh.members().iter().filter(|member| **member != mesh.id() && mesh.is_connected(**member)) {
-        match mesh.request(*member, Lane::Fetch, errand.clone(), ANSWER_LIMIT + ANSWER_LIMIT / 2).await {
+        match mesh.request(*member, Lane::Fetch, errand.clone(), limit_for(question) + ANSWER_LIMIT / 2).await {
             Ok(answer) => return Ok(answer),
             // The worker itself is busy: another way to it does not help.
             Err(error @ Error::Refused { .. }) if is_busy(&error) => return Err(error),
@@ -231,6 +233,11 @@ async fn ask(mesh: &Handle, worker: WorkerId, question: &Bytes) -> Result<Bytes,
         }
     }
     Err(last)
+}
+
+fn limit_for(question: &Bytes) -> Duration {
+    let waits = wire::decode::<FetchRange>(question.clone()).and_then(|range| range.log).is_some_and(|log| log.wait);
+    if waits { ANSWER_LIMIT + LOG_WAIT } else { ANSWER_LIMIT }
 }
 
 fn is_busy(error: &Error) -> bool {
@@ -248,7 +255,7 @@ pub async fn relay(mesh: &Handle, mut errand: Bytes) -> Result<Bytes, String> {
     if !mesh.is_connected(worker) {
         return Err(format!("worker {worker} is not connected to this node either"));
     }
-    mesh.request(worker, Lane::Fetch, question, ANSWER_LIMIT).await.map_err(|error| match error {
+    mesh.request(worker, Lane::Fetch, question.clone(), limit_for(&question)).await.map_err(|error| match error {
         Error::Refused { reason, .. } => reason,
         error => error.to_string(),
     })

@@ -233,8 +233,10 @@ impl Server {
         let (reader, writer) = tokio::io::split(stream.compat());
         let in_flight = match self.lane {
             Lane::Worker => 64,
+            // Followers of logs wait here. Downloads are limited by their windows.
+            Lane::Fetch => 2_048,
             // Small requests with large answers.
-            Lane::Fetch | Lane::Ask => 8,
+            Lane::Ask => 8,
             Lane::Files if !self.shared.is_member(self.peer) => 8,
             // One request at a time, repeated until it succeeds.
             Lane::Join => 2,

@@ -3,6 +3,7 @@
 use ciro_domain::JobSpec;
 use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
+use ciro_domain::models::{self, ModelPath, ModelRequest};
 
 use super::{FieldError, Submission, files, integer, invalid, parents, resources, small, unavailable};
 
@@ -29,7 +30,21 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
         [submission.name.as_deref().map(name), grace, attachments, env, secrets, metered, exit].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
-    saving.into_iter().map(Ok).chain(simple).chain(others.map(Ok)).collect()
+    saving.into_iter().map(Ok).chain(simple).chain(others.chain(model(submission)?).map(Ok)).collect()
+}
+
+fn model(submission: &Submission) -> Result<Option<JobExtension>, FieldError> {
+    if submission.model.is_none() && submission.model_path.is_none() {
+        return Ok(None);
+    }
+    let name = submission.model.clone().filter(|name| models::is_name(name) && submission.r#type == models::TYPE);
+    let name =
+        name.ok_or_else(|| invalid("model", "model must have 1 to 256 bytes, and needs the type model".to_owned()))?;
+    let path = submission.model_path.as_deref().map_or(Some(ModelPath::Chat), ModelPath::parse);
+    let unknown = || {
+        invalid("model_path", format!("model_path must be one of {}", ModelPath::ALL.map(ModelPath::as_str).join(", ")))
+    };
+    Ok(Some(JobExtension::Model(ModelRequest { name, path: path.ok_or_else(unknown)? }.into())))
 }
 
 fn metered(submission: &Submission) -> Result<JobExtension, FieldError> {

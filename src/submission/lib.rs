@@ -187,6 +187,12 @@ pub struct Submission {
     /// Needs feature level 4.
     #[schema(max_items = 512)]
     pub shared: Option<Vec<AttachmentDto>>,
+    /// For the type `model`: the model that the payload asks for. Needs feature level 4.
+    #[schema(min_length = 1, max_length = 256)]
+    pub model: Option<String>,
+    /// Where the model's server gets the payload. By default /v1/chat/completions.
+    #[schema(pattern = "^/v1/(chat/completions|completions|embeddings)$")]
+    pub model_path: Option<String>,
 }
 
 /// An error in a field.

@@ -52,6 +52,8 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         outputs: job.outputs,
         check: job.check.map(check_options),
         metered: job.metered,
+        model: job.model,
+        model_path: job.model_path,
         save_every_secs: int(job.save_every_secs),
         resume_from: job
             .resume_from

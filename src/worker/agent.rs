@@ -294,6 +294,7 @@ impl Agent {
         self.redial(now);
         self.offer_new_cards();
         self.declare_image_gpus();
+        self.declare_models();
         self.follow_currency();
         if self.heartbeat_timer.is_due(now) {
             let status = self.status();

@@ -19,6 +19,7 @@ use values::{from_variable, in_words, model, optional_word, typed, word};
 
 mod containers;
 mod prices;
+mod servers;
 mod values;
 
 /// The commented example. Also used if there is no configuration file.
@@ -311,6 +312,8 @@ pub struct Job {
     pub builtin: Option<Builtin>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<servers::ModelServer>,
     /// The images that clients may run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<String>,

@@ -304,6 +304,18 @@ impl Executor {
         container.engine.why_no_gpus().map(UnavailableType::of_image_gpus).into_iter().chain(images).collect()
     }
 
+    pub fn models(&self) -> ciro_domain::models::Models {
+        let mut models = ciro_domain::models::Models::default();
+        for (kind, config) in &self.job_type_configs {
+            let Action::Http(server) = &config.action else { continue };
+            match server.models() {
+                Some(names) => models.names = names,
+                None => models.types.push(kind.clone()),
+            }
+        }
+        models
+    }
+
     /// All such types share their engine and their images.
     fn any_container_type(&self) -> Option<&ContainerType> {
         self.job_type_configs.values().find_map(|config| match &config.action {

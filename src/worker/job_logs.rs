@@ -49,6 +49,7 @@ pub struct JobLogs {
     directory: Arc<Path>,
     limits: LogLimits,
     index: Arc<Mutex<Index>>,
+    began: Arc<tokio::sync::Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -91,7 +92,8 @@ impl JobLogs {
                 index.insert(key, Timestamp(about.mtime().unsigned_abs().saturating_mul(1_000)), about.len());
             }
         }
-        let logs = Self { directory: directory.into(), limits, index: Arc::new(Mutex::new(index)) };
+        let logs =
+            Self { directory: directory.into(), limits, index: Arc::new(Mutex::new(index)), began: Arc::default() };
         logs.remove_files(&logs.evict(clock::now()));
         Ok(logs)
     }
@@ -99,6 +101,7 @@ impl JobLogs {
     /// Writes `log` to its files while `run` lasts. [`Self::end`] must follow. `is_result` says whether standard output
     /// is the job's output.
     pub async fn record<T>(&self, key: Key, log: &Arc<AttemptLog>, is_result: bool, run: impl Future<Output = T>) -> T {
+        log.is_result.get_or_init(|| is_result);
         let replaced = {
             let mut index = self.index.lock();
             index.running.insert(key, Arc::clone(log));
@@ -108,6 +111,7 @@ impl JobLogs {
         if replaced.is_some() {
             self.blocking(move |logs| logs.remove_files(&[key])).await;
         }
+        self.began.notify_waiters();
         let write = async {
             loop {
                 log.appended.notified().await;
@@ -132,7 +136,22 @@ impl JobLogs {
             index.running.remove(&key);
             index.insert(key, clock::now(), bytes);
         }
+        log.changed.notify_waiters();
         self.sweep(clock::now()).await;
+    }
+
+    /// Completes when the stream has bytes from `offset` on, or its attempt has ended. It may not have begun yet.
+    pub async fn until_beyond(&self, key: Key, stream: Stream, offset: u64) {
+        let has_ended = || self.index.lock().ended_at.contains_key(&key);
+        loop {
+            let began = self.began.notified();
+            let log = self.index.lock().running.get(&key).cloned();
+            let changed = log.as_ref().map_or(began, |log| log.changed.notified());
+            if has_ended() || log.as_ref().is_some_and(|log| log.size(stream) > offset) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Removes the logs that are beyond the limits at `now`.
@@ -164,6 +183,7 @@ impl JobLogs {
             }
         };
         let read = move |logs: &Self| {
+            running.iter().for_each(|log| logs.write(key, log, log.is_result.get() == Some(&true)));
             let _locked = running.as_deref().map(AttemptLog::lock_files);
             let Some(source) = logs.source(key, stream, running.as_deref()) else {
                 return Ok(Some((LogPart { offset, ..LogPart::default() }, vec![])));
@@ -200,14 +220,16 @@ impl JobLogs {
 
     async fn flush(&self, key: Key, log: &Arc<AttemptLog>, is_result: bool) {
         let log = Arc::clone(log);
-        let flush = move |logs: &Self| {
-            for stream in log.streams() {
-                if let Err(error) = log.flush(stream, &logs.path(key, stream), is_result && stream == Stream::Stdout) {
-                    warn!(job = %key.0, attempt = key.1, %error, "cannot write the job's log");
-                }
+        self.blocking(move |logs| logs.write(key, &log, is_result)).await;
+    }
+
+    /// Blocking.
+    fn write(&self, key: Key, log: &AttemptLog, is_result: bool) {
+        for stream in log.streams() {
+            if let Err(error) = log.flush(stream, &self.path(key, stream), is_result && stream == Stream::Stdout) {
+                warn!(job = %key.0, attempt = key.1, %error, "cannot write the job's log");
             }
-        };
-        self.blocking(flush).await;
+        }
     }
 
     /// Takes the logs that are beyond the limits out of the index, and returns those that have files.

@@ -1,7 +1,6 @@
 //! Serves stored outputs that are too large for the log, and the logs of jobs.
 //!
-//! Coordinators request one part at a time. The number of parts read at once is bounded; further requests are refused
-//! as busy.
+//! Coordinators request one part at a time. The number of parts read at once is bounded; further requests wait.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +10,7 @@ use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, LogPart};
 use ciro_base::{clock, wire};
 use ciro_domain::{Digest, Timestamp};
-use ciro_mesh::{BUSY, Reply, fetch};
+use ciro_mesh::{Reply, fetch};
 use tokio::sync::Semaphore;
 use tracing::{error, warn};
 
@@ -52,12 +51,16 @@ impl OutputServer {
             reply.refuse("malformed request");
             return false;
         };
-        let Ok(permit) = Arc::clone(&self.reads).try_acquire_owned() else {
-            reply.refuse(BUSY);
-            return true;
-        };
+
         let server = self.clone();
         tasks.spawn_until_stopped("fetch", async move {
+            if let Wanted::Log(key, stream) = wanted
+                && range.log.as_ref().is_some_and(|log| log.wait)
+            {
+                let _ =
+                    tokio::time::timeout(fetch::LOG_WAIT, server.logs.until_beyond(key, stream, range.offset)).await;
+            }
+            let permit = server.reads.acquire().await;
             let answer = match wanted {
                 Wanted::Output(digest) => server.read_output(&digest, &range).await,
                 Wanted::Log(key, stream) => server.read_log(key, stream, &range).await,

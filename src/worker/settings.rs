@@ -6,6 +6,7 @@ mod containers;
 mod gpus;
 mod limits;
 mod owner;
+mod servers;
 mod terms;
 
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ use self::client_inputs::extensions;
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat};
-use super::executor::{Action, JobTypeConfig, Sandbox, Server};
+use super::executor::{Action, JobTypeConfig, Sandbox};
 use super::gpu::Gpus;
 use super::price_list::PriceList;
 use super::transfer_settings::{TransferSettings, USUAL_MAX};
@@ -216,7 +217,7 @@ fn capabilities(layered: &Layered) -> Result<Capabilities, config::Error> {
     range(layered, "capabilities.storage_gb", wanted.storage_gb, 0..=storage_gb)?;
     let or = |given: u64, found: u64| if given == 0 { found } else { given };
     let cpu_cores = if wanted.cpu_cores == 0 { cores } else { wanted.cpu_cores };
-    let slots = layered.file.worker.max_parallel_jobs;
+
     Ok(Capabilities {
         cpu_cores,
         ram_mb: or(wanted.ram_mb, ram_mb),
@@ -225,7 +226,7 @@ fn capabilities(layered: &Layered) -> Result<Capabilities, config::Error> {
         job_types: layered.file.jobs.keys().cloned().collect(),
         frameworks: names(&wanted.frameworks),
         accelerators: names(&wanted.accelerators),
-        max_parallel_jobs: if slots == 0 { cpu_cores } else { slots },
+        max_parallel_jobs: servers::slots(&layered.file).unwrap_or(cpu_cores),
         tee: wanted.tee,
         payout_address: payout_address(layered)?,
         ..Capabilities::default()
@@ -330,11 +331,12 @@ fn job_type_config(
     range(layered, &format!("jobs.{kind}.max_input_bytes"), max_input_bytes, 0..=INPUT_MAX)?;
     range(layered, &format!("jobs.{kind}.max_output_bytes"), max_output_bytes, 0..=layered.file.outputs.store_bytes)?;
     client_inputs::check(layered, kind, job)?;
-    let action = match (job.builtin, &job.http, job.command.split_first(), engine.filter(|_| !job.images.is_empty())) {
+    let server = servers::of(layered, kind, job)?;
+    let action = match (job.builtin, server, job.command.split_first(), engine.filter(|_| !job.images.is_empty())) {
         (Some(Builtin::Noop), None, None, None) => Action::Noop,
         (Some(Builtin::Digest), None, None, None) => Action::Digest,
         (Some(Builtin::Wasm), None, None, None) => Action::Wasm(sandbox.clone()),
-        (None, Some(http), None, None) => Action::Http(server(layered, kind, http)?),
+        (None, Some(server), None, None) => Action::Http(server),
         (None, None, Some((name, arguments)), None) => {
             Action::Command(commands::program(layered, kind, job, name, arguments)?)
         }
@@ -345,12 +347,6 @@ fn job_type_config(
         }
     };
     Ok(JobTypeConfig { action, max_input_bytes, max_output_bytes, max_stored_output_bytes })
-}
-
-fn server(layered: &Layered, kind: &str, http: &config::Http) -> Result<Server, config::Error> {
-    Server::new(&http.url, &http.content_type, &http.headers)
-        .and_then(|server| server.with_ready_url(http.ready_url.as_deref()))
-        .map_err(|(field, detail)| layered.refuse(format!("jobs.{kind}.http.{field}"), detail))
 }
 
 fn sandbox(layered: &Layered) -> Result<Sandbox, config::Error> {

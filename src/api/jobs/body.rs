@@ -122,6 +122,9 @@ pub struct JobBody {
     save_every_secs: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
+    model: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     saved: Option<inputs::CheckpointBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -285,6 +288,7 @@ impl JobBody {
             shared: inputs::shared(&job.spec),
             save_every_secs: job.spec.save_every_secs(),
             saved: inputs::saved(job),
+            model: job.spec.model().map(|request| request.name.clone()),
             env: job.spec.env().cloned(),
             secret_names: inputs::secret_names(&job.spec),
             container: inputs::container(&job.spec),

@@ -3,7 +3,7 @@
 //! Offsets count the bytes that the attempt has printed. They mean the same on every node, so a reader that loses its
 //! node continues at another one. Logs are not signed: only the output is.
 
-mod reader;
+pub(super) mod reader;
 
 use std::io;
 use std::time::Duration;

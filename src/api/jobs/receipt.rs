@@ -227,7 +227,7 @@ impl Receipt {
 
 fn format_of(job: &Job) -> u32 {
     let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
-    if is_overruled || job.spec.checking().is_some() || job.spec.is_metered() || !job.spec.shared().is_empty() {
+    if is_overruled || job.spec.checking().is_some() || job.used_ms().is_some() || !job.spec.shared().is_empty() {
         5
     } else if job.spec.has_files() || job.spec.env().is_some() || job.spec.container().is_some() {
         4

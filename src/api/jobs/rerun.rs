@@ -76,10 +76,13 @@ fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit,
 }
 
 fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
-    use JobExtension::{Checking, ExtraRuns, InputKept, Released, Saving, TrustedRuns, UsedMs};
+    use JobExtension::{Checking, ExtraRuns, InputKept, Released, Saving, Streamed, TrustedRuns, UsedMs};
     let mut spec = JobSpec { deadline: None, tags: vec![tag.to_owned()], ..job.spec.clone() };
     spec.remove_extensions(|it| {
-        matches!(it, Released(_) | Checking(_) | TrustedRuns(_) | ExtraRuns(_) | InputKept | UsedMs(_) | Saving(_))
+        matches!(
+            it,
+            Released(_) | Checking(_) | TrustedRuns(_) | ExtraRuns(_) | InputKept | UsedMs(_) | Saving(_) | Streamed
+        )
     });
     let mut choice = spec.workers().cloned().unwrap_or_default();
     choice.except.extend(job.runs.iter().filter(|run| job.counts(run)).map(|run| run.award.worker));

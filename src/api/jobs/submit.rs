@@ -79,7 +79,7 @@ impl ClientTrace {
 
 /// The job that an idempotency key names. Each client has its own keys. A key that was used before without a token
 /// still names the job of that submission.
-fn id_of_key(api: &Api, source: Source, scope: &str, key: &str) -> JobId {
+pub(super) fn id_of_key(api: &Api, source: Source, scope: &str, key: &str) -> JobId {
     let common = JobId::from_key(scope, key);
     let Source::Client(ClientId(client)) = source else { return common };
     if api.client().read(|state| state.remembers_anonymous(common)) {
@@ -333,7 +333,7 @@ pub async fn retry(api: Api, request: Request) -> Result<Response, Problem> {
 }
 
 /// Parses a body, on a blocking thread if it is large.
-async fn parsed<T: Send + 'static>(
+pub(super) async fn parsed<T: Send + 'static>(
     api: &Api,
     body: Bytes,
     parse: impl FnOnce(&[u8]) -> Result<T, Problem> + Send + 'static,

@@ -6,15 +6,16 @@ import { address, card, note, tabs } from "./parts.js";
 
 /** Bytes of each stream that are shown: its end. */
 const SHOWN = 64 * 1024;
-/** Parts that are read for one refresh. */
-const PARTS = 4;
+/** Milliseconds: the least between two parts, and the most for one. A node waits up to 20 s for new bytes. */
+const PAUSE = 50;
+const PATIENCE = 30_000;
 
 /** Escape sequences, and the text before a carriage return, which a terminal would have overwritten. */
 // eslint-disable-next-line no-control-regex
 const UNSEEN = /\x1b\[[0-?]*[ -/]*[@-~]|^.*\r(?=[^\n])/gm;
 
 /** @param {"stdout" | "stderr"} name */
-const newStream = (name) => ({ name, text: "", offset: 0, isCut: false, hasEnded: false, decoder: new TextDecoder() });
+const newStream = (name) => ({ name, text: "", offset: 0, isCut: false, hasEnded: false, isRead: false, decoder: new TextDecoder() });
 
 /**
  * @param {string} id
@@ -22,15 +23,18 @@ const newStream = (name) => ({ name, text: "", offset: 0, isCut: false, hasEnded
  * @param {() => void} draw
  */
 export function jobLog(id, query, draw) {
-  let [attempt, isReading, streams] = [0, false, [newStream("stderr")]];
+  let [attempt, streams] = [0, [newStream("stderr")]];
+  const [shownAt, reading] = [location.hash, new Set()];
   /** @type {Refusal | null} */
   let refusal = null;
 
   /** @param {ReturnType<typeof newStream>} stream */
   async function read(stream) {
-    for (let parts = 0; parts < PARTS && !stream.hasEnded; parts++) {
+    // A hidden page must not hold two of the browser's six connections to the node.
+    while (!stream.hasEnded && streams.includes(stream) && location.hash === shownAt && !document.hidden) {
+      const follow = `${stream.isRead}`;
       const part = await optional(
-        get("/jobs/{id}/logs", { id, attempt, stream: stream.name, offset: stream.offset, format: "json" }),
+        get("/jobs/{id}/logs", { id, attempt, stream: stream.name, offset: stream.offset, format: "json", follow }, PATIENCE),
       );
       if (part instanceof Refusal) return void (refusal = part);
       refusal = null;
@@ -44,23 +48,29 @@ export function jobLog(id, query, draw) {
       stream.offset = Math.max(part.next_offset, part.size - SHOWN);
       [stream.text, stream.hasEnded] = [stream.offset > part.next_offset ? "" : text.slice(-SHOWN), part.ended];
       stream.isCut ||= stream.offset > part.next_offset;
-      if (part.next_offset >= part.size) return;
+      stream.isRead = true;
+      show();
+      await new Promise((resolve) => setTimeout(resolve, part.size - part.offset > SHOWN ? 10 * PAUSE : PAUSE));
     }
   }
 
   /**
-   * Reads what is new, and stays at the end unless the user has scrolled away.
+   * Follows both streams. After an error the next refresh tries again, and the frame tells if the node is gone.
    * @param {Job} job
    * @param {Api["Attempt"][]} attempts
    */
-  async function follow(job, attempts) {
+  function follow(job, attempts) {
     const wanted = Number(query.attempt) || (attempts.at(-1)?.attempt ?? 0);
-    if (isReading || !wanted || job.kept_by === "history") return;
+    if (!wanted || job.kept_by === "history") return;
     if (wanted !== attempt) [attempt, streams] = [wanted, [newStream("stderr"), newStream("stdout")]];
-    isReading = true;
-    // The next refresh tries again, and the frame tells if the node is gone.
-    await Promise.allSettled(streams.map(read));
-    isReading = false;
+    for (const stream of streams.filter((it) => !reading.has(it) && !it.hasEnded)) {
+      reading.add(stream);
+      void Promise.allSettled([read(stream)]).then(() => reading.delete(stream) && show());
+    }
+  }
+
+  /** Stays at the end unless the user has scrolled away. */
+  function show() {
     const boxes = () => [...document.querySelectorAll("pre.log")];
     const scrolledAway = boxes().filter((box) => box.scrollTop + box.clientHeight < box.scrollHeight - 8);
     draw();

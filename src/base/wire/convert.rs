@@ -95,6 +95,8 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         features: from.features().to_vec(),
         accepted_inputs: from.accepted_inputs().iter().map(accepted_to_proto).collect(),
         waiting_slots: from.waiting_slots(),
+        models: from.models().names.clone(),
+        http_types: from.models().types.clone(),
         name: from.name().unwrap_or_default().to_owned(),
         hourly_prices: from.hourly_prices().map(hourly_to_proto),
     }
@@ -121,7 +123,14 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         .accepted_inputs
         .iter()
         .flat_map(|of| of.env.iter().chain(&of.secrets).chain(&of.images).chain([&of.r#type]));
-    let names: usize = lists.into_iter().flatten().chain(accepted).map(|name| name.len() + size_of::<String>()).sum();
+    let names: usize = lists
+        .into_iter()
+        .flatten()
+        .chain(accepted)
+        .chain(&from.models)
+        .chain(&from.http_types)
+        .map(|name| name.len() + size_of::<String>())
+        .sum();
     if names > NAMES_MAX {
         return Err(format!("the names in the capabilities have {names} bytes, the limit is {NAMES_MAX}"));
     }
@@ -135,6 +144,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
     let waiting = (from.waiting_slots > 0).then_some(WorkerExtension::WaitingSlots(from.waiting_slots));
     let name = (!from.name.is_empty()).then_some(WorkerExtension::Name(from.name));
     let hourly = from.hourly_prices.as_ref().and_then(hourly_from_proto).map(WorkerExtension::HourlyPrices);
+    let models = ciro_domain::models::Models { names: from.models, types: from.http_types }.into_extension();
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -151,7 +161,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly]
+        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly, models]
             .into_iter()
             .flatten()
             .collect(),

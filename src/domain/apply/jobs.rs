@@ -300,7 +300,7 @@ impl Applier<'_> {
     /// Ends a run without a failure of its job.
     pub(super) fn reopen_declined(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
         self.current_run(id, attempt, Some(worker))?;
-        if let Some(ended) = self.end_without_budget(id, attempt) {
+        if let Some(ended) = self.end_without_budget(id, attempt).or_else(|| self.end_if_streamed(id, attempt)) {
             return ended;
         }
         let next = self.state.now.after_ms(DECLINE_DELAY_MS);
@@ -380,12 +380,14 @@ impl Applier<'_> {
         let retryable = fail.retryable && !is_final_exit;
         let hopeless = (is_final_exit && self.is_believed(fail.worker))
             || (!retryable && self.fails_permanently(job, fail.worker));
-        let more = !hopeless && failures < job.failures_max();
+        let more = !hopeless && !job.spec.is_streamed() && failures < job.failures_max();
         let cause = if more && retryable { Cause::Retry } else { Cause::Failed };
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
         let is_free = job.is_free_loss(fail.attempt, &fail.code);
         self.count_failure(fail)?;
-        if is_free {
+        if fail.code == "timeout" {
+            self.bill_stream(fail.job)?;
+        } else if is_free {
             return self.attempt_failed(fail.job, fail.attempt, Cause::Retry, error, Some(0));
         }
         if fail.code == "input_refused"

@@ -24,6 +24,7 @@ impl Applier<'_> {
 
     /// Meters a run that a cancel or the deadline ends. It is free if its worker has not started it, or is offline.
     pub(super) fn meter_interrupted(&mut self, id: JobId) -> Result<(), Rejection> {
+        self.bill_stream(id)?;
         let job = self.job(id)?;
         let Some(run) = job.runs_in_force().next().filter(|_| job.lot().is_none()) else { return Ok(()) };
         let Some(started_at) = run.award.started_at else { return Ok(()) };

@@ -180,6 +180,9 @@ impl Capabilities {
             return vec![(field, format!("a worker with the feature {feature}"), "an older version".to_owned())];
         }
 
+        if let Some(request) = spec.model().filter(|request| !self.models().names.contains(&request.name)) {
+            return vec![("model", request.name.clone(), self.models().names.join(", "))];
+        }
         let none = AcceptedInputs::default();
         let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
         let image = spec.container().map(|container| container.image.as_str());

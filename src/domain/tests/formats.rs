@@ -81,6 +81,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Child(act) => level3::child_kind(act),
         Command::Lot(_) => "lot",
         Command::FailAfter { .. } => "fail_after",
+        Command::Streamed { .. } => "streamed",
         Command::SetCurrency(_) => "set_currency",
     }
 }

@@ -112,6 +112,16 @@ impl Agent {
         self.parts.register.send_replace(super::register(&self.settings));
     }
 
+    /// Registers again when the server lists other models.
+    pub(super) fn declare_models(&mut self) {
+        let (models, declared) = (self.parts.attempt_runner.executor.models(), &mut self.settings.capabilities);
+        if models != *declared.models() {
+            let others = declared.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Models(_))).cloned();
+            declared.extensions = others.chain(models.into_extension()).collect();
+            self.parts.register.send_replace(super::register(&self.settings));
+        }
+    }
+
     /// The terms of the job types that this worker bids for now.
     pub(super) fn available_terms(&self) -> Cow<'_, BTreeMap<String, JobTypeTerms>> {
         let mut terms = Cow::Borrowed(&self.settings.terms);

@@ -9,6 +9,7 @@ use ciro_base::wire::proto::mesh::v1::coordinator_request::Body;
 use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
 use ciro_base::{clock, wire};
 use ciro_domain::files::{self, FileRef};
+use ciro_domain::models::{ModelPath, ModelRequest};
 use ciro_domain::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
@@ -132,6 +133,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         parent_outputs: outputs.collect::<Option<_>>()?,
         env: assignment.env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
         secrets_file: assignment.secrets.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
+        model: ModelPath::parse(&assignment.model_path).map(|path| ModelRequest { name: assignment.model, path }),
         shared: wire::shared_from_proto(assignment.shared)?,
         save_every: Some(Duration::from_secs(assignment.save_every_secs.into())).filter(|every| !every.is_zero()),
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,

@@ -30,6 +30,12 @@ pub(super) fn model() -> Value {
         }),
         images: vec![text.clone()],
         network: true,
+        server: Some(super::servers::ModelServer {
+            url: text.clone(),
+            parallel: 0,
+            models: vec![text.clone()],
+            headers: texts.clone(),
+        }),
         env: texts.clone(),
         pass_env: vec![text.clone()],
         client_env: texts,

@@ -48,6 +48,7 @@ pub struct Extras {
     pub grant: Grant,
     pub share: Arc<Share>,
     pub is_metered: bool,
+    pub model: Option<ciro_domain::models::ModelRequest>,
     pub shared: Vec<Attachment>,
     /// By their names, once they were fetched.
     pub shared_trees: Vec<(String, Arc<SharedTree>)>,

@@ -7,6 +7,7 @@
 //! 404 may be; most other errors are caused by the job. If the server refuses the operator's credentials, the worker
 //! pauses, because every job would fail. While the server loads or restarts, jobs are returned ([`readiness`]).
 
+mod models;
 mod readiness;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ pub struct Server {
     url: Url,
     headers: HeaderMap,
     ready_url: Option<Url>,
+    catalogue: Option<Arc<models::Catalogue>>,
     readiness: Arc<Mutex<Readiness>>,
 }
 
@@ -75,7 +77,7 @@ impl Server {
             .parse()
             .map_err(|_| ("content_type", format!("{content_type:?} is not a valid header value")))?;
         all.insert(CONTENT_TYPE, kind);
-        Ok(Self { client, url, headers: all, ready_url: None, readiness: Arc::default() })
+        Ok(Self { client, url, headers: all, ready_url: None, catalogue: None, readiness: Arc::default() })
     }
 
     /// # Errors
@@ -114,7 +116,7 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     let (job, attempt) = work.key;
     let request = server
         .client
-        .post(server.url.clone())
+        .post(server.url_for(work)?)
         .headers(server.headers.clone())
         .header("X-Ciro-Job-Id", job.to_string())
         .header("X-Ciro-Attempt", attempt)

@@ -43,6 +43,10 @@ pub struct AttemptLog {
     /// Locked while a file is written or read, and only by threads that may block.
     files: Mutex<[Writer; 3]>,
     pub(super) appended: Notify,
+    /// Wakes all followers, also at the end.
+    pub(super) changed: Notify,
+    /// Whether standard output is the job's output.
+    pub(super) is_result: std::sync::OnceLock<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +72,11 @@ impl AttemptLog {
     pub fn append(&self, stream: Stream, bytes: &[u8]) {
         self.append_to(stream, bytes);
         self.append_to(Stream::Merged, bytes);
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn size(&self, stream: Stream) -> u64 {
+        self.buffers[stream as usize].lock().size
     }
 
     /// Whether both streams have bytes.

@@ -53,6 +53,8 @@ class JobOptions(TypedDict, total=False):
     outputs: bool
     image_defaults: bool
     entrypoint: str
+    model: str
+    model_path: str
     resources: Mapping[str, float | str]
     requirements: Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
     priority: int

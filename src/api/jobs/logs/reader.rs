@@ -1,6 +1,7 @@
 //! Reads one stream of an attempt's log from its worker.
 //!
-//! A follower asks again and again. A request that waited on the worker would hold up downloads, which share its lane.
+//! A follower waits for its attempt in the state, and then for new bytes on the worker. Only older workers, and
+//! those that cannot be reached, are polled.
 
 use std::time::Duration;
 
@@ -21,14 +22,14 @@ pub(super) const MERGED: &str = "merged";
 /// Largest part, in bytes: a second at 1 Mbit/s.
 const PART_MAX: u32 = 128 << 10;
 
-/// Pause before a worker that had nothing new is asked again.
+/// Shortest time between two questions that bring nothing new.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a worker that counts as online is tried. It may be connecting to this node just now.
 const RECONNECT_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-pub(super) struct LogReader {
+pub(crate) struct LogReader {
     pub api: Api,
     pub job: JobId,
     /// `None`: the default, which the first read chooses.
@@ -40,7 +41,7 @@ pub(super) struct LogReader {
 }
 
 #[derive(Default)]
-pub(super) struct Part {
+pub(crate) struct Part {
     pub offset: u64,
     /// Bytes between the requested offset and `offset`.
     pub dropped: u64,
@@ -68,14 +69,20 @@ impl LogReader {
     pub async fn next(&mut self, wait: Duration) -> Result<Part, Problem> {
         let begun = clock::instant();
         loop {
-            let part = self.ask(begun.elapsed() < RECONNECT_WAIT).await?;
+            let (asked, seen) = (clock::instant(), self.api.client().read(|state| self.stage(state)));
             let waits = self.follow && begun.elapsed() < wait;
+            let part = self.ask(begun.elapsed() < RECONNECT_WAIT, waits).await?;
             if let Some(part) = part.filter(|part| part.ended || !part.data.is_empty() || !waits) {
                 self.offset = part.offset.saturating_add(part.data.len() as u64);
                 return Ok(part);
             }
+            let is_pending = seen.is_some_and(|(state, attempt)| {
+                !state.is_final() && self.attempt.is_none_or(|wanted| wanted > attempt)
+            });
+            let again = asked + if is_pending { fetch::LOG_WAIT } else { POLL_INTERVAL };
             tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = tokio::time::sleep_until(again.into()) => {}
+                () = self.api.client().wait_until(|state| self.stage(state) != seen) => {}
                 () = self.api.tasks.token().cancelled() => {
                     return Err(Problem::new(Code::Stopping, "this node is shutting down"));
                 }
@@ -83,8 +90,12 @@ impl LogReader {
         }
     }
 
+    fn stage(&self, state: &State) -> Option<(ciro_domain::JobState, u32)> {
+        state.job(self.job).map(|job| (job.state, job.attempt))
+    }
+
     /// Asks once. `None`: the worker was not reached, and `may_retry` allows another try.
-    async fn ask(&mut self, may_retry: bool) -> Result<Option<Part>, Problem> {
+    async fn ask(&mut self, may_retry: bool, waits: bool) -> Result<Option<Part>, Problem> {
         let (nothing_yet, wanted) = (Part { offset: self.offset, ..Part::default() }, self.attempt);
         let (located, _) = read_any_job(&self.api, self.job, |state, job| locate(state, job, wanted)).await?;
         let source;
@@ -98,6 +109,7 @@ impl LogReader {
             attempt: Some(wire::attempt_ref(self.job, attempt)),
             stdout: self.stream == "stdout",
             merged: self.stream == MERGED,
+            wait: waits,
         };
         let no_log = |why: &str| Err(Problem::new(Code::NoLog, format!("worker {worker} {why}")));
         match fetch::log(&self.api.context.mesh, worker, log, self.offset, PART_MAX).await {

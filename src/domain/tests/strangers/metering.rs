@@ -83,3 +83,19 @@ fn a_stranger_earns_nothing_from_a_checked_job_without_a_result() {
         assert_eq!(market.running(&spec).owed_after(4_000, end), owed);
     }
 }
+
+#[test]
+fn a_streamed_job_has_no_further_attempt_and_owes_its_bid_unless_the_worker_fails() {
+    let (id, offline) = (job(1), Command::SetLiveness { worker: worker(3), liveness: Liveness::Offline });
+    let returned = Command::NotReady { job: id, attempt: 1, worker: worker(3) };
+    for (end, owed) in
+        [(cancel(), 10), (failure("timeout", 1), 10), (failure("http_lost", 1), 0), (returned, 0), (offline, 0)]
+    {
+        let mut market = Market::new().running(&fixtures::spec());
+        market.must(Command::Streamed { job: id, attempt: 1 });
+        market.must(end);
+        assert!(market.award(id, 4).is_err());
+        let _ = market.after(1, cancel());
+        assert_eq!(market.job(1).total_owed(), Some(Price(owed)));
+    }
+}

@@ -104,8 +104,10 @@ impl Server {
         // The headers may have credentials, which are for the server alone.
         let headers = Some(&self.headers).filter(|_| url.origin() == self.url.origin());
         let request = self.client.get(url.clone()).headers(headers.cloned().unwrap_or_default());
-        match request.send().await.map_err(|error| cause(&error))?.status() {
-            status if status.is_success() => Ok(()),
+        let response = request.send().await.map_err(|error| cause(&error))?;
+        match response.status() {
+            status if status.is_success() => self.note_models(response).await,
+            status if self.catalogue.is_some() => Err(format!("/v1/models answers {}", status.as_u16())),
             status => Err(format!("ready_url answers {}", status.as_u16())),
         }
     }
