@@ -20,6 +20,7 @@ mod http;
 mod job_processes;
 mod orphans;
 mod output;
+mod pausable;
 mod pipes;
 mod process;
 mod procfs;

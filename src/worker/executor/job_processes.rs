@@ -18,9 +18,9 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::time::{sleep, timeout};
 
+use super::pausable::Pausable;
 use super::procfs::{self, Stat};
 use super::progress;
-use super::saver::Pausable;
 
 /// After this time the kernel may have gone through all ids, so a scan lists all processes.
 const IDS_ASCEND_FOR: Duration = Duration::from_secs(1);

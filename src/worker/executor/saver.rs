@@ -15,6 +15,7 @@ use ciro_blobs::checkpoint::Listing;
 use ciro_blobs::outputs::Outputs;
 use tokio::sync::{mpsc, oneshot};
 
+use super::pausable::Pausable;
 use super::workspace::AttemptDir;
 use super::{Attempt, procfs};
 use crate::running_attempts::Cause;
@@ -34,12 +35,6 @@ pub struct Packed {
 pub struct Destination {
     pub queue: mpsc::Sender<Packed>,
     pub began: Instant,
-}
-
-pub(super) trait Pausable {
-    /// Returns the ids of the job's processes, or why it was not paused.
-    async fn pause(&mut self) -> Result<Vec<i32>, String>;
-    async fn resume(&mut self);
 }
 
 /// Does nothing for a job without checkpoints.

@@ -4,8 +4,8 @@ use ciro_base::tasks::Tasks;
 
 use super::Engine;
 use crate::cgroup;
+use crate::executor::pausable::Pausable;
 use crate::executor::procfs;
-use crate::executor::saver::Pausable;
 
 pub(super) struct Freezer<'a> {
     pub engine: &'a Engine,
