@@ -48,6 +48,9 @@ class Devnet:
         command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), *arguments]
         return subprocess.check_output(command, env={**os.environ, **env}, input=typed, text=True)
 
+    def administer(self, *arguments):
+        return self.cli(f"--local={self.directory}/node-1/data", *arguments).strip()
+
 
 @contextlib.contextmanager
 def running(directory, *options):

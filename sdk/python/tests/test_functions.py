@@ -240,6 +240,7 @@ def test_dependencies_are_those_of_the_workers_platform_and_need_wheels(tmp_path
 def test_a_map_outlives_its_leader_and_a_worker_and_stays_within_its_budget(tmp_path, monkeypatch, cli):
     monkeypatch.setenv("CIRO_WORKER__PRICE__DEFAULT", "10")
     with running(tmp_path / "net", 3) as devnet, Client(devnet.urls()) as ciro:
+        Path("token").write_text(devnet.administer("token", "create", "--name", "ops", "--can", "admin"))
         square = ciro.function()(lambda x: time.sleep(0.02) or x * x)
         results = square.map(range(1000)).results()
         first = next(results)
@@ -254,7 +255,7 @@ def test_a_map_outlives_its_leader_and_a_worker_and_stays_within_its_budget(tmp_
         short.cancel()
 
         node = ",".join(devnet.urls())
-        cli("worker", "distrust", devnet.workers()[1]["worker_id"], node=node)
+        cli("--token-file=token", "worker", "distrust", devnet.workers()[1]["worker_id"], node=node)
         checked = square.with_options(check={"budget": 1, "hold_secs": 2}, tags=["checked"]).map(
             range(16), batch=8, budget=1280
         )

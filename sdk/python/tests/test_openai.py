@@ -37,8 +37,7 @@ def devnet(server, tmp_path_factory):
 
 def connect(devnet, *options):
     """A client of a follower, with a new token."""
-    local = f"--local={devnet.directory}/node-1/data"
-    token = devnet.cli(local, "token", "create", "--name", os.urandom(4).hex(), "--can", "submit", *options).strip()
+    token = devnet.administer("token", "create", "--name", os.urandom(4).hex(), "--can", "submit", *options)
     url = next(node["api"] for node in devnet.nodes() if node["role"] == "follower")
     return openai.OpenAI(base_url=f"{url}/v1", api_key=token)
 
@@ -118,21 +117,21 @@ def test_a_client_reaches_no_other_path_or_model_of_the_server(client, ciro, ser
     assert not server.asked
 
 
-def test_a_bound_token_keeps_its_prompts_from_strangers(client, devnet, cli, ciro):
+def test_a_bound_token_keeps_its_prompts_from_strangers(client, devnet, ciro):
     first, second = (worker["worker_id"] for worker in devnet.workers())
     with connect(devnet, "--only-trusted") as bound:
         try:
-            cli("worker", "distrust", first)
+            devnet.administer("worker", "distrust", first)
             for _ in range(4):
                 stream = chat(bound, "secret", stream=True)
                 assert list(words(stream)) and job_of(ciro, stream).info()["worker_id"] == second
-            cli("worker", "distrust", second)
+            devnet.administer("worker", "distrust", second)
             until(lambda: not bound.models.list().data)
             with pytest.raises(openai.NotFoundError, match="no trusted worker"):
                 chat(bound, "secret")
         finally:
             for worker in (first, second):
-                cli("worker", "trust", worker)
+                devnet.administer("worker", "trust", worker)
 
 
 def test_a_request_moves_to_another_worker_only_before_its_first_byte(client, ciro, server):
