@@ -15,7 +15,15 @@ const PATIENCE = 30_000;
 const UNSEEN = /\x1b\[[0-?]*[ -/]*[@-~]|^.*\r(?=[^\n])/gm;
 
 /** @param {"stdout" | "stderr"} name */
-const newStream = (name) => ({ name, text: "", offset: 0, isCut: false, hasEnded: false, isRead: false, decoder: new TextDecoder() });
+const newStream = (name) => ({
+  name,
+  text: "",
+  offset: 0,
+  isCut: false,
+  hasEnded: false,
+  isRead: false,
+  decoder: new TextDecoder(),
+});
 
 /**
  * @param {string} id
@@ -34,7 +42,11 @@ export function jobLog(id, query, draw) {
     while (!stream.hasEnded && streams.includes(stream) && location.hash === shownAt && !document.hidden) {
       const follow = `${stream.isRead}`;
       const part = await optional(
-        get("/jobs/{id}/logs", { id, attempt, stream: stream.name, offset: stream.offset, format: "json", follow }, PATIENCE),
+        get(
+          "/jobs/{id}/logs",
+          { id, attempt, stream: stream.name, offset: stream.offset, format: "json", follow },
+          PATIENCE,
+        ),
       );
       if (part instanceof Refusal) return void (refusal = part);
       refusal = null;
