@@ -179,14 +179,16 @@ impl Network {
             let why = format!("Execution failed. Failure reason: 0x5573 ('{word}').");
             return Answer::Error(41, json!({ "transaction_index": 0, "execution_error": why }));
         }
+        // A limit can only be met if less work takes less gas.
+        let gas = self.gas_max.map_or(1_000_000, |_| 10_000 * calldata.len() as u128);
         Answer::Result(json!([{
             "l1_gas_consumed": "0x0",
             "l1_gas_price": "0x1",
-            "l2_gas_consumed": hex(1_000_000_u64),
+            "l2_gas_consumed": hex(gas),
             "l2_gas_price": "0x8",
             "l1_data_gas_consumed": hex(100_u64),
             "l1_data_gas_price": hex(self.price),
-            "overall_fee": hex(8_000_000 + 100 * self.price),
+            "overall_fee": hex(8 * gas + 100 * self.price),
             "unit": "FRI",
         }]))
     }
