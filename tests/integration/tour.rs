@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 16] = [
+const REFUSED: [(&str, &str); 19] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
@@ -28,6 +28,10 @@ const REFUSED: [(&str, &str); 16] = [
     ("POST /kafka/dead-letter-queue/{id}/replay", "unknown_dead_letter"),
     ("POST /kafka/intake/reset", "conflict"),
     ("POST /kafka/intake/seek", "conflict"),
+    // The tour has no model. The Python package's tests ask these with one.
+    ("POST /v1/chat/completions", "unsupported_media_type"),
+    ("POST /v1/completions", "unsupported_media_type"),
+    ("POST /v1/embeddings", "unsupported_media_type"),
 ];
 
 /// In the order of the tour: the upload comes before the reads, and deletions come last.
