@@ -25,6 +25,7 @@ pub mod receipt;
 mod requirements;
 mod rerun;
 mod result_body;
+mod results;
 mod runs;
 mod secrets;
 mod submit;
@@ -60,7 +61,15 @@ const PREFER: Header = Header {
 };
 
 pub fn routes(limits: &Limits) -> Vec<Route> {
-    [submissions(limits), changes(), lists(), parts(), bulk::routes(), vec![summary::route(), types::route()]].concat()
+    [
+        submissions(limits),
+        changes(),
+        lists(),
+        parts(),
+        bulk::routes(),
+        vec![results::route(), summary::route(), types::route()],
+    ]
+    .concat()
 }
 
 fn submissions(limits: &Limits) -> Vec<Route> {

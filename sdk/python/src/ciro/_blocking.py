@@ -222,8 +222,9 @@ class Jobs(JobList[Job]):
     def results(self, *, return_exceptions: bool) -> Iterator["Result | JobFailed"]: ...
     def results(self, *, return_exceptions: bool = False) -> Iterator["Result | JobFailed"]:
         """The results in the order of the inputs. See `AsyncJobs.results`."""
-        for result in self._client._loop.iterate(self._twin.results(return_exceptions=return_exceptions)):
-            yield result if isinstance(result, JobFailed) else Result(self._client, result)
+        for portion in self._client._loop.iterate(self._twin._portions(return_exceptions)):
+            for result in portion:
+                yield result if isinstance(result, JobFailed) else Result(self._client, result)
 
     def as_completed(self) -> Iterator[Job]:
         """The jobs as they end, however they end."""

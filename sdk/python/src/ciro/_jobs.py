@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import os
 import time
 import uuid
@@ -25,6 +26,9 @@ with warnings.catch_warnings():
 
 # However short the timeout, a node gets this long to tell whether the job has ended.
 _LOOK_SECS = 5
+
+# Results that one request asks for.
+_RESULTS_MAX = 100
 
 J = TypeVar("J")
 
@@ -113,6 +117,13 @@ class AsyncJob(JobId):
             end = self._end = await self._ends.of(self.id)
         return end
 
+    def _completed_at(self) -> int:
+        """The log index at which the job is known to have completed, or 0."""
+        end = self._end
+        if end is None or not end.done() or end.exception():
+            return 0
+        return end.result().log_index if end.result().state == "completed" else 0
+
     async def _failure(self, job: Any) -> JobFailed:
         error = job["error"] or {"code": job["state"], "detail": ""}
         detail = "\n".join(map(_logs.last_state, error["detail"].split("\n")))
@@ -120,6 +131,22 @@ class AsyncJob(JobId):
         failure.job_id, failure.state = self.id, job["state"]
         failure.log = await _logs.tail(self._transport, self.id) if job["attempt"] else ""
         return failure
+
+
+async def _first_results(jobs: list[AsyncJob]) -> list[AsyncResult]:
+    """Waits for the first job, and reads the completed ones from there on. Empty if they must be read one by one."""
+    if any(job._end is None for job in jobs):
+        return []
+    await jobs[0].wait()
+    if not (completed := list(itertools.takewhile(AsyncJob._completed_at, jobs))):
+        return []
+    ids, index = ",".join(job.id for job in completed), max(job._completed_at() for job in completed)
+    try:
+        answer = await jobs[0]._transport.call("GET", "/jobs/results", {"ids": ids, "min_index": index})
+    except ApiError:
+        # Nodes of version 0.2.0 lack the route. Any other error comes again.
+        return []
+    return [AsyncResult(job._transport, job.id, it) for job, it in zip(completed, answer["results"], strict=False)]
 
 
 class JobList(Sequence[J]):
@@ -156,6 +183,13 @@ class AsyncJobs(JobList[AsyncJob]):
 
         A job that did not complete raises JobFailed. With `return_exceptions`, that is yielded in its place.
         """
+        async with contextlib.aclosing(self._portions(return_exceptions)) as portions:
+            async for portion in portions:
+                for result in portion:
+                    yield result
+
+    async def _portions(self, return_exceptions: bool) -> AsyncGenerator[Sequence[AsyncResult | JobFailed], None]:
+        """The results, as many at a time as are ready."""
 
         async def result_of(job: AsyncJob) -> AsyncResult | JobFailed:
             try:
@@ -165,11 +199,19 @@ class AsyncJobs(JobList[AsyncJob]):
                     return failure
                 raise
 
+        done = 0
         with self._bar() as bar:
-            async with contextlib.aclosing(in_order(map(result_of, self._jobs))) as results:
-                async for result in results:
-                    bar.update()
-                    yield result
+            while following := self._jobs[done : done + _RESULTS_MAX]:
+                if ready := await _first_results(following):
+                    done += len(ready)
+                    bar.update(len(ready))
+                    yield ready
+                    continue
+                async with contextlib.aclosing(in_order(map(result_of, following))) as results:
+                    async for result in results:
+                        done += 1
+                        bar.update()
+                        yield [result]
 
     async def as_completed(self) -> AsyncGenerator[AsyncJob, None]:
         """The jobs as they end, however they end."""

@@ -31,6 +31,9 @@ _BATCH_BYTES = 1 << 20
 _INPUTS_AT_ONCE = 4
 _GROUP_BYTES = 12 << 20
 
+# Such an input needs no upload, and a task for it would cost more than it does.
+_SMALL_BYTES = 4096
+
 # How long an interrupted map waits for the answer to its last request.
 _LAST_ANSWER_SECS = 10
 
@@ -79,7 +82,9 @@ class Mapper:
 
     async def add(self, group: list[Input]) -> None:
         """Reads the inputs, and submits each batch that is full."""
-        lines = in_order((submission(self._common, content, self._uploads) for content in group), _INPUTS_AT_ONCE)
+        steps = (submission(self._common, content, self._uploads) for content in group)
+        is_small = all(isinstance(content, bytes | str) and len(content) <= _SMALL_BYTES for content in group)
+        lines = (await step for step in steps) if is_small else in_order(steps, _INPUTS_AT_ONCE)
         async with contextlib.aclosing(lines):
             async for line in lines:
                 self._batch.append(line)
