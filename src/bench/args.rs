@@ -227,8 +227,8 @@ pub struct MarketArgs {
     #[arg(long, value_name = "SECS", default_value_t = 300)]
     pub join_secs: u64,
 
-    /// Number of waiting jobs while the latency of `job explain` is measured; they fail after ten minutes
-    #[arg(long, value_name = "JOBS", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=190_000))]
+    /// Number of waiting jobs while the latency of `job explain` is measured; they fail after ten minutes. 0 skips that
+    #[arg(long, value_name = "JOBS", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(0..=190_000))]
     pub waiting: u32,
 
     /// Job type; the workers must run it

@@ -28,6 +28,9 @@ const FILL_SECS: u64 = 300;
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) async fn measure(args: &MarketArgs, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Summary> {
+    if args.waiting == 0 {
+        return Ok(Histogram::new().summary());
+    }
     let ids = fill(args.waiting, cluster, tasks).await.context("submit jobs that wait")?;
     let duration = Duration::from_secs(args.duration_secs);
     let load = open_loop::submit(cluster, &args.kind, args.jobs_per_sec, duration);
