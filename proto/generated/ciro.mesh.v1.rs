@@ -24,9 +24,8 @@ pub struct Announcement {
     /// multiaddrs with /p2p/: hints for workers
     #[prost(string, repeated, tag = "5")]
     pub coordinators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The share of the receivers that are asked to bid; 0: all. wire::is_asked chooses them by term and seq, so they
-    /// change with each round. A round that asks few is sent only to some groups of workers (wire::group), each on its
-    /// own topic.
+    /// Only from version 0.2.0 and earlier: the share of the receivers that are asked to bid; 0: all. wire::is_asked
+    /// chooses them by term and seq.
     #[prost(uint32, tag = "10")]
     pub asked_permille: u32,
     /// Not 0: this message has no jobs, and says that its sender started this long ago. Older connections to it are dead.
@@ -184,9 +183,26 @@ pub struct Heartbeat {
     /// its owner lets it take no jobs now
     #[prost(bool, tag = "16")]
     pub paused: bool,
+    /// it is idle in a crowd: unless something changes, the next heartbeat comes within 10 s
+    #[prost(bool, tag = "17")]
+    pub rests: bool,
     /// as in Bids
     #[prost(fixed64, tag = "20")]
     pub reach: u64,
+}
+/// Member to member, at feature level 4: heartbeats that only the sender has received.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HeartbeatBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<PassedHeartbeat>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PassedHeartbeat {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub worker: ::prost::bytes::Bytes,
+    /// an encoded Heartbeat
+    #[prost(bytes = "bytes", tag = "2")]
+    pub heartbeat: ::prost::bytes::Bytes,
 }
 /// A job type of the worker for which it does not bid now.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -215,6 +231,9 @@ pub struct WorkerRequest {
     /// Sent with a Finished that has no reports, which coordinators that do not know this field answer without a standing.
     #[prost(message, optional, tag = "6")]
     pub inquiry: ::core::option::Option<Inquiry>,
+    /// an encoded Heartbeat of at most 4 KiB, sent in the same way. One item answers it
+    #[prost(bytes = "bytes", tag = "7")]
+    pub heartbeat: ::prost::bytes::Bytes,
     #[prost(oneof = "worker_request::Body", tags = "1, 3, 4, 5")]
     pub body: ::core::option::Option<worker_request::Body>,
 }
@@ -412,6 +431,9 @@ pub struct WorkerReply {
     /// answers an inquiry
     #[prost(message, optional, tag = "4")]
     pub standing: ::core::option::Option<Standing>,
+    /// the worker may send its heartbeats to one node, and rest while it is idle
+    #[prost(bool, tag = "5")]
+    pub is_crowd: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ItemReply {

@@ -13,7 +13,7 @@ pub mod unplaced;
 mod unreachable;
 
 pub use callback_tries::CallbackTries;
-pub use heartbeats::{Heartbeats, LastHeartbeat};
+pub use heartbeats::{HeartbeatWatch, Heartbeats, LastHeartbeat};
 pub use process_history::ProcessHistory;
 pub use progress::Progress;
 pub use unavailable::UnavailableType;

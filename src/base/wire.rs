@@ -18,8 +18,8 @@ pub use files::{
     shared_from_proto, variable,
 };
 pub use mesh::{
-    GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, reach, refused,
-    signed_bids, signed_result,
+    GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, ping, reach,
+    refused, signed_bids, signed_result,
 };
 pub use resources::{
     container_from_proto, container_to_proto, image_options_from_proto, resources_from_proto, resources_to_proto,

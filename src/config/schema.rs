@@ -154,7 +154,7 @@ const KEYS: &[Key] = &[
         "Addresses that others should use for this node, for instance behind a port forward: multiaddrs without \
          /p2p/. Empty: those that it listens on, and the public IP address that other members see.",
     ),
-    integer("network.max_connections", 8, 100_000, 4_096, "Maximum number of connected peers, including workers."),
+    integer("network.max_connections", 8, 100_000, 12_000, "Maximum number of connected peers, including workers."),
     // cluster
     access_keys::TOKENS,
     membership::PEERS,

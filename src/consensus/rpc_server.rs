@@ -61,7 +61,7 @@ pub(super) async fn serve(client: &Handle, peer: NodeId, lane: Lane, body: Bytes
         Lane::Append | Lane::Control => protocol(context, *kind, body).await,
         Lane::Snapshot => snapshot(context, peer, *kind, body).await,
         Lane::Forward => forwarded(client, peer, *kind, body).await,
-        Lane::Ask | Lane::Relay | Lane::Worker | Lane::Fetch | Lane::Join | Lane::Files => {
+        Lane::Ask | Lane::Relay | Lane::Worker | Lane::Fetch | Lane::Join | Lane::Files | Lane::Heartbeats => {
             Err(Error::Setup("not a Raft request".into()))
         }
     }

@@ -10,7 +10,7 @@
 //!   chunk's bound.
 //! * The division into chunks is not observable: equality and iteration see keys and values only.
 //!
-//! Absent: anything that depends on hashing or addresses.
+//! Absent: anything that depends on hashing. Only [`Map::changed_keys`] depends on addresses, and `apply` never uses it.
 
 mod groups;
 
@@ -186,6 +186,31 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         if let Some(chunk) = self.chunks.floor_mut(bound) {
             Arc::make_mut(chunk).extend(right.iter().cloned());
         }
+    }
+}
+
+impl<K: Ord + Clone, V> Map<K, Arc<V>> {
+    /// The keys for which the maps do not share one value. Chunks that they share are not read.
+    pub(super) fn changed_keys(&self, other: &Self) -> Vec<K> {
+        let mut theirs = other.unshared(self).peekable();
+        let mut changed = Vec::new();
+        for (key, value) in self.unshared(other) {
+            while let Some((lower, _)) = theirs.next_if(|(their, _)| their < key) {
+                changed.push(lower.clone());
+            }
+            if !theirs.next_if(|(their, _)| their == key).is_some_and(|(_, their)| Arc::ptr_eq(value, their)) {
+                changed.push(key.clone());
+            }
+        }
+        changed.extend(theirs.map(|(key, _)| key.clone()));
+        changed
+    }
+
+    fn unshared(&self, other: &Self) -> impl Iterator<Item = &(K, Arc<V>)> {
+        let chunks = self.chunks.since(None);
+        let own = chunks
+            .filter(|(bound, chunk)| !other.chunks.floor(bound).is_some_and(|(_, their)| Arc::ptr_eq(chunk, their)));
+        own.flat_map(|(_, chunk)| chunk.iter())
     }
 }
 

@@ -66,6 +66,7 @@ pub mod waiting_slots;
 mod winning_price;
 pub mod worker;
 pub mod worker_health;
+mod worker_view;
 
 pub use command::{Applied, Command, LogEntry, Rejection};
 pub use ids::{Digest, JobId, NodeId, PeerId, Price, WorkerId};
@@ -73,6 +74,7 @@ pub use job::{Job, JobSpec, JobState};
 pub use state::State;
 pub use time::Timestamp;
 pub use worker::Worker;
+pub use worker_view::WorkerView;
 
 #[cfg(test)]
 mod tests;

@@ -212,6 +212,11 @@ impl Lots {
 }
 
 impl Batch {
+    /// The strangers whose lots take more jobs.
+    pub fn workers_with_open_lots(&self) -> impl Iterator<Item = WorkerId> {
+        self.filling.keys().copied()
+    }
+
     /// The checks that the client allows for the batch.
     pub fn budget(&self) -> u64 {
         self.jobs.saturating_mul(self.check.budget_permille.into()) / 1_000

@@ -25,6 +25,7 @@ use ciro_domain::feature_level::EXTENSIONS;
 use ciro_domain::run::Run;
 use ciro_domain::waiting_slots::SHORT_MIN_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
+use futures::FutureExt as _;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -47,8 +48,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const BATCH_ITEMS: usize = 128;
 const BATCH_BYTES: usize = 600 * 1024;
 
-/// Most concurrent deliveries. The others wait for the next step.
-const DELIVERIES_MAX: usize = 64;
+/// Most concurrent deliveries: a whole round. The others wait for the next step.
+const DELIVERIES_MAX: usize = wire::ANNOUNCED_MAX;
 
 /// Most concurrent doubtful deliveries: repeats, and those to workers that have not answered lately.
 const DOUBTFUL_MAX: usize = DELIVERIES_MAX / 2;
@@ -107,6 +108,9 @@ pub(super) async fn run(term: TermContext) {
     let mut deliveries: FuturesUnordered<BoxFuture<'static, CompletedDelivery>> = FuturesUnordered::new();
     let mut sent = DeliveryLog::default();
     loop {
+        while let Some(Some(completed)) = deliveries.next().now_or_never() {
+            sent.end(completed, clock::instant());
+        }
         let scan_started = clock::instant();
         for batch in due(&term, &mut sent, DELIVERIES_MAX.saturating_sub(deliveries.len())) {
             deliveries.push(Box::pin(deliver(term.clone(), batch)));

@@ -12,15 +12,20 @@
 //! Heartbeats can be lost, or late where there are many workers. So a worker is pinged before its
 //! time is up, through other members if necessary, and stays online if it answers.
 //!
+//! In a crowd an idle worker rests between heartbeats. Its rest ends when it wins a job. A step reads only the workers
+//! that were heard, have changed in the log or have become overdue, and those whose case is still open.
+//!
 //! An online worker is unhealthy while its heartbeats report a problem
 //! ([`HealthReport::ailments`]): it keeps its running jobs and gets no new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use ciro_base::soft_state::heartbeats::{HeartbeatWatch, REST};
+use ciro_domain::{State, Timestamp, WorkerView};
+
 use ciro_base::soft_state::Heartbeats;
-use ciro_base::wire::proto::mesh::v1 as proto;
+
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
 use ciro_domain::worker::Liveness;
@@ -48,7 +53,7 @@ const ANSWER_GRACE: Duration = Duration::from_millis(500);
 const STEADY: Duration = Duration::from_secs(5);
 
 /// Most concurrent pings. If a whole network is gone, the other workers are judged by their silence alone.
-const ASKED_MAX: usize = 128;
+const ASKED_MAX: usize = 2_048;
 
 /// What to do about a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +64,23 @@ pub(super) enum Need {
     Tell(Liveness),
 }
 
+/// A worker that a step judges.
+#[derive(Clone, Copy)]
+pub(super) struct Case {
+    pub worker: WorkerId,
+    /// Its status in the log.
+    old: Liveness,
+    /// The age of its oldest award.
+    holds_for: Option<Duration>,
+    may_rest: bool,
+}
+
 #[derive(Default)]
 pub(super) struct FailureDetector {
+    view: WorkerView,
+    watch: HeartbeatWatch,
+    /// Workers whose status may change without an event.
+    open: BTreeSet<WorkerId>,
     /// Workers that this process has never heard, and since when it listens for them.
     unheard: BTreeMap<WorkerId, Instant>,
     /// Time of this term's first step.
@@ -84,16 +104,12 @@ impl PeriodicDuty for FailureDetector {
         let now = clock::instant();
         term.context.heartbeats.note_running(now);
         self.take_answers(term).await;
-        let verdicts: Vec<(WorkerId, Liveness)> =
-            term.context.client.read(|state| state.workers().map(|worker| (worker.id, worker.verdict)).collect());
-        let ids: BTreeSet<WorkerId> = verdicts.iter().map(|(worker, _)| *worker).collect();
-        self.unheard.retain(|worker, _| ids.contains(worker));
-        self.unanswered.retain(|worker| ids.contains(worker));
-        self.differing.retain(|worker, _| ids.contains(worker));
+        let at = term.context.client.log_now();
         let (heartbeats, limit) = (&term.context.heartbeats, term.context.options.offline_after);
         let mut commands = Vec::new();
-        for (worker, old) in verdicts {
-            match self.judge(heartbeats, limit, now, worker, old) {
+        for case in term.context.client.read(|state| self.cases(state, heartbeats, limit, (now, at))) {
+            let worker = case.worker;
+            match self.judge(heartbeats, limit, now, case) {
                 Need::Nothing => {}
                 Need::Ask => self.ask(term, now, worker),
                 Need::Tell(liveness) => commands.push(Command::SetLiveness { worker, liveness }),
@@ -104,27 +120,63 @@ impl PeriodicDuty for FailureDetector {
 }
 
 impl FailureDetector {
-    /// Decides what to do about a worker whose status in the log is `old`.
-    pub(super) fn judge(
+    /// The workers that this step must judge.
+    pub(super) fn cases(
         &mut self,
+        state: &State,
         heartbeats: &Heartbeats,
         limit: Duration,
-        now: Instant,
-        worker: WorkerId,
-        old: Liveness,
-    ) -> Need {
+        (now, at): (Instant, Timestamp),
+    ) -> Vec<Case> {
+        let mut workers = std::mem::take(&mut self.open);
+        workers.extend(self.view.advance(state));
+        workers.extend(self.watch.advance(heartbeats, now, doubt_after(limit)));
+        let mut cases = Vec::new();
+        for worker in workers {
+            if let Some(known) = state.worker(worker) {
+                let jobs = state.jobs_of(worker).into_iter().flatten();
+                let awarded = jobs.filter_map(|job| Some(state.job(*job)?.run_of(worker)?.award.assigned_at)).min();
+                let holds_for = awarded.map(|awarded| Duration::from_millis(at.since(awarded)));
+                cases.push(Case { worker, old: known.verdict, holds_for, may_rest: state.is_crowd() });
+            } else {
+                self.unheard.remove(&worker);
+                self.unanswered.remove(&worker);
+                self.differing.remove(&worker);
+            }
+        }
+        cases
+    }
+
+    /// Decides what to do about a worker, and keeps its case open if necessary.
+    pub(super) fn judge(&mut self, heartbeats: &Heartbeats, limit: Duration, now: Instant, case: Case) -> Need {
+        let need = self.decide(heartbeats, limit, now, case);
+        let has_no_timer =
+            heartbeats.read(case.worker, |heard| heard.rests && case.holds_for.is_some()).unwrap_or(true);
+        let is_undecided = has_no_timer || self.differing.contains_key(&case.worker);
+        if need != Need::Nothing || (is_undecided && case.old != Liveness::Offline) {
+            self.open.insert(case.worker);
+        }
+        need
+    }
+
+    fn decide(&mut self, heartbeats: &Heartbeats, limit: Duration, now: Instant, case: Case) -> Need {
+        let Case { worker, old, holds_for, may_rest } = case;
         let led_for = now.saturating_duration_since(*self.since.get_or_insert(now));
-        let Some((silence, health_report)) = heartbeats.last_heartbeat(worker, now) else {
+        let heard = heartbeats.read(worker, |heard| (heard.instant, heard.overdue(now), heard.health_report()));
+        let Some((heard_at, overdue, health_report)) = heard else {
             let since = *self.unheard.entry(worker).or_insert(now);
-            let gone = now.saturating_duration_since(since) > limit * NEVER_HEARD;
+            let rest = if may_rest && holds_for.is_none() { REST } else { Duration::ZERO };
+            let gone = now.saturating_duration_since(since) > limit * NEVER_HEARD + rest;
             return if gone && old != Liveness::Offline { offline(worker, None) } else { Need::Nothing };
         };
+        let whole_silence = now.saturating_duration_since(heard_at);
+        let silence = overdue.max(whole_silence.min(holds_for.unwrap_or_default()));
         let doubtful = is_doubtful(silence, limit);
         if !doubtful {
             self.unanswered.remove(&worker);
         }
         if old == Liveness::Offline {
-            return if silence < limit / 2 { back(worker, health_report) } else { Need::Nothing };
+            return if whole_silence < limit / 2 { back(worker, health_report) } else { Need::Nothing };
         }
         let listened =
             if self.unanswered.contains(&worker) { heartbeats.connected_for(now).max(led_for) } else { led_for };
@@ -166,7 +218,7 @@ impl FailureDetector {
             return;
         }
         let term = term.clone();
-        let request = async move { term.ask(worker, ping(), ANSWER_LIMIT).await.is_ok() };
+        let request = async move { term.ask(worker, wire::ping(), ANSWER_LIMIT).await.is_ok() };
         self.asked.send(worker, (worker, now), request);
     }
 
@@ -180,12 +232,6 @@ impl FailureDetector {
             }
         }
     }
-}
-
-/// A ping: an empty lease renewal, which every worker answers and which changes nothing.
-fn ping() -> Bytes {
-    let body = proto::coordinator_request::Body::Renew(proto::Renew::default());
-    wire::encode(&proto::CoordinatorRequest { body: Some(body) })
 }
 
 fn offline(worker: WorkerId, silence: Option<Duration>) -> Need {
@@ -202,7 +248,11 @@ fn back(worker: WorkerId, health_report: HealthReport) -> Need {
 
 /// Whether a worker that was silent for so long is pinged.
 fn is_doubtful(silence: Duration, limit: Duration) -> bool {
-    silence > limit.saturating_sub(ASKED_BEFORE).max(limit / 2)
+    silence > doubt_after(limit)
+}
+
+fn doubt_after(limit: Duration) -> Duration {
+    limit.saturating_sub(ASKED_BEFORE).max(limit / 2)
 }
 
 /// Whether a worker is offline after this much counted silence. `asked`: the answer to a ping may be under way.
@@ -213,7 +263,8 @@ fn is_gone(silence: Duration, asked: bool, limit: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use ciro_base::soft_state::LastHeartbeat;
-    use ciro_domain::{PeerId, Timestamp};
+    use ciro_base::wire::proto::mesh::v1 as proto;
+    use ciro_domain::{JobId, PeerId, Price, fixtures};
 
     use super::*;
 
@@ -253,7 +304,12 @@ mod tests {
 
         fn judge(&mut self, millis: u64, old: Liveness) -> Need {
             let now = self.at(millis);
-            self.verdicts.judge(&self.heartbeats, LIMIT, now, WORKER, old)
+            self.verdicts.judge(
+                &self.heartbeats,
+                LIMIT,
+                now,
+                Case { worker: WORKER, old, holds_for: None, may_rest: false },
+            )
         }
     }
 
@@ -312,6 +368,40 @@ mod tests {
         assert_eq!(back, Need::Tell(Liveness::Unhealthy), "it comes back as it is");
     }
 
+    /// A worker rests, and dies. Returns when it is marked offline, and how many steps have judged it.
+    fn death_during_a_rest(after: Vec<Command>) -> (u64, usize) {
+        let state = fixtures::state(WORKER, 1, [JobId([1; 16])], after);
+        let mut detector = DetectorHarness::new();
+        detector.hear(WORKER, 0, proto::Heartbeat { rests: true, ..Default::default() });
+        let mut judged = 0;
+        for millis in (0..60_000).step_by(200) {
+            let now = detector.at(millis);
+            for case in detector.verdicts.cases(&state, &detector.heartbeats, LIMIT, (now, Timestamp(millis))) {
+                judged += 1;
+                match detector.verdicts.judge(&detector.heartbeats, LIMIT, now, case) {
+                    Need::Nothing => {}
+                    Need::Ask => drop(detector.verdicts.unanswered.insert(WORKER)),
+                    Need::Tell(_) => return (millis, judged),
+                }
+            }
+        }
+        panic!("the worker stays online");
+    }
+
+    #[test]
+    fn a_resting_worker_costs_no_steps_and_a_job_ends_its_rest() {
+        assert_eq!(death_during_a_rest(vec![]), (14_200, 10));
+        let award = Command::Assign {
+            job: JobId([1; 16]),
+            attempt: 1,
+            worker: WORKER,
+            price: Price(0),
+            lease_ms: 9,
+            evidence: None,
+        };
+        assert_eq!(death_during_a_rest(vec![award]).0, 4_200);
+    }
+
     #[test]
     fn an_answer_that_is_under_way_is_waited_for_but_not_for_long() {
         let gone = |millis, asked| is_gone(Duration::from_millis(millis), asked, LIMIT);
@@ -328,7 +418,7 @@ mod tests {
 
     #[test]
     fn the_question_is_one_that_workers_understand() {
-        let request: proto::CoordinatorRequest = wire::decode(ping()).unwrap();
+        let request: proto::CoordinatorRequest = wire::decode(wire::ping()).unwrap();
         assert!(
             matches!(request.body, Some(proto::coordinator_request::Body::Renew(renew)) if renew.renewals.is_empty())
         );

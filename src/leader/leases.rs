@@ -101,7 +101,7 @@ impl PeriodicDuty for Leases {
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         let held = term.context.client.read(held);
         let (instant, options) = (clock::instant(), &term.context.options);
-        let reports = reports(&term.context.heartbeats, instant, options.offline_after);
+        let reports = reports(&held, &term.context.heartbeats, instant, options.offline_after);
         let input = LeaseInput { at: term.context.client.log_now(), instant, lease: options.lease };
         let commands = self.judge(&held, &reports, input);
         metrics::leases("renewed", commands.iter().filter(|c| matches!(c, Command::Renew { .. })).count());
@@ -128,17 +128,18 @@ pub(super) fn held(state: &State) -> Vec<(Arc<Job>, u32)> {
 }
 
 pub(super) fn reports(
+    held: &[(Arc<Job>, u32)],
     heartbeats: &Heartbeats,
     now: Instant,
     offline_after: Duration,
 ) -> BTreeMap<WorkerId, ReportedRuns> {
-    let heard = heartbeats.fresher_than(now, offline_after);
-    let report = |heard: LastHeartbeat| ReportedRuns {
-        at: heard.at,
-        seq: heard.seq,
-        running: heard.running.into_iter().collect(),
+    let holders: BTreeSet<WorkerId> =
+        held.iter().filter_map(|(job, attempt)| Some(job.run(*attempt)?.award.worker)).collect();
+    let report = |heard: &LastHeartbeat| {
+        let running = heard.running.iter().copied().collect();
+        (heard.overdue(now) <= offline_after).then_some(ReportedRuns { at: heard.at, seq: heard.seq, running })
     };
-    heard.into_iter().map(|(worker, heard)| (worker, report(heard))).collect()
+    holders.into_iter().filter_map(|worker| Some((worker, heartbeats.read(worker, report)??))).collect()
 }
 
 impl Leases {

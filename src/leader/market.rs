@@ -14,20 +14,24 @@
 //! Only awards are logged, so a new leader announces the jobs again. When leadership ends, the open
 //! round and the commits under way are dropped, and the log alone decides which awards are valid.
 
+mod attendance;
 pub(super) mod auctioneer;
 pub(super) mod backfill;
 pub(super) mod bid_signatures;
 pub(super) mod fanout;
 pub(super) mod far_bids;
+mod fleet;
 pub(super) mod holders;
 mod newcomers;
 pub(super) mod pauses;
 pub(super) mod pending_awards;
 pub(super) mod planner;
+mod pool;
 pub(super) mod redundancy;
 pub(super) mod responders;
 pub(super) mod room;
 pub(super) mod round;
+mod shortlist;
 pub(super) mod tailoring;
 pub(super) mod vetting;
 pub(super) mod waiting;
@@ -231,11 +235,8 @@ impl Market {
     fn announce(&self, round: &mut Round) -> Result<(), ciro_mesh::Error> {
         let details = self.term.context.client.read(|state| round.details(state));
         let message = self.auctioneer.announcement(round, details, self.coordinators());
-        for (audiences, message) in tailoring::messages(round, message) {
-            let body = wire::encode(&message);
-            for audience in audiences {
-                self.term.context.mesh.publish_to(Topic::Announcements, audience, body.clone())?;
-            }
+        for (audience, message) in tailoring::messages(round, message) {
+            self.term.context.mesh.publish_to(Topic::Announcements, audience, wire::encode(&message))?;
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ impl PeriodicDuty for Reconcile {
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         self.sends.collect(Duration::ZERO).await;
         let now = clock::instant();
-        let fresh = term.context.heartbeats.fresher_than(now, term.context.options.offline_after);
+        let fresh = term.context.heartbeats.active(now, term.context.options.offline_after);
         self.told.retain(|_, at| now.saturating_duration_since(*at) < REPEAT_AFTER);
         if self.stops(term, &fresh).is_empty() {
             return Ok(());

@@ -37,7 +37,7 @@ const ADDRESSES_MAX: usize = 16;
 
 /// Peers with known addresses. Beyond this an idle one is dropped for a new one; if none is idle, the new one is
 /// ignored.
-const PEERS_MAX: usize = 10_000;
+const PEERS_MAX: usize = 20_000;
 
 pub(super) struct AddressBook {
     me: PeerId,

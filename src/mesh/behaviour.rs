@@ -23,7 +23,7 @@ use super::{Error, Footprint, Identity, Lane, Options, Role, gossip_filter};
 const CONNECTIONS_PER_PEER: u32 = 4;
 
 /// Connections being established, in each direction.
-const PENDING_MAX: u32 = 256;
+const PENDING_MAX: u32 = 1_024;
 
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
@@ -83,7 +83,7 @@ pub(super) fn behaviour(
         ping: pings::Behaviour::new(shared.clone()),
         kad: options.discovery.then(|| kademlia(me, options)).transpose()?.into(),
         mdns: mdns.into(),
-        gossip: gossip.map(|gossip| gossip_filter::Behaviour::new(gossip, shared)).into(),
+        gossip: gossip.map(|gossip| gossip_filter::Behaviour::new(gossip, shared, topics)).into(),
     })
 }
 

@@ -44,6 +44,10 @@ const SLOW_TICK: Duration = Duration::from_secs(1);
 
 const LOOK_FOR_MEMBERS: Duration = Duration::from_secs(30);
 
+/// A slow tick reads all peers, so its interval grows with their number.
+const PEERS_PER_SLOW_TICK: u32 = 200;
+const SLOW_TICKS_MAX: u32 = 10;
+
 /// How long a peer that offended too often is blocked.
 const BLOCK: Duration = Duration::from_secs(60);
 
@@ -117,8 +121,7 @@ pub(super) struct EventLoop {
     slow_at: Instant,
     looked_at: Instant,
     pub(super) tick: Duration,
-    /// What a worker dials first. TCP has the larger windows, and a host closes it when the process has ended.
-    pub(super) first_transport: &'static str,
+
     pub(super) recorder: Option<libp2p::metrics::Metrics>,
 }
 
@@ -154,7 +157,7 @@ impl EventLoop {
             slow_at: now,
             looked_at: now,
             tick: TICK,
-            first_transport: "tcp",
+
             recorder: None,
         }
     }
@@ -172,8 +175,7 @@ impl EventLoop {
                     self.on_event(event);
                 }
                 Some(command) = inputs.commands.recv() => {
-                    has_work = true;
-                    self.on_command(command);
+                    has_work = !matches!(&command, Command::Open(open) if self.shared.is_connected(open.peer)); self.on_command(command);
                 }
                 Some(message) = inputs.publishes.recv() => self.publish(message, 0),
                 Some(judged) = inputs.judged.recv() => self.on_judged(judged),
@@ -293,7 +295,8 @@ impl EventLoop {
         let addresses = match self.shared.role {
             // Members are needed for a majority: all addresses are dialled in parallel.
             Role::Coordinator => self.address_book.addresses(peer).to_vec(),
-            Role::Worker => self.address_book.one_way(peer, self.first_transport),
+            // TCP has the larger windows and needs no keep-alive, and a host closes it when the process has ended.
+            Role::Worker => self.address_book.one_way(peer, "tcp"),
         };
         let options =
             DialOpts::peer_id(to_libp2p(peer)).addresses(addresses).condition(PeerCondition::DisconnectedAndNotDialing);
@@ -448,7 +451,8 @@ impl EventLoop {
         }
         self.publish_unsent(now);
         if now >= self.slow_at {
-            self.slow_at = clock::next_tick(SLOW_TICK);
+            let connections = self.swarm.network_info().connection_counters().num_established();
+            self.slow_at = clock::next_tick(SLOW_TICK * (1 + connections / PEERS_PER_SLOW_TICK).min(SLOW_TICKS_MAX));
             self.copy_scores();
             self.disconnect_unsubscribed(now);
             self.make_room(now);

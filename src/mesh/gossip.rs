@@ -8,7 +8,7 @@
 //! later, when the auction is over. Other coordinators have a large mesh too: they forward announcements to workers
 //! that lost their connection to the leader.
 //!
-//! In large networks most messages concern few peers: a round is announced to a group or to single workers, and a
+//! In large networks most messages concern few peers: a round is announced to [chosen](super::chosen) workers, and a
 //! bid is for the leader. Each such [`Audience`] has its own gossipsub topic, which nobody forwards.
 
 use std::time::Duration;
@@ -67,6 +67,9 @@ pub(super) type Behaviour = gossipsub::Behaviour<IdentityTransform, MaxCountSubs
 
 /// Topics that one peer may subscribe to; no node needs more.
 const SUBSCRIBED_MAX: usize = 8;
+
+/// The last part of the topic of [`Audience::Chosen`].
+const CHOSEN: &str = "chosen";
 
 /// Accepts subscriptions to this network's topics only.
 pub(super) struct TopicFilter(Topics);
@@ -162,10 +165,11 @@ impl Topics {
     }
 
     /// The gossipsub topic of `topic` for `audience`.
-    pub fn part(&self, topic: Topic, audience: Audience) -> IdentTopic {
+    pub fn part(&self, topic: Topic, audience: &Audience) -> IdentTopic {
         let whole = self.of(topic);
         match audience {
             Audience::Everyone => whole.clone(),
+            Audience::Chosen { .. } => IdentTopic::new(format!("{whole}/{CHOSEN}")),
             Audience::Group(group) => IdentTopic::new(format!("{whole}/{group}")),
             Audience::One(peer) | Audience::Worker(peer) | Audience::Private(peer) => {
                 IdentTopic::new(format!("{whole}/{peer}"))
@@ -173,12 +177,18 @@ impl Topics {
         }
     }
 
+    pub fn chosen(&self) -> IdentTopic {
+        self.part(Topic::Announcements, &Audience::Chosen { workers: vec![], is_private: false })
+    }
+
     /// The topic that a gossipsub topic belongs to.
     pub fn find(&self, hash: &TopicHash) -> Option<Topic> {
         let is_part = |topic: Topic, rest: &str| match (topic, rest.strip_prefix('/')) {
             (_, None) => rest.is_empty(),
             (Topic::Announcements, Some(part)) => {
-                (0..wire::GROUPS).any(|group| *part == group.to_string()) || part.parse::<PeerId>().is_ok()
+                part == CHOSEN
+                    || (0..wire::GROUPS).any(|group| *part == group.to_string())
+                    || part.parse::<PeerId>().is_ok()
             }
             (Topic::Bids, Some(peer)) => peer.parse::<PeerId>().is_ok(),
             (Topic::Heartbeats, Some(_)) => false,
@@ -196,12 +206,14 @@ impl Topics {
         match role {
             Role::Coordinator => {
                 let mut all: Vec<_> = self.all.iter().map(|(_, topic)| topic.clone()).collect();
-                all.push(self.part(Topic::Bids, Audience::One(me)));
+                all.push(self.part(Topic::Bids, &Audience::One(me)));
                 all
             }
             Role::Worker => [Audience::Everyone, Audience::Group(wire::group(me)), Audience::Worker(me)]
+                .iter()
                 .map(|part| self.part(Topic::Announcements, part))
-                .into(),
+                .chain([self.chosen()])
+                .collect(),
         }
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! It also drops subscriptions to the topic of another peer, with which a stranger could hear of private jobs.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,12 +20,10 @@ use libp2p::swarm::{
 };
 use libp2p::{Multiaddr, PeerId};
 
+use super::chosen::{Chosen, Report};
 use super::identity::from_libp2p;
 use super::shared::Shared;
 use super::{gossip, rate_limit};
-
-/// An event of a connection. Gossipsub does not export its name.
-type Report = THandlerOutEvent<gossip::Behaviour>;
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -47,11 +45,19 @@ pub(super) struct Behaviour {
     shared: Arc<Shared>,
     /// Events of at most one frame: the swarm polls for events before it delivers the next frame.
     noted: VecDeque<Event>,
+    chosen: Chosen,
 }
 
 impl Behaviour {
-    pub fn new(gossip: gossip::Behaviour, shared: Arc<Shared>) -> Self {
-        Self { gossip, shared, noted: VecDeque::new() }
+    pub fn new(gossip: gossip::Behaviour, shared: Arc<Shared>, topics: &gossip::Topics) -> Self {
+        Self { gossip, shared, noted: VecDeque::new(), chosen: Chosen::new(topics.chosen().hash()) }
+    }
+
+    /// Addresses the next message for [`super::Audience::Chosen`]. Returns the workers that it will not reach.
+    pub fn choose(&mut self, workers: impl Iterator<Item = PeerId>) -> HashSet<PeerId> {
+        let (reached, others) = workers.partition(|worker| self.chosen.reaches(worker));
+        self.chosen.show(&mut self.gossip, reached);
+        others
     }
 
     fn note_excess(&mut self, from: PeerId, messages: usize) {
@@ -88,7 +94,9 @@ impl NetworkBehaviour for Behaviour {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.gossip.handle_established_inbound_connection(id, peer, local, remote)
+        let handler = self.gossip.handle_established_inbound_connection(id, peer, local, remote)?;
+        self.chosen.on_connection(&handler);
+        Ok(handler)
     }
 
     fn handle_established_outbound_connection(
@@ -103,10 +111,16 @@ impl NetworkBehaviour for Behaviour {
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
+        if let FromSwarm::ConnectionClosed(closed) = &event
+            && closed.remaining_established == 0
+        {
+            self.chosen.on_disconnected(&closed.peer_id);
+        }
         self.gossip.on_swarm_event(event);
     }
 
     fn on_connection_handler_event(&mut self, from: PeerId, id: ConnectionId, mut report: THandlerOutEvent<Self>) {
+        self.chosen.hide(from, &mut report);
         if let Report::Message { rpc, invalid_messages } = &mut report {
             rpc.subscriptions
                 .retain(|it| gossip::addressee(&it.topic_hash).is_none_or(|to| Some(to) == from_libp2p(&from)));

@@ -176,8 +176,7 @@ impl Parts {
             transports::swarm(identity, behaviour, options, footprint, shared.clone(), registry.as_deref_mut())?;
         let mut event_loop = EventLoop::new(swarm, shared.clone(), options, topics, gossip_out, verdicts);
         if footprint == Footprint::Light {
-            // One QUIC socket serves all connections.
-            (event_loop.tick, event_loop.first_transport) = (TICK_LIGHT, "quic");
+            event_loop.tick = TICK_LIGHT;
         }
         if let Some(registry) = registry {
             event_loop.recorder = Some(libp2p::metrics::Metrics::new(registry));

@@ -128,10 +128,11 @@ impl Drop for Reply {
 pub(super) type Queues = HashMap<Lane, mpsc::Sender<Request>>;
 
 /// Lanes by urgency: a late Raft heartbeat can cause an election, a late bid is harmless.
-const URGENCY: [Lane; 10] = [
+const URGENCY: [Lane; 11] = [
     Lane::Control,
     Lane::Append,
     Lane::Forward,
+    Lane::Heartbeats,
     Lane::Relay,
     Lane::Ask,
     Lane::Snapshot,
@@ -153,14 +154,15 @@ pub(super) fn queues(tasks: &Tasks, inbox: mpsc::Sender<Request>) -> Queues {
 }
 
 async fn merge(lanes: [mpsc::Receiver<Request>; URGENCY.len()], inbox: mpsc::Sender<Request>) {
-    let [mut control, mut append, mut forward, mut relay, mut ask, mut snapshot, mut worker, rest @ ..] = lanes;
-    let [mut fetch, mut files, mut join] = rest;
+    let [mut control, mut append, mut forward, mut heartbeats, mut relay, mut ask, rest @ ..] = lanes;
+    let [mut snapshot, mut worker, mut fetch, mut files, mut join] = rest;
     while let Ok(slot) = inbox.reserve().await {
         let request = tokio::select! {
             biased;
             Some(request) = control.recv() => request,
             Some(request) = append.recv() => request,
             Some(request) = forward.recv() => request,
+            Some(request) = heartbeats.recv() => request,
             Some(request) = relay.recv() => request,
             Some(request) = ask.recv() => request,
             Some(request) = snapshot.recv() => request,

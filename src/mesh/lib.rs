@@ -10,6 +10,7 @@ mod address_book;
 mod addresses;
 mod agent_version;
 mod behaviour;
+mod chosen;
 mod counters;
 mod distance;
 mod event_loop;
@@ -99,10 +100,12 @@ pub enum Lane {
     Join,
     /// Files that the cluster stores: members copy them, and workers read those of their jobs.
     Files,
+    /// Heartbeats of workers that one member passes on. Members only.
+    Heartbeats,
 }
 
 impl Lane {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Append,
         Self::Control,
         Self::Snapshot,
@@ -113,6 +116,7 @@ impl Lane {
         Self::Fetch,
         Self::Join,
         Self::Files,
+        Self::Heartbeats,
     ];
 
     pub fn name(self) -> &'static str {
@@ -127,6 +131,7 @@ impl Lane {
             Self::Fetch => "fetch",
             Self::Join => "join",
             Self::Files => "files",
+            Self::Heartbeats => "heartbeats",
         }
     }
 }
@@ -151,7 +156,7 @@ impl Topic {
 }
 
 /// Which subscribers of a topic get a message. Each audience has its own gossipsub topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Every subscriber; coordinators forward the message.
     Everyone,
@@ -163,6 +168,8 @@ pub enum Audience {
     Worker(PeerId),
     /// This worker and nobody else. The message is lost if the worker is not connected, or is of an older build.
     Private(PeerId),
+    /// These workers, with one signature. Those of older builds are addressed as `Private` or as `Worker`.
+    Chosen { workers: Vec<PeerId>, is_private: bool },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,9 +18,11 @@ use libp2p::{Multiaddr, PeerId, ping};
 use super::Role;
 use super::identity::from_libp2p;
 use super::shared::Shared;
+use super::transports::CONNECTIONS_FEW;
 
 const MEMBERS_EVERY: Duration = Duration::from_secs(1);
 const OTHERS_EVERY: Duration = Duration::from_secs(10);
+const CROWD_EVERY: Duration = Duration::from_secs(30);
 
 /// Workers ping too, so that they notice a dead coordinator over TCP.
 const BY_WORKERS_EVERY: Duration = Duration::from_secs(15);
@@ -30,21 +32,28 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) struct Behaviour {
     shared: Arc<Shared>,
-    /// Also collects the events of both behaviours.
+    /// Also collects the events of all three.
     members: ping::Behaviour,
     others: ping::Behaviour,
+    crowd: ping::Behaviour,
 }
 
 impl Behaviour {
     pub fn new(shared: Arc<Shared>) -> Self {
         let every = |interval| ping::Behaviour::new(ping::Config::new().with_interval(interval).with_timeout(TIMEOUT));
         let others = if shared.role == Role::Worker { BY_WORKERS_EVERY } else { OTHERS_EVERY };
-        Self { shared, members: every(MEMBERS_EVERY), others: every(others) }
+        Self { shared, members: every(MEMBERS_EVERY), others: every(others), crowd: every(CROWD_EVERY) }
     }
 
     fn of(&mut self, peer: &PeerId) -> &mut ping::Behaviour {
         let member = from_libp2p(peer).is_some_and(|peer| self.shared.is_member(peer));
-        if member { &mut self.members } else { &mut self.others }
+        if member {
+            &mut self.members
+        } else if self.shared.has_more_connections(CONNECTIONS_FEW) {
+            &mut self.crowd
+        } else {
+            &mut self.others
+        }
     }
 }
 

@@ -207,8 +207,9 @@ impl Shared {
         Some(self.lock().get(&peer)?.closed_at?.elapsed())
     }
 
-    pub fn connections(&self) -> usize {
-        self.lock().values().map(|record| record.links.len()).sum()
+    /// Whether there are more than `count` connections.
+    pub fn has_more_connections(&self, count: usize) -> bool {
+        self.lock().values().flat_map(|record| &record.links).nth(count).is_some()
     }
 
     /// Whether a peer has had `wait` and the network's time to name its topics: it speaks gossipsub, and is a

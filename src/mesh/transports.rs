@@ -40,13 +40,13 @@ const DEAD_AFTER_MS: u32 = 6_000;
 /// Interval of QUIC keep-alive packets on a quiet connection. A worker's heartbeats have the same effect.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_millis(2_500);
 
-/// Bytes that all peers together may send before this node reads them. Unread bytes stay in memory without a time
-/// limit.
+/// Bytes that up to 4 096 peers together may send before this node reads them. Unread bytes stay in memory without a
+/// time limit.
 const UNREAD_MAX: u32 = 2 << 30;
 
 /// The window of a TCP connection to a member, or while there are few connections: 50 MB/s at a round trip of 150 ms.
 const WINDOW_LARGE: u32 = 8 << 20;
-const CONNECTIONS_FEW: usize = 128;
+pub(super) const CONNECTIONS_FEW: usize = 128;
 
 /// Bytes that may wait in a TCP socket before they are sent. A heartbeat waits behind no more than these.
 const UNSENT_MAX: u32 = 32 << 10;
@@ -108,7 +108,7 @@ fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(P
     });
     let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, _| {
         let is_member = from_libp2p(peer).is_some_and(|peer| shared.is_member(peer));
-        multiplexing(if is_member || shared.connections() < CONNECTIONS_FEW { WINDOW_LARGE } else { window })
+        multiplexing(if is_member || !shared.has_more_connections(CONNECTIONS_FEW) { WINDOW_LARGE } else { window })
     });
     Ok(streams.boxed())
 }
@@ -127,9 +127,9 @@ fn name_servers() -> (ResolverConfig, ResolverOpts) {
 }
 
 /// Flow-control window of a connection, in bytes, given the maximum number of connections. It bounds the throughput to
-/// one window per round trip: with 4 096 connections it is 512 KiB, which is 10 MiB/s at a round-trip time of 50 ms.
+/// one window per round trip: from 4 096 connections on it is 512 KiB, which is 10 MiB/s at a round-trip time of 50 ms.
 fn window(connections: u32) -> u32 {
-    (UNREAD_MAX / connections.max(1)).clamp(256 << 10, WINDOW_LARGE)
+    (UNREAD_MAX / connections.max(1)).clamp(512 << 10, WINDOW_LARGE)
 }
 
 /// Yamux gives each stream 256 KiB. The streams of a connection may grow by 1 GiB together, less 256 KiB for each

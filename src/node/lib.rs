@@ -7,6 +7,7 @@
 
 mod callbacks;
 mod certificate;
+mod heartbeat_intake;
 mod job_log;
 mod join;
 mod leadership;
@@ -160,8 +161,10 @@ async fn start(
     detect_pauses(&heartbeats, &groups.mesh);
     let (bid_inbox, answers) = (leadership::BidInbox::default(), api::Answers::default());
     let files = files.start(raft.client(), mesh.clone(), &groups.mesh);
-    let services = route::Services::new(Arc::clone(&raft), mesh.clone(), answers.clone(), files.clone());
-    route::start(inbox, services, &heartbeats, &bid_inbox, &groups.mesh);
+    let intake =
+        heartbeat_intake::HeartbeatIntake::start(heartbeats.clone(), raft.client(), mesh.clone(), &groups.mesh);
+    let services = route::Services::new(Arc::clone(&raft), mesh.clone(), answers.clone(), files.clone(), intake);
+    route::start(inbox, services, &bid_inbox, &groups.mesh);
 
     let lost_bids = UnplacedRounds::default();
     let leader = leader::Context {

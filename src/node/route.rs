@@ -6,18 +6,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ciro_api::Answers;
-use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus::Raft;
-use ciro_domain::{NodeId, PeerId, Timestamp, WorkerId};
+use ciro_domain::{NodeId, PeerId, WorkerId};
 use ciro_leader::BidMessage;
 use ciro_mesh::{self as mesh, Gossip, Handle, Inbox, Lane, Request, Topic};
 use ciro_worker_reports as worker_reports;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tracing::{debug, warn};
+use tracing::debug;
 
+use super::heartbeat_intake::HeartbeatIntake;
 use super::leadership::BidInbox;
 
 /// Time limit for a relayed request. After that, the leader asks the worker again.
@@ -32,9 +33,6 @@ const WORKER_BYTES_MIN: u32 = 1 << 10;
 /// Pause between announcements that this node forwards: the time per connected peer, and the upper bound.
 const PASS_ON_PER_PEER: Duration = Duration::from_millis(1);
 const PASS_ON_MAX: Duration = Duration::from_secs(1);
-
-/// Pauses between notices of a shared key: a worker that was disconnected is back after a few seconds.
-const NOTICE_PAUSES: [Duration; 3] = [Duration::from_secs(3), Duration::from_secs(7), Duration::ZERO];
 
 /// Limits the memory for workers' requests.
 #[derive(Clone)]
@@ -59,20 +57,28 @@ pub(super) struct Services {
     pub answers: Answers,
     pub files: ciro_files::Files,
     pub inquiries: worker_reports::Inquiries,
+    pub intake: HeartbeatIntake,
 }
 
 impl Services {
-    pub fn new(raft: Arc<Raft>, mesh: Handle, answers: Answers, files: ciro_files::Files) -> Self {
-        Self { raft, mesh, answers, files, inquiries: worker_reports::Inquiries::default() }
+    pub fn new(
+        raft: Arc<Raft>,
+        mesh: Handle,
+        answers: Answers,
+        files: ciro_files::Files,
+        intake: HeartbeatIntake,
+    ) -> Self {
+        Self { intake, raft, mesh, answers, files, inquiries: worker_reports::Inquiries::default() }
     }
 }
 
-pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, bid_inbox: &BidInbox, tasks: &Tasks) {
+pub(super) fn start(inbox: Inbox, services: Services, bid_inbox: &BidInbox, tasks: &Tasks) {
     let Services { raft, mesh, .. } = &services;
     tasks.spawn_until_stopped("admission", worker_reports::follow_admission(raft.client(), mesh.clone()));
     let Inbox { mut requests, mut gossip } = inbox;
-    let (client, mut reach_tracker) = (raft.client(), ReachTracker::new(mesh.clone(), tasks.clone()));
+    let (client, mut reach_tracker) = (raft.client(), ReachTracker::new(mesh.clone()));
     let (services, group) = (Arc::new(services), tasks.clone());
+    let for_gossip = Arc::clone(&services);
     tasks.spawn_until_stopped("requests", async move {
         let memory = RequestMemory::new();
         while let Some(request) = requests.recv().await {
@@ -84,11 +90,11 @@ pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, b
             }
         }
     });
-    let (heartbeats, bid_inbox) = (heartbeats.clone(), bid_inbox.clone());
+    let bid_inbox = bid_inbox.clone();
     tasks.spawn_until_stopped("gossip", async move {
         while let Some(message) = gossip.recv().await {
             let registered = |worker| client.read(|state| state.worker(worker).is_some());
-            on_gossip(&heartbeats, &bid_inbox, &mut reach_tracker, registered, message);
+            on_gossip(&for_gossip.intake, &bid_inbox, &mut reach_tracker, registered, message);
         }
     });
 }
@@ -96,7 +102,7 @@ pub(super) fn start(inbox: Inbox, services: Services, heartbeats: &Heartbeats, b
 /// Answers one request. The mesh limits concurrent requests per stream. There may be thousands of workers, so their
 /// requests also share a [`RequestMemory`].
 async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request) {
-    let Services { raft, mesh, answers, files, inquiries } = &*services;
+    let Services { raft, mesh, answers, files, inquiries, intake } = &*services;
     let Request { peer, lane, body, reply } = request;
     match lane {
         Lane::Append | Lane::Control | Lane::Snapshot | Lane::Forward | Lane::Join => {
@@ -111,6 +117,10 @@ async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request
         Lane::Ask => match answers.answer(body).await {
             Ok(answer) => reply.send(answer),
             Err(error) => reply.refuse(error),
+        },
+        Lane::Heartbeats => match intake.take_batch(body) {
+            Some(()) => reply.send(Bytes::new()),
+            None => reply.refuse("malformed heartbeats"),
         },
         Lane::Relay => match relay(mesh, body).await {
             Ok(answer) => reply.send(answer),
@@ -133,8 +143,9 @@ async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request
                     .send(wire::encode(&proto::WorkerReply { error: "busy".to_owned(), ..Default::default() }));
             };
             let blame = |offence| mesh.penalise(peer, offence);
-            match worker_reports::serve(&raft.client(), inquiries, peer, body, || mesh.member_addresses(), blame).await
-            {
+            let take_heartbeat = |body| intake.take_direct(peer, body);
+            let addresses = || mesh.member_addresses();
+            match worker_reports::serve(&raft.client(), inquiries, peer, body, addresses, take_heartbeat, blame).await {
                 Ok(answer) => reply.send(answer),
                 Err(reason) => {
                     mesh.penalise(peer, "malformed_request");
@@ -158,16 +169,15 @@ async fn relay(mesh: &Handle, mut body: Bytes) -> Result<Bytes, String> {
 /// Tracks whether workers' gossip reaches all members without being forwarded by this node.
 struct ReachTracker {
     mesh: Handle,
-    tasks: Tasks,
     members: Arc<BTreeSet<NodeId>>,
     reach: u64,
     last_forwarded: Option<Instant>,
 }
 
 impl ReachTracker {
-    fn new(mesh: Handle, tasks: Tasks) -> Self {
+    fn new(mesh: Handle) -> Self {
         let members = mesh.members();
-        Self { reach: wire::reach(&members), members, mesh, tasks, last_forwarded: None }
+        Self { reach: wire::reach(&members), members, mesh, last_forwarded: None }
     }
 
     /// Whether a worker reports that it is connected to all members. A wrong report harms only the worker itself.
@@ -204,7 +214,7 @@ fn is_due(last: Option<Instant>, now: Instant, peers: impl Fn() -> u32) -> bool 
 /// counts as offline. Bids of workers that are not in the log are not forwarded. A worker that is connected only to
 /// this node has registered here, so this node knows it at once.
 fn on_gossip(
-    heartbeats: &Heartbeats,
+    intake: &HeartbeatIntake,
     bid_inbox: &BidInbox,
     reach_tracker: &mut ReachTracker,
     registered: impl Fn(WorkerId) -> bool,
@@ -213,17 +223,9 @@ fn on_gossip(
     let Gossip { topic, source, body, validation } = message;
     match topic {
         Topic::Heartbeats => {
-            let registered = registered(source);
-            if registered {
-                reach_tracker.mesh.protect_peer(source);
-            }
             let beat = wire::decode::<proto::Heartbeat>(body);
-            if let Some(beat) = beat.as_ref().filter(|_| registered) {
-                notify_key_sharers(heartbeats, reach_tracker, source, beat);
-            }
             let reaches_all = beat.as_ref().is_some_and(|beat| reach_tracker.reaches_all(beat.reach));
-            let heard = beat.and_then(|beat| LastHeartbeat::from_proto(beat, clock::now(), clock::instant()));
-            match heard.map(|heard| heartbeats.record(source, heard, registered)) {
+            match beat.and_then(|beat| intake.record(source, beat)) {
                 None => validation.reject(),
                 Some(true) if reaches_all => validation.ignore(),
                 Some(true) => validation.accept(),
@@ -247,32 +249,6 @@ fn on_gossip(
             None => validation.reject(),
         },
     }
-}
-
-/// If two processes use a worker's key, tells both that the one that started first continues. They are connected
-/// alternately, to any member, so the notice is sent by gossip, and repeated.
-fn notify_key_sharers(
-    heartbeats: &Heartbeats,
-    reach_tracker: &ReachTracker,
-    worker: WorkerId,
-    beat: &proto::Heartbeat,
-) {
-    let both = heartbeats.sharers(worker, Timestamp(beat.started_ms), Timestamp(beat.sent_ms));
-    let Some([goes_on, ends]) = both else { return };
-    warn!(%worker, goes_on_ms = goes_on.0, ends_ms = ends.0, "two processes use this key: the first one continues");
-    let shared_key =
-        Some(proto::SharedKey { worker: worker.0.to_vec().into(), goes_on_ms: goes_on.0, ends_ms: ends.0 });
-    let (mesh, mut notice) = (reach_tracker.mesh.clone(), proto::Announcement { shared_key, ..Default::default() });
-    reach_tracker.tasks.spawn_until_stopped("shared key", async move {
-        for (seq, pause) in (1..).zip(NOTICE_PAUSES) {
-            // Gossip drops duplicates, so each repetition needs its own number.
-            notice.seq = seq;
-            if let Err(error) = mesh.publish(Topic::Announcements, wire::encode(&notice)) {
-                debug!(%error, "notice of a shared key not sent");
-            }
-            tokio::time::sleep(pause).await;
-        }
-    });
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ use super::run_times::RunTimes;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 use super::slots::LastOffer;
 use super::unpaid::UnpaidTime;
+use crate::heartbeat_sender::HeartbeatSender;
 
 /// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
 /// outbox until the next start.
@@ -57,6 +58,7 @@ pub(super) struct Parts {
     pub attempt_runner: Arc<AttemptRunner>,
     pub coordinators: Coordinators,
     pub output_server: OutputServer,
+    pub heartbeats: HeartbeatSender,
     pub registration: watch::Sender<Registration>,
     pub mesh: Handle,
     pub gauge: Gauge,
@@ -195,6 +197,10 @@ impl Agent {
                 self.parts.mesh.penalise(peer, "malformed_order");
             }
             return;
+        }
+        if body == wire::ping() && self.parts.coordinators.is_crowd() {
+            self.parts.coordinators.note_ping(peer, clock::instant());
+            self.heartbeat_timer.wake(clock::instant());
         }
         match wire::decode(body).and_then(|order| coordinator_requests::handle(self, order)) {
             Some(items) => reply.send(wire::encode(&CoordinatorReply { items })),
@@ -357,9 +363,11 @@ impl Agent {
         self.parts.monitor.activity.lock().unavailable = self.broken_types();
         let mut heartbeat = self.heartbeat_timer.beat(clock::instant(), status);
         heartbeat.reach = self.reach();
-        if let Err(error) = self.parts.mesh.publish(Topic::Heartbeats, wire::encode(&heartbeat)) {
-            debug!(%error, "heartbeat not sent");
+        heartbeat.rests = heartbeat.running.is_empty() && !heartbeat.stopping && self.parts.coordinators.is_crowd();
+        if heartbeat.rests {
+            self.heartbeat_timer.rest(clock::instant());
         }
+        self.parts.heartbeats.send(&heartbeat);
     }
 
     /// Notes that the set of running attempts changed.

@@ -56,14 +56,28 @@ impl CoordinatorClient {
     /// Asks one coordinator for a reply to each of `items`; if it is slow, asks another one too. So a request may be
     /// processed twice. A coordinator that does not answer is avoided for a while, so a retry goes to another one.
     pub async fn ask(&self, body: Body, items: usize) -> Result<Vec<ItemReply>, NoAnswer> {
-        Ok(self.request(&WorkerRequest { body: Some(body), inquiry: None }, items).await?.items)
+        Ok(self.request(&WorkerRequest { body: Some(body), ..Default::default() }, items).await?.items)
     }
 
     /// Asks about this worker. Coordinators of version 0.2.0 and earlier answer with `None`.
     pub async fn inquire(&self, full: bool) -> Result<Option<Standing>, NoAnswer> {
-        let request =
-            WorkerRequest { body: Some(Body::Finished(Finished::default())), inquiry: Some(Inquiry { full }) };
+        let request = WorkerRequest { inquiry: Some(Inquiry { full }), ..empty_request() };
         Ok(self.request(&request, 0).await?.standing)
+    }
+
+    /// Sends a heartbeat to one coordinator. False if it was not taken.
+    pub async fn send_heartbeat(&self, heartbeat: Bytes) -> bool {
+        let is_connected = |peer| self.mesh.is_connected(peer);
+        let Some(peer) = self.coordinators.for_heartbeats(self.mesh.id(), clock::instant(), is_connected) else {
+            return false;
+        };
+        let request = wire::encode(&WorkerRequest { heartbeat, ..empty_request() });
+        let reply = self.ask_once(peer, request, 1, HEDGE_DELAY).await;
+        let is_taken = reply.is_ok_and(|reply| reply.items.iter().all(|item| item.accepted));
+        if !is_taken {
+            self.coordinators.avoid(peer, clock::instant());
+        }
+        is_taken
     }
 
     async fn request(&self, request: &WorkerRequest, items: usize) -> Result<WorkerReply, NoAnswer> {
@@ -92,7 +106,7 @@ impl CoordinatorClient {
         let (coordinator_client, stopped) = (self.clone(), self.tasks.token().clone());
         let asked = self.tasks.spawn("ask", async move {
             let answer = tokio::select! {
-                answer = coordinator_client.ask_once(peer, request, items) => answer,
+                answer = coordinator_client.ask_once(peer, request, items, ANSWER_LIMIT) => answer,
                 () = stopped.cancelled() => Err(NoAnswer::Alone),
             };
             if answer.is_err() {
@@ -103,8 +117,14 @@ impl CoordinatorClient {
         asked.await.unwrap_or(Err(NoAnswer::Alone))
     }
 
-    async fn ask_once(&self, peer: PeerId, request: Bytes, items: usize) -> Result<WorkerReply, NoAnswer> {
-        let answer = match self.mesh.request(peer, Lane::Worker, request, ANSWER_LIMIT).await {
+    async fn ask_once(
+        &self,
+        peer: PeerId,
+        request: Bytes,
+        items: usize,
+        limit: Duration,
+    ) -> Result<WorkerReply, NoAnswer> {
+        let answer = match self.mesh.request(peer, Lane::Worker, request, limit).await {
             Ok(answer) => answer,
             Err(MeshError::Refused { reason, .. }) if reason == mesh::BUSY => {
                 return Err(NoAnswer::Undecided(peer, reason));
@@ -116,9 +136,15 @@ impl CoordinatorClient {
         if !reply.error.is_empty() {
             return Err(NoAnswer::Undecided(peer, reply.error));
         }
+        self.coordinators.set_crowd(reply.is_crowd);
         if !reply.coordinators.is_empty() {
             self.mesh.add_peers(self.coordinators.learn_members(peer, &reply.coordinators));
         }
         if reply.items.len() == items { Ok(reply) } else { Err(NoAnswer::Malformed(peer)) }
     }
+}
+
+/// A request that coordinators of every version answer.
+fn empty_request() -> WorkerRequest {
+    WorkerRequest { body: Some(Body::Finished(Finished::default())), ..Default::default() }
 }

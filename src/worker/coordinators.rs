@@ -29,6 +29,9 @@ const ADDRESSES_PER_MEMBER: usize = 8;
 /// How long a coordinator that did not answer is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(5);
 
+/// How long heartbeats go to a coordinator that has missed them.
+const PINGED_FOR: Duration = Duration::from_secs(60);
+
 /// Interval of lookups of host names while no coordinator is connected.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(3);
 
@@ -49,6 +52,9 @@ struct Inner {
     heard: Vec<String>,
     avoid: BTreeMap<PeerId, Instant>,
     turn: usize,
+    /// As of the last answer of a coordinator.
+    is_crowd: bool,
+    pinged_by: Option<(PeerId, Instant)>,
 }
 
 impl Coordinators {
@@ -145,6 +151,34 @@ impl Coordinators {
         }
         let candidates = if good.is_empty() { connected } else { good };
         candidates.get(inner.turn % candidates.len().max(1)).copied()
+    }
+
+    /// Whether heartbeats go to one coordinator, and are rare while the worker is idle.
+    pub fn is_crowd(&self) -> bool {
+        self.lock().is_crowd
+    }
+
+    pub fn set_crowd(&self, is_crowd: bool) {
+        self.lock().is_crowd = is_crowd;
+    }
+
+    /// Notes a ping. Its sender is the leader or reaches it, and has missed this worker's heartbeats.
+    pub fn note_ping(&self, from: PeerId, now: Instant) {
+        self.lock().pinged_by = Some((from, now + PINGED_FOR));
+    }
+
+    /// The coordinator for the heartbeats of `worker`. The ids spread the workers evenly.
+    pub fn for_heartbeats(
+        &self,
+        worker: PeerId,
+        now: Instant,
+        is_connected: impl Fn(PeerId) -> bool,
+    ) -> Option<PeerId> {
+        let good = self.all(|peer| is_connected(peer) && self.answers(peer, now));
+        let pinged_by = self.lock().pinged_by.filter(|(peer, until)| *until > now && good.contains(peer));
+        pinged_by
+            .map(|(peer, _)| peer)
+            .or_else(|| good.iter().nth(usize::from(worker.0[1]).checked_rem(good.len())?).copied())
     }
 
     /// Notes that `peer` did not answer: others are asked first for a while.

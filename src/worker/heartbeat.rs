@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::heartbeats::REST;
 use ciro_base::soft_state::{Progress, UnavailableType};
 use ciro_base::wire::proto::mesh::v1::{AttemptProgress, Heartbeat};
 use ciro_base::{clock, wire};
@@ -38,6 +39,7 @@ pub(super) struct HeartbeatTimer {
     last: Option<Instant>,
     changed: Option<Instant>,
     said: Option<Status>,
+    rests: bool,
     gauge: Gauge,
 }
 
@@ -51,6 +53,7 @@ impl HeartbeatTimer {
             last: None,
             changed: None,
             said: None,
+            rests: false,
             gauge,
         }
     }
@@ -65,14 +68,16 @@ impl HeartbeatTimer {
         self.changed.get_or_insert(now);
     }
 
-    /// When the next heartbeat is due; `None` after a change, which makes it due earlier.
+    /// When to look for news next; `None` after a change, which makes a heartbeat due earlier.
     pub fn next_if_unchanged(&self) -> Option<Instant> {
-        self.changed.is_none().then_some(self.due)
+        let next = if self.rests { self.due.min(clock::next_tick(self.period)) } else { self.due };
+        self.changed.is_none().then_some(next)
     }
 
     pub fn is_due(&self, now: Instant) -> bool {
         let long_ago = |at: Instant| now.saturating_duration_since(at) >= CHANGED_MIN;
-        now >= self.due || (self.changed.is_some_and(long_ago) && self.last.is_none_or(long_ago))
+        // During a rest, every check looks for news, such as a pause by the owner.
+        now >= self.due || (self.changed.map_or(self.rests, long_ago) && self.last.is_none_or(long_ago))
     }
 
     /// Whether a due heartbeat has new content, or is needed to show that the worker is online.
@@ -84,9 +89,21 @@ impl HeartbeatTimer {
         news
     }
 
+    /// Makes the next heartbeat due now.
+    pub fn wake(&mut self, now: Instant) {
+        self.due = now;
+    }
+
+    /// Delays the next heartbeat of an idle worker. The random part spreads workers that have started together.
+    pub fn rest(&mut self, now: Instant) {
+        self.due = now + REST.mul_f64(rand::rng().random_range(0.8..=1.0));
+        self.rests = true;
+    }
+
     /// The next heartbeat.
     pub fn beat(&mut self, now: Instant, status: Status) -> Heartbeat {
         self.seq += 1;
+        self.rests = false;
         self.changed = None;
         self.said = Some(status.clone());
         self.last = Some(now);

@@ -33,6 +33,7 @@ mod failure_pause;
 mod gate;
 pub mod gpu;
 mod heartbeat;
+mod heartbeat_sender;
 pub mod hours;
 pub mod init;
 pub mod inputs;

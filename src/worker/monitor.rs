@@ -28,6 +28,7 @@ use super::status::{Cause, Earnings, JobCounts, Market, ReputationChange, Runnin
 /// The interval of inquiries. It begins shorter whenever the worker is not ready for jobs yet.
 const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_FIRST: Duration = Duration::from_millis(200);
+const INTERVALS_IN_A_CROWD: u32 = 6;
 
 pub(super) struct Monitor {
     pub gate: Mutex<Gate>,
@@ -81,13 +82,13 @@ impl Monitor {
 
     /// Asks the coordinators from time to time, until the task is cancelled.
     pub async fn watch(self: Arc<Self>, client: CoordinatorClient) {
-        self.client.get_or_init(|| client);
+        let client = self.client.get_or_init(|| client);
         let mut backoff = Backoff::new(INTERVAL_FIRST, INTERVAL);
         loop {
             backoff.pause().await;
             if !self.status(false).await.causes.iter().any(causes::is_usual_at_start) {
                 backoff.reset();
-                tokio::time::sleep(INTERVAL).await;
+                wait_for_next_inquiry(client).await;
             }
         }
     }
@@ -151,6 +152,16 @@ impl Monitor {
             }
         }
         all
+    }
+}
+
+/// In a crowd a worker asks rarely, unless it has lost its coordinators.
+async fn wait_for_next_inquiry(client: &CoordinatorClient) {
+    for _ in 0..INTERVALS_IN_A_CROWD {
+        tokio::time::sleep(INTERVAL).await;
+        if !client.coordinators.is_crowd() || client.next().is_none() {
+            return;
+        }
     }
 }
 

@@ -36,6 +36,7 @@ use super::slots::Slots;
 use super::stored_files::StoredFiles;
 use super::{Error, Settings, cgroup, control, gpu};
 use crate::checkpoints::Checkpoints;
+use crate::heartbeat_sender::HeartbeatSender;
 use crate::shared_files::SharedFiles;
 use ciro_blobs::blob_store::{self, BlobStore};
 
@@ -351,6 +352,7 @@ impl Resources {
         let registered = registration.subscribe();
         let parts = Parts {
             monitor: self.monitor,
+            heartbeats: HeartbeatSender::start(coordinator_client.clone()),
             running_attempts,
             attempt_runner,
             coordinators,

@@ -59,14 +59,20 @@ pub async fn serve(
     worker: WorkerId,
     body: Bytes,
     coordinators: impl FnOnce() -> Vec<String>,
+    take_heartbeat: impl FnOnce(Bytes) -> bool,
     blame: impl Fn(&'static str),
 ) -> Result<Bytes, String> {
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
-    if let Some(inquiry) = request.inquiry {
-        let standing = Some(inquiries.answer(client, worker, inquiry.full).await);
-        return Ok(wire::encode(&proto::WorkerReply { standing, ..Default::default() }));
-    }
+    let is_crowd = || client.read(|state| state.is_crowd() && refuse_unregistered(state, worker, 0).is_none());
     let reply = match request.body.ok_or(MALFORMED)? {
+        _ if let Some(inquiry) = request.inquiry => {
+            let standing = Some(inquiries.answer(client, worker, inquiry.full).await);
+            proto::WorkerReply { standing, ..Default::default() }
+        }
+        _ if !request.heartbeat.is_empty() => {
+            let accepted = is_crowd() && take_heartbeat(request.heartbeat);
+            proto::WorkerReply { items: vec![proto::ItemReply { accepted, code: String::new() }], ..Default::default() }
+        }
         Body::Register(register) => match admission::refuse_not_admitted(client, worker) {
             Some(reply) => reply,
             None => {
@@ -91,7 +97,7 @@ pub async fn serve(
             take_reports(client, worker, reports, blame).await
         }
     };
-    Ok(wire::encode(&reply))
+    Ok(wire::encode(&proto::WorkerReply { is_crowd: is_crowd(), ..reply }))
 }
 
 /// Leaves out the extensions beyond feature level `level`; the worker registers again from time to time. The error is

@@ -25,6 +25,7 @@ mod chain;
 mod chaos;
 mod clocks;
 mod containers;
+mod crowd;
 mod disk_faults;
 mod distances;
 mod events;

@@ -47,6 +47,12 @@ const AWAY: Duration = Duration::from_millis(1_000);
 /// more often.
 const BREAK: Duration = Duration::from_millis(2_500);
 
+/// The longest interval between the heartbeats of an idle worker in a crowd.
+pub const REST: Duration = Duration::from_secs(10);
+
+/// The largest heartbeat that a worker sends to one node only.
+pub const DIRECT_BYTES_MAX: usize = 4 << 10;
+
 /// The last heartbeat of one worker.
 #[derive(Clone, Debug)]
 pub struct LastHeartbeat {
@@ -71,6 +77,8 @@ pub struct LastHeartbeat {
     /// The worker recently failed to start jobs.
     pub cannot_run: bool,
     pub unavailable: Vec<UnavailableType>,
+    /// The worker is idle, and may be silent for [`REST`].
+    pub rests: bool,
 }
 
 impl LastHeartbeat {
@@ -94,6 +102,7 @@ impl LastHeartbeat {
             disk_permille: from.disk_usage_permille.min(1_000),
             load_permille: from.load_permille,
             room: from.room,
+            rests: from.rests && running.is_empty(),
             running,
             progress,
             stopping: from.stopping,
@@ -101,6 +110,16 @@ impl LastHeartbeat {
             cannot_run: from.cannot_run,
             unavailable: UnavailableType::from_proto(from.unavailable),
         })
+    }
+
+    /// The time from which the worker's silence counts.
+    fn silent_from(&self) -> Instant {
+        if self.rests { self.instant + REST } else { self.instant }
+    }
+
+    /// The worker's silence, without the rest that it has announced.
+    pub fn overdue(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.silent_from())
     }
 
     pub fn health_report(&self) -> HealthReport {
@@ -117,6 +136,13 @@ pub struct Heartbeats {
 #[derive(Default)]
 struct Inner {
     heard: BTreeMap<WorkerId, LastHeartbeat>,
+    /// The workers in the order in which they were heard, and the place of each in it.
+    order: BTreeMap<u64, WorkerId>,
+    places: BTreeMap<WorkerId, u64>,
+    next_place: u64,
+    by_silence: BTreeSet<(Instant, WorkerId)>,
+    /// Workers that reported runs or were not registered, at their last heartbeat.
+    active: BTreeSet<WorkerId>,
     /// Workers that were not registered at their last heartbeat.
     strangers: BTreeSet<WorkerId>,
     /// The processes that use each worker's key.
@@ -142,7 +168,12 @@ impl Heartbeats {
         };
         if wanted {
             let now = heard.instant;
-            inner.heard.insert(worker, heard);
+            if registered && heard.running.is_empty() {
+                inner.active.remove(&worker);
+            } else {
+                inner.active.insert(worker);
+            }
+            inner.store(worker, heard);
             if registered {
                 inner.strangers.remove(&worker);
                 inner.hearing = Some((inner.hearing_since(now).unwrap_or(now), now));
@@ -185,23 +216,21 @@ impl Heartbeats {
         self.lock().heard.get(&worker)?.progress.get(&attempt).cloned()
     }
 
-    /// Workers that were heard within `limit` before `now`.
-    pub fn fresher_than(&self, now: Instant, limit: Duration) -> Vec<(WorkerId, LastHeartbeat)> {
+    /// The workers that report runs or are not registered, and were heard within `limit`.
+    pub fn active(&self, now: Instant, limit: Duration) -> Vec<(WorkerId, LastHeartbeat)> {
         let inner = self.lock();
-        let fresh = inner.heard.iter().filter(|(_, heard)| now.saturating_duration_since(heard.instant) <= limit);
-        fresh.map(|(worker, heard)| (*worker, heard.clone())).collect()
+        let active = inner.active.iter().filter_map(|worker| Some((*worker, inner.heard.get(worker)?)));
+        active.filter(|(_, heard)| heard.overdue(now) <= limit).map(|(worker, heard)| (worker, heard.clone())).collect()
+    }
+
+    /// Reads the last heartbeat of a worker without copying it.
+    pub fn read<T>(&self, worker: WorkerId, read: impl FnOnce(&LastHeartbeat) -> T) -> Option<T> {
+        self.lock().heard.get(&worker).map(read)
     }
 
     /// Time since the worker was last heard, without pauses of this process.
     pub fn silence(&self, worker: WorkerId, now: Instant) -> Option<Duration> {
-        self.last_heartbeat(worker, now).map(|(silence, _)| silence)
-    }
-
-    /// The same, and the worker's health as of its last heartbeat.
-    pub fn last_heartbeat(&self, worker: WorkerId, now: Instant) -> Option<(Duration, HealthReport)> {
-        let inner = self.lock();
-        let heard = inner.heard.get(&worker)?;
-        Some((now.saturating_duration_since(heard.instant), heard.health_report()))
+        self.read(worker, |heard| now.saturating_duration_since(heard.instant))
     }
 
     /// How long this node has heard registered workers without interruption; zero if it does not now. Within this
@@ -212,8 +241,9 @@ impl Heartbeats {
 
     /// Records that a known worker answered a request that was sent at `asked`.
     pub fn answered(&self, worker: WorkerId, asked: Instant) {
-        if let Some(heard) = self.lock().heard.get_mut(&worker) {
-            heard.instant = heard.instant.max(asked);
+        let mut inner = self.lock();
+        if let Some(heard) = inner.heard.get(&worker).cloned() {
+            inner.store(worker, LastHeartbeat { instant: heard.instant.max(asked), ..heard });
         }
     }
 
@@ -227,8 +257,8 @@ impl Heartbeats {
         if away < AWAY {
             return None;
         }
-        for heard in inner.heard.values_mut() {
-            heard.instant = (heard.instant + away).min(now);
+        for (worker, heard) in inner.heard.clone() {
+            inner.store(worker, LastHeartbeat { instant: (heard.instant + away).min(now), ..heard });
         }
         inner.hearing = None;
         warn!(away_ms = away.as_millis(), "this process was suspended, so silent workers are not marked offline now");
@@ -240,7 +270,42 @@ impl Heartbeats {
     }
 }
 
+/// Follows the heartbeats without reading all of them.
+#[derive(Debug, Default)]
+pub struct HeartbeatWatch {
+    next_place: u64,
+    silent_before: Option<Instant>,
+}
+
+impl HeartbeatWatch {
+    /// The workers that were heard since the last call, and those that have become overdue by more than `limit`.
+    pub fn advance(&mut self, heartbeats: &Heartbeats, now: Instant, limit: Duration) -> Vec<WorkerId> {
+        let inner = heartbeats.lock();
+        let mut workers: Vec<WorkerId> = inner.order.range(self.next_place..).map(|(_, worker)| *worker).collect();
+        let silent_before = now.checked_sub(limit);
+        if let Some((from, to)) = self.silent_before.zip(silent_before) {
+            let later = inner.by_silence.range((from, WorkerId::default())..);
+            workers.extend(later.take_while(|(at, _)| *at < to).map(|(_, worker)| *worker));
+        }
+        *self = Self { next_place: inner.next_place, silent_before };
+        workers
+    }
+}
+
 impl Inner {
+    fn store(&mut self, worker: WorkerId, heard: LastHeartbeat) {
+        let silent_from = heard.silent_from();
+        if let Some(last) = self.heard.insert(worker, heard) {
+            self.by_silence.remove(&(last.silent_from(), worker));
+        }
+        if let Some(place) = self.places.insert(worker, self.next_place) {
+            self.order.remove(&place);
+        }
+        self.by_silence.insert((silent_from, worker));
+        self.order.insert(self.next_place, worker);
+        self.next_place += 1;
+    }
+
     fn hearing_since(&self, now: Instant) -> Option<Instant> {
         self.hearing.filter(|(_, last)| now.saturating_duration_since(*last) <= BREAK).map(|(since, _)| since)
     }
@@ -259,6 +324,10 @@ impl Inner {
         self.heard.retain(|_, heard| now.saturating_duration_since(heard.instant) <= SILENT);
         let heard = &self.heard;
         self.strangers.retain(|worker| heard.contains_key(worker));
+        self.active.retain(|worker| heard.contains_key(worker));
+        self.order.retain(|_, worker| heard.contains_key(worker));
+        self.places.retain(|worker, _| heard.contains_key(worker));
+        self.by_silence.retain(|(_, worker)| heard.contains_key(worker));
         self.processes.retain(|worker, _| heard.contains_key(worker));
         self.has_room(registered)
     }

@@ -73,7 +73,7 @@ pub fn is_asked(worker: WorkerId, term: u64, seq: u64, asked_permille: u32) -> b
     first_u64(&drawn) % 1_000 < u64::from(asked_permille)
 }
 
-/// Number of groups of workers that announcements can address. With a thousand workers, each group has about thirty.
+/// Number of groups of workers that coordinators of version 0.2.0 and earlier address.
 pub const GROUPS: u8 = 32;
 
 /// The group of `worker`.
@@ -89,6 +89,12 @@ pub fn reach(coordinators: &BTreeSet<PeerId>) -> u64 {
 
 fn first_u64(digest: &Digest) -> u64 {
     digest.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// A ping: an empty lease renewal, which every worker answers.
+pub fn ping() -> Bytes {
+    let body = proto::coordinator_request::Body::Renew(proto::Renew::default());
+    encode(&proto::CoordinatorRequest { body: Some(body) })
 }
 
 /// A reply that refuses an item, with a stable error code.

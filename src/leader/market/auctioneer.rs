@@ -16,7 +16,8 @@ use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::{debug, info};
 
-use super::fanout::{BIDDERS_MIN, Recipients, ResponseRate};
+use super::attendance::Attendance;
+use super::fanout::{Recipients, ResponseRate};
 use super::far_bids::{FarWorkers, Reservations, WAIT_MAX, is_far};
 use super::pauses::Idle;
 use super::pending_awards::{PendingAwards, add_taken};
@@ -30,9 +31,6 @@ use crate::leases::millis;
 /// Size limit of one announcement: gossip takes 64 KiB.
 const ANNOUNCEMENT_BYTES: usize = 56 * 1024;
 
-/// A worker without a heartbeat for this long takes no part in rounds.
-const HEARTBEAT_MAX_AGE: Duration = Duration::from_millis(2_500);
-
 /// Longest first lease of an award, so that a job is soon free again if its worker never acknowledges it. A run that
 /// lasts gets the full lease when it is renewed.
 const FIRST_LEASE: Duration = Duration::from_secs(15);
@@ -45,6 +43,7 @@ pub(crate) struct Auctioneer {
     window: Duration,
     pub planner: RoundPlanner,
     pub pending_awards: PendingAwards,
+    attendance: Attendance,
     unresponsive: UnresponsiveWorkers,
     far_workers: FarWorkers,
     /// Closed rounds whose far workers have not all answered, by their numbers.
@@ -70,6 +69,8 @@ pub(crate) struct OpenRound {
     announced: BTreeMap<JobId, u32>,
     responses: PendingResponses,
     bids: Vec<Bid>,
+    /// In a large fleet, also the bids for the decided jobs.
+    all_bids: Vec<Bid>,
 }
 
 /// The outcome for the jobs of a round that wait no longer.
@@ -100,6 +101,7 @@ impl Auctioneer {
             waiting,
             announced_at,
             recipients: 0,
+            attendance: Attendance::default(),
         }
     }
 
@@ -109,20 +111,17 @@ impl Auctioneer {
         &mut self,
         heartbeats: &Heartbeats,
         now: Instant,
-        plan_round: impl FnOnce(&mut RoundPlanner, &BTreeSet<WorkerId>, &PendingAwards) -> Round,
+        plan_round: impl FnOnce(&mut RoundPlanner, &Attendance, &PendingAwards) -> Round,
     ) -> Result<Round, Idle> {
-        let fresh = heartbeats
-            .fresher_than(now, HEARTBEAT_MAX_AGE)
-            .into_iter()
-            .filter(|(_, h)| !h.stopping && !h.paused)
-            .map(|(w, _)| w);
-        let fresh = fresh.collect();
-        self.far_workers.retain(&fresh);
-        let fresh = self.unresponsive.among(fresh, now);
-        let mut round = plan_round(&mut self.planner, &fresh, &self.pending_awards);
+        for worker in self.attendance.follow(heartbeats, now) {
+            self.far_workers.forget(worker);
+            self.unresponsive.answered(worker);
+        }
+        self.attendance.leave_out(self.unresponsive.left_out(now));
+        let mut round = plan_round(&mut self.planner, &self.attendance, &self.pending_awards);
+        self.attendance.changed.clear();
         // The connection to a worker that has missed a round may be dead. Other members may still reach it.
-        let few = round.free_workers.len() <= BIDDERS_MIN;
-        if few && round.awaited(self.term, self.seq).iter().any(|worker| self.unresponsive.has_missed(*worker)) {
+        if self.planner.fleet.is_small() && round.awaited().iter().any(|worker| self.unresponsive.has_missed(*worker)) {
             match round.asked.is_tailored {
                 true => self.planner.tailor.left_workers_out = true,
                 false => round.asked = Recipients::default(),
@@ -144,7 +143,7 @@ impl Auctioneer {
             window_ms: u32::try_from(self.window.as_millis()).unwrap_or(u32::MAX),
             jobs: vec![],
             coordinators,
-            asked_permille: round.asked.permille,
+
             ..Default::default()
         };
         let room = ANNOUNCEMENT_BYTES.saturating_sub(prost::Message::encoded_len(&message));
@@ -154,10 +153,10 @@ impl Auctioneer {
 
     /// Starts to collect answers. The round has been announced.
     pub fn begin(&mut self, round: Round, started: Instant, round_trip: &dyn Fn(WorkerId) -> Duration) -> OpenRound {
-        self.recipients = self.planner.announced(&round.asked);
+        self.recipients = round.asked.workers.as_ref().map_or(self.planner.fleet.len(), BTreeSet::len);
         self.announced_at.push_back((self.seq, started));
         while self.announced_at.pop_front_if(|(_, at)| started.saturating_duration_since(*at) > WAIT_MAX).is_some() {}
-        let awaited = round.awaited(self.term, self.seq);
+        let awaited = round.awaited();
         awaited.iter().for_each(|worker| self.planner.offers.withdraw(*worker));
         let mut responses = self.unresponsive.expected_responses(awaited);
         responses.set_far_apart(|worker| {
@@ -174,6 +173,7 @@ impl Auctioneer {
             took: Duration::ZERO,
             has_news: false,
             bids: vec![],
+            all_bids: vec![],
         }
     }
 
@@ -228,6 +228,9 @@ impl Auctioneer {
             free.room = free.room.min(message.bids.room);
             free.waiting_slots = self.planner.offers.note(&free.worker, message.bids.waiting_slots, &open.jobs, &bids);
         }
+        if !self.planner.fleet.is_small() {
+            open.all_bids.extend_from_slice(&bids);
+        }
         open.bids.extend(bids);
         open.answers.insert(worker, message.bids);
         Ok(())
@@ -261,7 +264,8 @@ impl Auctioneer {
         }
         let decision = self.decide(&mut open, now, blame);
         let (jobs, answers, wins) = (open.jobs.len(), open.answers.len(), decision.wins.len());
-        debug!(jobs, asked = self.recipients, answers, heard = ?response_rate, wins, "round");
+        let visits = self.planner.fleet.visits.get();
+        debug!(jobs, visits, asked = self.recipients, answers, heard = ?response_rate, wins, "round");
         self.keep(self.seq, open);
         decision
     }
@@ -303,6 +307,8 @@ impl Auctioneer {
             self.waiting.insert(seq, open);
         } else {
             self.planner.learn(open.jobs.len(), self.response_rate(&open));
+            let asked = open.answers.keys().copied().chain(open.responses.unheard()).collect();
+            super::shortlist::note_prices(&mut self.planner.fleet, &open.jobs, &asked, &open.all_bids);
         }
     }
 

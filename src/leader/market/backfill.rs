@@ -15,8 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_domain::matching::{Class, class, may_win};
-use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
+use ciro_domain::{Job, JobId, State, Timestamp, WorkerId};
 
+use super::fleet::Fleet;
 use super::room::FreeWorker;
 
 /// Several times the longest back-off and the longest wait for a bid.
@@ -51,26 +52,20 @@ impl Backfill {
         self.waiting.iter().map(|(worker, waiting)| (waiting.job.id, *worker)).collect()
     }
 
-    /// Releases the workers that need wait no longer, and marks the others in `free_workers`.
-    pub(super) fn review(
-        &mut self,
-        state: &State,
-        able: &[&Arc<Worker>],
-        free_workers: &mut FreeWorkers,
-        (now, at): (Instant, Timestamp),
-    ) {
+    /// Releases the workers that need wait no longer, and marks the others in the fleet.
+    pub(super) fn review(&mut self, state: &State, fleet: &mut Fleet, (now, at): (Instant, Timestamp)) {
         self.released.retain(|(job, _)| state.job(*job).is_some_and(|job| job.needs_run()));
         self.rests_until.retain(|_, until| *until > now);
         self.waiting.retain(|id, Waiting { job, since, first_fitted }| {
             let waits = state.job(job.id).is_some_and(|now| now.needs_run() && now.attempt == job.attempt);
-            if !waits || !able.iter().any(|worker| worker.id == *id && may_win(&job.spec, worker, None)) {
+            if !waits || !fleet.able(*id).is_some_and(|worker| may_win(&job.spec, worker, None)) {
                 return false;
             } else if first_fitted.is_some_and(|fitted| now >= fitted + PATIENCE) {
                 self.released.insert((job.id, *id));
                 self.rests_until.insert(*id, now + now.saturating_duration_since(*since) * REST_FACTOR);
                 return false;
             }
-            if let Some(free) = free_workers.get_mut(id) {
+            if let Some(free) = fleet.free.get_mut(id) {
                 *first_fitted = first_fitted.or(free.fits_now(job).then_some(now));
                 free.set_aside = Some(free.terms_for(job, state, at));
             }

@@ -1,18 +1,12 @@
 //! How many workers a round asks, and how long jobs wait for their award.
 //!
 //! A few of a thousand idle workers are enough to find a good one; asking all of them would cost a
-//! thousand signature checks and messages per round. So a round is announced to a few groups of
-//! workers, and the next round to others. A job that found no bidder may fit a single worker only,
-//! so each further round for it asks more workers, in the end all. Not at once: if answers came too
-//! late, more workers would make them later still. The interval between rounds grows with the
-//! number of workers that receive them, and after late answers rounds ask fewer workers.
+//! thousand signature checks and messages per round. So a round asks a [shortlist](super::shortlist). The interval
+//! between rounds grows with the number of workers that receive them, and after late answers rounds ask fewer workers.
 //!
-//! Only workers of the round's job types are asked, and no other worker pays for its traffic.
-//!
-//! A group receives announcements from the leader alone. Workers that are not connected to the
-//! leader are reached through the other coordinators, which pass an announcement on to everybody,
-//! so each worker gets a copy from every coordinator. Where workers are many, that is done only for
-//! jobs that found no bidder among the connected ones.
+//! Workers that are not connected to the leader are reached only by a broadcast, which the other coordinators pass on,
+//! so each worker gets a copy from every coordinator. In a large fleet that is done only for jobs that found no bidder
+//! among the connected workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,12 +15,14 @@ use ciro_base::wire;
 use ciro_domain::{JobId, WorkerId};
 use ciro_mesh::Audience;
 
+use super::fleet::FEW;
+
 /// Fewest workers that a round asks. Otherwise it asks one per job: each bids for at least sixteen jobs, which is
 /// choice enough.
 pub(super) const BIDDERS_MIN: usize = 32;
 
-/// Factor on the number of asked workers for each time that a job has found no bidder.
-const MORE_EACH_TIME: usize = 4;
+/// The most workers that a round is broadcast to.
+const BROADCAST_MAX: usize = 1_024;
 
 /// How often a job must have found no bidder before every coordinator announces it, where workers are many.
 const THROUGH_OTHERS: u32 = 2;
@@ -131,87 +127,35 @@ impl CongestionWindow {
 /// The workers that must answer a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recipients {
-    /// The groups that receive it, and their workers that could win. `None`: all workers receive it, from every
-    /// coordinator.
-    pub groups: Option<(Vec<u8>, BTreeSet<WorkerId>)>,
-    /// How many in a thousand receivers must answer. 0: all of them.
-    pub permille: u32,
-    /// Groups with workers that run none of the round's job types. Their receivers are addressed one by one.
-    mixed: BTreeSet<u8>,
-    /// Each receiver gets a message of its own: see [`super::tailoring`].
+    /// `None`: all workers receive it, from every coordinator.
+    pub workers: Option<BTreeSet<WorkerId>>,
+    /// Each receiver hears only of the jobs that it may win: see [`super::tailoring`].
     pub is_tailored: bool,
 }
 
-/// How many workers to ask in place of `bidders` if a job has found no bidder in this many rounds.
-pub(super) fn widened(bidders: usize, rounds_without_bids: u32) -> usize {
-    bidders.max(BIDDERS_MIN).saturating_mul(MORE_EACH_TIME.saturating_pow(rounds_without_bids))
-}
-
 impl Recipients {
-    /// Picks groups, from `first` on, with about `bidders` of the `connected` workers; more if one of the jobs has
-    /// found no bidder in `rounds_without_bids` rounds. `free_workers`: how many workers could win now, connected or
-    /// not.
+    /// Addresses a round to its `bidders`, in a fleet of this size. `rounds_without_bids`: the most of any of its jobs.
     pub fn among(
-        free_workers: usize,
-        connected: &[WorkerId],
-        first: u8,
-        bidders: usize,
+        mut bidders: BTreeSet<WorkerId>,
+        connected: &dyn Fn(WorkerId) -> bool,
+        fleet: usize,
         rounds_without_bids: u32,
     ) -> Self {
-        let wanted = widened(bidders, rounds_without_bids);
-        let all = wanted.saturating_mul(5) >= free_workers.saturating_mul(4) || wanted >= connected.len();
-        let has_unconnected = connected.len() < free_workers;
-        let through_others = has_unconnected && rounds_without_bids >= THROUGH_OTHERS;
-        if all && (has_unconnected && free_workers <= BIDDERS_MIN || connected.is_empty() || through_others) {
-            return Self::default();
+        let has_unconnected = bidders.extract_if(.., |worker| !connected(*worker)).count() > 0;
+        let is_worth_it = fleet <= FEW || bidders.is_empty() || rounds_without_bids >= THROUGH_OTHERS;
+        let is_broadcast = has_unconnected && is_worth_it && fleet <= BROADCAST_MAX;
+        Self { workers: (!is_broadcast).then_some(bidders), is_tailored: false }
+    }
+
+    pub fn audience(&self) -> Audience {
+        match &self.workers {
+            Some(workers) => Audience::Chosen { workers: workers.iter().copied().collect(), is_private: false },
+            None => Audience::Everyone,
         }
-        let wanted = if all { connected.len() } else { wanted };
-        let (mut groups, mut receivers) = (Vec::new(), BTreeSet::new());
-        for group in (first..wire::GROUPS).chain(0..first) {
-            let before = receivers.len();
-            receivers.extend(connected.iter().filter(|worker| wire::group(**worker) == group));
-            if receivers.len() > before {
-                groups.push(group);
-            }
-            if receivers.len() >= wanted {
-                break;
-            }
-        }
-        let permille = if receivers.len() * 4 > wanted * 5 { (wanted * 1_000).div_ceil(receivers.len()) } else { 0 };
-        Self { permille: u32::try_from(permille).unwrap_or(0), groups: Some((groups, receivers)), ..Self::default() }
     }
 
-    pub fn each(receivers: BTreeSet<WorkerId>) -> Self {
-        Self { groups: Some((vec![], receivers)), is_tailored: true, ..Self::default() }
-    }
-
-    /// Keeps the announcement from these workers, which could not bid.
-    pub fn sparing(self, workers: impl Iterator<Item = WorkerId>) -> Self {
-        Self { mixed: workers.map(wire::group).collect(), ..self }
-    }
-
-    /// Where the announcement is published.
-    pub fn audiences(&self) -> Vec<Audience> {
-        let Some((groups, receivers)) = &self.groups else { return vec![Audience::Everyone] };
-        let whole = groups.iter().filter(|group| !self.mixed.contains(group)).map(|group| Audience::Group(*group));
-        let single = receivers.iter().filter(|worker| self.mixed.contains(&wire::group(**worker)));
-        whole.chain(single.map(|worker| Audience::Worker(*worker))).collect()
-    }
-
-    pub fn includes(&self, worker: WorkerId, term: u64, seq: u64) -> bool {
-        let hears = self.groups.as_ref().is_none_or(|(_, receivers)| receivers.contains(&worker));
-        hears && wire::is_asked(worker, term, seq, self.permille)
-    }
-
-    /// How many workers receive it, out of `all`.
-    pub fn count(&self, all: usize) -> usize {
-        self.groups.as_ref().map_or(all, |(_, receivers)| receivers.len())
-    }
-
-    /// The first group for the next round.
-    pub fn next(&self, first: u8) -> u8 {
-        let last = self.groups.as_ref().and_then(|(groups, _)| groups.last());
-        last.map_or(first, |last| (last + 1) % wire::GROUPS)
+    pub fn includes(&self, worker: WorkerId) -> bool {
+        self.workers.as_ref().is_none_or(|workers| workers.contains(&worker))
     }
 }
 
@@ -248,58 +192,14 @@ mod tests {
 
     use super::*;
 
-    fn workers(count: u32) -> Vec<WorkerId> {
-        (0..count).map(|n| PeerId(ciro_domain::Digest::of(&n.to_be_bytes()).0)).collect()
-    }
-
-    /// How many of `count` workers receive a round, and how many of these must answer.
-    fn asked(count: u32, jobs: usize, rounds_without_bids: u32) -> (usize, usize) {
-        let workers = workers(count);
-        let asked = Recipients::among(workers.len(), &workers, 0, jobs, rounds_without_bids);
-        let answering = workers.iter().filter(|worker| asked.includes(**worker, 3, 9)).count();
-        (asked.count(workers.len()), answering)
-    }
-
     #[test]
-    fn few_workers_are_all_asked_and_of_many_a_few_groups() {
-        assert_eq!([asked(0, 0, 0), asked(3, 1, 0)], [(0, 0), (3, 3)]);
-        assert_eq!(asked(40, 1, 0), (40, 40), "nearly all anyway");
-        assert_eq!(asked(500, 512, 0), (500, 500));
-        for (jobs, wanted) in [(1, 32), (50, 50), (400, 400)] {
-            let (receivers, answering) = asked(1_000, jobs, 0);
-            assert!((wanted..wanted + 60).contains(&receivers), "{jobs} jobs: {receivers} receive it");
-            assert!((wanted * 3 / 4..wanted * 3 / 2).contains(&answering), "{jobs} jobs: {answering} answer");
-        }
-        let (receivers, answering) = asked(20_000, 1, 0);
-        assert!(receivers < 800 && (16..64).contains(&answering), "of {receivers} that receive it {answering} answer");
-    }
-
-    #[test]
-    fn groups_take_turns_and_whom_the_leader_is_not_connected_to_is_asked_when_these_want_nothing() {
-        let all = workers(1_000);
-        let (mut first, mut heard) = (0, BTreeSet::new());
-        for _ in 0..32 {
-            let asked = Recipients::among(1_000, &all, first, 1, 0);
-            first = asked.next(first);
-            heard.extend(asked.groups.expect("a share").1);
-        }
-        assert_eq!(heard.len(), 1_000);
-        let (near, far) = all.split_at(500);
-        for (jobs, rounds_without_bids) in [(1, 0), (900, 0), (900, 1)] {
-            let asked = Recipients::among(1_000, near, 0, jobs, rounds_without_bids);
-            assert!(!far.iter().any(|worker| asked.includes(*worker, 1, 1)));
-        }
-        assert_eq!(Recipients::among(1_000, near, 0, 900, 2), Recipients::default());
-        let (groups, receivers) = Recipients::among(1_000, &all, 9, 1, 9).groups.expect("one copy for each is enough");
-        assert_eq!((groups.len(), receivers.len()), (usize::from(wire::GROUPS), 1_000));
-    }
-
-    #[test]
-    fn a_worker_of_another_job_type_gets_no_announcement() {
-        let [alone, beside, other] = [1, 2, 2 + wire::GROUPS].map(|n| ciro_domain::PeerId([n; 32]));
-        let asked = Recipients::among(2, &[alone, beside], 0, 1, 0).sparing([other].into_iter());
-        assert_eq!(asked.audiences(), [Audience::Group(1), Audience::Worker(beside)]);
-        assert_eq!(Recipients::among(2, &[alone], 0, 1, 0).audiences(), [Audience::Everyone], "one is not connected");
+    fn an_unconnected_worker_gets_a_broadcast_only_while_that_is_cheap_or_needed() {
+        let [near, unconnected] = [1, 2].map(|n| PeerId([n; 32]));
+        let is_reached = |(fleet, rounds_without_bids)| {
+            Recipients::among([near, unconnected].into(), &|it| it == near, fleet, rounds_without_bids)
+                .includes(unconnected)
+        };
+        assert_eq!([(2, 0), (500, 1), (500, 2), (5_000, 9)].map(is_reached), [true, false, true, false]);
     }
 
     #[test]
@@ -338,13 +238,6 @@ mod tests {
         assert_eq!(after(100, ResponseRate::InTime, 1), 125);
         assert_eq!(after(9, ResponseRate::Hardly, 1), BIDDERS_MIN);
         assert_eq!(congestion.jobs(), 64, "few workers are asked, but for many jobs");
-    }
-
-    #[test]
-    fn for_a_job_that_found_nobody_more_are_asked_until_it_is_everybody() {
-        let receivers = [0, 1, 2, 3, u32::MAX].map(|times| asked(1_000, 1, times).0);
-        assert!(receivers.windows(2).all(|pair| pair[0] < pair[1] || pair[0] == 1_000), "{receivers:?}");
-        assert_eq!(receivers[3..], [1_000, 1_000]);
     }
 
     #[test]

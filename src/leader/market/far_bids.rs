@@ -50,8 +50,8 @@ struct FarWorker {
 }
 
 impl FarWorkers {
-    pub fn retain(&mut self, workers: &BTreeSet<WorkerId>) {
-        self.0.retain(|worker, _| workers.contains(worker));
+    pub fn forget(&mut self, worker: WorkerId) {
+        self.0.remove(&worker);
     }
 
     /// How long an answer of the worker is under way. A slow link, or a way through another member, needs more than

@@ -5,7 +5,7 @@
 //!
 //! Absent: jobs with redundancy or a check, whose workers are chosen for independence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use ciro_domain::auction::{self, Bid, Bidder, Win};
@@ -58,6 +58,15 @@ impl Holders {
             left_out.insert(job.id, before - bids.len());
         }
         left_out
+    }
+
+    /// The workers that have won a job with some of the data of these jobs.
+    pub fn of(&self, jobs: &[&Job]) -> impl Iterator<Item = WorkerId> {
+        let digests: BTreeSet<Digest> = jobs.iter().flat_map(|job| data_of(job)).map(|(digest, _)| digest).collect();
+        let entries =
+            |digest| self.0.range((digest, WorkerId::default())..).take_while(move |((of, _), _)| *of == digest);
+        let mut seen = BTreeSet::new();
+        digests.into_iter().flat_map(entries).map(|((_, worker), _)| *worker).filter(move |worker| seen.insert(*worker))
     }
 
     fn bytes_held(&self, worker: WorkerId, data: &[(Digest, u64)], now: Instant) -> u64 {

@@ -3,7 +3,7 @@
 //! The auction gives newcomers only jobs that proven workers do not bid for or have no room for
 //! ([`auction`](ciro_domain::auction)). In addition, once per [`TRIAL_INTERVAL`], an idle newcomer gets a
 //! job that a proven worker would have won. So while proven workers have room, the damage that
-//! newcomers can do is bounded by time, whatever their number and prices, and an honest one is
+//! newcomers can do is bounded, whatever their number and prices, and an honest one is
 //! proven by its first job. Newcomers take turns, those with the fewest failed jobs first. A job
 //! that was attempted before is never used for a trial.
 
@@ -20,9 +20,14 @@ use super::round::Round;
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// In a large fleet a trial is also due after this many awards. Otherwise 10 000 newcomers would need five hours.
+const TRIAL_AWARDS: usize = 50;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct NewcomerTrials {
     last: Option<(Instant, WorkerId)>,
+    /// Awards in a large fleet since the last trial.
+    pub awards: usize,
 }
 
 impl NewcomerTrials {
@@ -49,7 +54,9 @@ impl NewcomerTrials {
         candidates: impl Iterator<Item = (u64, WorkerId, JobId)>,
         now: Instant,
     ) -> Option<(WorkerId, JobId)> {
-        if self.last.is_some_and(|(at, _)| now.saturating_duration_since(at) < TRIAL_INTERVAL) {
+        if self.awards < TRIAL_AWARDS
+            && self.last.is_some_and(|(at, _)| now.saturating_duration_since(at) < TRIAL_INTERVAL)
+        {
             return None;
         }
         let after = self.last.map(|(_, worker)| worker);
@@ -58,6 +65,7 @@ impl NewcomerTrials {
         };
         let (_, worker, job) = candidates.min_by_key(turn)?;
         self.last = Some((now, worker));
+        self.awards = 0;
         Some((worker, job))
     }
 }

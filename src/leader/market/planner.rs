@@ -5,7 +5,8 @@
 //!
 //! A round names at most [`JOBS_PER_SLOT`] jobs per free slot and one per free waiting slot, in the order of the queue. A job that
 //! was announced and got no valid bid is *unwanted*: it backs off for a moment, so that it does not occupy the
-//! market; a worker that joins or returns ends this. A job whose bidders have no room left does not back off.
+//! market. In a small fleet, a worker that joins or returns ends this. In a large one the back-off stays short until all
+//! fitting workers were asked. A job whose bidders have no room left does not back off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,22 +14,24 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
-use ciro_domain::matching::Class;
+use ciro_domain::matching::{Class, class};
 use ciro_domain::queue::ScanCursor;
-use ciro_domain::resources::Room;
-use ciro_domain::worker::Worker;
+
 use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 
+use super::attendance::Attendance;
 use super::backfill::Backfill;
 use super::bid_signatures::VerifiedBids;
-use super::fanout::{CongestionWindow, Recipients, ResponseRate, widened};
+use super::fanout::{CongestionWindow, Recipients, ResponseRate};
 use super::far_bids::{self, Reservations};
+use super::fleet::{FEW, Fleet, News, Outside};
 use super::holders::Holders;
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::redundancy::RedundancyGate;
-use super::room::{FreeWorker, free_worker};
-use super::round::{Round, able, kinds, runs_any};
+use super::room::FreeWorker;
+use super::round::{Round, kinds, runs_any};
+use super::shortlist::{SEARCHED_MAX, Search, Shortlist};
 use super::tailoring::Tailor;
 use super::vetting::Vetting;
 use super::waiting::{Awaited, Passes};
@@ -60,8 +63,7 @@ pub(crate) struct PlannerInput<'a> {
     pub now: Instant,
     /// The log's clock.
     pub at: Timestamp,
-    /// Workers with a recent heartbeat.
-    pub fresh: &'a BTreeSet<WorkerId>,
+    pub fresh: &'a Attendance,
     pub pending_awards: &'a PendingAwards,
     pub offline_after: Duration,
     pub announced_max: usize,
@@ -96,21 +98,18 @@ pub(crate) struct RoundPlanner {
     /// queue have their turn as well. `continued`: the last round did.
     cut_at: ScanCursor,
     continued: bool,
-    /// Workers that accepted jobs recently, with or without room, and when they last did.
-    seen: BTreeMap<WorkerId, Instant>,
-    /// The room of the workers that had any in the last scan, and whether they were set aside.
-    with_room: BTreeMap<WorkerId, (Room, bool)>,
+    pub(super) fleet: Fleet,
+    /// In a small fleet, the workers that have ceased to accept jobs a moment ago.
+    left_at: BTreeMap<WorkerId, Instant>,
     /// Whether the last scan saw a job that needs more than a slot.
     has_large: bool,
     pub backfill: Backfill,
     pub offers: Offers,
-    slots: u32,
     trials: NewcomerTrials,
     holders: Holders,
     passes: Passes,
     pub(super) tailor: Tailor,
-    /// The first group of workers for the next round.
-    first_group: u8,
+
     congestion_window: CongestionWindow,
 }
 
@@ -144,66 +143,90 @@ impl RoundPlanner {
     /// Plans the next round.
     pub fn plan(&mut self, state: &State, input: &PlannerInput<'_>) -> Round {
         let (now, at) = (input.now, input.at);
-        let able: Vec<&Arc<Worker>> = able(state, input.fresh).collect();
-        let near = able.iter().filter(|worker| !(input.is_far)(worker.id));
-        self.slots = near.map(|worker| worker.capabilities.max_parallel_jobs).fold(0, u32::saturating_add);
-        self.notice_joined(able.iter().map(|worker| worker.id), now, input.offline_after);
+        let mut vetting = self.update_fleet(state, input);
         self.forget(state, now);
-        let taken = input.pending_awards.taken_or_reserved(state);
-        self.offers.retain(input.fresh);
-        let free = |it: &Arc<Worker>| {
-            let taken = taken.get(&it.id).copied().unwrap_or_default();
-            Some((it.id, free_worker(state, it, taken, self.offers.of(it))?))
-        };
-        let mut free_workers: BTreeMap<WorkerId, FreeWorker> = able.iter().copied().filter_map(free).collect();
-        self.backfill.review(state, &able, &mut free_workers, (now, at));
-        self.notice_new_room(&free_workers);
-        let mut vetting = Vetting::of(state, &able, &taken);
-        let passes = std::mem::take(&mut self.passes);
-        let awaited = Awaited::new(state, &able, &vetting, &passes);
-        let jobs = self.pick(state, &awaited, &free_workers, input);
+        self.backfill.review(state, &mut self.fleet, (now, at));
+        let (passes, fleet) = (std::mem::take(&mut self.passes), std::mem::take(&mut self.fleet));
+        let awaited = Awaited::new(state, &fleet, &vetting, &passes);
+        let mut classes = Vec::new();
+        let jobs = self.pick(state, &awaited, &mut classes, input);
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
-        self.passes = passes;
+        (self.passes, self.fleet) = (passes, fleet);
+        self.fleet.pool(classes, now);
+        let mut free_workers = self.shortlist(state, &jobs, &vetting, input);
         if std::mem::take(&mut self.has_large) && !jobs.is_empty() {
-            let mut gate = RedundancyGate::among(&able);
+            let mut gate = RedundancyGate::among(&self.fleet);
             let is_open = |job: &Job| !input.is_taken(state, job) && gate.may_go_on(job);
             self.backfill.protect(state, &jobs, &mut free_workers, (now, at), is_open);
         }
-        let times = |job: &Arc<Job>| self.backoffs.get(&job.id).map_or(0, |backoff| backoff.rounds_without_bids);
-        let rounds_without_bids = jobs.iter().map(times).max().unwrap_or(0);
+        let rounds_without_bids = jobs.iter().map(|job| self.rounds_without_bids(job)).max().unwrap_or(0);
         let kinds = kinds(&jobs);
-        let (bidders, others): (Vec<&Arc<Worker>>, Vec<_>) = able.iter().partition(|worker| runs_any(worker, &kinds));
-        let mut bidders: Vec<WorkerId> =
-            bidders.iter().map(|it| it.id).filter(|id| free_workers.contains_key(id)).collect();
-        let (all, wanted) = (bidders.len(), self.congestion_window.bidders(jobs.len()));
-        bidders.retain(|worker| (input.connected)(*worker));
-        let asked = Recipients::among(all, &bidders, self.first_group, wanted, rounds_without_bids)
-            .sparing(others.iter().map(|worker| worker.id));
+        let bidders = free_workers.values().filter(|free| runs_any(&free.worker, &kinds)).map(|free| free.worker.id);
+        let asked = Recipients::among(bidders.collect(), input.connected, self.fleet.len(), rounds_without_bids);
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
         let mut round = Round { at, jobs, free_workers, involved, asked, vetting };
-        self.tailor.tailor(&mut round, state, widened(wanted, rounds_without_bids), input.connected);
+        self.tailor.tailor(&mut round, state, input.connected);
         round
     }
 
-    /// Ends all back-offs if a worker joined or returned, since it may want jobs that the others did not.
-    fn notice_joined(&mut self, able: impl Iterator<Item = WorkerId>, now: Instant, forgotten: Duration) {
-        self.seen.retain(|_, at| now.saturating_duration_since(*at) <= forgotten);
-        for worker in able {
-            if self.seen.insert(worker, now).is_none() {
+    fn update_fleet(&mut self, state: &State, input: &PlannerInput<'_>) -> Vetting {
+        let mut changed = std::mem::take(&mut self.offers.changed);
+        changed.extend(&input.fresh.changed);
+        changed.extend(self.backfill.workers().values());
+        let taken = &input.pending_awards.taken_or_reserved(state);
+        let outside = Outside {
+            attends: &|id| input.fresh.includes(id),
+            is_far: input.is_far,
+            waiting_slots: &|worker| self.offers.of(worker),
+            taken,
+        };
+        let News { with_more_room, joined, left } = self.fleet.update(state, changed, &outside);
+        self.with_new_room.extend(with_more_room);
+        left.iter().for_each(|worker| self.offers.withdraw(*worker));
+        if self.fleet.is_small() {
+            self.left_at.retain(|_, at| input.now.saturating_duration_since(*at) <= input.offline_after);
+            // A new worker may want jobs that the others did not.
+            if joined.iter().any(|worker| !self.left_at.contains_key(worker)) {
                 self.backoffs.clear();
             }
+            self.left_at.extend(left.into_iter().map(|worker| (worker, input.now)));
         }
+        self.fleet.vetting(state, taken)
     }
 
-    /// Notes workers that have more room than before: they may fit classes that the others do not.
-    fn notice_new_room(&mut self, free_workers: &BTreeMap<WorkerId, FreeWorker>) {
-        let has_grown = |free: &&FreeWorker| {
-            let before = self.with_room.get(&free.worker.id);
-            before.is_none_or(|(room, aside)| !room.covers(free.free()) || *aside != free.set_aside.is_some())
+    /// The workers of a round with these jobs.
+    fn shortlist(
+        &mut self,
+        state: &State,
+        jobs: &[Arc<Job>],
+        vetting: &Vetting,
+        input: &PlannerInput<'_>,
+    ) -> BTreeMap<WorkerId, FreeWorker> {
+        if self.fleet.free.len() <= FEW || jobs.is_empty() {
+            return self.fleet.free.iter().take(FEW).map(|(id, free)| (*id, free.clone())).collect();
+        }
+        let search = jobs.iter().map(|job| (job.id, self.search(job))).collect();
+        let mut list = Shortlist {
+            state,
+            at: input.at,
+            vetting,
+            holders: &self.holders,
+            connected: input.connected,
+            workers: BTreeMap::new(),
         };
-        self.with_new_room.extend(free_workers.values().filter(has_grown).map(|free| free.worker.id));
-        self.with_room = free_workers.iter().map(|(id, free)| (*id, (free.free(), free.set_aside.is_some()))).collect();
+        list.fill(&mut self.fleet, jobs, self.congestion_window.bidders(jobs.len()), &search);
+        list.workers
+    }
+
+    fn rounds_without_bids(&self, job: &Job) -> u32 {
+        self.backoffs.get(&job.id).map_or(0, |backoff| backoff.rounds_without_bids)
+    }
+
+    fn search(&self, job: &Job) -> Search {
+        let Some(searches) = self.rounds_without_bids(job).checked_sub(1) else { return Search::NotNeeded };
+        let fitting = self.fleet.pools.get(&class(&job.spec)).map_or(0, |pool| pool.len());
+        if searches as usize * SEARCHED_MAX < fitting { Search::UnderWay } else { Search::Ended }
     }
 
     /// Forgets back-offs that ended long ago. While there are few, those of waiting jobs are kept: in a long queue of
@@ -215,30 +238,27 @@ impl RoundPlanner {
         self.backoffs.retain(|id, backoff| backoff.until + backoff.length > now || (few && waits(*id)));
     }
 
-    /// The first jobs in the queue that fit a worker with room. Classes that fit none back off.
-    fn pick(
+    /// The first jobs in the queue that fit a worker with room. Classes that fit none back off. `classes` gets an
+    /// example of each class that was examined.
+    fn pick<'a>(
         &mut self,
-        state: &State,
+        state: &'a State,
         awaited: &Awaited<'_>,
-        free_workers: &BTreeMap<WorkerId, FreeWorker>,
+        classes: &mut Vec<(Class, &'a Arc<Job>)>,
         input: &PlannerInput<'_>,
     ) -> Vec<Arc<Job>> {
         let (now, at, has_large) = (input.now, input.at, &mut self.has_large);
-        let jobs_for = |free: &FreeWorker| free.room as usize * JOBS_PER_SLOT + free.free_waiting_slots() as usize;
-        let limit = free_workers
-            .values()
-            .map(jobs_for)
-            .sum::<usize>()
-            .min(input.announced_max)
-            .min(self.congestion_window.jobs());
+        let (fleet, free_workers) = (awaited.fleet, &awaited.fleet.free);
+        let limit = jobs_for(fleet, input.announced_max.min(self.congestion_window.jobs()));
         if limit == 0 {
             return Vec::new();
         }
-        let (backoffs, mut gate) = (&self.backoffs, RedundancyGate::among(awaited.able));
+        let (backoffs, mut gate) = (&self.backoffs, RedundancyGate::among(fleet));
         let (unfit, fitted, with_new_room) = (&mut self.unfit, &mut self.fitted, &self.with_new_room);
         let (mut checks_left, first_class, mut first_unchecked) = (CHECKS_MAX, self.first_class, None);
         let class_fits = |class, example: &Job| {
             *has_large |= example.spec.needs_more_than_a_slot();
+            classes.extend(state.job(example.id).map(|example| (class, example)));
             let suits = |free: &FreeWorker| free.suits(example, at) && awaited.accepts_for_class(example, &free.worker);
             if fitted.get(&class).and_then(|worker| free_workers.get(worker)).is_some_and(suits) {
                 checks_left = checks_left.saturating_sub(1);
@@ -252,9 +272,10 @@ impl RoundPlanner {
                 first_unchecked.get_or_insert(class);
                 return false;
             }
-            let candidates = free_workers.iter().filter(|(worker, _)| !backs_off || with_new_room.contains(worker));
+            let candidates =
+                if backs_off { fleet.free_among(with_new_room.iter().copied()) } else { fleet.free_for(class) };
             let mut tried = 0;
-            let found = candidates.inspect(|_| tried += 1).find(|(_, free)| suits(free)).map(|(worker, _)| *worker);
+            let found = candidates.inspect(|_| tried += 1).find(|free| suits(free)).map(|free| free.worker.id);
             checks_left = checks_left.saturating_sub(tried);
             if let Some(worker) = found {
                 unfit.remove(&class);
@@ -267,7 +288,7 @@ impl RoundPlanner {
             found.is_some()
         };
         let is_due = |job: &Job| backoffs.get(&job.id).is_none_or(|backoff| backoff.is_over(job, now, at));
-        let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && awaited.has_room(job, free_workers);
+        let has_bidder = |job: &Job| has_uninvolved(job, free_workers) && awaited.has_room(job);
         let wanted = |job: &Job| is_due(job) && has_bidder(job) && !input.is_taken(state, job) && gate.may_go_on(job);
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
@@ -294,12 +315,6 @@ impl RoundPlanner {
         self.first_class = first_unchecked.unwrap_or_default();
         self.unfit.retain(|_, until| *until > now);
         jobs
-    }
-
-    /// Records that a round was announced. Returns how many workers receive it.
-    pub fn announced(&mut self, asked: &Recipients) -> usize {
-        self.first_group = asked.next(self.first_group);
-        asked.count(self.seen.len())
     }
 
     /// The jobs that wait for one of the `awaited` workers. `bids` include their expected ones.
@@ -342,6 +357,7 @@ impl RoundPlanner {
             win.evidence.left_out = left_out.get(&win.job).map_or(0, |count| u8::try_from(*count).unwrap_or(u8::MAX));
         }
         self.holders.note(round, &wins, now);
+        self.trials.awards += if self.fleet.is_small() { 0 } else { wins.len() };
         self.passes.count(round, answers, &bids, &wins);
         self.update_backoffs(round, &bids, &wins, response_rate, now);
         RoundResult { wins, bids, overpriced }
@@ -370,7 +386,8 @@ impl RoundPlanner {
                 continue;
             }
             let last = self.backoffs.get(&job.id);
-            let length = last.map_or(BACKOFF_FIRST, |backoff| (backoff.length * 2).min(BACKOFF_MAX));
+            let grown = last.filter(|_| self.search(job) != Search::UnderWay);
+            let length = grown.map_or(BACKOFF_FIRST, |backoff| (backoff.length * 2).min(BACKOFF_MAX));
             let rounds_without_bids = last.map_or(0, |backoff| backoff.rounds_without_bids)
                 + u32::from(response_rate == ResponseRate::InTime);
             let backoff = Backoff { until: now + length, length, rounds_without_bids, ceiling: job.ceiling(round.at) };
@@ -385,13 +402,19 @@ impl RoundPlanner {
 
     /// Slots, free or taken, of all near workers that accept jobs.
     pub fn slots(&self) -> u32 {
-        self.slots
+        self.fleet.near_slots()
     }
 
     /// Whether a job got no valid bid when it was last announced.
     pub fn was_unwanted(&self, job: JobId) -> bool {
         self.backoffs.contains_key(&job)
     }
+}
+
+/// The number of jobs that the free workers have use for, up to `most`.
+fn jobs_for(fleet: &Fleet, most: usize) -> usize {
+    let each = fleet.free.values().map(|free| free.room as usize * JOBS_PER_SLOT + free.free_waiting_slots() as usize);
+    each.take(most).sum::<usize>().min(most)
 }
 
 /// Whether one of the workers has no run of the job.

@@ -3,7 +3,7 @@
 //! Every asked worker answers, even if it bids for nothing, and a round ends when all have
 //! answered. A worker that sends heartbeats but no answers would delay every round. So the leader
 //! counts how long rounds have waited for a worker since its last answer, and beyond a limit they
-//! no longer wait for it. Such a worker still receives announcements, and its next answer, however
+//! no longer wait for it. The next answer of such a worker, however
 //! late, restores it. Now and then the silent workers are asked as well, since a job may fit only
 //! them; a round waits for them only if it asks nobody else, and for one window at most.
 //!
@@ -31,17 +31,15 @@ pub(crate) struct UnresponsiveWorkers {
 }
 
 impl UnresponsiveWorkers {
-    /// The workers for the next round, out of those with fresh heartbeats: now and then all, else all but the silent
-    /// ones.
-    pub fn among(&mut self, mut fresh: BTreeSet<WorkerId>, now: Instant) -> BTreeSet<WorkerId> {
-        self.windows_waited.retain(|worker, _| fresh.contains(worker));
-        let is_due = self.asked.is_none_or(|at| now.saturating_duration_since(at) >= SILENT_EVERY);
-        if !is_due {
-            fresh.retain(|worker| !self.is_silent(*worker));
-        } else if fresh.iter().any(|worker| self.is_silent(*worker)) {
+    /// The workers that the next round leaves out: the silent ones, and now and then none.
+    pub fn left_out(&mut self, now: Instant) -> BTreeSet<WorkerId> {
+        let silent: BTreeSet<_> =
+            self.windows_waited.keys().copied().filter(|worker| self.is_silent(*worker)).collect();
+        if !silent.is_empty() && self.asked.is_none_or(|at| now.saturating_duration_since(at) >= SILENT_EVERY) {
             self.asked = Some(now);
+            return BTreeSet::new();
         }
-        fresh
+        silent
     }
 
     fn is_silent(&self, worker: WorkerId) -> bool {
@@ -172,6 +170,12 @@ mod tests {
     use super::*;
 
     const WINDOW: Duration = Duration::from_millis(200);
+
+    impl UnresponsiveWorkers {
+        fn among(&mut self, all: BTreeSet<WorkerId>, now: Instant) -> BTreeSet<WorkerId> {
+            &all - &self.left_out(now)
+        }
+    }
 
     #[test]
     fn ten_workers_are_not_held_up_by_sixty_that_never_answer() {

@@ -10,10 +10,9 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{self, Bid, Bidder, Win};
 use ciro_domain::matching::may_win;
-use ciro_domain::reputation::is_banned;
 use ciro_domain::resources::Room;
 use ciro_domain::unplaced::{UnplacedRound, lost};
-use ciro_domain::worker::{Liveness, Worker};
+use ciro_domain::worker::Worker;
 use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::fanout::Recipients;
@@ -214,9 +213,9 @@ impl Round {
     }
 
     /// The workers that will answer: those that are asked and run one of the job types.
-    pub(crate) fn awaited(&self, term: u64, seq: u64) -> BTreeSet<WorkerId> {
+    pub(crate) fn awaited(&self) -> BTreeSet<WorkerId> {
         let kinds = kinds(&self.jobs);
-        let asked = |worker| self.asked.includes(worker, term, seq);
+        let asked = |worker| self.asked.includes(worker);
         let hears_of_a_job = |worker: &Worker| match self.asked.is_tailored {
             true => self.jobs.iter().any(|job| self.offers(job, worker)),
             false => runs_any(worker, &kinds),
@@ -258,15 +257,6 @@ pub(crate) struct JobDetails {
     /// The module that the payload names but does not contain.
     module: Option<Digest>,
     payment: proto::Payment,
-}
-
-/// Workers that accept jobs now, with or without room.
-pub(super) fn able<'a>(state: &'a State, fresh: &BTreeSet<WorkerId>) -> impl Iterator<Item = &'a Arc<Worker>> {
-    let takes = |worker: &&Arc<Worker>| {
-        worker.verdict == Liveness::Online && !worker.draining && !is_banned(worker, state.now())
-    };
-    let present = state.workers().filter(takes).filter(|worker| fresh.contains(&worker.id));
-    present.filter(|worker| state.access().admits(worker.id))
 }
 
 /// A job as announced at `now`: the price that it offers may rise while it waits.
@@ -408,7 +398,10 @@ mod tests {
         let raise = Command::RaiseLevel { to: ACCESS };
         let [close, dismiss] =
             [AccessCommand::CloseAdmission, AccessCommand::DismissWorker { worker }].map(Command::Access);
-        let able = |after| able(&fixtures::state(worker, 1, [OPEN], after), &[worker].into()).count();
+        let able = |after| {
+            let state = fixtures::state(worker, 1, [OPEN], after);
+            state.workers().filter(|worker| crate::market::fleet::accepts_jobs(&state, worker)).count()
+        };
         assert_eq!(able(vec![raise.clone(), close.clone()]), 1, "closing a cluster admits the present workers");
         assert_eq!(able(vec![raise, close, dismiss]), 0);
     }

@@ -6,11 +6,11 @@
 //! Such announcements reach only the workers that are connected to the leader. While there are others, every second
 //! round is an ordinary one, without the private jobs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::feature_level::MARKET;
-use ciro_domain::{Job, State, Worker, WorkerId};
+use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::Audience;
 
 use super::fanout::Recipients;
@@ -18,8 +18,6 @@ use super::round::Round;
 
 #[derive(Default)]
 pub(super) struct Tailor {
-    /// The next round begins with the workers after this one.
-    last: WorkerId,
     /// The last tailored round may not have reached some worker.
     pub left_workers_out: bool,
 }
@@ -35,8 +33,8 @@ fn needs_tailoring(state: &State, job: &Job) -> bool {
 }
 
 impl Tailor {
-    /// Addresses the round to up to `most` single workers, and as many for its private jobs, if its jobs need that.
-    pub fn tailor(&mut self, round: &mut Round, state: &State, most: usize, connected: &dyn Fn(WorkerId) -> bool) {
+    /// Tailors the round, if its jobs need that.
+    pub fn tailor(&mut self, round: &mut Round, state: &State, connected: &dyn Fn(WorkerId) -> bool) {
         if !round.jobs.iter().any(|job| needs_tailoring(state, job)) {
             return;
         }
@@ -45,43 +43,31 @@ impl Tailor {
             return;
         }
         self.left_workers_out = !round.free_workers.keys().all(|worker| connected(*worker));
-        let for_private = self.next_workers(round, most, connected, is_private);
-        let for_others = self.next_workers(round, most, connected, |job| !is_private(job));
-        self.last = for_others.last().or(for_private.last()).copied().unwrap_or_default();
-        let receivers: BTreeSet<WorkerId> = for_private.into_iter().chain(for_others).collect();
-        round.free_workers.retain(|worker, _| receivers.contains(worker));
-        round.asked = Recipients::each(receivers);
-    }
-
-    /// The workers whose turn it is among those that may win a job of one `sort`.
-    fn next_workers(
-        &self,
-        round: &Round,
-        most: usize,
-        connected: &dyn Fn(WorkerId) -> bool,
-        sort: fn(&Job) -> bool,
-    ) -> Vec<WorkerId> {
-        let jobs: Vec<_> = round.jobs.iter().filter(|job| sort(job)).collect();
-        let in_turn = round.free_workers.range(self.last..).chain(round.free_workers.range(..self.last));
         let suitable =
-            in_turn.filter(|(id, free)| jobs.iter().any(|job| round.offers(job, &free.worker)) && connected(**id));
-        suitable.map(|(id, _)| *id).take(most).collect()
+            round.free_workers.values().filter(|free| round.jobs.iter().any(|job| round.offers(job, &free.worker)));
+        let receivers: BTreeSet<WorkerId> = suitable.map(|free| free.worker.id).filter(|id| connected(*id)).collect();
+        round.free_workers.retain(|worker, _| receivers.contains(worker));
+        round.asked = Recipients { workers: Some(receivers), is_tailored: true };
     }
 }
 
-/// The messages that announce a round, each with its audiences. `whole` has the round's jobs, in their order.
-pub(crate) fn messages(round: &Round, mut whole: proto::Announcement) -> Vec<(Vec<Audience>, proto::Announcement)> {
+/// The messages that announce a round, each with its audience. `whole` has the round's jobs, in their order.
+pub(crate) fn messages(round: &Round, mut whole: proto::Announcement) -> Vec<(Audience, proto::Announcement)> {
     if !round.asked.is_tailored {
-        return vec![(round.asked.audiences(), whole)];
+        return vec![(round.asked.audience(), whole)];
     }
     let announced = std::mem::take(&mut whole.jobs);
-    let message_for = |worker: &Worker| {
-        let own: Vec<_> = round.jobs.iter().zip(&announced).filter(|(job, _)| round.offers(job, worker)).collect();
-        let has_private = own.iter().any(|(job, _)| is_private(job));
-        let audience = if has_private { Audience::Private(worker.id) } else { Audience::Worker(worker.id) };
-        let jobs = own.into_iter().map(|(_, open)| open.clone()).collect();
-        (vec![audience], proto::Announcement { jobs, ..whole.clone() })
-    };
-    let all = round.free_workers.values().map(|free| message_for(&free.worker));
+    // Workers that are offered the same jobs share a message.
+    let mut by_offer: BTreeMap<Vec<bool>, Vec<WorkerId>> = BTreeMap::new();
+    for (id, free) in &round.free_workers {
+        let offer = round.jobs.iter().map(|job| round.offers(job, &free.worker)).collect();
+        by_offer.entry(offer).or_default().push(*id);
+    }
+    let all = by_offer.into_iter().map(|(offer, workers)| {
+        let is_private = round.jobs.iter().zip(&offer).any(|(job, is_offered)| *is_offered && is_private(job));
+        let jobs =
+            announced.iter().zip(offer).filter(|(_, is_offered)| *is_offered).map(|(job, _)| job.clone()).collect();
+        (Audience::Chosen { workers, is_private }, proto::Announcement { jobs, ..whole.clone() })
+    });
     all.filter(|(_, message)| !message.jobs.is_empty()).collect()
 }

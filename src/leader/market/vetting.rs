@@ -6,15 +6,14 @@
 //!
 //! A stranger also needs a place in a [lot](ciro_domain::lots) for a checked job. The log enforces that too.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::chain::Felt;
 use ciro_domain::feature_level::MARKET;
 use ciro_domain::lots::Lots;
 use ciro_domain::matching::may_win;
 use ciro_domain::resources::Room;
-use ciro_domain::{Job, JobId, State, Worker, WorkerId};
+use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
 
 /// Jobs that a stranger may hold beyond the number that it has completed.
 const UNEARNED_JOBS: u64 = 2;
@@ -57,9 +56,44 @@ struct Voter {
 /// How many more jobs strangers may get.
 #[derive(Clone, Default)]
 pub(super) struct EarnedSlots {
-    /// Only the workers that have not earned all their slots.
-    left: BTreeMap<WorkerId, u64>,
+    /// `None` if no worker is limited.
+    view: Option<WorkerView>,
+    /// Awards that the view does not show.
+    taken: BTreeMap<WorkerId, u64>,
     left_for_new: u64,
+}
+
+/// The facts about all workers that [`EarnedSlots`] depend on.
+#[derive(Default)]
+pub(super) struct Census {
+    limited: BTreeSet<WorkerId>,
+    able_and_proven: BTreeSet<WorkerId>,
+    held_by_new: BTreeMap<WorkerId, u64>,
+}
+
+impl Census {
+    /// Notes a worker and the number of its jobs. `known` is `None` if it is no longer registered.
+    pub fn note(&mut self, id: WorkerId, known: Option<(&Worker, u32)>, is_able: bool) {
+        let set = |set: &mut BTreeSet<WorkerId>, is_in| if is_in { set.insert(id) } else { set.remove(&id) };
+        set(&mut self.limited, known.is_some_and(|(worker, _)| earned_jobs(worker).is_some()));
+        set(&mut self.able_and_proven, is_able && known.is_some_and(|(worker, _)| worker.is_proven()));
+        match known.filter(|(worker, held)| !worker.is_proven() && *held > 0) {
+            Some((_, held)) => self.held_by_new.insert(id, held.into()),
+            None => self.held_by_new.remove(&id),
+        };
+    }
+}
+
+/// The most jobs that a worker may hold, unless it has earned all its slots.
+fn earned_jobs(worker: &Worker) -> Option<u64> {
+    let most = worker.completed.saturating_add(UNEARNED_JOBS);
+    let has_all = worker.standing.is_trusted || (worker.is_proven() && most >= worker.capabilities.jobs_max().into());
+    (!has_all).then_some(most)
+}
+
+impl Doubt {
+    /// The least doubt about a new worker, while slots are limited.
+    pub const NEW: Self = Self { same_owner: 0, has_tried: false, unearned: Unearned::ForNew };
 }
 
 /// What a round knows about the workers that may win its jobs.
@@ -128,43 +162,42 @@ fn is_last_attempt(job: &Job) -> bool {
 
 impl EarnedSlots {
     /// Nothing is limited in a closed cluster, or while no worker is proven.
-    fn of(state: &State, able: &[&Arc<Worker>], taken: &BTreeMap<WorkerId, Room>) -> Self {
-        let mut earned = Self::default();
-        if state.level() < MARKET || state.access().is_closed() || !able.iter().any(|worker| worker.is_proven()) {
-            return earned;
+    fn of(state: &State, census: &Census, view: &WorkerView, taken: &BTreeMap<WorkerId, Room>) -> Self {
+        if state.level() < MARKET
+            || state.access().is_closed()
+            || census.able_and_proven.is_empty()
+            || census.limited.is_empty()
+        {
+            return Self::default();
         }
-        earned.left_for_new = (state.unfinished_count() as u64 / NEW_SHARE).max(UNEARNED_JOBS);
-        for worker in state.workers().filter(|worker| !worker.standing.is_trusted) {
-            let most = worker.completed.saturating_add(UNEARNED_JOBS);
-            if worker.is_proven() && most >= worker.capabilities.jobs_max().into() {
-                continue;
-            }
-            let held = u64::from(state.held_count(worker) + taken.get(&worker.id).map_or(0, |room| room.slots));
-            earned.left.insert(worker.id, most);
-            earned.take(worker, held);
+        let for_new = (state.unfinished_count() as u64 / NEW_SHARE).max(UNEARNED_JOBS);
+        Self {
+            view: Some(view.clone()),
+            taken: taken.iter().map(|(id, room)| (*id, room.slots.into())).collect(),
+            left_for_new: for_new.saturating_sub(census.held_by_new.values().sum()),
         }
-        earned
     }
 
     pub fn limits_any(&self) -> bool {
-        !self.left.is_empty()
+        self.view.is_some()
+    }
+
+    fn left(&self, worker: &Worker) -> Option<u64> {
+        let (view, most) = self.view.as_ref().zip(earned_jobs(worker))?;
+        Some(most.saturating_sub(view.held_count(worker.id) as u64 + self.taken.get(&worker.id).unwrap_or(&0)))
     }
 
     pub fn take(&mut self, worker: &Worker, jobs: u64) {
-        if let Some(left) = self.left.get_mut(&worker.id) {
-            *left = left.saturating_sub(jobs);
-        }
+        *self.taken.entry(worker.id).or_default() += jobs;
         if !worker.is_proven() {
             self.left_for_new = self.left_for_new.saturating_sub(jobs);
         }
     }
 
     fn judge(&self, worker: &Worker, needs_proven: bool) -> Unearned {
-        match self.left.get(&worker.id) {
+        match self.left(worker) {
             Some(0) if worker.is_proven() => Unearned::ForProven,
-            Some(&left) if !worker.is_proven() && (needs_proven || left.min(self.left_for_new) == 0) => {
-                Unearned::ForNew
-            }
+            Some(left) if !worker.is_proven() && (needs_proven || left.min(self.left_for_new) == 0) => Unearned::ForNew,
             _ => Unearned::No,
         }
     }
@@ -172,9 +205,9 @@ impl EarnedSlots {
 
 impl Vetting {
     /// `taken`: the room of uncommitted awards.
-    pub(super) fn of(state: &State, able: &[&Arc<Worker>], taken: &BTreeMap<WorkerId, Room>) -> Self {
+    pub(super) fn of(state: &State, census: &Census, view: &WorkerView, taken: &BTreeMap<WorkerId, Room>) -> Self {
         Self {
-            earned: EarnedSlots::of(state, able, taken),
+            earned: EarnedSlots::of(state, census, view, taken),
             limits: BTreeMap::new(),
             lots: state.lots().clone(),
             holds_too_many_bytes: state.holds_too_many_bytes(),

@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
@@ -13,6 +12,7 @@ use ciro_domain::matching::{Class, class};
 use ciro_domain::worker::Worker;
 use ciro_domain::{Job, JobId, State, WorkerId};
 
+use super::fleet::Fleet;
 use super::room::FreeWorker;
 use super::round::Round;
 use super::vetting::{Doubt, Limit, Vetting};
@@ -30,16 +30,15 @@ pub(super) struct Passes(BTreeMap<(JobId, u32), BTreeMap<WorkerId, u8>>);
 /// Finds the limits of jobs during one scan of the queue.
 pub(super) struct Awaited<'a> {
     state: &'a State,
-    /// Workers that accept jobs now, with or without room.
-    pub able: &'a [&'a Arc<Worker>],
+    pub fleet: &'a Fleet,
     vetting: &'a Vetting,
     passes: &'a Passes,
     by_class: RefCell<BTreeMap<Class, Option<Doubt>>>,
 }
 
 impl<'a> Awaited<'a> {
-    pub fn new(state: &'a State, able: &'a [&'a Arc<Worker>], vetting: &'a Vetting, passes: &'a Passes) -> Self {
-        Self { state, able, vetting, passes, by_class: RefCell::default() }
+    pub fn new(state: &'a State, fleet: &'a Fleet, vetting: &'a Vetting, passes: &'a Passes) -> Self {
+        Self { state, fleet, vetting, passes, by_class: RefCell::default() }
     }
 
     /// `None` if the job waits for no worker in particular.
@@ -58,16 +57,20 @@ impl<'a> Awaited<'a> {
     }
 
     fn least_doubt(&self, job: &Job, limit: &Limit) -> Option<Doubt> {
-        let awaited =
-            self.able.iter().filter(|it| self.vetting.could_run(job, it) && !self.passes.has_passed(job, it.id));
-        let mut doubts = awaited.map(|worker| limit.doubt_to_await(job, worker, &self.vetting.earned));
-        let mut least = doubts.next()?;
-        while least > Doubt::default()
-            && let Some(doubt) = doubts.next()
-        {
-            least = least.min(doubt);
+        let (class, earned) = (class(&job.spec), &self.vetting.earned);
+        let has_new_ones_last = self.fleet.pools.contains_key(&class) && earned.limits_any();
+        let mut least: Option<Doubt> = None;
+        for worker in self.fleet.able_for(class) {
+            let possible = if has_new_ones_last && !worker.is_proven() { Doubt::NEW } else { Doubt::default() };
+            if least.is_some_and(|least| least <= possible) {
+                break;
+            }
+            if self.vetting.could_run(job, worker) && !self.passes.has_passed(job, worker.id) {
+                let doubt = limit.doubt_to_await(job, worker, earned);
+                least = Some(least.map_or(doubt, |least| least.min(doubt)));
+            }
         }
-        Some(least)
+        least
     }
 
     /// Whether a worker could get a job of the class of `example`. Otherwise no job of that class need be examined.
@@ -79,9 +82,10 @@ impl<'a> Awaited<'a> {
     }
 
     /// Whether a round could place the job. Otherwise it stays in the queue, without a back-off.
-    pub fn has_room(&self, job: &Job, free: &BTreeMap<WorkerId, FreeWorker>) -> bool {
+    pub fn has_room(&self, job: &Job) -> bool {
         let Some(limit) = self.limit(job) else { return true };
-        let mut with_room = free.values().filter(|free| free.fits_now(job) || free.free_waiting_slots() > 0);
+        let mut with_room =
+            self.fleet.free_for(class(&job.spec)).filter(|free| free.fits_now(job) || free.free_waiting_slots() > 0);
         with_room
             .any(|it| self.vetting.could_run(job, &it.worker) && limit.accepts(job, &it.worker, &self.vetting.earned))
     }

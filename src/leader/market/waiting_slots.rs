@@ -22,11 +22,15 @@ use super::room::FreeWorker;
 /// A worker without a free slot is asked only if it has an offer, and being asked withdraws it. So workers that are
 /// busy with long jobs cause no rounds, and a lost answer makes no later round wait.
 #[derive(Default)]
-pub(crate) struct Offers(BTreeMap<WorkerId, u32>);
+pub(crate) struct Offers {
+    slots: BTreeMap<WorkerId, u32>,
+    /// The workers whose offer has changed since the last plan.
+    pub(super) changed: BTreeSet<WorkerId>,
+}
 
 impl Offers {
     pub(super) fn of(&self, worker: &Worker) -> u32 {
-        self.0.get(&worker.id).map_or(0, |offered| worker.capabilities.waiting_slots().min(*offered))
+        self.slots.get(&worker.id).map_or(0, |offered| worker.capabilities.waiting_slots().min(*offered))
     }
 
     /// Notes an answer with `bids` for the announced `jobs`. Returns the waiting slots that count.
@@ -34,16 +38,13 @@ impl Offers {
         let is_usable = worker.is_proven()
             && bids.iter().any(|bid| is_short(bid.expected_ms, bid.rtt_us))
             && jobs.iter().any(|job| job.may_wait());
-        self.0.insert(worker.id, if is_usable { offered } else { 0 });
+        self.changed.insert(worker.id);
+        self.slots.insert(worker.id, if is_usable { offered } else { 0 });
         self.of(worker)
     }
 
     pub(super) fn withdraw(&mut self, worker: WorkerId) {
-        self.0.remove(&worker);
-    }
-
-    pub(super) fn retain(&mut self, workers: &BTreeSet<WorkerId>) {
-        self.0.retain(|worker, _| workers.contains(worker));
+        self.changed.extend(self.slots.remove(&worker).map(|_| worker));
     }
 }
 

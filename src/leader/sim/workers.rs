@@ -195,6 +195,7 @@ impl World {
             progress: Arc::default(),
             stopping: false,
             paused: false,
+            rests: false,
             cannot_run: false,
             unavailable: vec![],
         }
@@ -212,7 +213,7 @@ impl World {
     }
 
     /// Sends an announcement to the workers.
-    pub(super) fn announce(&mut self, node: usize, life: u32, to: &[Audience], message: &proto::Announcement) {
+    pub(super) fn announce(&mut self, node: usize, life: u32, to: &Audience, message: &proto::Announcement) {
         for worker in 0..self.crew.len() {
             if self.has_strangers() && !is_for(to, self.crew[worker].id) {
                 continue;

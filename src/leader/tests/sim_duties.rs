@@ -63,7 +63,7 @@ impl Market {
         &mut self,
         input: &DutyInput<'_>,
         round_trips: &BTreeMap<WorkerId, Duration>,
-    ) -> Vec<(Vec<Audience>, proto::Announcement)> {
+    ) -> Vec<(Audience, proto::Announcement)> {
         let DutyInput { now, at, state, heartbeats } = *input;
         self.auctioneer.seq += 1;
         let planned = self.auctioneer.plan(heartbeats, now, |planner, fresh, pending_awards| {
@@ -137,17 +137,21 @@ impl Market {
 }
 
 /// Whether a worker gets a message. Only a message for one worker alone is kept from the others.
-pub(crate) fn is_for(audiences: &[Audience], worker: WorkerId) -> bool {
-    !matches!(audiences, [Audience::Private(to) | Audience::Worker(to)] if *to != worker)
+pub(crate) fn is_for(audience: &Audience, worker: WorkerId) -> bool {
+    !matches!(audience, Audience::Chosen { workers, .. } if !workers.contains(&worker))
 }
 
 /// Asserts that a job which chooses its workers is announced to no other.
-fn audit_privacy(state: &State, messages: &[(Vec<Audience>, proto::Announcement)]) {
-    for (audiences, message) in messages {
+fn audit_privacy(state: &State, messages: &[(Audience, proto::Announcement)]) {
+    for (audience, message) in messages {
         let jobs = message.jobs.iter().filter_map(|open| state.job(ciro_base::wire::job_id(&open.id)?));
         for job in jobs.filter(|job| job.spec.workers().is_some()) {
-            let [Audience::Private(to)] = audiences[..] else { panic!("job {} is announced to {audiences:?}", job.id) };
-            assert_eq!(job.spec.objection_to(state.worker(to).unwrap()), None, "{to} hears of job {}", job.id);
+            let Audience::Chosen { workers, is_private: true } = audience else {
+                panic!("job {} is announced to {audience:?}", job.id)
+            };
+            for to in workers {
+                assert_eq!(job.spec.objection_to(state.worker(*to).unwrap()), None, "{to} hears of job {}", job.id);
+            }
         }
     }
 }
@@ -195,7 +199,7 @@ impl WorkerDuties {
     /// Renews and ends leases.
     pub fn leases(&mut self, input: &DutyInput<'_>) -> Vec<Command> {
         let held: Vec<(Arc<Job>, u32)> = leases::held(input.state);
-        let reports = leases::reports(input.heartbeats, input.now, OFFLINE_AFTER);
+        let reports = leases::reports(&held, input.heartbeats, input.now, OFFLINE_AFTER);
         self.leases.judge(&held, &reports, leases::LeaseInput { at: input.at, instant: input.now, lease: LEASE })
     }
 
@@ -220,11 +224,11 @@ impl WorkerDuties {
     pub fn liveness(&mut self, input: &DutyInput<'_>) -> (Vec<Command>, Vec<WorkerId>) {
         input.heartbeats.note_running(input.now);
         let (mut commands, mut asked) = (Vec::new(), Vec::new());
-        for worker in input.state.workers() {
-            match self.failure_detector.judge(input.heartbeats, OFFLINE_AFTER, input.now, worker.id, worker.verdict) {
+        for case in self.failure_detector.cases(input.state, input.heartbeats, OFFLINE_AFTER, (input.now, input.at)) {
+            match self.failure_detector.judge(input.heartbeats, OFFLINE_AFTER, input.now, case) {
                 Need::Nothing => {}
-                Need::Ask => asked.push(worker.id),
-                Need::Tell(liveness) => commands.push(Command::SetLiveness { worker: worker.id, liveness }),
+                Need::Ask => asked.push(case.worker),
+                Need::Tell(liveness) => commands.push(Command::SetLiveness { worker: case.worker, liveness }),
             }
         }
         (commands, asked)
@@ -237,7 +241,7 @@ impl WorkerDuties {
 
     /// What each worker must stop.
     pub fn stops(input: &DutyInput<'_>) -> Vec<(WorkerId, proto::Stop)> {
-        let fresh = input.heartbeats.fresher_than(input.now, OFFLINE_AFTER);
+        let fresh = input.heartbeats.active(input.now, OFFLINE_AFTER);
         let stop = |(worker, received)| Some((worker, reconcile::unwanted(input.state, worker, &received)?));
         fresh.into_iter().filter_map(stop).collect()
     }

@@ -72,7 +72,12 @@ impl EventLoop {
 
     /// Publishes a message; retries later if nobody has subscribed yet.
     pub(super) fn publish(&mut self, mut message: Outgoing, tries: u32) {
-        let name = self.topics.part(message.topic, message.audience).hash();
+        if let Audience::Chosen { workers, is_private } = &message.audience
+            && !self.choose(workers, *is_private, &message)
+        {
+            return;
+        }
+        let name = self.topics.part(message.topic, &message.audience).hash();
         let counters = self.shared.topic(message.topic);
         let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut() else { return };
         match gossip.publish(name, message.body.to_vec()) {
@@ -81,7 +86,7 @@ impl EventLoop {
                 count(&counters.bytes_out, message.body.len());
             }
             Err(PublishError::Duplicate) => {}
-            Err(PublishError::NoPeersSubscribedToTopic) if let Some(wider) = wider(message.audience) => {
+            Err(PublishError::NoPeersSubscribedToTopic) if let Some(wider) = wider(&message.audience) => {
                 message.audience = wider;
                 self.publish(message, tries);
             }
@@ -101,6 +106,17 @@ impl EventLoop {
                 debug!(topic = message.topic.name(), %error, "message not published");
             }
         }
+    }
+
+    /// Addresses a message to `workers`, and publishes a copy for each of an older build. False if no other is left.
+    fn choose(&mut self, workers: &[PeerId], is_private: bool, message: &Outgoing) -> bool {
+        let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut() else { return false };
+        let older = gossip.choose(workers.iter().copied().map(to_libp2p));
+        for worker in older.iter().filter_map(from_libp2p) {
+            let audience = if is_private { Audience::Private(worker) } else { Audience::Worker(worker) };
+            self.publish(Outgoing { topic: message.topic, audience, body: message.body.clone() }, 0);
+        }
+        older.len() < workers.len()
     }
 
     pub(super) fn on_judged(&mut self, judged: ValidationResult) {
@@ -172,11 +188,11 @@ impl EventLoop {
 }
 
 /// The audience for a message whose single recipient has not subscribed to its own topic here.
-fn wider(audience: Audience) -> Option<Audience> {
-    match audience {
+fn wider(audience: &Audience) -> Option<Audience> {
+    match *audience {
         // Others forward the message.
         Audience::One(_) => Some(Audience::Everyone),
         Audience::Worker(worker) => Some(Audience::Group(wire::group(worker))),
-        Audience::Everyone | Audience::Group(_) | Audience::Private(_) => None,
+        Audience::Everyone | Audience::Group(_) | Audience::Private(_) | Audience::Chosen { .. } => None,
     }
 }

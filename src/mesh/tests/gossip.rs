@@ -333,8 +333,9 @@ async fn a_peer_that_subscribes_to_the_topic_of_another_worker_hears_nothing_the
     let topics = crate::gossip::Topics::new("test");
     // Worker 21 is not connected, and its message must not fall back to its group.
     for audience in [Audience::Private(w.id()), Audience::Group(wire::group(id(21))), Audience::Everyone] {
-        spy.behaviour_mut().subscribe(&topics.part(Topic::Announcements, audience)).unwrap();
+        spy.behaviour_mut().subscribe(&topics.part(Topic::Announcements, &audience)).unwrap();
     }
+    spy.behaviour_mut().subscribe(&topics.chosen()).unwrap();
     spy.dial(addresses(&[&a])[0].parse::<libp2p::Multiaddr>().unwrap()).unwrap();
     let first_heard = async {
         loop {
@@ -346,10 +347,31 @@ async fn a_peer_that_subscribes_to_the_topic_of_another_worker_hears_nothing_the
     let announce = async {
         eventually("both are subscribed", || count(&a, Topic::Announcements, |stats| stats.mesh_peers) == 2).await;
         for to in [w.id(), id(21)] {
-            a.handle.publish_to(Topic::Announcements, Audience::Private(to), Bytes::from_static(b"private")).unwrap();
+            a.handle
+                .publish_to(
+                    Topic::Announcements,
+                    Audience::Chosen { workers: vec![to], is_private: true },
+                    Bytes::from_static(b"private"),
+                )
+                .unwrap();
         }
         assert_eq!(hear(&mut w, Topic::Announcements).await.body, "private");
         say(&a, Topic::Announcements, b"public");
     };
     assert_eq!(tokio::join!(first_heard, announce).0, b"public");
+}
+
+#[tokio::test]
+async fn one_message_reaches_the_chosen_workers_and_none_that_was_chosen_before() {
+    let a = node(1, coordinator()).await;
+    let mut workers = [node(20, worker(&[&a])).await, node(21, worker(&[&a])).await, node(22, worker(&[&a])).await];
+    eventually("all are subscribed", || count(&a, Topic::Announcements, |stats| stats.mesh_peers) == 3).await;
+    for (body, chosen) in [("first", [0, 1]), ("second", [1, 2]), ("third", [0, 2])] {
+        let audience = Audience::Chosen { workers: chosen.map(|n| workers[n].id()).into(), is_private: true };
+        a.handle.publish_to(Topic::Announcements, audience, body.into()).unwrap();
+        for n in chosen {
+            assert_eq!(hear(&mut workers[n], Topic::Announcements).await.body, body);
+        }
+    }
+    assert_eq!(count(&a, Topic::Announcements, |stats| stats.messages_out), 3);
 }

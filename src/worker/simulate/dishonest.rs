@@ -76,7 +76,7 @@ impl DishonestWorker {
 
     /// Sends a request. True if every item was accepted.
     async fn ask(&self, coordinator: PeerId, body: Body) -> bool {
-        let bytes = wire::encode(&proto::WorkerRequest { body: Some(body), inquiry: None });
+        let bytes = wire::encode(&proto::WorkerRequest { body: Some(body), ..Default::default() });
         let answer = self.mesh.request(coordinator, Lane::Worker, bytes, ANSWER_LIMIT).await;
         let reply = answer.ok().and_then(wire::decode::<proto::WorkerReply>);
         reply.is_some_and(|reply| !reply.items.is_empty() && reply.items.iter().all(|item| item.accepted))

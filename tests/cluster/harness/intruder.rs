@@ -75,7 +75,7 @@ impl Intruder {
     }
 
     async fn say(&self, node: PeerId, body: Body) -> Option<proto::WorkerReply> {
-        let bytes = wire::encode(&proto::WorkerRequest { body: Some(body), inquiry: None });
+        let bytes = wire::encode(&proto::WorkerRequest { body: Some(body), ..Default::default() });
         wire::decode(self.mesh.request(node, Lane::Worker, bytes, ANSWER).await.ok()?)
     }
 

@@ -22,6 +22,7 @@ fn heard(instant: Instant, started: u64, seq: u64) -> LastHeartbeat {
         running: vec![],
         progress: Arc::default(),
         stopping: false,
+        rests: false,
         paused: false,
         cannot_run: false,
         unavailable: vec![],

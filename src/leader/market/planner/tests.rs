@@ -9,6 +9,7 @@ use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, fixtures};
 use super::*;
 
 mod backfill;
+mod crowd;
 
 const WORKER: WorkerId = PeerId([1; 32]);
 
@@ -20,11 +21,15 @@ fn unwanted(planner: &mut RoundPlanner, state: &State, response_rate: ResponseRa
 }
 
 fn plan(planner: &mut RoundPlanner, state: &State, now: Instant) -> Round {
-    let (fresh, pending_awards) = (state.workers().map(|worker| worker.id).collect(), PendingAwards::default());
+    plan_among(planner, state, now, &Attendance::of(state.workers().map(|worker| worker.id).collect()))
+}
+
+fn plan_among(planner: &mut RoundPlanner, state: &State, now: Instant, fresh: &Attendance) -> Round {
+    let pending_awards = PendingAwards::default();
     let input = PlannerInput {
         now,
         at: state.now(),
-        fresh: &fresh,
+        fresh,
         pending_awards: &pending_awards,
         offline_after: Duration::from_secs(4),
         announced_max: 512,
