@@ -1,4 +1,4 @@
-# Three nodes and two workers. They need the Secret ciro-secret: see docs/guides/deploy.md.
+# Three nodes and two workers. They need the Secret ciro-secret: see docs/guides/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [ciro.yaml]

@@ -140,7 +140,7 @@ groups:
         annotations:
           summary: The certificate of {{ $labels.instance }} expires soon
           description: The certificate of the API expires in {{ $value | humanizeDuration }}. Replace its files; a restart is not needed.
-          runbook_url: docs/guides/access.md#https-and-a-proxy-in-front
+          runbook_url: docs/guides/https.md#https-and-a-proxy-in-front
 
       - alert: CiroLogLost
         expr: increase(ciro_log_lines_lost_total[15m]) > 0
@@ -162,7 +162,7 @@ groups:
         annotations:
           summary: Jobs wait, and no worker has one
           description: '{{ $value }} jobs wait. `ciro-coordinator job explain ID` says why one of them does. Start workers that fit.'
-          runbook_url: docs/guides/workers.md#which-jobs-a-worker-bids-for
+          runbook_url: docs/reference/worker.md#which-jobs-a-worker-bids-for
 
       - alert: CiroNoWorkerFits
         expr: max by (job) (ciro_job_unmatched_seconds) > 600
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: 'The history lacks the jobs of the last {{ $value | humanizeDuration }}'
           description: The nodes keep them meanwhile. `ciro-coordinator history status` on the leader names the cause.
-          runbook_url: docs/guides/history.md#failures
+          runbook_url: docs/reference/history.md#failures
 
       - alert: CiroHistoryLoses
         expr: min by (job) (ciro_history_backlog_bytes / (ciro_history_backlog_limit_bytes > 0)) > 0.8 or min by (job) (increase(ciro_history_lost_total[15m])) > 0
@@ -255,4 +255,4 @@ groups:
         annotations:
           summary: The history loses jobs, or will soon
           description: The nodes can not keep more jobs for the database. Bring it back, or raise history.backlog_mb.
-          runbook_url: docs/guides/history.md#failures
+          runbook_url: docs/reference/history.md#failures

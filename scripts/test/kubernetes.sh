@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The step `kubernetes` of test.sh: the helm commands of docs/guides/deploy.md against a real API server and controller.
+# The step `kubernetes` of test.sh: the helm commands of docs/guides/kubernetes.md against a real API server and controller.
 # No kubelet runs, so this script marks pods as ready.
 
 step_kubernetes() {
@@ -9,7 +9,7 @@ step_kubernetes() {
   export KUBECONFIG=$SITE/kubeconfig REGISTRY=registry.example
   start_control_plane && ln -s "$ROOT/deploy" "$SITE" && cd "$SITE" || return
   step 'install, grow, and upgrade'
-  eval "$(sed -n '/^cat >ciro.yaml/,/^helm /p' "$ROOT/docs/guides/deploy.md")" >/dev/null && pods_become_ready 3 || return
+  eval "$(sed -n '/^cat >ciro.yaml/,/^helm /p' "$ROOT/docs/guides/kubernetes.md")" >/dev/null && pods_become_ready 3 || return
   kubectl get secret ciro-tls -o jsonpath='{.data}' >certificate.json
   sed -i 's/replicas: 3/replicas: 5/' ciro.yaml && upgrade_chart && pods_become_ready 5 || return
   refuses '5 nodes run' helm upgrade ciro "$CHART" --set image.tag=next || return
@@ -59,7 +59,7 @@ start_control_plane() {
 }
 
 # The guide's command, with further options.
-upgrade_chart() { eval "$(grep -m 1 '^helm ' "$ROOT/docs/guides/deploy.md")" '"$@"' >/dev/null; }
+upgrade_chart() { eval "$(grep -m 1 '^helm ' "$ROOT/docs/guides/kubernetes.md")" '"$@"' >/dev/null; }
 
 # refuses WORDS COMMAND...
 refuses() {

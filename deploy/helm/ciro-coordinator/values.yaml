@@ -1,4 +1,4 @@
-# See docs/guides/deploy.md.
+# See docs/guides/kubernetes.md.
 
 image:
   # Build it with `docker build`, and push it to a registry that your cluster can read.
