@@ -26,6 +26,7 @@ impl Answers {
         match Question::decode(&question).ok_or("malformed question")? {
             Question::Job { id, applied } => jobs::answer_about_job(context.clone(), tasks, id, applied).await,
             Question::Callback { event } => jobs::answer_about_callback(context, event),
+            Question::TooLow => Ok(jobs::too_low::answer(context)),
             Question::View { own } => member_views::answer(context, &own),
         }
     }

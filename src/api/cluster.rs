@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::member_body::{MemberBody, StorageBody, dead_voters};
+use super::member_body::{MemberBody, StorageBody};
 use super::params::{PEER_ID, looks_like_peer_id};
 use super::problem::{Code, Problem};
 use super::request::Request;
@@ -131,16 +131,18 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     let ids = |voter| -> Vec<String> {
         status.members.iter().filter(|member| member.voter == voter).map(|member| member.id.to_string()).collect()
     };
+    let members = member_views::complete_members(&api.context, status.leader);
+    let dead_voters = members.iter().filter(|it| it.voter && it.dead == Some(true)).map(|it| it.id.clone()).collect();
     respond::json(&ClusterBody {
         node_id: status.node.to_string(),
         role: status.role.as_str(),
         term: status.term,
         leader_id: status.leader.map(|leader| leader.to_string()),
         last_leader_id: api.elections.last_leader(),
-        members: member_views::complete_members(&api.context, status.leader),
+        members,
         voters: ids(true),
         learners: ids(false),
-        dead_voters: Some(dead_voters(&status)),
+        dead_voters: Some(dead_voters),
         change_in_flight: in_flight.map(|(node, what)| format!("{what} {node}")),
         removed: status.removed,
         applied_index: status.applied,

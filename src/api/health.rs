@@ -231,7 +231,9 @@ fn mesh(api: &Api, status: &consensus::Status) -> Component {
         let what = "two processes use its key: find and stop the copy of its data directory";
         return Component::new(Condition::Degraded, format!("member {}: {what}", member.id));
     }
-    let missing: Vec<_> = others.iter().filter(|member| !api.context.mesh.is_connected(member.id)).collect();
+    let is_dead = |member| super::member_views::is_reported_dead(&api.context, status.leader, member);
+    let missing: Vec<_> =
+        others.iter().filter(|member| !api.context.mesh.is_connected(member.id) || is_dead(member.id)).collect();
     let connected = format!("{} of {} other members are connected", others.len() - missing.len(), others.len());
     if let Some(member) = missing.first() {
         let advice = "if it runs, open its network.p2p_port, or set network.external_addresses on it";

@@ -16,9 +16,11 @@ mod filter;
 pub(crate) mod inputs;
 mod list;
 mod logs;
+mod narrowing;
 mod newest;
 pub(crate) mod openai;
 mod output;
+mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod read;
 pub mod receipt;
@@ -30,6 +32,8 @@ mod runs;
 mod secrets;
 mod submit;
 mod summary;
+pub(crate) mod too_low;
+mod totals;
 mod types;
 
 pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_about_callback};
@@ -272,6 +276,7 @@ fn parts() -> Vec<Route> {
         .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::ArchiveDamaged]),
         output(),
         logs::route(),
+        pipeline::route(),
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)
             .fresh()
             .answers::<events_body::JobEvents>(200, "All changes of the job's state, oldest first")

@@ -51,6 +51,7 @@ mod request;
 mod respond;
 mod route;
 mod router;
+mod search;
 mod separate_cluster;
 mod server;
 mod session;
@@ -225,6 +226,7 @@ struct Api {
     callback_questions: Arc<Semaphore>,
     contract: Arc<openapi::Contract>,
     job_summary: Arc<jobs::SummaryCache>,
+    too_low: Arc<jobs::too_low::Cache>,
     elections: Arc<elections::Elections>,
     cluster_warning: Arc<separate_cluster::WarningCache>,
     access: Arc<access::Counters>,
@@ -243,6 +245,7 @@ impl Api {
             callback_questions: Arc::new(Semaphore::new(jobs::CALLBACK_QUESTIONS_MAX)),
             contract: Arc::new(openapi::Contract::of(routes, &context.info.version, &context.limits)),
             job_summary: Arc::default(),
+            too_low: Arc::default(),
             elections: elections::Elections::watch(context.client.clone(), &tasks),
             cluster_warning: Arc::default(),
             access: Arc::default(),

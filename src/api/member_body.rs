@@ -22,7 +22,7 @@ pub struct MemberBody {
     pub newest_level: Option<u32>,
     /// Milliseconds since the leader last heard the member; null unless the leader tells.
     pub silent_ms: Option<u64>,
-    /// Whether the member counts as dead because of its silence. Nodes that do not lead judge by their own connections.
+    /// Whether the member counts as dead because of its silence. Unless the leader tells, by this node's connections.
     pub dead: Option<bool>,
     /// Milliseconds for which the member has lagged behind the leader; null unless the leader tells.
     pub behind_ms: Option<u64>,

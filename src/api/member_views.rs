@@ -102,6 +102,13 @@ pub fn api_urls(context: &Context) -> BTreeMap<String, String> {
     all.filter_map(|(id, url)| Some((id.to_string(), url.clone()?))).collect()
 }
 
+/// Whether the leader has just told that a member is dead. A connection to it may still look alive.
+pub fn is_reported_dead(context: &Context, leader: Option<NodeId>, member: NodeId) -> bool {
+    let views = context.member_views.views.lock();
+    let fresh = leader.and_then(|leader| views.get(&leader)).filter(|(at, _)| at.elapsed() < OLD_AFTER);
+    fresh.is_some_and(|(_, view)| view.members.iter().any(|it| it.dead == Some(true) && it.id == member.to_string()))
+}
+
 /// The members, with what they and the leader have just told.
 pub fn complete_members(context: &Context, leader: Option<NodeId>) -> Vec<MemberBody> {
     let (own, mut urls) = (View::of(context), api_urls(context));
@@ -115,6 +122,7 @@ pub fn complete_members(context: &Context, leader: Option<NodeId>) -> Vec<Member
             matched_index: told.matched_index,
             lag: told.lag,
             silent_ms: told.silent_ms,
+            dead: told.dead,
             behind_ms: told.behind_ms,
             api_url: urls.remove(&member.id),
             storage: view.map(|view| view.storage.clone()),

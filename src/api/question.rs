@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ciro_domain::JobId;
 
 const VIEW_PREFIX: &[u8] = b"the view of a member:";
+const TOO_LOW: &[u8] = b"jobs whose price is too low";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Question {
@@ -16,6 +17,8 @@ pub enum Question {
     Callback { event: u64 },
     /// A member's view of itself. `own` is the asking node's view, in JSON.
     View { own: Bytes },
+    /// The waiting jobs whose price is too low.
+    TooLow,
 }
 
 impl Question {
@@ -23,11 +26,15 @@ impl Question {
         match self {
             Self::Job { id, applied } => [&id.0[..], &applied.to_be_bytes()].concat().into(),
             Self::Callback { event } => Bytes::copy_from_slice(&event.to_be_bytes()),
+            Self::TooLow => Bytes::from_static(TOO_LOW),
             Self::View { own } => [VIEW_PREFIX, own].concat().into(),
         }
     }
 
     pub fn decode(bytes: &Bytes) -> Option<Self> {
+        if bytes == TOO_LOW {
+            return Some(Self::TooLow);
+        }
         if bytes.starts_with(VIEW_PREFIX) {
             return Some(Self::View { own: bytes.slice(VIEW_PREFIX.len()..) });
         }

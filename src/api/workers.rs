@@ -3,12 +3,12 @@
 mod earnings;
 pub mod regions;
 mod registration;
+mod reputation;
 
 use ciro_base::clock;
 use ciro_base::soft_state::LastHeartbeat;
 use ciro_domain::access::Right;
-use ciro_domain::reputation::{Change, Fact, Rules};
-use ciro_domain::worker::{Capabilities, Liveness, Location, REPUTATION_START, Tee, WorkerState};
+use ciro_domain::worker::{Capabilities, Liveness, Location, Tee, WorkerState};
 use ciro_domain::worker_health::HealthProblem;
 use ciro_domain::{Command, State, Worker, WorkerId};
 use serde::Serialize;
@@ -17,6 +17,7 @@ use warp::http::Method;
 use warp::reply::Response;
 
 use self::registration::Registration;
+use self::reputation::ReputationBody;
 use super::decode;
 use super::jobs::inputs::ResourcesBody;
 use super::pagination::{self, Page, after};
@@ -45,6 +46,11 @@ pub fn routes() -> Vec<Route> {
                 "state",
                 Kind::Choice(states),
                 "Only workers in this state. active (the default): all but offline and banned ones.",
+            ))
+            .param(Param::new(
+                "search",
+                Kind::Text(1_024),
+                "Only workers with this text in their name, or this short id.",
             ))
             .param(Param::new("region", Kind::Text(64), "Only workers in this region."))
             .param(Param::new("group_by", Kind::Choice(vec!["region"]), "region: order the workers by region."))
@@ -272,6 +278,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
             wanted => state.as_str() == wanted,
         };
         in_state
+            && request.text("search").is_none_or(|text| crate::search::finds_worker(worker, text))
             && region.is_none_or(|region| region == worker.location.region)
             && job_type.is_none_or(|kind| worker.capabilities.job_types.iter().any(|known| known == kind))
     };
@@ -370,69 +377,6 @@ struct HeartbeatBody {
     version: String,
 }
 
-/// How the reputation was calculated: it begins at `start`, changes with the outcome of jobs, and slowly returns to
-/// `start`.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Reputation)]
-struct ReputationBody {
-    #[schema(minimum = 0, maximum = 1000)]
-    score: u32,
-    start: u32,
-    completed: u64,
-    failed: u64,
-    /// Number of attempts whose lease expired or whose worker went offline.
-    lost: u64,
-    /// Until then, the worker gets no jobs.
-    #[schema(format = DateTime)]
-    banned_until: Option<String>,
-    /// The last changes, oldest first, without the hourly return towards `start`.
-    changes: Vec<ChangeBody>,
-    /// The change for each kind of event; the same on every node.
-    rules: Vec<RuleBody>,
-}
-
-/// A kind of event, and the change that it causes.
-#[derive(Serialize, ToSchema)]
-#[schema(as = ReputationRule)]
-struct RuleBody {
-    fact: &'static str,
-    delta: i16,
-    about: &'static str,
-}
-
-impl RuleBody {
-    fn all(rules: &Rules) -> Vec<Self> {
-        let rule = |fact: Fact| Self { fact: fact.as_str(), delta: rules.delta(fact), about: fact.about() };
-        Fact::ALL.into_iter().map(rule).collect()
-    }
-}
-
-/// One or several consecutive events of the same kind that changed the reputation.
-#[derive(Serialize, ToSchema)]
-#[schema(as = ReputationChange)]
-struct ChangeBody {
-    times: u32,
-    /// Time of the last of these events, to which `job_id` belongs as well.
-    #[schema(format = DateTime)]
-    at: String,
-    #[schema(format = "uuid")]
-    job_id: String,
-    #[schema(pattern = "^(completed|failed_by_worker|failed_by_job|timed_out|lost|declined|late|wrong_result)$")]
-    fact: &'static str,
-    /// The change by each of these events, according to the rules at that time.
-    delta: i16,
-    /// The score after the last of these events.
-    score: u32,
-}
-
-impl ChangeBody {
-    fn of(change: &Change) -> Self {
-        let Change { times, at, job, fact, delta, value } = *change;
-        let (at, job_id) = (json_format::time(at), job.to_string());
-        Self { times, at, job_id, fact: fact.as_str(), delta, score: value }
-    }
-}
-
 async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.worker()?;
     let heard = api.context.heartbeats.get(id);
@@ -452,16 +396,7 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
                 .map(HealthProblem::as_str)
                 .collect(),
             heartbeat: heard.map(|heard| HeartbeatBody::of(heard, silence_ms)),
-            reputation: ReputationBody {
-                score: worker.reputation,
-                start: REPUTATION_START,
-                completed: worker.completed,
-                failed: worker.failed,
-                lost: worker.lost,
-                banned_until: worker.banned_until.map(json_format::time),
-                changes: worker.changes.iter().map(ChangeBody::of).collect(),
-                rules: RuleBody::all(state.rules()),
-            },
+            reputation: ReputationBody::of(worker, state.rules()),
         })
     });
     respond::json(&body.ok_or_else(|| unknown(id))?)

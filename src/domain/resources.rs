@@ -44,12 +44,22 @@ impl Resources {
     }
 }
 
-/// Such as `cpus 0.5, ram 512 MiB, gpus 1`.
+/// Such as `0.5 CPUs, 512 MiB, 1 GPU`.
 impl std::fmt::Display for Resources {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let cpus = format!("{}.{:03}", self.millicpus / 1_000, self.millicpus % 1_000);
         let cpus = cpus.trim_end_matches('0').trim_end_matches('.');
-        write!(f, "cpus {cpus}, ram {} MiB, gpus {}", self.ram_mb, self.gpus)
+        if self.millicpus > 0 {
+            write!(f, "{cpus} {}, ", if cpus == "1" { "CPU" } else { "CPUs" })?;
+        }
+        if self.ram_mb > 0 {
+            write!(f, "{} MiB, ", self.ram_mb)?;
+        }
+        match self.gpus {
+            0 => write!(f, "no GPU"),
+            1 => write!(f, "1 GPU"),
+            gpus => write!(f, "{gpus} GPUs"),
+        }
     }
 }
 

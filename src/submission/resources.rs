@@ -122,10 +122,10 @@ mod tests {
     #[test]
     fn an_image_always_reserves_and_a_named_card_is_reserved() {
         let reserved = |fields| check(fields).unwrap().resources().unwrap().to_string();
-        assert_eq!(reserved(r#""image": "python""#), "cpus 1, ram 1024 MiB, gpus 0");
-        assert_eq!(reserved(r#""resources": {"cpus": 0.25, "ramMb": "64"}"#), "cpus 0.25, ram 64 MiB, gpus 0");
-        assert_eq!(reserved(r#""resources": {"gpu_model": "H100"}"#), "cpus 0, ram 0 MiB, gpus 1");
-        assert!(reserved(r#""image": "a", "requirements": {"min_gpu_memory_gb": 24}"#).ends_with("gpus 1"));
+        assert_eq!(reserved(r#""image": "python""#), "1 CPU, 1024 MiB, no GPU");
+        assert_eq!(reserved(r#""resources": {"cpus": 0.25, "ramMb": "64"}"#), "0.25 CPUs, 64 MiB, no GPU");
+        assert_eq!(reserved(r#""resources": {"gpu_model": "H100"}"#), "1 GPU");
+        assert!(reserved(r#""image": "a", "requirements": {"min_gpu_memory_gb": 24}"#).ends_with("1 GPU"));
         assert_eq!(check(r#""requirements": {"min_gpu_memory_gb": 24}"#).unwrap().resources(), None);
     }
 

@@ -78,7 +78,11 @@ impl Things {
         let empty_file = ciro_domain::Digest::of(b"").to_string();
         let path = pattern.replace("{id}", id).replace("{node_id}", &self.node).replace("{sha256}", &empty_file);
         let path = path.replace("{file}", "app.js").replace("/upload", "/upload?size=0");
-        if matches!(pattern, "/jobs/cancel" | "/jobs/retry") { path + "?tag=none" } else { path }
+        match pattern {
+            "/jobs/cancel" | "/jobs/retry" => path + "?tag=none",
+            "/jobs/results" => format!("{path}?ids={id}"),
+            _ => path,
+        }
     }
 
     fn body(&self, pattern: &str) -> Option<Value> {

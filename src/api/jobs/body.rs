@@ -48,6 +48,10 @@ pub struct JobBody {
     /// The worker that runs the job or ran it last. With redundancy, this field, `assigned_at` and `started_at`
     /// describe the run whose result counts, or the newest active run; `runs` lists all.
     worker_id: Option<String>,
+    /// The owner's label for that worker, which need not be unique.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    worker_name: Option<String>,
     /// Whether that worker was trusted during its run.
     worker_trusted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -260,6 +264,7 @@ impl JobBody {
             max_attempts: job.spec.retry.max_attempts,
             failures: job.failures,
             worker_id: run.worker.map(|worker| worker.to_string()),
+            worker_name: run.worker.and_then(|id| state.worker(id)?.capabilities.name()).map(str::to_owned),
             worker_trusted: job.has_trusted_worker(),
             check: CheckBody::of(state, job),
             check_of: job.spec.check_of().map(|of| of.job.to_string()),

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::children;
+use super::explain::Reasons;
 use super::filter::{self, Filter};
 use super::submit::CANCEL_REASON;
 use crate::access::{Need, Payer};
@@ -74,7 +75,7 @@ struct Changed {
 
 fn named(request: &Request) -> Result<Option<Vec<JobId>>, Problem> {
     let Named { ids } = if request.body.is_empty() { Named::default() } else { decode::json(&request.body)? };
-    if ids.is_none() && filter::params().iter().all(|param| request.text(param.name).is_none()) {
+    if ids.is_none() && !filter::is_given(request) {
         let problem = Problem::new(Code::MissingField, "neither ids nor a filter is given").field("ids");
         return Err(problem.hint("For all jobs, add state=all."));
     }
@@ -83,8 +84,14 @@ fn named(request: &Request) -> Result<Option<Vec<JobId>>, Problem> {
 }
 
 /// The jobs that the request would change, in the order in which it does.
-fn matching(state: &State, request: &Request, change: Change, ids: Option<Vec<JobId>>) -> Vec<JobId> {
-    let (filter, now) = (Filter::or_all_states(request), clock::now());
+fn matching(
+    state: &State,
+    mut reasons: Reasons<'_>,
+    request: &Request,
+    change: Change,
+    ids: Option<Vec<JobId>>,
+) -> Vec<JobId> {
+    let (filter, now) = (Filter::or_all_states(request).narrowed(request, state, &mut reasons), clock::now());
     let ids = ids.map(std::collections::BTreeSet::from_iter);
     let applies = |job: &Job| match change {
         _ if job.spec.check_of().is_some() => false,
@@ -117,7 +124,10 @@ async fn run(api: Api, request: Request, change: Change) -> Result<Response, Pro
     let (view, caller) = (api.client().view(), request.caller.clone());
     let is_dry = request.text("dry_run") == Some("true");
     let filter: Vec<String> = request.query.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let mut jobs = api.run_blocking(move || matching(&view, &request, change, ids)).await?;
+    let (context, too_low) = (std::sync::Arc::clone(&api.context), super::too_low::jobs(&api).await);
+    let mut jobs = api
+        .run_blocking(move || matching(&view, Reasons::new(&context, &view, &too_low), &request, change, ids))
+        .await?;
     let mut answer = Changed { matched: jobs.len(), changed: 0, refused: 0, first_refusal: None, next_cursor: None };
     if is_dry || jobs.is_empty() {
         return respond::json(&answer);

@@ -37,8 +37,8 @@ use ciro_base::clock;
 use ciro_domain::queue_position::QueuePosition;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
-pub use reasons::Reasons;
 use reasons::why_pending;
+pub use reasons::{Reasons, is_too_low};
 use relaxations::ChangeBody;
 
 use super::checks::{self, CheckBody};
@@ -280,7 +280,7 @@ fn named_module_note(module: Digest) -> String {
 
 fn why(job: &Job) -> (&'static str, String) {
     let attempt = job.leading_run().map_or(job.attempt, |run| run.attempt);
-    let by = job.leading_run().map_or_else(String::new, |run| format!(" by worker {}", run.award.worker));
+    let by = job.leading_run().map_or_else(String::new, |run| format!(" on worker {}", run.award.worker));
     let error = job.error.as_ref().map_or_else(String::new, |error| match error.detail.is_empty() {
         true => format!(": {}", error.code),
         false => format!(": {} ({})", error.detail, error.code),
@@ -290,6 +290,7 @@ fn why(job: &Job) -> (&'static str, String) {
         JobState::Assigned => format!("attempt {attempt} is assigned and not yet started{by}"),
         JobState::Running => format!("attempt {attempt} is running{by}"),
         JobState::Completed => format!("attempt {attempt} delivered the result"),
+        JobState::Failed if job.attempt == 0 => format!("the job failed before it could run{error}"),
         JobState::Failed if job.attempt == 1 => format!("the job failed after 1 attempt{error}"),
         JobState::Failed => format!("the job failed after {} attempts{error}", job.attempt),
         JobState::Cancelled => format!("the job was cancelled{error}"),

@@ -1,5 +1,6 @@
 //! The filter of a list of jobs, for jobs in memory, in segments and in the history alike.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ciro_base::clock;
@@ -17,7 +18,7 @@ use crate::json_format;
 use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
 
-pub(super) fn params() -> [Param; 13] {
+pub(super) fn params() -> [Param; 18] {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     let callbacks = vec!["not_due", "waiting", "delivered", "given_up"];
     [
@@ -25,7 +26,7 @@ pub(super) fn params() -> [Param; 13] {
             "state",
             Kind::Choices(states),
             "Only jobs in these states. active: all that have not ended. That is the default, unless another filter is \
-             about the id or the end of a job.",
+             about the id, the name or the end of a job.",
         ),
         Param::new(
             "dead",
@@ -33,6 +34,15 @@ pub(super) fn params() -> [Param; 13] {
             "true: only failed jobs that can be retried, that is, whose deadline has not passed.",
         ),
         Param::new("id", Kind::IdPart, "Only jobs whose id begins or ends with these 6 or more digits."),
+        Param::new("name", Kind::Text(1_024), "Only jobs with exactly this name."),
+        Param::new(
+            "search",
+            Kind::Text(1_024),
+            "Only jobs with this text in their name, or with this tag, type or short id.",
+        ),
+        Param::new("reason", Kind::Name, "Only jobs that wait for this reason, as in their explanation."),
+        Param::new("pipeline", Kind::JobId, "Only jobs in memory that are in the pipeline of this job."),
+        Param::new("level", Kind::Integer { min: 0, max: 255 }, "With pipeline: only the jobs at this level."),
         Param::new("type", Kind::Name, "Only jobs of this type."),
         Param::new("worker", Kind::PeerId, "Only jobs whose current or last run is by this worker."),
         Param::new("client", Kind::Text(66), "Only jobs with this client or client_address."),
@@ -51,6 +61,10 @@ pub(super) struct Filter {
     scope: Scope,
     states: Vec<JobState>,
     id: Option<IdPart>,
+    name: Option<String>,
+    search: Option<(String, Option<IdPart>)>,
+    /// The jobs that pass the filters which depend on other jobs or on workers: see [`Self::narrowed`].
+    pub only: Option<BTreeSet<JobId>>,
     error: Option<String>,
     exit_code: Option<u64>,
     callback: Option<String>,
@@ -70,7 +84,9 @@ impl Filter {
         let owned = |name| request.text(name).map(str::to_owned);
         let dead = request.text("dead") == Some("true");
         let wants_ended = request.text("order") == Some("ended") || request.text("until").is_some();
-        let is_about_ends = ["id", "error", "exit_code", "callback"].iter().any(|name| request.text(name).is_some());
+        let is_about_ends = ["id", "name", "search", "pipeline", "error", "exit_code", "callback"]
+            .iter()
+            .any(|name| request.text(name).is_some());
         let usual = if wants_ended || is_about_ends { "all" } else { "active" };
         let named = request.text("state").unwrap_or(if dead { "failed" } else { usual });
         let is_named = |state: &JobState| {
@@ -82,6 +98,9 @@ impl Filter {
             scope: request.caller.scope,
             states: JobState::ALL.into_iter().filter(is_named).collect(),
             id: request.text("id").and_then(IdPart::parse),
+            name: owned("name"),
+            search: request.text("search").map(|text| (text.to_owned(), IdPart::parse(text))),
+            only: ["reason", "pipeline", "level"].iter().find_map(|name| request.text(name)).map(|_| BTreeSet::new()),
             error: owned("error"),
             exit_code: request.integer("exit_code"),
             callback: owned("callback"),
@@ -105,6 +124,8 @@ impl Filter {
     pub(super) fn takes(&self, job: &Job) -> bool {
         let exit_code = || job.error.as_ref()?.exit_code()?.try_into().ok();
         self.may_take(job.id, job.state)
+            && self.name.as_deref().is_none_or(|name| job.spec.name() == Some(name))
+            && self.search.as_ref().is_none_or(|(text, id)| finds(job, text) || id.is_some_and(|id| id.is_in(job.id)))
             && self.error.as_ref().is_none_or(|code| job.error.as_ref().is_some_and(|error| error.code == *code))
             && self.exit_code.is_none_or(|code| exit_code() == Some(code))
             && self.callback.as_ref().is_none_or(|state| CallbackBody::of(job).is_some_and(|it| it.state == state))
@@ -141,13 +162,23 @@ impl Filter {
 
     /// Whether the list may contain a job with this id and state. The index of the archive has both.
     pub(super) fn may_take(&self, id: JobId, state: JobState) -> bool {
-        self.id.is_none_or(|part| part.is_in(id)) && self.states.contains(&state)
+        self.id.is_none_or(|part| part.is_in(id))
+            && self.states.contains(&state)
+            && self.only.as_ref().is_none_or(|only| only.contains(&id))
     }
 
     /// Whether the list may contain jobs that have ended.
     pub(super) fn wants_finished(&self) -> bool {
         self.states.iter().any(|state| state.is_final())
     }
+}
+
+pub(super) fn is_given(request: &Request) -> bool {
+    params().iter().any(|param| request.text(param.name).is_some())
+}
+
+fn finds(job: &Job, text: &String) -> bool {
+    crate::search::has_part(job.spec.name(), text) || job.spec.kind == *text || job.spec.tags.contains(text)
 }
 
 /// Whether the job has this client address, or was submitted with a token of the client with this name.

@@ -9,6 +9,7 @@ use warp::reply::Response;
 use super::body::{JobBody, JobList};
 use super::explain::Reasons;
 use super::filter::Filter;
+use super::too_low::{self, TooLow};
 use super::{archived, ended, newest};
 use crate::pagination::{Page, after};
 use crate::problem::{Code, Problem};
@@ -21,16 +22,22 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
         let problem = Problem::new(Code::InvalidField, "cursor is that of a list in another order");
         return Err(problem.field("cursor").hint("Repeat the parameters of the first page."));
     }
+    if is_by_end && request.text("pipeline").is_some() {
+        return Err(Problem::new(Code::InvalidField, "a pipeline cannot be listed in this order").field("order"));
+    }
     if is_by_end {
         return respond::json(&ended::list(&api, &request).await?.for_caller(&request.caller));
     }
+    let too_low = too_low::jobs(&api).await;
     let (view, context) = (api.client().view(), Arc::clone(&api.context));
     // The filter may have to check every job before it finds a match.
-    api.run_blocking(move || respond::json(&page(&view, &context, &request)?.for_caller(&request.caller))).await?
+    api.run_blocking(move || respond::json(&page(&view, &context, &too_low, &request)?.for_caller(&request.caller)))
+        .await?
 }
 
-fn page(view: &State, context: &Context, request: &Request) -> Result<JobList, Problem> {
-    let filter = Filter::of(request);
+fn page(view: &State, context: &Context, too_low: &TooLow, request: &Request) -> Result<JobList, Problem> {
+    let mut reasons = Reasons::new(context, view, too_low);
+    let filter = Filter::of(request).narrowed(request, view, &mut reasons);
     let mut page = Page::of(request);
     let start = after(request).map(JobId);
     match request.text("order") {
@@ -40,7 +47,7 @@ fn page(view: &State, context: &Context, request: &Request) -> Result<JobList, P
         _ => fill(&mut page, view, &filter, view.active_jobs_after(start)),
     }
     let (mut jobs, next_cursor) = page.finish();
-    let mut reasons = Reasons::new(context, view);
+
     for body in &mut jobs {
         body.reason = body.id.parse().ok().and_then(|id| reasons.of(view.job(id)?));
     }

@@ -10,7 +10,11 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::error_body::ErrorBody;
 use super::explain::Reasons;
+use super::filter::{self, Filter};
+use super::too_low::{self, TooLow};
+use super::totals::{Batches, Counts, TaggedJobs, Totals, by_state};
 use crate::access::{Need, Scope};
 use crate::problem::Problem;
 use crate::request::Request;
@@ -27,7 +31,11 @@ pub type Cache = tokio::sync::Mutex<Option<(Instant, Arc<Summary>)>>;
 
 pub(super) fn route() -> Route {
     Route::get(Need::SeeJobs, "/jobs/summary", "Count waiting and failed jobs by their reasons", get)
-        .answers::<Summary>(200, "The largest 50 groups of each kind, of jobs in memory. Up to 2 s old")
+        .params(filter::params())
+        .answers::<Summary>(
+            200,
+            "The largest 50 groups of each kind, of jobs in memory. Without a filter up to 2 s old",
+        )
 }
 
 #[derive(Serialize, ToSchema)]
@@ -37,23 +45,28 @@ pub struct Summary {
     counts: BTreeMap<&'static str, usize>,
     waiting: Vec<GroupBody>,
     failed: Vec<GroupBody>,
+    /// The 50 tags that were used last.
+    batches: Vec<TaggedJobs>,
+    /// Null without a filter.
+    totals: Option<Totals>,
 }
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = JobGroup)]
 struct GroupBody {
     r#type: String,
-    /// For waiting jobs the `reason` of their explanation, or `unknown`; for failed ones the code of their error. Only
-    /// the leader knows price_too_low.
+    /// For waiting jobs the `reason` of their explanation, or `unknown`; for failed ones the code of their error.
     reason: String,
     exit_code: Option<i32>,
     count: usize,
     /// Since when the example waits, or when it failed.
     #[schema(format = DateTime)]
     oldest_at: String,
-    /// The oldest job. Of waiting jobs, the oldest that is first in its queue.
+    /// The oldest job.
     #[schema(format = "uuid")]
     example_id: String,
+    example_name: Option<String>,
+    example_error: Option<ErrorBody>,
 }
 
 /// By type, reason and exit code: the number of jobs, and the oldest of them.
@@ -63,13 +76,13 @@ struct Groups<'a>(BTreeMap<Key<'a>, (usize, (Timestamp, JobId))>);
 type Key<'a> = (&'a str, &'a str, Option<i32>);
 
 impl<'a> Groups<'a> {
-    fn add(&mut self, job: &'a Job, reason: &'a str, exit_code: Option<i32>, jobs: usize) {
+    fn add(&mut self, job: &'a Job, reason: &'a str, exit_code: Option<i32>) {
         let own = (job.finished_at.unwrap_or(job.queued_at), job.id);
         let (count, oldest) = self.0.entry((&job.spec.kind, reason, exit_code)).or_insert((0, own));
-        (*count, *oldest) = (*count + jobs, own.min(*oldest));
+        (*count, *oldest) = (*count + 1, own.min(*oldest));
     }
 
-    fn largest(self) -> Vec<GroupBody> {
+    fn largest(self, state: &State) -> Vec<GroupBody> {
         let mut groups = Vec::from_iter(self.0);
         groups.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
         let body = |((kind, reason, exit_code), (count, (at, id))): (Key<'_>, (usize, (Timestamp, JobId)))| GroupBody {
@@ -79,36 +92,43 @@ impl<'a> Groups<'a> {
             count,
             oldest_at: json_format::time(at),
             example_id: id.to_string(),
+            example_name: state.job(id).and_then(|job| job.spec.name()).map(str::to_owned),
+            example_error: state.job(id).and_then(|job| job.error.as_deref()).map(ErrorBody::of),
         };
         groups.into_iter().take(GROUPS_MAX).map(body).collect()
     }
 }
 
-fn summarise(context: &Context, state: &State, scope: Scope) -> Summary {
-    let (mut reasons, mut waiting, mut failed) = (Reasons::new(context, state), Groups::default(), Groups::default());
-    for (job, jobs) in state.queues().filter(|(job, _)| scope.lists(job.source) && job.state == JobState::Pending) {
-        waiting.add(job, reasons.of(job).unwrap_or("unknown"), None, jobs);
-    }
-    let mut counts = [0; JobState::ALL.len()];
-    for job in state.jobs_after(None).filter(|job| scope.lists(job.source)) {
+fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Request) -> Summary {
+    let mut reasons = Reasons::new(context, state, too_low);
+    let filter = Filter::or_all_states(request).narrowed(request, state, &mut reasons);
+    let (mut waiting, mut failed, mut batches) = (Groups::default(), Groups::default(), Batches::default());
+    let (mut counts, mut jobs) = (Counts::default(), Vec::new());
+    for job in state.jobs_after(None).filter(|job| filter.takes(job)) {
         counts[job.state as usize] += 1;
+        batches.add(job);
+        jobs.push(&**job);
         match (job.state, &job.error) {
-            (JobState::Failed, Some(error)) => failed.add(job, &error.code, error.exit_code(), 1),
-            // These jobs are in no queue.
-            (JobState::Pending, _) if job.next_attempt_at > state.now() || !job.needs_run() => {
-                waiting.add(job, reasons.of(job).unwrap_or("unknown"), None, 1);
-            }
+            (JobState::Failed, Some(error)) => failed.add(job, &error.code, error.exit_code()),
+            (JobState::Pending, _) => waiting.add(job, reasons.of(job).unwrap_or("unknown"), None),
             _ => {}
         }
     }
-    let counts = JobState::ALL.into_iter().map(|state| (state.as_str(), counts[state as usize])).collect();
-    Summary { counts, waiting: waiting.largest(), failed: failed.largest() }
+    let totals = filter::is_given(request).then(|| Totals::of(state, &jobs, context.client.log_now()));
+    Summary {
+        counts: by_state(counts),
+        waiting: waiting.largest(state),
+        failed: failed.largest(state),
+        batches: batches.newest(),
+        totals,
+    }
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
-    let (context, scope) = (Arc::clone(&api.context), request.caller.scope);
-    let counted = api.run_blocking(move || summarise(&context, &context.client.view(), scope));
-    if scope != Scope::All {
+    let (context, too_low) = (Arc::clone(&api.context), too_low::jobs(&api).await);
+    let is_of_all = request.caller.scope == Scope::All && !filter::is_given(&request);
+    let counted = api.run_blocking(move || summarise(&context, &context.client.view(), &too_low, &request));
+    if !is_of_all {
         return respond::json(&counted.await?);
     }
     let mut cache = api.job_summary.lock().await;

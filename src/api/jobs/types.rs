@@ -48,6 +48,8 @@ struct JobType {
     input_schemes: BTreeSet<String>,
     /// Images that at least one of the workers allows, at most 16. An entry that ends in / allows all below it.
     images: BTreeSet<String>,
+    /// Variables that at least one of the workers lets clients set, at most 16.
+    env: BTreeSet<String>,
 }
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {
@@ -71,6 +73,9 @@ fn job_types(state: &State, heartbeats: &Heartbeats) -> JobTypes {
             let images = has.accepted_inputs().iter().filter(|of| of.kind == *kind).flat_map(|of| &of.images);
             let room = NAMES_MAX.saturating_sub(job_type.images.len());
             job_type.images.extend(images.take(room).cloned());
+            let env = has.accepted_inputs().iter().filter(|of| of.kind == *kind).flat_map(|of| &of.env);
+            let room = NAMES_MAX.saturating_sub(job_type.env.len());
+            job_type.env.extend(env.take(room).cloned());
             if takes_jobs && heartbeats.unavailable(worker.id, |it| it.kind == *kind).is_none() {
                 job_type.ready_workers += 1;
                 job_type.slots += u64::from(has.max_parallel_jobs);

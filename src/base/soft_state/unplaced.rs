@@ -42,6 +42,10 @@ impl UnplacedRounds {
         }
     }
 
+    pub fn jobs(&self) -> Vec<JobId> {
+        self.lock().rounds.keys().copied().collect()
+    }
+
     pub fn get(&self, job: JobId) -> Option<UnplacedRound> {
         self.lock().rounds.get(&job).map(|(_, round)| round.clone())
     }

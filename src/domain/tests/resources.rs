@@ -75,7 +75,7 @@ fn the_log_refuses_an_award_beyond_what_is_free_until_a_job_ends() {
     assign(&mut state, 1).unwrap();
     let mut state = State::read_from(&mut &fixtures::bytes(&state)[..]).unwrap();
     let refusal = assign(&mut state, 2).unwrap_err().to_string();
-    assert!(refusal.contains("wanted cpus 0.5, ram 512 MiB, gpus 2, free cpus 3.5, ram 7680 MiB, gpus 1"), "{refusal}");
+    assert!(refusal.contains("wanted 0.5 CPUs, 512 MiB, 2 GPUs, free 3.5 CPUs, 7680 MiB, 1 GPU"), "{refusal}");
     assign(&mut state, 3).unwrap();
     apply(&mut state, Command::Cancel { job: JobId([1; 16]), reason: String::new() }).unwrap();
     assign(&mut state, 2).unwrap();

@@ -91,7 +91,9 @@ impl Candidates {
         if crowd.fitting == 0 {
             let nearest = seen.iter().find(|(_, worker, ..)| worker.capabilities.job_types.contains(&job.spec.kind));
             crowd.cause = match nearest {
-                Some((_, worker, _, live, _)) => obstacles(&job.spec, worker, Some(*live)).first().map(describe),
+                Some((_, worker, _, live, _)) => obstacles(&job.spec, worker, Some(*live))
+                    .first()
+                    .map(|lack| lacking_size(job, workers).unwrap_or_else(|| describe(lack))),
                 None => Some(unknown_type(&job.spec.kind, workers)),
             };
         }
@@ -110,9 +112,28 @@ fn describe(UnmetRequirement { requirement, wanted, offered }: &UnmetRequirement
     format!("for {requirement} the job wants {wanted}, and the nearest match offers {offered:.200}")
 }
 
+/// Names a resource of which no worker of the job's type has enough.
+fn lacking_size(job: &Job, workers: &[RankedWorker]) -> Option<String> {
+    let of_type =
+        workers.iter().map(|(worker, _)| &worker.capabilities).filter(|has| has.job_types.contains(&job.spec.kind));
+    let gpus = of_type.clone().map(|has| has.gpu_count).max()?;
+    let cpus = of_type.map(|has| has.cpu_cores).max()?;
+    let wanted = job.spec.resources()?;
+    match wanted.gpus {
+        1 if gpus == 0 => Some("it needs 1 GPU, and none of its type's workers has one".to_owned()),
+        needed if needed > gpus => Some(format!("it needs {needed} GPUs, and the largest worker has {gpus}")),
+        _ => (wanted.millicpus.div_ceil(1_000) > cpus.into())
+            .then(|| format!("it needs {} CPUs, and the largest worker has {cpus}", wanted.millicpus.div_ceil(1_000))),
+    }
+}
+
 fn unknown_type(kind: &str, workers: &[RankedWorker]) -> String {
     let offered: BTreeSet<&str> =
         workers.iter().flat_map(|(worker, _)| &worker.capabilities.job_types).map(String::as_str).collect();
+    let distance = |other: &&&str| strsim::damerau_levenshtein(kind, other);
+    if let Some(meant) = offered.iter().min_by_key(distance).filter(|other| distance(other) <= kind.len() / 4) {
+        return format!("no worker runs the type {kind}; did you mean {meant}?");
+    }
     let more = if offered.len() > TYPES_MAX { " and others" } else { "" };
     let named: Vec<&str> = offered.into_iter().take(TYPES_MAX).collect();
     format!("no worker runs the type {kind}; they run {}{more}", named.join(", "))

@@ -1,9 +1,11 @@
 //! Why a pending job waits: in words for one job, and as a code for the many jobs of a list.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use ciro_base::clock;
+use ciro_domain::JobId;
 use ciro_domain::matching::{Class, class};
 use ciro_domain::{Job, JobState, State, Timestamp};
 
@@ -18,6 +20,7 @@ const COMPARISONS_MAX: usize = 50_000;
 pub struct Reasons<'a> {
     context: &'a Context,
     state: &'a State,
+    too_low: &'a BTreeSet<JobId>,
     now: Timestamp,
     /// `None` until a job needs them.
     workers: Option<Vec<RankedWorker>>,
@@ -25,20 +28,19 @@ pub struct Reasons<'a> {
 }
 
 impl<'a> Reasons<'a> {
-    pub fn new(context: &'a Context, state: &'a State) -> Self {
-        Self { context, state, now: clock::now().max(state.now()), workers: None, by_class: HashMap::new() }
+    pub fn new(context: &'a Context, state: &'a State, too_low: &'a BTreeSet<JobId>) -> Self {
+        Self { context, state, too_low, now: clock::now().max(state.now()), workers: None, by_class: HashMap::new() }
     }
 
     /// `None` unless the job is pending.
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
-        let is_too_low = |round| bids::too_low(job, &round, self.now).is_some();
         match job.state {
             JobState::Pending if job.spec.awaits_parents() => Some(parents::AWAITS_JOBS),
             JobState::Pending if job.held_result().is_some() => Some(crate::jobs::checks::AWAITS_CHECK),
             JobState::Pending if job.awaits_chain => Some("awaits_chain"),
             JobState::Pending if silent_worker(job, self.now).is_some() => Some("worker_silent"),
             JobState::Pending if job.next_attempt_at > self.now => Some("waiting_for_retry"),
-            JobState::Pending if bids::heard(self.context, job).is_some_and(is_too_low) => Some("price_too_low"),
+            JobState::Pending if self.too_low.contains(&job.id) => Some("price_too_low"),
             JobState::Pending => self.of_class(job),
             _ => None,
         }
@@ -59,6 +61,11 @@ impl<'a> Reasons<'a> {
         }
         self.by_class.get(&class).copied()
     }
+}
+
+/// Whether the bids that this node has seen as leader were all above the job's offer.
+pub fn is_too_low(context: &Context, job: &Job, now: Timestamp) -> bool {
+    bids::heard(context, job).is_some_and(|round| bids::too_low(job, &round, now).is_some())
 }
 
 /// Names the offline worker that the job waits for, if there is one.
