@@ -19,7 +19,7 @@ pub enum Command {
     /// Create an invitation: prints a secret with which one worker is admitted
     Invite {
         /// How long the invitation is valid: a number and s, m, h or d
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
+        #[arg(long = "expires", alias = "valid", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
         valid: u64,
         /// The worker also becomes trusted, in an open cluster too
         #[arg(long)]
@@ -60,6 +60,7 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
         }
         Command::Admit { id } => client.call(&Call::post(path(&id)).idempotent()).await.map(drop),
         Command::Dismiss { id } => {
+            let id = super::names::worker(client, &id).await?;
             let admission = client.call(&Call::get("/admission")).await;
             client.call(&Call::delete(path(&id))).await?;
             if admission.is_ok_and(|answer| answer.body["closed"] == false) {

@@ -199,8 +199,18 @@ impl Client {
             if distrusted == self.nodes.len() || clock::instant() + pause >= give_up {
                 return Err(last.unwrap_or_else(|| Failure::new(Kind::Unreachable, "no node answered")));
             }
+            self.say_why_it_waits(last.as_ref().filter(|_| pause == LONGEST_PAUSE));
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    fn say_why_it_waits(&self, failure: Option<&Failure>) {
+        static SAID: std::sync::Once = std::sync::Once::new();
+        if let Some(failure) = failure.filter(|_| std::io::IsTerminal::is_terminal(&std::io::stderr())) {
+            SAID.call_once(|| {
+                crate::output::say(&format!("{}; trying for up to {} s", failure.message, self.patience.as_secs()))
+            });
         }
     }
 

@@ -95,7 +95,10 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Restore(args) => restore::restore(*args, remote).await,
         Command::Recover(args) => restore::recover(args, remote).await,
         Command::TransferLeadership { to } => {
-            let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
+            let body = match to {
+                Some(to) => json!({ "to": super::names::member(&client, &to).await? }),
+                None => json!({}),
+            };
             let answer = client.call(&Call::post("/cluster/transfer-leadership").body(body)).await?;
             show(&answer.body, remote)
         }
@@ -147,7 +150,11 @@ pub async fn status(remote: &Remote) -> Result<(), Failure> {
 /// Asks the first reachable node. An unhealthy node's answer is printed, and the command fails.
 pub async fn health(remote: &Remote) -> Result<(), Failure> {
     let answer = remote.client()?.call(&Call::get("/health").any_status()).await?;
-    show(&answer.body, remote)?;
+    if remote.is_for_a_person() && answer.body["components"].is_object() {
+        super::views::health(&answer.body)?;
+    } else {
+        show(&answer.body, remote)?;
+    }
     match (answer.status, answer.body["status"].as_str()) {
         (200, Some("healthy" | "degraded")) => Ok(()),
         (_, status) => {

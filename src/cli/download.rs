@@ -30,13 +30,16 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Number of consecutive attempts without data after which the download fails.
 const EMPTY_ATTEMPTS_MAX: u32 = 3;
 
-pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, remote: &Remote) -> Result<(), Failure> {
+/// The largest output that a terminal is shown.
+const SHOWN_MAX: u64 = 1 << 20;
+
+pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, raw: bool, remote: &Remote) -> Result<(), Failure> {
     let to = to.filter(|path| path != Path::new("-"));
     let answer = client.call(&fresh(&format!("{}/result", job_path(id)))).await?;
     if remote.json && to.is_none() {
         return output::json(&answer.body);
     }
-    Wanted::of(id, &answer.body)?.write_to(client, to.as_deref()).await?;
+    Wanted::of(id, &answer.body)?.write_to(client, to.as_deref(), raw).await?;
     if remote.json { output::json(&answer.body) } else { Ok(()) }
 }
 
@@ -69,12 +72,32 @@ impl Wanted {
         Ok(Self { path, sha256: sha256.to_string(), inline: None, size, shows_progress: true })
     }
 
-    /// Writes to a file, or else to standard output.
-    pub async fn write_to(&self, client: &Client, to: Option<&Path>) -> Result<(), Failure> {
+    /// Writes to a file, or else to standard output. A terminal gets only text, unless `raw`.
+    pub async fn write_to(&self, client: &Client, to: Option<&Path>, raw: bool) -> Result<(), Failure> {
         match to {
             Some(path) => self.save(client, path).await,
+            None if !raw && super::screen::is_terminal() => self.show_as_text(client).await,
             None => self.copy(client, &mut tokio::io::stdout()).await,
         }
+    }
+
+    async fn show_as_text(&self, client: &Client) -> Result<(), Failure> {
+        let mut bytes = Vec::new();
+        if self.size <= SHOWN_MAX {
+            self.copy(client, &mut bytes).await?;
+        }
+        if self.size > SHOWN_MAX || bytes.contains(&0) {
+            let command = self
+                .path
+                .strip_prefix("/jobs/")
+                .map(|rest| format!("job result {} ", super::screen::short_ids(rest.trim_end_matches("/output"))));
+            output::say(&format!(
+                "the output is large or binary: `{}--output FILE` saves it",
+                command.unwrap_or_default()
+            ));
+            return Ok(());
+        }
+        output::line(super::terminal_text::TerminalFilter::default().push(&bytes).trim_end_matches('\n'))
     }
 
     /// As [`Self::save`], but an output that a worker has packed becomes the directory `path`. With `inside`, that

@@ -79,6 +79,16 @@ impl Failure {
 
         let text = |key: &str| body[key].as_str().filter(|text| !text.is_empty()).map(indented);
         let mut message = text("detail").or_else(|| text("title")).unwrap_or_else(|| format!("HTTP status {status}"));
+        let mut hint = text("hint");
+        let arguments = std::env::args_os().filter_map(|argument| argument.into_string().ok());
+        if let Some(field) = text("field")
+            && let Some(flag) = super::flags::of_field(&field, arguments)
+        {
+            message = message
+                .strip_prefix(&field)
+                .map_or_else(|| format!("{flag}: {message}"), |rest| format!("{flag}{rest}"));
+            hint = hint.filter(|hint| !hint.contains("/docs"));
+        }
         if let Some(code) = text("code") {
             message += &format!(" ({code})");
         }
@@ -89,7 +99,7 @@ impl Failure {
         };
         // A node that failed, or a proxy, may have forwarded the request before.
         let doubtful = text("code").as_deref() == Some("outcome_unknown") || matches!(status, 500 | 502 | 504);
-        Self { kind, message, hint: text("hint"), silent: false, doubtful }
+        Self { kind, message, hint, silent: false, doubtful }
     }
 
     pub fn code(&self) -> u8 {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::amounts;
 use super::error::Failure;
 use super::output::{self, at, cell, counted};
+use super::screen;
 use super::terminal_text::indented;
 
 const ATTEMPTS: &[(&str, &str)] = &[
@@ -15,6 +16,14 @@ const ATTEMPTS: &[(&str, &str)] = &[
     ("started", "started_at"),
     ("ended", "ended_at"),
     ("error", "error.detail"),
+];
+
+const ATTEMPTS_ON_SCREEN: &[(&str, &str)] = &[
+    ("attempt", "attempt"),
+    ("worker", "worker_id"),
+    ("outcome", "outcome"),
+    ("ended", "ended_at"),
+    ("error", "error.code"),
 ];
 
 const RUNS: &[(&str, &str)] = &[
@@ -33,10 +42,10 @@ const WORKERS: &[(&str, &str)] =
 
 pub(super) fn show(answer: &Value) -> Result<(), Failure> {
     for sentence in sentences(answer) {
-        output::line(&sentence)?;
+        output::paragraph(&if screen::is_terminal() { screen::short_ids(&sentence) } else { sentence })?;
     }
     table("Waits for", items(answer, "awaited_jobs"), &[("job", "id"), ("type", "type"), ("state", "state")])?;
-    table("Attempts", items(answer, "attempts"), ATTEMPTS)?;
+    table("Attempts", items(answer, "attempts"), if screen::is_terminal() { ATTEMPTS_ON_SCREEN } else { ATTEMPTS })?;
     table("Runs of this round", items(answer, "runs"), RUNS)?;
     table("Bids of the last round", items(answer, "last_round.lost"), BIDS)?;
     let workers: Vec<Value> = items(answer, "workers").iter().map(worker).collect();
@@ -60,18 +69,23 @@ fn table(title: &str, items: &[Value], columns: &[(&str, &str)]) -> Result<(), F
     output::list(items, columns)
 }
 
+pub(super) fn reason(answer: &Value) -> String {
+    let detail = sentence(&indented(answer["detail"].as_str().unwrap_or_default()));
+    if answer["reason"] == "price_too_low" { amounts::in_text(&detail) } else { detail }
+}
+
 fn sentences(answer: &Value) -> Vec<String> {
     let first = format!("Job {} is {}.", cell(&answer["job_id"]), cell(&answer["state"]));
     let changes = items(answer, "changes").iter().map(|change| sentence(&cell(&change["detail"])));
-    let detail = sentence(&indented(answer["detail"].as_str().unwrap_or_default()));
+
     let told = [
         Some(first),
-        Some(if answer["reason"] == "price_too_low" { amounts::in_text(&detail) } else { detail }),
+        Some(reason(answer)),
         award(answer),
         answer["bids_left_out"].as_u64().filter(|bids| *bids > 0).map(|bids| {
             format!("A worker that has its files or its image was preferred to {}.", counted(bids, "other bid"))
         }),
-        queue_position(answer),
+        queue_position(answer).filter(|_| answer["reason"] != "no_worker_fits" || !screen::is_terminal()),
         price(answer).map(|text| amounts::in_text(&text)),
     ];
     told.into_iter().flatten().chain(changes).chain(leader(answer)).collect()
@@ -81,7 +95,7 @@ fn sentences(answer: &Value) -> Vec<String> {
 fn sentence(clause: &str) -> String {
     let mut letters = clause.chars();
     let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
-    format!("{first}{}.", letters.as_str().trim_end_matches('.'))
+    format!("{first}{}{}", letters.as_str().trim_end_matches('.'), if clause.ends_with('?') { "" } else { "." })
 }
 
 /// What the job costs. The runs of a job with redundancy have prices of their own.

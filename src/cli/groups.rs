@@ -41,7 +41,7 @@ pub(super) const COLUMNS: &[(&str, &str)] = &[
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub struct Selection {
-    /// Ids of the jobs
+    /// The jobs: ids, short ids or names
     #[arg(value_name = "ID")]
     pub ids: Vec<String>,
     /// All jobs with this tag, in place of ids
@@ -242,6 +242,7 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
         [] => {}
         [job] if remote.json && jobs.single().is_some() => output::json(job)?,
         ended if remote.json => output::json(&json!({ "jobs": ended }))?,
+        ended if remote.is_for_a_person() => super::views::jobs(ended)?,
         ended => output::list(ended, &COLUMNS.iter().copied().chain(name).collect::<Vec<_>>())?,
     }
     if is_interrupted {

@@ -35,7 +35,7 @@ pub enum Command {
     Check,
     /// Write the jobs that the nodes keep to the database again, which is harmless
     Rewind {
-        /// Only jobs that ended at or after this time: RFC 3339, or a day in UTC
+        /// Only jobs that ended at or after this time: RFC 3339, a day in UTC, or an age such as 2h
         #[arg(long, value_name = "TIME", value_parser = time)]
         since: Option<String>,
     },
@@ -55,7 +55,7 @@ pub struct StatsArgs {
     /// Rows for each hour, day or month, in UTC
     #[arg(long, value_parser = Suggested(&["hour", "day", "month"]))]
     step: Option<String>,
-    /// Only jobs that ended in the hour of this time, or later: RFC 3339, or a day in UTC
+    /// Only jobs that ended in the hour of this time, or later: RFC 3339, a day in UTC, or an age such as 2h
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<String>,
     /// Only jobs that ended in hours that begin before this time
@@ -65,6 +65,11 @@ pub struct StatsArgs {
 
 /// A day stands for its start in UTC. Nodes check all other forms.
 pub(super) fn time(text: &str) -> Result<String, std::convert::Infallible> {
+    if let Some(ms) = ciro_base::text_input::parse_duration(text, 1) {
+        return Ok(ciro_submission::json_format::time(ciro_domain::Timestamp(
+            ciro_base::clock::now().0.saturating_sub(ms),
+        )));
+    }
     let is_day = text.len() == "2030-01-31".len() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     Ok(if is_day { format!("{text}T00:00:00Z") } else { text.to_owned() })
 }

@@ -13,6 +13,7 @@ use super::pages::{Listed, pages};
 use super::submission_log::until_interrupted;
 use super::wait::Limit;
 use super::{Remote, award, download, explain, idle, logs, output, output_dir, receipt, submit, watch};
+use super::{names, views};
 
 /// The columns of a list of finished jobs.
 const ENDED_COLUMNS: &[(&str, &str)] = &[
@@ -40,12 +41,14 @@ const TYPE_COLUMNS: &[(&str, &str)] = &[
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Run a job: show its log on standard error, and write its output; exit code 5 unless it completed
+    #[command(mut_args(hide_if_rare))]
     Run(Box<super::run::Args>),
     /// Submit a job, or one job for each of several files
+    #[command(mut_args(hide_if_rare))]
     Submit(Box<submit::Args>),
-    /// Show all fields of a job
+    /// Show a job, with the reason if it waits or has failed
     Get {
-        /// The job's id
+        /// The job: its id, short id or name
         id: String,
     },
     /// List unfinished jobs, newest first; --state all includes finished ones
@@ -63,13 +66,13 @@ pub enum Command {
     /// Add up what jobs owe, including the checks of their results
     Cost(Selection),
     /// Count waiting and failed jobs by their reasons
-    Summary,
+    Summary(Filters),
     /// Wait until jobs have ended; exit code 5 unless all completed
     Wait {
         #[command(flatten)]
         jobs: Selection,
-        /// Maximum time to wait in seconds; exit code 6 after that
-        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+        /// Maximum time to wait, such as 90s or 2h; exit code 6 after that
+        #[arg(long = "wait-timeout", alias = "timeout", value_name = "DURATION", value_parser = crate::typed::seconds, default_value_t = 300)]
         timeout: u64,
     },
     /// Write a job's output unchanged, after comparing it with the digest that its worker signed
@@ -88,6 +91,9 @@ pub enum Command {
         /// The newest checkpoint of one job, also while it runs: unpacked into --output-dir, or else as a tar archive
         #[arg(long, conflicts_with = "overwrite")]
         saved: bool,
+        /// Write the bytes unchanged to a terminal too
+        #[arg(long)]
+        raw: bool,
     },
     /// Show the standard output and standard error of a job, running or ended
     Logs(logs::Args),
@@ -95,23 +101,23 @@ pub enum Command {
     Types,
     /// Explain why a job is in its current state
     Explain {
-        /// The job's id
+        /// The job: its id, short id or name
         id: String,
     },
     /// Verify the awards of a job from its record: costs, winner, and the winner's signature
     VerifyAward {
-        /// The job's id
+        /// The job: its id, short id or name
         id: String,
     },
     /// Print the receipt of a completed or metered job in JSON; `ciro-coordinator verify` checks it without any node
     #[command(args(idle(&["json"])))]
     Receipt {
-        /// The job's id
+        /// The job: its id, short id or name
         id: String,
     },
     /// Follow a job until it ends; without an id, follow all events
     Watch {
-        /// The job's id
+        /// The job: its id, short id or name
         id: Option<String>,
     },
 }
@@ -134,21 +140,63 @@ pub struct ListArgs {
     all: bool,
 }
 
+/// `-h` shows only the usual options of a submission, and `--help` all.
+fn hide_if_rare(arg: clap::Arg) -> clap::Arg {
+    const USUAL: &str = "type payload image attach env gpus max-price timeout tag name check wait output output-dir";
+    let is_rare = arg.get_long().is_some_and(|long| !USUAL.split(' ').any(|usual| usual == long));
+    arg.hide_short_help(is_rare)
+}
+
 impl Command {
+    /// Replaces names and short ids by whole ids.
+    async fn resolve(&mut self, client: &Client) -> Result<(), Failure> {
+        let (jobs, worker): (&mut [String], _) = match self {
+            Self::Get { id }
+            | Self::Explain { id }
+            | Self::VerifyAward { id }
+            | Self::Receipt { id }
+            | Self::Watch { id: Some(id) }
+            | Self::Logs(logs::Args { id, .. }) => (std::slice::from_mut(id), None),
+            Self::Cancel(jobs)
+            | Self::Retry(jobs)
+            | Self::Cost(jobs)
+            | Self::Wait { jobs, .. }
+            | Self::Result { jobs, .. } => (&mut jobs.ids, None),
+            Self::List(ListArgs { filters, .. }) | Self::Summary(filters) => (&mut [], filters.worker.as_mut()),
+            Self::CancelAll(args) | Self::RetryAll(args) => (&mut [], args.filters.worker.as_mut()),
+            _ => return Ok(()),
+        };
+        let is_alone = jobs.len() == 1;
+        for id in jobs {
+            match names::job(client, id).await {
+                Ok(whole) => *id = whole,
+                Err(failure) if is_alone => return Err(failure),
+                // The command continues with the other jobs, and counts this one as refused.
+                Err(failure) => output::say(&failure.message),
+            }
+        }
+        if let Some(id) = worker {
+            *id = names::worker(client, id).await?;
+        }
+        Ok(())
+    }
+
     fn shows_amounts(&self) -> bool {
-        use Command::{Cost, Explain, Get, List, Run, Submit, Wait};
-        matches!(self, Run(_) | Submit(_) | Get { .. } | List(_) | Cost(_) | Wait { .. } | Explain { .. })
+        use Command::{Cost, Explain, Get, List, Run, Submit, Summary, Wait};
+        matches!(self, Run(_) | Submit(_) | Get { .. } | List(_) | Cost(_) | Summary(_) | Wait { .. } | Explain { .. })
     }
 }
 
-pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
+pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
+    command.resolve(&client).await?;
     if !remote.json && command.shows_amounts() {
         super::currency::use_for_display(&client).await;
     }
     match command {
         Command::Run(args) => super::run::run(*args, &client, remote).await,
         Command::Submit(args) => submit::run(*args, &client, remote).await,
+        Command::Get { id } if remote.is_for_a_person() => describe(&client, &id).await,
         Command::Get { id } => show(&client, &fresh(&job_path(&id)), remote).await,
         Command::List(args) => list(&client, args, remote).await,
         Command::Cancel(jobs) => groups::change(&client, &jobs, Change::Cancel, remote).await,
@@ -156,21 +204,22 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Wait { jobs, timeout } => {
             groups::wait(&client, &jobs, Limit::new(Duration::from_secs(timeout)), remote).await
         }
-        Command::Result { jobs, output, output_dir, saved: true, .. } => {
+        Command::Result { jobs, output, output_dir, saved: true, raw, .. } => {
             let id = jobs.single().ok_or_else(|| Failure::usage("--saved takes the id of one job"))?;
-            until_interrupted(super::saved::fetch(&client, id, output.as_deref(), output_dir.as_deref(), remote)).await
+            until_interrupted(super::saved::fetch(&client, id, output.as_deref(), output_dir.as_deref(), raw, remote))
+                .await
         }
         Command::Result { jobs, output_dir: Some(directory), overwrite, .. } => {
             until_interrupted(output_dir::save_all(&client, &jobs, &directory, overwrite, remote)).await
         }
-        Command::Result { jobs, output, .. } => {
+        Command::Result { jobs, output, raw, .. } => {
             let several = || Failure::usage("the outputs of several jobs need a directory").hint("set --output-dir");
-            until_interrupted(download::result(&client, jobs.single().ok_or_else(several)?, output, remote)).await
+            until_interrupted(download::result(&client, jobs.single().ok_or_else(several)?, output, raw, remote)).await
         }
         Command::Logs(args) => logs::run(args, &client, remote).await,
         Command::CancelAll(args) => job_filters::change_all(&client, "/jobs/cancel", &args, remote).await,
         Command::RetryAll(args) => job_filters::change_all(&client, "/jobs/retry", &args, remote).await,
-        Command::Summary => show(&client, &Call::get("/jobs/summary"), remote).await,
+        Command::Summary(filters) => summary(&client, &filters, remote).await,
         Command::Rerun(args) => super::rerun::run(args, &client, remote).await,
         Command::Cost(jobs) => groups::cost(&client, &jobs, remote).await,
         Command::Types => types(&client, remote).await,
@@ -190,6 +239,42 @@ async fn show(client: &Client, call: &Call, remote: &Remote) -> Result<(), Failu
     if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
 }
 
+async fn describe(client: &Client, id: &str) -> Result<(), Failure> {
+    let job = client.call(&fresh(&job_path(id))).await?.body;
+    if job["state"] != "pending" {
+        return views::job(&job, None);
+    }
+    let why = client.call(&Call::get(format!("{}/explain", job_path(id)))).await?.body;
+    views::job(&job, Some(explain::reason(&why)))
+}
+
+async fn summary(client: &Client, filters: &Filters, remote: &Remote) -> Result<(), Failure> {
+    let mut answer = client.call(&filters.on(Call::get("/jobs/summary"))).await?.body;
+    if remote.json {
+        return output::json(&answer);
+    } else if remote.is_for_a_person() {
+        return views::summary(&answer);
+    }
+    // A pipe gets the lines and columns of version 0.2.0.
+    let mut shown = serde_json::json!({"counts": answer["counts"]});
+    for kind in ["failed", "waiting"] {
+        for group in answer[kind].as_array_mut().into_iter().flatten().filter_map(|group| group.as_object_mut()) {
+            group.retain(|field, _| field != "example_name" && field != "example_error");
+        }
+        shown[kind] = answer[kind].take();
+    }
+    output::thing(&shown)
+}
+
+fn show_list(jobs: &Listed, columns: &[(&str, &str)], remote: &Remote) -> Result<(), Failure> {
+    if !remote.is_for_a_person() {
+        return jobs.show("jobs", &[columns, &[("name", "name")]].concat(), remote);
+    }
+    views::jobs(&jobs.items)?;
+    jobs.say_more();
+    Ok(())
+}
+
 async fn types(client: &Client, remote: &Remote) -> Result<(), Failure> {
     let answer = client.call(&Call::get("/job-types")).await?.body;
     if remote.json {
@@ -204,11 +289,11 @@ async fn types(client: &Client, remote: &Remote) -> Result<(), Failure> {
 async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Failure> {
     let call = args.filters.on(fresh("/jobs"));
     if args.oldest {
-        return pages(client, &call.query("order", "oldest"), "jobs", args.limit).await?.show("jobs", COLUMNS, remote);
+        return show_list(&pages(client, &call.query("order", "oldest"), "jobs", args.limit).await?, COLUMNS, remote);
     }
     if args.history {
         let limit = if args.all { usize::MAX } else { args.limit };
-        return pages(client, &call.query("order", "ended"), "jobs", limit).await?.show("jobs", ENDED_COLUMNS, remote);
+        return show_list(&pages(client, &call.query("order", "ended"), "jobs", limit).await?, ENDED_COLUMNS, remote);
     }
     let jobs = if args.all {
         let mut jobs = pages(client, &call, "jobs", usize::MAX).await?;
@@ -224,7 +309,7 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
             jobs => jobs?,
         }
     };
-    jobs.show("jobs", COLUMNS, remote)
+    show_list(&jobs, COLUMNS, remote)
 }
 
 /// Fills a list of the jobs in memory with archived ones, which only the list by id has.

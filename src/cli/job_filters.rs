@@ -14,18 +14,27 @@ pub struct Filters {
     #[arg(long, value_parser = Suggested(STATES))]
     state: Option<String>,
     /// Only jobs of this type
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", short = 't', value_name = "TYPE")]
     kind: Option<String>,
-    /// Only jobs of the worker with this peer id
+    /// Only jobs with exactly this name
+    #[arg(long)]
+    name: Option<String>,
+    /// Only jobs with this text in their name, or with this tag, type or short id
+    #[arg(long, short, value_name = "TEXT")]
+    search: Option<String>,
+    /// Only jobs that wait for this reason, such as price_too_low
+    #[arg(long, value_name = "CODE")]
+    reason: Option<String>,
+    /// Only jobs of this worker
     #[arg(long, value_name = "ID")]
-    worker: Option<String>,
+    pub worker: Option<String>,
     /// Only jobs of this client: its address on chain, or the client that its token names
     #[arg(long, value_name = "CLIENT")]
     client: Option<String>,
     /// Only jobs with this tag
     #[arg(long)]
     tag: Option<String>,
-    /// Only jobs submitted at or after this time: RFC 3339, or a day in UTC
+    /// Only jobs submitted at or after this time: RFC 3339, a day in UTC, or an age such as 2h
     #[arg(long, value_name = "TIME", value_parser = history::time)]
     since: Option<String>,
     /// Only jobs that ended before this time
@@ -51,7 +60,10 @@ pub struct Filters {
 impl Filters {
     pub fn on(&self, call: Call) -> Call {
         let filters = [
-            ("state", &self.state),
+            ("state", &self.state.as_ref().map(|states| states.replace("waiting", "pending"))),
+            ("name", &self.name),
+            ("search", &self.search),
+            ("reason", &self.reason),
             ("dead", &self.dead.then(|| "true".to_owned())),
             ("type", &self.kind),
             ("worker", &self.worker),
@@ -71,7 +83,9 @@ impl Filters {
     pub fn may_be_archived(&self) -> bool {
         let is_final = |state| matches!(state, "all" | "completed" | "failed" | "cancelled");
         let implies_all =
-            [&self.until, &self.id, &self.error, &self.exit_code, &self.callback].iter().any(|it| it.is_some());
+            [&self.name, &self.search, &self.until, &self.id, &self.error, &self.exit_code, &self.callback]
+                .iter()
+                .any(|it| it.is_some());
         self.state.as_ref().map_or(implies_all, |states| states.split(',').any(is_final))
     }
 }
@@ -79,13 +93,16 @@ impl Filters {
 #[derive(Debug, clap::Args)]
 pub struct BulkArgs {
     #[command(flatten)]
-    filters: Filters,
+    pub filters: Filters,
     /// Only print how many jobs match
     #[arg(long)]
     dry_run: bool,
 }
 
 pub async fn change_all(client: &Client, path: &str, args: &BulkArgs, remote: &Remote) -> Result<(), Failure> {
+    if args.filters.on(Call::post(path)).query.is_empty() {
+        return Err(Failure::new(Kind::Refused, "no filter is given").hint("for all jobs, add --state all"));
+    }
     let first = args
         .filters
         .on(Call::post(path).idempotent().query("consistency", "linearizable"))

@@ -98,6 +98,7 @@ pub enum Letters {
         limit: usize,
     },
     /// Show a dead letter with its key, value and headers
+    #[command(name = "get", alias = "show")]
     Show {
         /// The dead letter's id
         id: String,

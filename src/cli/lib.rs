@@ -25,9 +25,13 @@ mod error;
 mod explain;
 mod external;
 mod files;
+mod flags;
 mod groups;
 mod history;
 mod ignore;
+mod names;
+mod screen;
+mod views;
 
 mod input_uri;
 mod job;
@@ -136,7 +140,7 @@ pub struct Remote {
     /// login, or http://127.0.0.1:8080
     #[arg(long, global = true, value_name = "URL", env = "CIRO_NODE", value_delimiter = ',')]
     node: Vec<String>,
-    /// File with a token that is shown to the nodes; - is standard input. By default the token in CIRO_TOKEN, or that of
+    /// File with a token that is sent to the nodes; - is standard input. By default the token in CIRO_TOKEN, or that of
     /// the last login
     #[arg(long, global = true, value_name = "FILE", env = "CIRO_TOKEN_FILE")]
     token_file: Option<String>,
@@ -154,8 +158,8 @@ pub struct Remote {
         default_missing_value = ""
     )]
     local: Option<String>,
-    /// How long to retry while no node can serve, in seconds
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 15)]
+    /// How long to retry while no node can serve
+    #[arg(long, global = true, value_name = "DURATION", value_parser = typed::seconds, default_value_t = 15)]
     patience: u64,
     /// Print JSON instead of tables
     #[arg(long, global = true)]
@@ -187,6 +191,10 @@ impl Remote {
     /// The nodes that were named. An empty variable counts as not set.
     fn named(&self) -> Vec<String> {
         self.node.iter().filter(|node| !node.trim().is_empty()).cloned().collect()
+    }
+
+    fn is_for_a_person(&self) -> bool {
+        !self.json && screen::is_terminal()
     }
 
     fn patience(&self) -> Duration {
@@ -320,6 +328,11 @@ fn idle(names: &[&str]) -> Vec<Arg> {
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
+        Err(told) if told.kind() == clap::error::ErrorKind::MissingSubcommand => {
+            let help = Cli::try_parse_from(std::env::args_os().chain(["-h".into()])).err().unwrap_or(told);
+            output::say(help.to_string().trim_end());
+            return ExitCode::from(Kind::Usage as u8);
+        }
         Err(told) => {
             // Help and version are printed here. An error because the reader has closed the output is ignored.
             let _ = told.print();

@@ -26,8 +26,8 @@ const BLOCK: u64 = 64 << 10;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id
-    id: String,
+    /// The job: its id, short id or name
+    pub id: String,
     /// Go on until the job has ended, through all its further attempts
     #[arg(long, short)]
     follow: bool,

@@ -36,7 +36,7 @@ pub enum Command {
         #[arg(long)]
         learner: bool,
         /// How long the invitation is valid: a number and s, m, h or d
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
+        #[arg(long = "expires", alias = "ttl", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
         ttl: u64,
     },
     /// List invitations, without their tokens
@@ -104,14 +104,17 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
             change(client, &post(json!({ "address": address, "voter": !learner })), remote).await
         }
         Command::Promote { id } => {
+            let id = super::names::member(client, &id).await?;
             print_new_voter_count(client, &id, true).await?;
             change(client, &post(json!({ "node_id": id, "voter": true })), remote).await
         }
         Command::Demote { id, force } => {
+            let id = super::names::member(client, &id).await?;
             print_new_voter_count(client, &id, false).await?;
             change(client, &post(json!({ "node_id": id, "voter": false, "force": force })), remote).await
         }
         Command::Remove { id, force } => {
+            let id = super::names::member(client, &id).await?;
             print_new_voter_count(client, &id, false).await?;
             let call = Call::delete(format!("/cluster/members/{}", segment(&id)));
             change(client, &if force { call.query("force", true) } else { call }, remote).await
@@ -128,7 +131,12 @@ async fn list(client: &Client, remote: &Remote) -> Result<(), Failure> {
 pub(super) fn table(answer: &Value) -> Result<(), Failure> {
     let members = answer["members"].as_array().map(Vec::as_slice).unwrap_or_default();
     let leader_tells = members.iter().any(|member| !member["lag"].is_null());
-    let rows: Vec<Value> = members.iter().map(|member| row(member, &answer["leader_id"])).collect();
+    let mut rows: Vec<Value> = members.iter().map(|member| row(member, &answer["leader_id"])).collect();
+    if super::screen::is_terminal() {
+        for row in &mut rows {
+            row["address"] = output::cell(&row["address"]).split("/p2p/").next().into();
+        }
+    }
     output::list(&rows, if leader_tells { MEMBERS } else { MEMBERS_OF_FOLLOWER })?;
     let voters = members.iter().filter(|member| member["voter"] == true).count();
     output::line(&format!("\nVoters: {}.", fault_tolerance(voters)))?;

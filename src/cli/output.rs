@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::amounts;
 use super::error::{Failure, printable};
+use super::screen;
 use super::terminal_text::indented;
 
 /// Maximum length of the text in one cell.
@@ -34,7 +35,16 @@ pub fn json(value: &Value) -> Result<(), Failure> {
 
 /// Writes a table with upper-case headings and no borders, which is easy to read and to process with `cut`.
 pub fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
-    line(&format_table(headings, rows))
+    line(&match screen::width() {
+        Some(width) if headings.is_empty() => screen::fields(&rows, width),
+        Some(width) => screen::table(headings, rows, width),
+        None => format_table(headings, rows),
+    })
+}
+
+/// Writes sentences. On a terminal their lines break between words.
+pub fn paragraph(text: &str) -> Result<(), Failure> {
+    line(&screen::width().map_or_else(|| text.to_owned(), |width| screen::wrap(text, width)))
 }
 
 fn format_table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
@@ -55,52 +65,7 @@ pub fn list(items: &[Value], columns: &[(&str, &str)]) -> Result<(), Failure> {
     let headings: Vec<&str> = columns.iter().map(|(heading, _)| *heading).collect();
     let text = |item, path| amounts::of_field(path, at(item, path)).unwrap_or_else(|| short(at(item, path)));
     let rows = items.iter().map(|item| columns.iter().map(|(_, path)| text(item, path)).collect()).collect();
-    table(&headings, fit(rows, terminal_width()))
-}
-
-/// The width of the terminal. `None` if standard output is not a terminal: programs get everything.
-fn terminal_width() -> Option<usize> {
-    let out = std::io::stdout();
-    if !out.is_terminal() {
-        return None;
-    }
-    rustix::termios::tcgetwinsize(&out).ok().map(|size| usize::from(size.ws_col)).filter(|width| *width > 0)
-}
-
-/// Shortens first peer ids, then times, until the rows fit. The first column is never shortened, because users copy its
-/// ids.
-fn fit(mut rows: Vec<Vec<String>>, width: Option<usize>) -> Vec<Vec<String>> {
-    let Some(width) = width else { return rows };
-    for shorten in [short_peer, short_time] {
-        if row_width(&rows) <= width {
-            break;
-        }
-        for cell in rows.iter_mut().flat_map(|row| row.iter_mut().skip(1)) {
-            if let Some(shorter) = shorten(cell) {
-                *cell = shorter;
-            }
-        }
-    }
-    rows
-}
-
-/// The width of a row: the longest cell of each column and the gap after it.
-fn row_width(rows: &[Vec<String>]) -> usize {
-    let columns = rows.first().map_or(0, Vec::len);
-    let width = |row: &Vec<String>, column: usize| row.get(column).map_or(0, |cell| cell.chars().count());
-    let longest = |column| rows.iter().map(|row| width(row, column)).max();
-    (0..columns).map(|column| longest(column).unwrap_or_default() + 2).sum()
-}
-
-fn short_peer(cell: &str) -> Option<String> {
-    let end = cell.strip_prefix("12D3KooW").filter(|_| cell.len() == 52)?.get(36..)?;
-    Some(format!("…{end}"))
-}
-
-/// `2030-01-31T12:00:00.000Z` without its year and fraction of a second.
-fn short_time(cell: &str) -> Option<String> {
-    let time = Some(cell).filter(|cell| cell.len() == 24 && cell.ends_with('Z'))?;
-    Some(format!("{} {}", time.get(5..10)?, time.get(11..19)?))
+    table(&headings, rows)
 }
 
 /// The value at a dotted path; null if there is none.
@@ -247,17 +212,6 @@ mod tests {
         let text =
             format_table(&["id", "state"], vec![vec!["1".into(), "pending".into()], vec!["22".into(), "-".into()]]);
         assert_eq!(text, "ID  STATE\n1   pending\n22  -");
-    }
-
-    #[test]
-    fn wide_rows_are_shortened_but_not_their_first_column() {
-        let peer = ciro_domain::PeerId([7; 32]).to_string();
-        let row = || vec![vec![peer.clone(), peer.clone(), "2030-01-31T12:00:00.000Z".to_owned()]];
-        assert_eq!(fit(row(), None), row());
-        assert_eq!(fit(row(), Some(200)), row());
-        let end = &peer[44..];
-        assert_eq!(fit(row(), Some(100))[0], [peer.clone(), format!("…{end}"), "2030-01-31T12:00:00.000Z".to_owned()]);
-        assert_eq!(fit(row(), Some(80))[0][2], "01-31 12:00:00");
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub struct Args {
     /// Only jobs with this tag
     #[arg(long)]
     tag: Option<String>,
-    /// Only jobs submitted at or after this time: RFC 3339, or a day in UTC
+    /// Only jobs submitted at or after this time: RFC 3339, a day in UTC, or an age such as 2h
     #[arg(long, value_name = "TIME", value_parser = history::time)]
     since: Option<String>,
     /// The only tag of the new jobs
@@ -34,7 +34,8 @@ pub struct Args {
     dry_run: bool,
 }
 
-pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
+pub async fn run(mut args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    args.worker = super::names::worker(client, &args.worker).await?;
     let ids = matching(&args, client).await?;
     let chosen = if args.dry_run { &[][..] } else { &ids };
     let bar = output::progress(chosen.len() as u64, "submitting");

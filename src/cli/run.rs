@@ -6,8 +6,6 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_base::files::parent;
 use serde_json::Value;
 
@@ -17,7 +15,6 @@ use super::logs::{Log, Style};
 use super::output::{self, say};
 use super::submission_log::interrupted;
 use super::submit::{self, JobArgs};
-use super::terminal_text::TerminalFilter;
 use super::wait::{self, Limit};
 use super::{Remote, download};
 
@@ -36,9 +33,12 @@ pub struct Args {
     /// Unpack the output of a container, or of a command with {outputs}, into this directory, which must be new or empty
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "output")]
     output_dir: Option<PathBuf>,
-    /// Maximum time to wait in seconds; exit code 6 after that, and the job goes on. By default no limit
-    #[arg(long, value_name = "SECONDS")]
+    /// Maximum time to wait, such as 90s or 2h; exit code 6 after that, and the job continues. By default no limit
+    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
     wait_timeout: Option<u64>,
+    /// Write the output unchanged to a terminal too
+    #[arg(long)]
+    raw: bool,
 }
 
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
@@ -52,6 +52,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let work = async {
         let ended = tokio::select! {
             ended = follow(client, &id, &job) => ended?,
+            never = say_progress(client, &id), if std::io::stderr().is_terminal() => match never {},
             never = wait::say_why_it_waits(client, Some(&id)) => match never {},
             () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
                 return Err(left(Kind::Timeout, "the time to wait is over", &id));
@@ -64,10 +65,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
             download::Wanted::of(&id, &result)?.save_or_unpack(client, directory, Some("output")).await?;
             return if remote.json { output::json(&result) } else { Ok(()) };
         }
-        if to.is_none() && !remote.json && std::io::stdout().is_terminal() {
-            return show_on_terminal(client, &id).await;
-        }
-        download::result(client, &id, to, remote).await
+        download::result(client, &id, to, args.raw, remote).await
     };
     tokio::select! {
         done = work => done,
@@ -104,11 +102,23 @@ async fn follow(client: &Client, id: &str, job: &Value) -> Result<Value, Failure
     let merges = job["container"]["outputs"] == true;
     let log = Log { client, id, stream: None, merges, tail: None, follow: true, style: Style::Messages };
     let shown = if job["redundancy"] == 1 { log.show_from(1).await } else { log.show(None).await };
+    let is_shown = shown.is_ok();
     if let Some(failure) = shown.err().filter(|failure| !failure.has_code("unknown_attempt")) {
         say(&format!("warning: the log is not shown: {}", failure.message));
     }
     let ended = wait::wait(client, id, job["submitted_index"].as_u64(), Limit::none()).await;
-    ended.map_err(|failure| failure.hint(next_steps(id)))
+    let mut job = ended.map_err(|failure| failure.hint(next_steps(id)))?;
+    // The other lines of the error are the end of the log, which stands right above.
+    if is_shown
+        && std::io::stderr().is_terminal()
+        && job["error"]["code"] == "exit_code"
+        && let Some(detail) = job["error"]["detail"].as_str()
+        && detail.lines().count() > 2
+    {
+        job["error"]["detail"] =
+            detail.lines().take(1).chain(detail.lines().last()).collect::<Vec<_>>().join(": ").into();
+    }
+    Ok(job)
 }
 
 /// The error of a command that stops waiting for its job.
@@ -121,14 +131,18 @@ fn next_steps(id: &str) -> String {
     steps.map(|(what, command)| format!("{what}ciro-coordinator job {command} {id}")).join("\n       ")
 }
 
-/// Shows a small output without control characters. A large one is named instead.
-async fn show_on_terminal(client: &Client, id: &str) -> Result<(), Failure> {
-    let result = client.call(&fresh(&format!("{}/result", job_path(id)))).await?.body;
-    match result["output"].as_str().and_then(|text| BASE64.decode(text).ok()).filter(|bytes| !bytes.contains(&0)) {
-        Some(bytes) => output::line(TerminalFilter::default().push(&bytes).trim_end_matches('\n')),
-        None => {
-            say(&format!("the output is large or binary: `ciro-coordinator job result {id} --output FILE` saves it"));
-            Ok(())
+/// Prints the progress that the job reports, whenever it changes.
+async fn say_progress(client: &Client, id: &str) -> std::convert::Infallible {
+    let (call, mut said) = (crate::call::Call::get(format!("{}/status", job_path(id))), String::new());
+    loop {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let status = client.call(&call).await.map(|answer| answer.body).unwrap_or_default();
+        let percent = status["progress"].as_f64().map(|part| format!(" {:.0} %", part * 100.0));
+        let message = status["progress_message"].as_str().map(|text| format!(" {}", crate::error::printable(text)));
+        let now: String = percent.into_iter().chain(message).collect();
+        if status["state"] == "running" && !now.is_empty() && now != said {
+            say(&format!("progress:{now}"));
+            said = now;
         }
     }
 }

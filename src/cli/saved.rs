@@ -29,6 +29,7 @@ pub async fn fetch(
     id: &str,
     file: Option<&Path>,
     directory: Option<&Path>,
+    raw: bool,
     remote: &Remote,
 ) -> Result<(), Failure> {
     let file = file.filter(|path| *path != Path::new("-"));
@@ -39,7 +40,7 @@ pub async fn fetch(
             wanted.save_or_unpack(client, crate::run::empty_directory(directory)?, Some("saved.tar")).await?
         }
         None if remote.json && file.is_none() => {}
-        None => wanted.write_to(client, file).await?,
+        None => wanted.write_to(client, file, raw).await?,
     }
     if remote.json { output::json(&saved) } else { Ok(()) }
 }

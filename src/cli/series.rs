@@ -12,8 +12,8 @@ pub struct Args {
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     /// Seconds between points
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
-    step: u32,
+    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds, default_value_t = 600)]
+    step: u64,
 }
 
 pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {

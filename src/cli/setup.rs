@@ -22,7 +22,7 @@ pub struct GenerateArgs {
     /// The file to write; `-` is standard output
     path: PathBuf,
     /// Overwrite an existing file, even if it was changed after this command wrote it
-    #[arg(long)]
+    #[arg(long = "overwrite", alias = "force")]
     force: bool,
 }
 

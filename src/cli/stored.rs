@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use ciro_domain::Digest;
 use serde_json::json;
 
 use super::client::{Call, Client, fresh};
 use super::download::Wanted;
 use super::error::Failure;
+use super::names;
 use super::pages::pages;
 use super::submission_log::until_interrupted;
 use super::upload;
@@ -40,7 +40,10 @@ pub enum Command {
     Get {
         /// The file's digest
         #[arg(value_parser = digest)]
-        sha256: Digest,
+        sha256: String,
+        /// Write the bytes unchanged to a terminal too
+        #[arg(long)]
+        raw: bool,
         /// Write to a file, which is created only if it is complete and correct. By default standard output
         #[arg(long, short, value_name = "PATH")]
         output: Option<PathBuf>,
@@ -49,7 +52,7 @@ pub enum Command {
     Remove {
         /// Their digests
         #[arg(value_parser = digest, required = true)]
-        sha256: Vec<Digest>,
+        sha256: Vec<String>,
         /// The owner in `file list`, for files of other clients
         #[arg(long, value_name = "ID")]
         owner: Option<String>,
@@ -58,12 +61,15 @@ pub enum Command {
     Verify {
         /// The digests of the files; by default all files
         #[arg(value_parser = digest)]
-        sha256: Vec<Digest>,
+        sha256: Vec<String>,
     },
 }
 
-fn digest(text: &str) -> Result<Digest, &'static str> {
-    format!("0x{}", text.trim().trim_start_matches("0x")).parse().map_err(|_| "expected 64 hex digits")
+/// The digits of a digest, or of its start.
+fn digest(text: &str) -> Result<String, &'static str> {
+    let digits = text.trim().trim_start_matches("0x").to_ascii_lowercase();
+    let is_valid = (8..=64).contains(&digits.len()) && digits.chars().all(|digit| digit.is_ascii_hexdigit());
+    is_valid.then_some(digits).ok_or("expected 64 hex digits, or at least the first 8")
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
@@ -76,14 +82,19 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             let (sha256, size) = (content.id.sha256.to_string(), content.id.size);
             if remote.json { output::json(&json!({"sha256": sha256, "size": size})) } else { output::line(&sha256) }
         }
-        Command::Get { sha256, output } => {
+        Command::Get { sha256, output, raw } => {
+            let sha256 = names::file(&client, &sha256).await?;
             let wanted = Wanted::of_file(&client, upload::path(sha256), sha256).await?;
-            until_interrupted(wanted.write_to(&client, output.as_deref().filter(|path| *path != Path::new("-")))).await
+            until_interrupted(wanted.write_to(&client, output.as_deref().filter(|path| *path != Path::new("-")), raw))
+                .await
         }
-        Command::Verify { sha256 } => verify::run(&client, &sha256, remote).await,
+        Command::Verify { sha256 } => {
+            let whole = futures::future::try_join_all(sha256.iter().map(|digits| names::file(&client, digits))).await?;
+            verify::run(&client, &whole, remote).await
+        }
         Command::Remove { sha256, owner } => {
             for sha256 in sha256 {
-                let call = Call::delete(upload::path(sha256));
+                let call = Call::delete(upload::path(names::file(&client, &sha256).await?));
                 client.call(&owner.iter().fold(call, |call, owner| call.query("owner", owner))).await?;
             }
             Ok(())
@@ -92,7 +103,11 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn list(client: &Client, limit: usize, remote: &Remote) -> Result<(), Failure> {
-    pages(client, &fresh("/files"), "files", limit).await?.show("files", COLUMNS, remote)?;
+    let mut files = pages(client, &fresh("/files"), "files", limit).await?;
+    for file in files.items.iter_mut().filter(|_| remote.is_for_a_person()) {
+        file["sha256"] = format!("{:.14}", output::cell(&file["sha256"])).into();
+    }
+    files.show("files", COLUMNS, remote)?;
     if !remote.json {
         let totals = client.call(&Call::get("/files").query("limit", 1)).await?.body;
         let mib = |field: &str| totals[field].as_u64().unwrap_or(0).div_ceil(1 << 20);

@@ -46,15 +46,15 @@ pub struct Args {
     /// Wait until every job has ended; exit code 5 unless all completed
     #[arg(long, short)]
     wait: bool,
-    /// Maximum time to wait in seconds; exit code 6 after that
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    /// Maximum time to wait, such as 90s or 2h; exit code 6 after that
+    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds, default_value_t = 300)]
     wait_timeout: u64,
 }
 
 /// The options that describe a job.
 #[derive(Debug, clap::Args)]
 pub struct JobArgs {
-    /// Files or directories to submit, one job per file; - is standard input
+    /// The input file; - is standard input. `job submit` also takes several, or directories: one job per file
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// The same as PATH
@@ -91,14 +91,14 @@ pub struct JobArgs {
     /// whole bid, which a worker with hourly prices calculates for the timeout
     #[arg(long)]
     metered: bool,
-    /// The job fails if it is not complete by then, RFC 3339
-    #[arg(long, value_name = "TIME")]
+    /// The job fails if it is not complete by then: RFC 3339, or a duration from now such as 2h
+    #[arg(long, value_name = "TIME", value_parser = crate::typed::time_ahead)]
     deadline: Option<String>,
-    /// Maximum duration of one attempt in seconds
-    #[arg(long, value_name = "SECONDS")]
+    /// Maximum duration of one attempt, such as 90s or 2h
+    #[arg(long = "timeout", alias = "timeout-secs", value_name = "DURATION", value_parser = crate::typed::seconds)]
     timeout_secs: Option<u64>,
     /// How long a run waits for its worker if that goes offline. By default this grows with the run's age
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long = "disconnect-grace", alias = "disconnect-grace-secs", value_name = "DURATION", value_parser = crate::typed::seconds)]
     disconnect_grace_secs: Option<u64>,
     /// Number of attempts before the job fails
     #[arg(long, value_name = "COUNT")]
@@ -118,7 +118,7 @@ pub struct JobArgs {
     /// Only workers with this much memory; reserves nothing
     #[arg(long, value_name = "GB")]
     min_ram_gb: Option<f64>,
-    /// Only workers whose cards have this much memory; --gpus reserves them
+    /// Only workers whose GPUs have this much memory; --gpus reserves them
     #[arg(long, value_name = "GB")]
     min_gpu_memory_gb: Option<f64>,
     /// Required framework; repeat the option for several

@@ -355,7 +355,7 @@ fn a_membership_change_times_out_until_it_is_complete() {
     });
     let remote = Remote { patience: 0, ..remote(&[&server.url]) };
     let promote = || {
-        let command = members::Command::Promote { id: "n".to_owned() };
+        let command = members::Command::Promote { id: ciro_domain::PeerId([7; 32]).to_string() };
         block_on(async { members::run(command, &remote.client()?, &remote).await })
     };
     let late = promote().unwrap_err();

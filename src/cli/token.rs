@@ -36,6 +36,7 @@ pub enum Command {
     /// List tokens, without their secrets; ended ones for another 30 days
     List,
     /// Show a token, without its secret
+    #[command(name = "get", alias = "show")]
     Show {
         /// The token's id, as shown by `token list`
         id: String,
@@ -45,7 +46,7 @@ pub enum Command {
         /// The token's id, as shown by `token list`
         id: String,
         /// How long the old secret stays valid: a number and s, m, h or d
-        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = overlap)]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = overlap)]
         grace: u64,
     },
     /// Revoke a token: within a second, no node accepts it any more
@@ -74,7 +75,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "ACCOUNTS", value_delimiter = ',')]
     charge: Vec<String>,
     /// How long the token is valid: a number and s, m, h or d, or never. By default a year
-    #[arg(long, value_name = "TIME", value_parser = validity)]
+    #[arg(long, value_name = "DURATION", value_parser = validity)]
     expires: Option<u64>,
     /// Most requests per second on each node. By default there is no limit
     #[arg(long, value_name = "NUMBER")]

@@ -10,7 +10,7 @@ use super::output::{self, say};
 pub enum Command {
     /// Trust a worker: it gets private jobs and secrets, and checks the results of others
     Trust {
-        /// The worker's peer id. Without it, the trusted and the blocked workers are listed
+        /// The worker's whole id, as `worker get` shows it. Without it, the trusted and the blocked workers are listed
         id: Option<String>,
     },
     /// Stop trusting a worker; its jobs that need trust go to others
@@ -30,7 +30,10 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(), Failure> {
+pub async fn run(mut command: Command, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    if let Command::Distrust { id } | Command::Block { id } | Command::Pardon { id } = &mut command {
+        *id = super::names::worker(client, id).await?;
+    }
     let (call, id, outcome) = match &command {
         Command::Trust { id: None } => return list(client, remote).await,
         Command::Trust { id: Some(id) } => (Call::post(format!("/trust/{}", segment(id))), id, "trusted"),

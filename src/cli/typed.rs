@@ -1,4 +1,4 @@
-//! Secrets that are typed, or come from standard input.
+//! Values that people type: secrets, durations and times.
 
 use std::io::{self, BufRead, Read, Stdin, Write};
 
@@ -52,4 +52,10 @@ pub fn seconds(text: &str) -> Result<u64, &'static str> {
         .ok()
         .or_else(|| ciro_base::text_input::parse_duration(text, 1_000))
         .ok_or("expected seconds, or a duration such as 90s, 10m or 2h")
+}
+
+/// A time, or a duration from now on. The node judges a time.
+pub fn time_ahead(text: &str) -> Result<String, std::convert::Infallible> {
+    let ahead = ciro_base::text_input::parse_duration(text, 1).map(|ms| ciro_base::clock::now().after_ms(ms));
+    Ok(ahead.map_or_else(|| text.to_owned(), ciro_submission::json_format::time))
 }

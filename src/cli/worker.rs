@@ -7,6 +7,7 @@ use super::error::Failure;
 use super::pages::pages;
 use super::suggested::Suggested;
 use super::{Remote, admission, output};
+use super::{names, views};
 
 const COLUMNS: &[(&str, &str)] = &[
     ("id", "id"),
@@ -20,6 +21,7 @@ const COLUMNS: &[(&str, &str)] = &[
     ("version", "version"),
     ("free", "free"),
     ("trust", "trust"),
+    ("name", "name"),
 ];
 
 const STATES: &[&str] = &["online", "busy", "draining", "unhealthy", "offline", "banned", "all"];
@@ -34,29 +36,32 @@ pub enum Command {
         /// Only workers in this region
         #[arg(long)]
         region: Option<String>,
+        /// Only workers with this text in their name, or with this short id
+        #[arg(long, short, value_name = "TEXT")]
+        search: Option<String>,
         /// Print one table for each region
         #[arg(long)]
         by_region: bool,
         /// Only workers that run this job type
-        #[arg(long, value_name = "TYPE")]
+        #[arg(long = "type", short = 't', alias = "job-type", value_name = "TYPE")]
         job_type: Option<String>,
         /// Maximum number of workers to show
         #[arg(long, default_value_t = 1_000)]
         limit: usize,
     },
-    /// Show all fields of a worker
+    /// Show a worker
     Get {
-        /// The worker's peer id
+        /// The worker: its id, short id or name
         id: String,
     },
     /// Give the worker no new jobs; running jobs finish
     Drain {
-        /// The worker's peer id
+        /// The worker: its id, short id or name
         id: String,
     },
     /// Give the worker new jobs again
     Resume {
-        /// The worker's peer id
+        /// The worker: its id, short id or name
         id: String,
     },
     #[command(flatten)]
@@ -67,43 +72,49 @@ pub enum Command {
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
-    let path = |id: &str, verb: &str| format!("/workers/{}{verb}", segment(id));
+    let path = async |id: &str, verb: &str| {
+        names::worker(&client, id).await.map(|id| format!("/workers/{}{verb}", segment(&id)))
+    };
+    let table = |workers: &[Value]| {
+        if remote.is_for_a_person() { views::workers(workers) } else { output::list(workers, COLUMNS) }
+    };
     let call = match command {
-        Command::List { state, region, by_region, job_type, limit } => {
-            let filters = [("state", state), ("region", region), ("job_type", job_type)];
+        Command::List { state, region, search, by_region, job_type, limit } => {
+            let filters = [("state", state), ("region", region), ("job_type", job_type), ("search", search)];
             let call = filters
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value?)))
                 .fold(Call::get("/workers"), |call, (name, value)| call.query(name, value));
             let call = if by_region { call.query("group_by", "region") } else { call };
             let mut workers = pages(&client, &call, "workers", limit).await?;
-            if !remote.json {
-                workers.items.iter_mut().for_each(mark_unavailable);
-                workers.items.iter_mut().for_each(summarize_free);
-                workers.items.iter_mut().for_each(name_trust);
-            }
+
             if remote.json {
                 return workers.show("workers", COLUMNS, remote);
             }
+            workers.items.iter_mut().for_each(put_in_words);
             workers.items.iter().flat_map(causes).take(CAUSES_MAX).for_each(|cause| output::say(&cause));
             if !by_region {
-                return workers.show("workers", COLUMNS, remote);
+                return table(&workers.items).map(|()| workers.say_more());
             }
             regions(&workers.items).try_for_each(|(region, workers)| {
                 output::line(&region)?;
-                output::list(workers, COLUMNS)?;
+                table(workers)?;
                 output::line("")
             })?;
             workers.say_more();
             return Ok(());
         }
-        Command::Get { id } => Call::get(path(&id, "")),
-        Command::Drain { id } => Call::post(path(&id, "/drain")).idempotent(),
-        Command::Resume { id } => Call::post(path(&id, "/resume")).idempotent(),
+        Command::Get { id } => Call::get(path(&id, "").await?),
+        Command::Drain { id } => Call::post(path(&id, "/drain").await?).idempotent(),
+        Command::Resume { id } => Call::post(path(&id, "/resume").await?).idempotent(),
         Command::Trust(command) => return super::trust::run(command, &client, remote).await,
         Command::Admission(command) => return admission::run(command, &client, remote).await,
     };
-    let answer = client.call(&call).await?;
+    let mut answer = client.call(&call).await?;
+    if remote.is_for_a_person() {
+        put_in_words(&mut answer.body);
+        return views::worker(&answer.body);
+    }
     if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
 }
 
@@ -117,6 +128,12 @@ fn causes(worker: &Value) -> impl Iterator<Item = String> {
         let [id, kind, detail] = [&worker["id"], &it["type"], &it["detail"]].map(output::cell);
         format!("worker {id} is not ready for {kind}: {detail}")
     })
+}
+
+fn put_in_words(worker: &mut Value) {
+    mark_unavailable(worker);
+    summarize_free(worker);
+    name_trust(worker);
 }
 
 /// Adds "(not ready)" or "(paused)" to the types that the worker does not bid for.

@@ -122,6 +122,7 @@ pub enum Letters {
         limit: usize,
     },
     /// Show a parked stage with the calldata of its calls
+    #[command(name = "get", alias = "show")]
     Show {
         /// The parked stage's id
         id: String,

@@ -96,7 +96,7 @@ pub struct Tail {
     #[arg(long)]
     pub count: Option<u64>,
     /// Stop after this number of seconds; exit code 6 if --count was not reached
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
     pub timeout: Option<u64>,
 }
 

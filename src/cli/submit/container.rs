@@ -32,10 +32,10 @@ pub struct Args {
     /// Reserve this much memory, such as 512m or 4g; for an image 1g by default
     #[arg(long, value_name = "SIZE", value_parser = mebibytes)]
     memory: Option<u64>,
-    /// Reserve this many graphics cards
+    /// Reserve this many GPUs
     #[arg(long, value_name = "COUNT")]
     gpus: Option<u64>,
-    /// Reserve cards whose name has these words, such as H100
+    /// Reserve GPUs whose name has these words, such as H100
     #[arg(long, value_name = "NAME")]
     gpu_model: Option<String>,
     /// With --image: the container's command. Otherwise further paths

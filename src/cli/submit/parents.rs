@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::client::{Client, fresh};
 use crate::error::Failure;
 use crate::files::Source;
+use crate::names;
 use crate::output::cell;
 use crate::pages::pages_from;
 use crate::upload::Content;
@@ -19,7 +20,7 @@ const PAGE: usize = 1_000;
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "parents")]
 pub struct Args {
-    /// Jobs that must complete first: a tag, or whole ids separated by commas or white space
+    /// Jobs that must complete first: a tag, or ids separated by commas or white space
     #[arg(long, value_name = "JOBS", value_parser = jobs)]
     after: Vec<Jobs>,
     /// The output of a job, which the command finds under NAME; this job waits for that one
@@ -67,6 +68,7 @@ fn named_jobs(text: &str) -> Result<(String, Jobs), String> {
 
 fn named_id(text: &str) -> Result<(String, String), String> {
     match named_jobs(text)? {
+        (name, Jobs::Tag(short)) if names::is_short_job_id(&short) => Ok((name, short)),
         (name, Jobs::Ids(mut ids)) if ids.len() == 1 => Ok((name, ids.remove(0))),
         _ => Err("expected the whole id of one job; --outputs-of takes several, or a tag".to_owned()),
     }
@@ -92,7 +94,7 @@ impl Args {
             super::append(spec, "after", json!(id))?;
         }
         for (name, id) in &self.output_of {
-            super::append(spec, "files", json!({"name": name, "output_of": id}))?;
+            super::append(spec, "files", json!({"name": name, "output_of": names::job(client, id).await?}))?;
         }
         let (mut directories, mut contents) = (BTreeMap::<&str, Vec<Jobs>>::new(), vec![]);
         for (name, jobs) in &self.outputs_of {
@@ -118,7 +120,15 @@ async fn resolve(all: &[Jobs], client: &Client) -> Result<Vec<Parent>, Failure> 
     for jobs in all {
         match jobs {
             Jobs::Ids(ids) => parents.extend(ids.iter().map(|id| (id.clone(), None))),
-            Jobs::Tag(tag) => parents.extend(tagged(tag, client).await?),
+            Jobs::Tag(text) => match tagged(text, client).await {
+                // A text that is no tag may be short ids.
+                Err(_) if text.split(',').all(names::is_short_job_id) => {
+                    for short in text.split(',') {
+                        parents.push((names::job(client, short).await?, None));
+                    }
+                }
+                found => parents.extend(found?),
+            },
         }
     }
     Ok(parents)

@@ -37,7 +37,7 @@ impl Args {
     /// The job to continue, if any.
     pub async fn earlier(&self, client: &Client) -> Result<Option<Earlier>, Failure> {
         let Some(id) = &self.resume_from else { return Ok(None) };
-        Ok(Some(Earlier(saved::job_with_checkpoint(client, id).await?)))
+        Ok(Some(Earlier(saved::job_with_checkpoint(client, &crate::names::job(client, id).await?).await?)))
     }
 }
 

@@ -183,13 +183,16 @@ fn commands_about_access_send_the_right_requests() {
         ("worker admission closed", "POST /admission", json!({ "closed": true })),
         ("worker invite --valid 2h", "POST /admission/invitations", json!({ "ttl_secs": 7_200 })),
         ("worker admit w", "POST /admission/workers/w", json!(null)),
-        ("worker dismiss w", "DELETE /admission/workers/w", json!(null)),
+        ("worker dismiss attic", "DELETE /admission/workers/w", json!(null)),
         ("audit", "GET /audit?consistency=linearizable&limit=1000", json!(null)),
         ("audit --after 255", "GET /audit?consistency=linearizable&limit=1000&cursor=00000000000000ff", json!(null)),
         ("access kafka --spend", "GET /access?consistency=linearizable", json!(null)),
     ];
     for (command, request, body) in cases {
-        let server = Server::new(|_, _| Reply::Json(200, json!({ "kafka": { "spend": true, "accounts": ["any"] } })));
+        let server = Server::new(|_, _| {
+            let workers = json!([{ "id": "w", "name": "attic" }]);
+            Reply::Json(200, json!({ "kafka": { "spend": true, "accounts": ["any"] }, "workers": workers }))
+        });
         assert_eq!(line(command, &[&server]), 0, "{command}");
         let last = server.asked().pop().unwrap();
         assert_eq!((last.line.as_str(), last.body), (request, body), "{command}");
