@@ -37,11 +37,12 @@ macro_rules! files {
     };
 }
 
-static FILES: [File; 22] = files!(
+static FILES: [File; 29] = files!(
     "access.js" "amounts.js"
     "api.js" "app.js" "chart.js" "cluster.js" "connections.js" "dom.js" "format.js" "history.js" "icon.svg"
     "job.js" "job-check.js" "job-log.js" "job-market.js" "jobs.js" "overview.js" "parts.js" "style.css" "submit.js"
     "worker.js" "workers.js"
+    "archive.js" "batch.js" "job-output.js" "pipeline.js" "progress.js" "search.js" "submission.js"
 );
 
 pub fn routes() -> Vec<Route> {
@@ -59,7 +60,7 @@ async fn page(api: Api, _: Request) -> Result<Response, Problem> {
     member_views::refresh(&api.context).await;
     let members = Vec::from_iter(origins::of_members(&api.context)).join(" ");
     let policy = format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self' {members}; \
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self' {members}; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
     );
     let mut response = respond::text(HTML, include_str!("ui/index.html"));

@@ -1,6 +1,6 @@
 // A cluster with work of every kind, for stories and pictures that look at all pages.
 
-import { Cluster, cli, until } from "./cluster.js";
+import { Cluster, ROOT, cli, until } from "./cluster.js";
 
 const TYPES = ["transcode", "embed", "train"].map((type) => `[jobs.${type}]\ncommand = ["sh"]\n`).join("");
 
@@ -19,7 +19,7 @@ export async function busyCluster(story) {
   const regions = { "eu-central": 120, "us-east": 150, "ap-south": 210 };
   const workers = await Promise.all(
     Object.entries(regions).map(([region, price]) =>
-      cluster.addWorker({ price, more: `${TYPES}[location]\nregion = "${region}"\n` }),
+      cluster.addWorker({ price, label: `rig-${region}`, more: `${TYPES}[location]\nregion = "${region}"\n` }),
     ),
   );
   const [studio, lab] = ["studio", "lab"].map((name) => ({ token: cluster.newToken(name, "submit") }));
@@ -40,6 +40,20 @@ export async function busyCluster(story) {
     { name: "intro.mov", tags: ["nightly"] },
     studio,
   );
+  const clips = await Promise.all(
+    Array.from({ length: 14 }, (_, number) =>
+      cluster.run("transcode", "echo done", { name: `clip-0${398 + number}.mov`, tags: ["nightly"] }, studio),
+    ),
+  );
+  const stage = (type, name, parents, script = "") =>
+    cluster.run(type, script, { name, tags: ["nightly"], after: parents.map(({ id }) => id) }, studio);
+  const poster = await stage(
+    "frames",
+    "poster",
+    clips,
+    `cp '${ROOT}/docs/images/cluster.png' poster.png; seq 9 >scenes.csv`,
+  );
+  const film = await stage("transcode", "film.mp4", [poster, await stage("embed", "index", [...clips, failed])]);
   const running = await Promise.all(
     [1, 2, 3, 4].map((number) => cluster.submit("train", TRAINS, { name: `fold-${number}`, timeout_secs: 3600 }, lab)),
   );
@@ -54,6 +68,12 @@ export async function busyCluster(story) {
     "job-completed": `#/jobs/${completed.id}`,
     "job-running": `#/jobs/${running[0].id}`,
     "job-waiting": `#/jobs/${waiting}`,
+    "job-files": `#/jobs/${poster.id}`,
+    pipeline: `#/jobs/${film.id}`,
+    log: `#/jobs/${running[0].id}?log=whole`,
+    batches: "#/batches",
+    batch: "#/batches?tag=nightly",
+    search: "#/search?text=clip-041",
     submit: "#/submit",
     workers: "#/workers",
     worker: `#/workers/${workers[0]}`,

@@ -22,6 +22,8 @@ command = ["sha256sum"]
 [jobs.sh]
 command = ["sh"]
 client_env = { GREETING = "hello" }
+[jobs.frames]
+command = ["sh", "-c", 'cd "$0" && exec sh', "{outputs}"]
 `;
 
 /** Waits until the condition gives a value. It may fail before. */
@@ -129,10 +131,10 @@ export class Cluster {
   }
 
   /** Returns its id when it is online. */
-  async addWorker({ price = 0, slots = 4, more = "" } = {}) {
+  async addWorker({ price = 0, slots = 4, label = "", more = "" } = {}) {
     const name = `worker-${this.workers.push(null)}`;
     const [file, data] = [join(this.dir, `${name}.toml`), join(this.dir, name)];
-    writeFileSync(file, `[worker]\nmax_parallel_jobs = ${slots}\n${JOB_TYPES}${more}`);
+    writeFileSync(file, `[worker]\nmax_parallel_jobs = ${slots}\n${label && `name = "${label}"\n`}${JOB_TYPES}${more}`);
     const coordinators = this.nodes.flatMap((node) => ["--coordinator", node.address]);
     this.#spawn(name, "ciro-worker", [
       "--config",

@@ -12,15 +12,14 @@ test("the overview says that 300 jobs fit no worker, and one click names what ea
   await cluster.submitMany(300, "render");
   const page = await (await openBrowser(story, cluster))();
   await follow(page, "300 jobs of type render: no worker fits");
-  for (const worker of cluster.workers)
-    await sees(page.getByRole("row", { name: short(worker) }), /wanted render, offered/);
+  for (const worker of cluster.workers) await sees(page.getByRole("row", { name: short(worker) }), /needs render; has/);
 });
 
 test("ticks, selection, focus and position stay while 50 jobs come each second", async (story) => {
   const cluster = await Cluster.start(story);
   const ids = await cluster.submitMany(50, "render");
   const page = await (await openBrowser(story, cluster))(undefined, "#/jobs?tab=all");
-  for (const id of ids.slice(0, 3)) await page.getByLabel(`Tick job ${short(id)}`).check();
+  for (const id of ids.slice(0, 3)) await page.getByLabel(`Select job ${short(id)}`).check();
   await page
     .getByRole("link", { name: short(ids[40]) })
     .evaluate((id) => (getSelection().selectAllChildren(id), scrollTo(0, 500)));
@@ -40,7 +39,7 @@ test("ticks, selection, focus and position stay while 50 jobs come each second",
   }
   await page.getByRole("button", { name: "50 new" }).waitFor();
   assert.deepEqual(await look(), before);
-  await press(page, "Cancel 3 ticked");
+  await press(page, "Cancel 3 selected");
   await press(page.getByRole("dialog"), "Cancel 3 jobs");
   await until("the three are cancelled", async () => (await cluster.call("/status")).jobs.cancelled === 3);
 });
@@ -78,7 +77,7 @@ test("the form takes a dropped file and parameters, marks a wrong field, and the
     transfer.items.add(new File([new Uint8Array(bytes)], "zeros.bin"));
     return transfer;
   }, size);
-  await page.getByText("Or drop a file here").dispatchEvent("drop", { dataTransfer });
+  await page.getByText("Or drop files here").dispatchEvent("drop", { dataTransfer });
   await page.getByLabel("Type").fill("sha256");
   await page.getByLabel("Highest price").fill("much");
   await press(page, "Submit job");
@@ -93,15 +92,17 @@ test("the form takes a dropped file and parameters, marks a wrong field, and the
   await visit(page, "#/submit");
   await page.getByLabel("Type").fill("sh");
   await page.getByLabel("Input text").fill('echo "$GREETING" >&2; sleep 4; echo "and later" >&2; sleep 600');
-  await page.getByLabel("Parameters").fill("GREETING=a=b");
+  await page.getByLabel("Variable GREETING").fill("a=b");
   await press(page, "Submit job");
   await sees(page, /^a=b\s+and later/);
   await sees(page.getByRole("heading", { level: 1 }), "running");
 
   await visit(page, "#/submit");
+  await page.getByLabel("Type").fill("container");
   await page.getByLabel("Image").fill("python:3.12");
   await page.getByLabel("Its command").fill("python\n-V");
   await press(page, "Submit job");
+  await press(page, "Submit anyway");
   await sees(page, "docker.io/library/python:3.12 python -V");
 });
 

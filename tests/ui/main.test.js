@@ -79,7 +79,7 @@ test("pages show the new leader, also that of the dead one, and no leader withou
   const second = await cluster.leader();
   await Promise.all(pages.map((page) => leads(page, second)));
   story.diagnostic(`both pages show the new leader after ${Date.now() - killed} ms`);
-  await sees(pages[0], "The page goes on at");
+  await sees(pages[0], "The page now uses");
 
   second.process.kill("SIGKILL");
   for (const page of pages) {

@@ -30,15 +30,15 @@ try {
         [1400, "dark"],
         [420, "light"],
         [420, "dark"],
-        [3840, "light"],
       ]
     : [[1400, "light"]];
-  for (const name of directory ? Object.keys(busy.pages) : ["overview", "job-failed", "cluster"]) {
+  for (const name of directory ? Object.keys(busy.pages) : ["overview", "job-failed", "batch", "cluster"]) {
     await visit(page, busy.pages[name]);
     // The log comes after the rest.
-    if (/job-(failed|completed|running)/.test(name)) await page.getByText("Standard error").waitFor();
+    if (name === "job-files") await page.locator("img.preview").waitFor();
+    if (/job-(failed|completed|running)|log/.test(name)) await page.getByText("Standard error").waitFor();
     for (const [width, colorScheme] of views) {
-      await page.setViewportSize({ width, height: width > 2000 ? 2160 : 900 });
+      await page.setViewportSize({ width, height: 900 });
       await page.emulateMedia({ colorScheme });
       const path = directory
         ? join(directory, `${name}-${width}-${colorScheme}.png`)

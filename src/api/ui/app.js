@@ -5,6 +5,7 @@
 import { setCurrency } from "./amounts.js";
 import { accessPage } from "./access.js";
 import * as api from "./api.js";
+import { batchesPage } from "./batch.js";
 import { clusterPage } from "./cluster.js";
 import { connectionsPage } from "./connections.js";
 import { h, patch } from "./dom.js";
@@ -27,6 +28,7 @@ import {
   state,
   submitted,
 } from "./parts.js";
+import { searchPage } from "./search.js";
 import { submitPage } from "./submit.js";
 import { workerPage } from "./worker.js";
 import { workersPage } from "./workers.js";
@@ -40,6 +42,8 @@ const OLD = 5000;
 const SECTIONS = [
   { path: "", name: "Overview", rights: ["read", "submit"], page: overviewPage },
   { path: "jobs", name: "Jobs", rights: ["read", "submit"], page: jobsPage, one: jobPage },
+  { path: "batches", name: "Batches", rights: ["read", "submit"], page: batchesPage },
+  { path: "search", name: "Search", rights: ["read", "submit"], page: searchPage },
   { path: "submit", name: "Submit", rights: ["submit"], page: submitPage },
   { path: "workers", name: "Workers", rights: ["read"], page: workersPage, one: workerPage },
   { path: "cluster", name: "Cluster", rights: ["read"], page: clusterPage },
@@ -53,6 +57,12 @@ let header = null;
 let needsLogin = false;
 /** @type {{section?: (typeof SECTIONS)[number], page?: Page, view?: () => Child, at?: number, error?: unknown}} */
 let shown = {};
+
+/**
+ * The last list of jobs, so that the way back from a job finds it as it was.
+ * @type {{hash: string, shown: typeof shown, scrolled: number} | null}
+ */
+let lastList = null;
 
 const isOld = (/** @type {Maybe<number>} */ at) => at != null && Date.now() - at > OLD;
 const leader = () => (header && !isOld(header.at) ? header.status.leader_id : null);
@@ -101,7 +111,7 @@ async function loadPage() {
 
 function logOut() {
   api.setToken("");
-  [header, needsLogin] = [null, true];
+  [header, needsLogin, lastList] = [null, true, null];
   open();
 }
 
@@ -112,9 +122,28 @@ function open() {
   const section = SECTIONS.find((known) => known.path === first);
   const context = { id, query: Object.fromEntries(new URLSearchParams(query)), draw, leader };
   shown = { section, page: ((id && section?.one) || section?.page)?.(context) };
-  document.title = `${shown.page?.title ?? "Log in"} · ciro-coordinator`;
+
   forgetActions();
   reloadPage();
+}
+
+/** @param {HashChangeEvent} event */
+function navigate({ oldURL }) {
+  const [from, left] = [new URL(oldURL).hash, shown];
+  const resumed = from.startsWith("#/jobs/") && lastList?.hash === location.hash ? lastList : null;
+  if (/^#\/jobs(\?|$)/.test(from)) lastList = { hash: from, shown: left, scrolled: scrollY };
+  open();
+  if (resumed) shown = resumed.shown;
+  draw();
+  scrollTo(0, resumed?.scrolled ?? 0);
+  focusPage();
+}
+
+/** The next Tab then reaches the page's first button. */
+function focusPage() {
+  /** @type {HTMLElement | null} */ (document.querySelector("[name=token]") ?? document.querySelector("main"))?.focus({
+    preventScroll: true,
+  });
 }
 
 /** @param {Record<string, string>} values */
@@ -122,8 +151,7 @@ function search({ text }) {
   const wanted = text.trim();
   if (/^12D3KooW\w{44}$/.test(wanted)) location.hash = `#/workers/${wanted}`;
   else if (/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(wanted)) location.hash = `#/jobs/${wanted}`;
-  else if (wanted)
-    location.hash = address("jobs", { tab: "all", [/^([\da-f]-?){6,32}$/i.test(wanted) ? "id" : "tag"]: wanted });
+  else if (wanted) location.hash = address("search", { text: wanted });
 }
 
 function condition() {
@@ -144,7 +172,7 @@ function topBar() {
   const box = h("input", {
     name: "text",
     type: "search",
-    placeholder: "Find a job by id or tag   /",
+    placeholder: "Search by name, tag or id (press /)",
     "aria-label": "Search",
     autocomplete: "off",
   });
@@ -167,6 +195,7 @@ function topBar() {
 
 function sideBar() {
   const entry = (/** @type {(typeof SECTIONS)[number]} */ section) =>
+    section.path !== "search" &&
     section.rights.some(api.can) &&
     h(
       "a",
@@ -188,16 +217,16 @@ function loginForm() {
       if (location.hash === "#/login") location.hash = "#/";
     });
   const refusal = refusalOf("login");
-  const command = h("code", {}, "ciro-coordinator --local token create --name me --can operate --expires 12h");
+  const command = h("code", {}, "ciro-coordinator --local token create --name me --can operate,submit --expires 12h");
   const inputs = [
-    field("Token", "token", { type: "password", required: true }),
+    field("Token", "token", { type: "password", required: true, autofocus: true }),
     h("button.primary", {}, "Log in"),
     refusal && problem(refusal),
   ];
   return h(
     "div.login",
     {},
-    heading("Log in"),
+    heading("Log in to ciro-coordinator"),
     card(
       null,
       h("form.stack", { onsubmit: submitted(logIn) }, inputs),
@@ -218,7 +247,7 @@ function content() {
   if (!view) return [heading(shown.page?.title), error ? problem(error) : note("Loading…")];
   const member = api.otherMember();
   return [
-    member && h("p.banner", { key: "member" }, `The node of this page did not answer. The page goes on at ${member}.`),
+    member && h("p.banner", { key: "member" }, `The node of this page did not answer. The page now uses ${member}.`),
     at &&
       isOld(at) &&
       h(
@@ -232,13 +261,17 @@ function content() {
 }
 
 function draw() {
+  document.title = `${(!needsLogin && shown.page?.title) || "Log in"} · ciro-coordinator`;
+  const skip = h("button.skip", { onclick: focusPage }, "Skip to the page");
   const root = /** @type {Element} */ (document.getElementById("app"));
   patch(
     root,
     h(
       "div",
       {},
-      needsLogin ? h("main", { key: "login" }, loginForm()) : [sideBar(), topBar(), h("main", {}, content())],
+      needsLogin
+        ? h("main", { key: "login" }, loginForm())
+        : [skip, sideBar(), topBar(), h("main", { tabindex: -1 }, content())],
     ),
   );
 }
@@ -252,7 +285,8 @@ function reloadAll() {
   reloadPage();
 }
 
-addEventListener("hashchange", () => (open(), draw(), scrollTo(0, 0)));
+addEventListener("hashchange", navigate);
+history.scrollRestoration = "manual";
 addEventListener("reload", reloadAll);
 document.addEventListener("visibilitychange", reloadAll);
 addEventListener("keydown", (event) => {

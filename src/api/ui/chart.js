@@ -61,6 +61,13 @@ export function chart(series, { value, time, marks = [], isBars = false }) {
       return h(`rect.${colour}`, box, h("title", {}, `${time(at)}: ${value(of ?? 0)} ${name}`));
     });
 
+  const hints = times.map((at, place) => {
+    const values = series.map(
+      ({ name, points }) => `${name}: ${points[place][1] === null ? "none" : value(points[place][1] ?? 0)}`,
+    );
+    const width = 100 / times.length;
+    return h("rect.hint", { x: place * width, width, height: 100 }, h("title", {}, [time(at), ...values].join("\n")));
+  });
   const grid = [0, 50, 100].map((level) => h("line.grid", { x1: 0, x2: 100, y1: level, y2: level }));
   const shownMarks = marks.filter((at) => at > first && at <= last);
   const leaders = shownMarks.map((at) => h("line.mark", { x1: x(at), x2: x(at), y1: 0, y2: 100 }));
@@ -69,7 +76,7 @@ export function chart(series, { value, time, marks = [], isBars = false }) {
     { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
     grid,
     leaders,
-    isBars ? series.map(bars) : series.map(line),
+    isBars ? series.map(bars) : [series.map(line), hints],
   );
   const labels = (/** @type {Child[]} */ texts) => texts.map((text) => h("span", {}, text));
   const plot = [

@@ -5,6 +5,9 @@ import { h } from "./dom.js";
 import { ago, bytes, count, duration, short, time } from "./format.js";
 import { action, card, facts, heading, link, note, shortId, state, table } from "./parts.js";
 
+/** A member is shown as silent after this time, before it counts as dead. */
+const SILENT_MS = 2000;
+
 /** @type {Column<Api["Election"]>[]} */
 const ELECTIONS = [
   { name: "New leader", cell: (election) => shortId(election.leader_id) },
@@ -24,9 +27,20 @@ export function clusterPage({ leader }) {
       // The header is asked more often, so it knows first.
       const leaderId = cluster.leader_id && leader();
       /** @param {Api["Member"]} member */
-      const role = ({ id, dead, voter }) =>
-        id === leaderId ? "leader" : dead ? "dead" : voter ? "follower" : "learner";
-      const [voters, dead] = [cluster.voters.length, cluster.dead_voters?.length ?? 0];
+      const role = ({ id, dead, voter, silent_ms }) =>
+        id === leaderId
+          ? "leader"
+          : dead
+            ? "dead"
+            : (silent_ms ?? 0) > SILENT_MS
+              ? "silent"
+              : voter
+                ? "follower"
+                : "learner";
+      const [voters, dead] = [
+        cluster.voters.length,
+        cluster.members.filter((it) => it.voter && ["dead", "silent"].includes(role(it))).length,
+      ];
       const spare = voters - dead - (Math.floor(voters / 2) + 1);
       const tolerance = spare < 0 ? "The majority is lost." : `${spare === 0 ? "No more" : spare} may fail.`;
       return [
@@ -43,7 +57,7 @@ export function clusterPage({ leader }) {
                   "There is no leader, so nothing can be changed. ",
                   cluster.last_leader_id && `The last one was ${short(cluster.last_leader_id)}. `,
                 ],
-            `${voters - dead} of ${voters} voters are alive. ${tolerance}`,
+            `${voters - dead} of ${voters} voters answer. ${tolerance}`,
             cluster.change_in_flight && ` A change is in progress: ${cluster.change_in_flight}.`,
           ),
         ),
@@ -89,7 +103,7 @@ function memberCard({ id, address, api_url, lag, silent_ms, storage, newest_leve
     ),
     facts([
       ["Log", lag == null ? "unknown" : lag === 0 ? "complete" : `${count(lag)} entries behind`],
-      ["Last heard", role === "leader" ? "now" : silent_ms == null ? "unknown" : `${duration(silent_ms)} ago`],
+      ["Last seen", role === "leader" ? "now" : silent_ms == null ? "unknown" : `${duration(silent_ms)} ago`],
       ["Disk", storage ? `${bytes(storage.used_bytes)} used, ${bytes(storage.free_bytes)} free` : "unknown"],
       ["Sync", storage && `${duration(storage.sync_p50_us / 1000)}, p99 ${duration(storage.sync_p99_us / 1000)}`],
       ["API", api_url && link(`${api_url}/#/cluster`, api_url)],

@@ -81,6 +81,16 @@ export function bytes(size) {
 /** @param {string} id */
 export const short = (id) => id.slice(-8);
 
+/**
+ * The name of a download. It always ends with an extension that the page has chosen.
+ * @param {Job} job
+ * @param {string} extension
+ */
+export function fileName({ id, name, type }, extension) {
+  const base = name?.split("/").at(-1) || `${type}-${short(id)}`;
+  return base.toLowerCase().endsWith(`.${extension}`) ? base : `${base}.${extension}`;
+}
+
 /** @param {string} code */
 export const words = (code) => code.replaceAll("_", " ");
 
@@ -88,15 +98,16 @@ export const words = (code) => code.replaceAll("_", " ");
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /**
- * Shortens the peer ids in a text.
+ * Shortens the ids of peers and jobs in a text.
  * @param {string} text
  */
-export const withShortIds = (text) => text.replace(/12D3KooW\w{44}/g, short);
+export const withShortIds = (text) => text.replace(/12D3KooW\w{44}|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}/g, short);
 
 /** @type {Record<string, string>} */
 const REASONS = {
   no_workers: "no worker is registered",
   no_worker_fits: "no worker fits",
+  parent_failed: "a job before it has failed",
   no_worker_available: "no worker is available",
   in_auction: "waits for a free worker",
   price_too_low: "the price is too low",

@@ -1,11 +1,14 @@
 // The log of one attempt of a job. It is read in parts, apart from the page, so a silent worker delays nothing else.
 
-import { Refusal, get, optional } from "./api.js";
+import { Refusal, get, optional, urlOf } from "./api.js";
 import { h } from "./dom.js";
-import { address, card, note, tabs } from "./parts.js";
+import { count, fileName, several } from "./format.js";
+import { address, card, download, field, note, tabs } from "./parts.js";
 
-/** Bytes of each stream that are shown: its end. */
-const SHOWN = 64 * 1024;
+/** Bytes from the end of each stream: on a job's page, and on that of its log, which is more than a worker keeps. */
+const END_BYTES = 64 * 1024;
+const WHOLE_BYTES = 5 << 20;
+const MATCHES_MAX = 1000;
 /** Milliseconds: the least between two parts, and the most for one. A node waits up to 20 s for new bytes. */
 const PAUSE = 50;
 const PATIENCE = 30_000;
@@ -35,6 +38,8 @@ export function jobLog(id, query, draw) {
   const [shownAt, reading] = [location.hash, new Set()];
   /** @type {Refusal | null} */
   let refusal = null;
+  let wanted = "";
+  const most = query.log ? WHOLE_BYTES : END_BYTES;
 
   /** @param {ReturnType<typeof newStream>} stream */
   async function read(stream) {
@@ -50,19 +55,24 @@ export function jobLog(id, query, draw) {
       );
       if (part instanceof Refusal) return void (refusal = part);
       refusal = null;
+      const gap =
+        query.log && stream.text && part.offset > stream.offset
+          ? `\n[${count(part.offset - stream.offset)} bytes were dropped]\n`
+          : "";
       const text =
         stream.text +
+        gap +
         stream.decoder.decode(
           Uint8Array.from(atob(part.data), (byte) => byte.charCodeAt(0)),
           { stream: true },
         );
-      stream.isCut ||= part.offset > stream.offset || text.length > SHOWN;
-      stream.offset = Math.max(part.next_offset, part.size - SHOWN);
-      [stream.text, stream.hasEnded] = [stream.offset > part.next_offset ? "" : text.slice(-SHOWN), part.ended];
+      stream.isCut ||= part.offset > stream.offset || text.length > most;
+      stream.offset = Math.max(part.next_offset, query.log ? 0 : part.size - most);
+      [stream.text, stream.hasEnded] = [stream.offset > part.next_offset ? "" : text.slice(-most), part.ended];
       stream.isCut ||= stream.offset > part.next_offset;
       stream.isRead = true;
       show();
-      await new Promise((resolve) => setTimeout(resolve, part.size - part.offset > SHOWN ? 10 * PAUSE : PAUSE));
+      await new Promise((resolve) => setTimeout(resolve, part.size - part.offset > most ? 10 * PAUSE : PAUSE));
     }
   }
 
@@ -72,9 +82,9 @@ export function jobLog(id, query, draw) {
    * @param {Api["Attempt"][]} attempts
    */
   function follow(job, attempts) {
-    const wanted = Number(query.attempt) || (attempts.at(-1)?.attempt ?? 0);
-    if (!wanted || job.kept_by === "history") return;
-    if (wanted !== attempt) [attempt, streams] = [wanted, [newStream("stderr"), newStream("stdout")]];
+    const chosen = Number(query.attempt) || (attempts.at(-1)?.attempt ?? 0);
+    if (!chosen || job.kept_by === "history") return;
+    if (chosen !== attempt) [attempt, streams] = [chosen, [newStream("stderr"), newStream("stdout")]];
     for (const stream of streams.filter((it) => !reading.has(it) && !it.hasEnded)) {
       reading.add(stream);
       void Promise.allSettled([read(stream)]).then(() => reading.delete(stream) && show());
@@ -89,14 +99,47 @@ export function jobLog(id, query, draw) {
     for (const box of boxes()) if (!scrolledAway.includes(box)) box.scrollTop = box.scrollHeight;
   }
 
-  /** @param {Api["Attempt"][]} attempts */
-  function view(attempts) {
+  /** @param {string} text */
+  function matching(text) {
+    if (!wanted) return text;
+    const found = text
+      .split("\n")
+      .flatMap((line, place) => (line.toLowerCase().includes(wanted) ? [`${place + 1}: ${line}`] : []));
+    return [`Found in ${several(found.length, "line")}.`, ...found.slice(0, MATCHES_MAX)].join("\n");
+  }
+
+  /** @param {Job} job */
+  function tools(job) {
+    const oninput = (/** @type {Event} */ { target }) => (
+      (wanted = /** @type {HTMLInputElement} */ (target).value.toLowerCase()),
+      draw()
+    );
+    return h(
+      "div.filters",
+      {},
+      query.log
+        ? field("Search the log", "line", { oninput })
+        : h("a.button", { href: address(`jobs/${id}`, { ...query, log: "whole" }) }, "Open the whole log"),
+      download("Download log", urlOf("/jobs/{id}/logs", { id, attempt }), fileName(job, "log")),
+    );
+  }
+
+  /**
+   * @param {Job} job
+   * @param {Api["Attempt"][]} attempts
+   */
+  function view(job, attempts) {
     if (!attempt) return null;
     const texts = streams
       .filter(({ text }) => text && !(text.includes("\0") && text.includes("\ufffd")))
       .map(({ name, text, isCut }) => [
-        h("h3", { key: name }, name === "stderr" ? "Standard error" : "Standard output", isCut && ", its end"),
-        h("pre.log", { key: name, tabindex: 0 }, text.replace(UNSEEN, "")),
+        h(
+          "h3",
+          { key: name },
+          name === "stderr" ? "Standard error" : "Standard output",
+          isCut && !query.log && ", its end",
+        ),
+        h(query.log ? "pre.log.tall" : "pre.log", { key: name, tabindex: 0 }, matching(text.replace(UNSEEN, ""))),
       ]);
     const choices = attempts
       .slice(-10)
@@ -104,14 +147,16 @@ export function jobLog(id, query, draw) {
         ({ attempt: number }) =>
           /** @type {[Child, string, boolean]} */ ([
             `Attempt ${number}`,
-            address(`jobs/${id}`, { attempt: number }),
+            address(`jobs/${id}`, { ...query, attempt: number }),
             number === attempt,
           ]),
       );
     return card(
       "Log",
       choices.length > 1 && tabs("Logs of attempts", choices),
+      query.log && tools(job),
       texts,
+      !query.log && texts.length > 0 && tools(job),
       refusal ? note(refusal.message) : !texts.length && note("The attempt has printed no text."),
     );
   }

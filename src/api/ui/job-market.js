@@ -2,23 +2,11 @@
 
 import { amount } from "./amounts.js";
 import { h } from "./dom.js";
-import { duration, sentence, several, words } from "./format.js";
+import { duration, isStuck, sentence, several, words } from "./format.js";
 import { bar, card, foreign, note, shortId, state, table } from "./parts.js";
-
-/** @param {Api["AwaitedJob"][]} jobs */
-function awaited(jobs) {
-  /** @type {Column<Api["AwaitedJob"]>[]} */
-  const columns = [
-    { name: "Job", cell: (job) => shortId(job.id, "jobs") },
-    { name: "Type", kind: "text", cell: (job) => foreign(job.type) },
-    { name: "State", cell: (job) => state(job.state) },
-  ];
-  return card("Jobs that it waits for", table(columns, jobs, { key: (job) => job.id, empty: "All have completed." }));
-}
 
 /** @param {Api["Explanation"]} why */
 export function waiting({
-  awaited_jobs,
   reason,
   workers,
   workers_omitted,
@@ -28,18 +16,9 @@ export function waiting({
   queue_position,
   queue_position_exact,
 }) {
-  if (reason === "awaits_jobs") return awaited(awaited_jobs);
-  if (reason === "awaits_check") return null;
+  if (reason === "awaits_jobs" || reason === "awaits_check") return null;
   const lack = (/** @type {Api["Misfit"]} */ { requirement, wanted, offered }) =>
-    h(
-      "div",
-      {},
-      h("b", {}, words(requirement)),
-      ": wanted ",
-      foreign(wanted),
-      ", offered ",
-      foreign(offered || "none"),
-    );
+    h("div", {}, h("b", {}, words(requirement)), ": needs ", foreign(wanted), "; has ", foreign(offered || "none"));
   /** @type {Column<Api["WorkerFit"]>[]} */
   const fits = [
     { name: "Worker", cell: (worker) => shortId(worker.worker_id, "workers") },
@@ -70,7 +49,10 @@ export function waiting({
         advice.map((text) => h("li", {}, foreign(text))),
       ),
     !!queue_position &&
-      note(`${queue_position_exact ? "" : "At least "}${several(queue_position, "job")} come before it.`),
+      !isStuck(reason) &&
+      note(
+        `${queue_position_exact ? "" : "At least "}${several(queue_position, "job")} ${queue_position === 1 ? "comes" : "come"} before it.`,
+      ),
     table(fits, workers, {
       key: (worker) => worker.worker_id,
       empty: "No worker is registered. Start one with ciro-worker.",

@@ -1,12 +1,26 @@
 // One job: its reason first, then its attempts, log, market, files and fields.
 
 import { amount, withAmounts } from "./amounts.js";
-import { Refusal, get, optional, orNull, request, send, urlOf } from "./api.js";
+import { can, get, optional, orNull, send, urlOf } from "./api.js";
 import { h } from "./dom.js";
-import { between, bytes, clock, count, duration, sentence, short, time, withShortIds, words } from "./format.js";
+import {
+  between,
+  bytes,
+  clock,
+  duration,
+  fileName,
+  sentence,
+  several,
+  short,
+  time,
+  withShortIds,
+  words,
+} from "./format.js";
 import { checkCard } from "./job-check.js";
 import { jobLog } from "./job-log.js";
 import { market, waiting } from "./job-market.js";
+import { jobOutput } from "./job-output.js";
+import { MAY_CHANGE } from "./jobs.js";
 import {
   action,
   address,
@@ -17,17 +31,13 @@ import {
   foreign,
   heading,
   link,
+  namedLink,
   note,
   shortId,
   state,
   table,
 } from "./parts.js";
-
-const MAY_CHANGE = ["operate", "submit"];
-const PREVIEW_BYTES = 4096;
-const PARENTS_SHOWN = 12;
-
-/** @typedef {{size: number, text: string | null}} Preview */
+import { causesCard, pipelineCard } from "./pipeline.js";
 
 /**
  * @param {Context} context
@@ -35,29 +45,52 @@ const PARENTS_SHOWN = 12;
  */
 export function jobPage({ id, query, draw }) {
   const log = jobLog(id, query, draw);
-  /** @type {Preview | Refusal | null} */
-  let preview = null;
+  const output = jobOutput(id, draw);
+  const page = { title: `Job ${short(id)}`, load };
 
   async function load() {
-    const [job, why, status] = await Promise.all([
+    const [job, why, status, pipeline] = await Promise.all([
       get("/jobs/{id}", { id }),
       get("/jobs/{id}/explain", { id }),
       get("/jobs/{id}/status", { id }),
+      optional(get("/jobs/{id}/pipeline", { id })).then(orNull),
     ]);
-    if (job.state === "completed" && !orNull(preview)) preview = await optional(previewOf(id));
+    page.title = job.name ?? page.title;
+    output.follow(job);
     log.follow(job, why.attempts);
+    const title = () => [
+      job.name ? foreign(job.name) : "Job",
+      " ",
+      h("span.id.dim", {}, short(id)),
+      " ",
+      state(job.state),
+    ];
+    if (query.log)
+      return () => [heading(title(), link(`#/jobs/${id}`, "Back to the job")), log.view(job, why.attempts)];
     return () => [
-      heading(["Job ", h("span.id", {}, short(id)), " ", state(job.state)], buttons(job)),
-      summary(job, why, status),
+      heading(title(), buttons(job, pipeline?.causes.jobs ?? [])),
+      pipeline?.causes.count
+        ? causesCard(pipeline.causes)
+        : job.state !== "completed" || job.kept_by === "history" || job.check
+          ? summary(job, why, status)
+          : null,
       job.state === "pending" && waiting(why),
       h(
         "div.split",
         {},
-        h("div", {}, timeline(job, why), log.view(why.attempts), market(job, why)),
         h(
           "div",
           {},
-          output(job, preview),
+          output.view(job),
+          pipelineCard(id, pipeline),
+          timeline(job, why),
+          log.view(job, why.attempts),
+          market(job, why),
+        ),
+        h(
+          "div",
+          {},
+
           checkpoint(job),
           checkCard(job),
           card("Details", details(job)),
@@ -67,37 +100,29 @@ export function jobPage({ id, query, draw }) {
       ),
     ];
   }
-  return { title: `Job ${short(id)}`, load };
+  return page;
 }
 
 /**
- * @param {string} id
- * @returns {Promise<Preview>} without a text if the output is none
+ * @param {Job} job
+ * @param {Api["Relative"][]} causes the job would fail again at once, so these are retried, and it follows
  */
-async function previewOf(id) {
-  const response = await request(
-    urlOf("/jobs/{id}/output", { id }),
-    { headers: { range: `bytes=0-${PREVIEW_BYTES - 1}` } },
-    [416],
-  );
-  const size = Number(response.headers.get("content-range")?.split("/")[1] ?? response.headers.get("content-length"));
-  const text = response.ok ? await response.text() : "";
-  // The range may end within a character.
-  return { size, text: text.includes("\0") || text.slice(0, -1).includes("\ufffd") ? null : text };
-}
-
-/** @param {Job} job */
-function buttons({ id, state, finished_at, kept_by }) {
+function buttons({ id, state, finished_at, kept_by }, causes) {
+  const failed = causes.filter((cause) => cause.state === "failed");
+  const retry = (/** @type {{id: string}} */ job) => send("POST", "/jobs/{id}/retry", { id: job.id });
   return [
-    copyButton(id, "Copy id"),
-    copyButton(`curl -s --oauth2-bearer "$CIRO_TOKEN" ${urlOf("/jobs/{id}", { id })}`, "Copy as curl"),
     !finished_at &&
       action("Cancel job", MAY_CHANGE, () => send("DELETE", "/jobs/{id}", { id }), {
         question: `Cancel job ${short(id)}?`,
       }),
-    state === "failed" &&
-      kept_by === "nodes" &&
-      action("Retry job", MAY_CHANGE, () => send("POST", "/jobs/{id}/retry", { id })),
+    state === "failed" && kept_by === "nodes" && !causes.length && action("Retry job", MAY_CHANGE, () => retry({ id })),
+    failed.length > 0 &&
+      action(`Retry ${several(failed.length, "failed job")} before it`, MAY_CHANGE, () =>
+        Promise.all(failed.map(retry)),
+      ),
+    finished_at && can("submit") && h("a.button", { href: address("submit", { again: id }) }, "Run again"),
+    copyButton(id, "Copy id"),
+    copyButton(`curl -s --oauth2-bearer "$CIRO_TOKEN" ${urlOf("/jobs/{id}", { id })}`, "Copy as curl"),
   ];
 }
 
@@ -107,7 +132,7 @@ function buttons({ id, state, finished_at, kept_by }) {
  * @param {Api["JobStatus"]} status
  */
 function summary({ error, state, kept_by }, why, { progress, progress_message }) {
-  const shown = state === "completed" ? null : error;
+  const shown = ["completed", "cancelled"].includes(state) ? null : error;
   // The error follows in its own box.
   const detail = shown?.detail ? why.detail.replace(`: ${shown.detail} (${shown.code})`, "") : why.detail;
   return h(
@@ -155,7 +180,7 @@ function timeline(job, { attempts, history }) {
     const spans = [span("hatched", queuedBefore(awarded), awarded), span(colour, awarded, ended_at)];
     const text = [
       `waited ${duration(between(queuedBefore(awarded), awarded))}, ran ${duration(between(awarded, ended_at))} on `,
-      shortId(worker_id, "workers"),
+      namedLink(worker_id, worker_id === job.worker_id ? job.worker_name : null, "workers"),
     ];
     return row([`${attempt}. `, state(outcome)], spans, text);
   });
@@ -163,7 +188,7 @@ function timeline(job, { attempts, history }) {
     const since = queuedBefore(job.finished_at ?? "9");
     rows.push(
       row(
-        state("pending"),
+        state("pending", job.finished_at ? "never ran" : "waiting"),
         span("hatched", since, job.finished_at),
         `waited ${duration(between(since, job.finished_at))}`,
       ),
@@ -176,30 +201,9 @@ function timeline(job, { attempts, history }) {
   );
 }
 
-/**
- * @param {Job} job
- * @param {Preview | Refusal | null} preview
- */
-function output({ id, container, state }, preview) {
-  if (!preview || state !== "completed") return null;
-  if (preview instanceof Refusal) return card("Output", note(preview.message));
-  const name = `${id}.${container?.outputs ? "tar" : "out"}`;
-  return card(
-    "Output",
-    preview.text
-      ? h("pre", { tabindex: 0 }, preview.text, preview.size > PREVIEW_BYTES && "…")
-      : note(preview.size ? "The output is not text." : "The output is empty."),
-    h(
-      "div.actions",
-      {},
-      download(`Download ${bytes(preview.size)}`, urlOf("/jobs/{id}/output", { id }), name),
-      download("Receipt", urlOf("/jobs/{id}/receipt", { id }), `${id}.receipt.json`),
-    ),
-  );
-}
-
 /** @param {Job} job */
-function checkpoint({ id, saved, save_every_secs, state }) {
+function checkpoint(job) {
+  const { saved, save_every_secs, state } = job;
   if (!save_every_secs || state === "completed") return null;
   const every = `Its outputs are saved every ${duration(save_every_secs * 1000)}.`;
   if (!saved) return card("Checkpoint", note(`There is none yet. ${every}`));
@@ -207,7 +211,7 @@ function checkpoint({ id, saved, save_every_secs, state }) {
   return card(
     "Checkpoint",
     note(`From ${time(saved.saved_at)}. ${every}`),
-    h("div.actions", {}, download(`Download ${bytes(saved.size)}`, url, `${id}.saved.tar`, ["submit"])),
+    h("div.actions", {}, download(`Download ${bytes(saved.size)}`, url, fileName(job, "saved.tar"), ["submit"])),
   );
 }
 
@@ -244,16 +248,18 @@ function details(job) {
   const { resources, container, callback, settlement } = job;
   const filtered = (/** @type {string} */ name, /** @type {Maybe<string>} */ value) =>
     value && link(address("jobs", { tab: "all", [name]: value }), foreign(value));
-  const required = Object.entries(job.requirements).filter(
-    ([, value]) => `${value}` !== "" && value !== 0 && value != null,
-  );
+  const { workers, ...limits } = job.requirements;
+  const required = Object.entries(limits).filter(([, value]) => `${value}` !== "" && value !== 0 && value != null);
   return facts([
     ["Id", h("span.id", {}, job.id)],
-    ["Name", foreign(job.name)],
+
     ["Type", filtered("type", job.type)],
     ["Client", filtered("client", job.client)],
     ["Account", filtered("client", job.client_address)],
-    ["Tags", job.tags.length > 0 && job.tags.map((tag) => h("span.tag", {}, filtered("tag", tag)))],
+    [
+      "Tags",
+      job.tags.length > 0 && job.tags.map((tag) => h("span.tag", {}, link(address("batches", { tag }), foreign(tag)))),
+    ],
     ["Image", container && h("code", {}, foreign([container.image, ...container.args].join(" ")))],
     [
       "Variables",
@@ -264,7 +270,13 @@ function details(job) {
     [
       "Reserves",
       resources &&
-        `${resources.cpus} cores, ${bytes(resources.ram_mb * 2 ** 20)}, ${resources.gpus} cards ${resources.gpu_model ?? ""}`,
+        [
+          resources.gpus && `${several(resources.gpus, "GPU")} ${resources.gpu_model ?? ""}`.trim(),
+          resources.cpus && several(resources.cpus, "CPU"),
+          resources.ram_mb && bytes(resources.ram_mb * 2 ** 20),
+        ]
+          .filter(Boolean)
+          .join(", "),
     ],
     ["Requires", foreign(required.map(([name, value]) => `${words(name)} ${value}`).join(", "))],
     [
@@ -275,12 +287,13 @@ function details(job) {
       ],
     ],
     [
-      "After",
-      job.after && [
-        job.after.slice(0, PARENTS_SHOWN).map((id) => [shortId(id, "jobs"), " "]),
-        job.after.length > PARENTS_SHOWN && `and ${count(job.after.length - PARENTS_SHOWN)} more`,
+      "Only on",
+      !!(workers?.trusted || workers?.only.length) && [
+        workers.trusted && "trusted workers ",
+        workers.only.map((id) => [shortId(id, "workers"), " "]),
       ],
     ],
+    ["Not on", !!workers?.except.length && workers.except.map((id) => [shortId(id, "workers"), " "])],
     ["Priority", `${job.priority} of 10`],
     ["Trusted worker", job.worker_id && (job.worker_trusted ? "yes" : "no")],
     ["Checks job", job.check_of && shortId(job.check_of, "jobs")],
@@ -290,7 +303,8 @@ function details(job) {
     ["Time paid for", job.used_ms != null && duration(job.used_ms)],
     [
       "Bill",
-      job.used_ms != null && download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), `${job.id}.receipt.json`),
+      job.used_ms != null &&
+        download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), fileName(job, "receipt.json")),
     ],
     ["Highest price", amount(job.max_price)],
     ["Submitted", `${time(job.submitted_at)}, by ${job.source}`],
@@ -301,7 +315,7 @@ function details(job) {
       "Settlement",
       settlement.state && [
         state(settlement.state),
-        settlement.paid && ` paid ${count(settlement.paid)}`,
+        settlement.paid && ` paid ${amount(settlement.paid)}`,
         settlement.parked?.join(", "),
       ],
     ],

@@ -3,7 +3,7 @@
 import { amount } from "./amounts.js";
 import { Refusal, get, optional, orNull, send } from "./api.js";
 import { h } from "./dom.js";
-import { ago, between, count, duration, isStuck, reason, several, short, words } from "./format.js";
+import { ago, between, count, duration, isStuck, reason, several, short, withShortIds, words } from "./format.js";
 import {
   action,
   address,
@@ -13,8 +13,8 @@ import {
   foreign,
   heading,
   link,
+  namedLink,
   note,
-  shortId,
   state,
   submitted,
   table,
@@ -23,14 +23,31 @@ import {
 
 const ROWS = 50;
 const ROWS_MAX = 1000;
-const FILTERS = ["id", "type", "client", "tag", "worker", "error", "exit_code", "callback", "since", "until"];
-const MAY_CHANGE = ["operate", "submit"];
+const FILTERS = [
+  "id",
+  "search",
+  "reason",
+  "pipeline",
+  "level",
+  "type",
+  "client",
+  "tag",
+  "worker",
+  "error",
+  "exit_code",
+  "callback",
+  "since",
+  "until",
+];
+export const MAY_CHANGE = ["operate", "submit"];
 
 /** @type {Record<string, {name: string, state: string, empty: string}>} */
 const TABS = {
   running: { name: "Running", state: "assigned,running", empty: "No job is running." },
   waiting: { name: "Waiting", state: "pending", empty: "No job waits for a worker." },
   failed: { name: "Failed", state: "failed", empty: "No job has failed." },
+  completed: { name: "Completed", state: "completed", empty: "No job has completed yet." },
+  cancelled: { name: "Cancelled", state: "cancelled", empty: "No job was cancelled." },
   ended: { name: "Ended", state: "completed,failed,cancelled", empty: "No job has ended yet." },
   all: { name: "All", state: "all", empty: "There is no job yet. Submit one, and it appears here." },
 };
@@ -40,30 +57,29 @@ const hasEnded = (job) => job.finished_at != null;
 
 /**
  * The code of an error, and the last line of its text, where commands usually name the cause.
- * @param {Job} job
+ * @param {NonNullable<Job["error"]>} error
  */
-function why({ error, reason: code, state }) {
-  if (code) return reason(code);
-  if (!error || state === "completed") return null;
+export function errorLine(error) {
+  if (error.code === "parent_failed") return reason(error.code);
   const lines = error.detail.trim().split("\n");
   return [
     error.exit_code == null ? words(error.code) : `exit code ${error.exit_code}`,
-    lines.length > 1 || error.exit_code == null ? [": ", foreign(lines.at(-1))] : null,
+    lines.length > 1 || error.exit_code == null ? [": ", foreign(withShortIds(lines.at(-1) ?? ""))] : null,
   ];
 }
 
+/** @param {Job} job */
+const why = ({ error, reason: code, state }) =>
+  code ? reason(code) : error && !["completed", "cancelled"].includes(state) && errorLine(error);
+
 /** @type {Column<Job>[]} */
 export const JOB_COLUMNS = [
-  { name: "Job", cell: (job) => shortId(job.id, "jobs") },
+  { name: "Job", cell: (job) => namedLink(job.id, job.name, "jobs") },
   { name: "Type", cell: (job) => h("span.clip", {}, job.type) },
   { name: "State", cell: (job) => state(job.state) },
-  {
-    name: "Reason or name",
-    kind: "text",
-    cell: (job) => h("span.clamp", {}, why(job) ?? h("span.dim", {}, foreign(job.name))),
-  },
+  { name: "Reason", kind: "text", cell: (job) => why(job) && h("span.clamp", {}, why(job)) },
   { name: "Client", kind: "extra", cell: (job) => h("span.clip", {}, foreign(job.client ?? job.client_address)) },
-  { name: "Worker", kind: "extra", cell: (job) => shortId(job.worker_id, "workers") },
+  { name: "Worker", kind: "extra", cell: (job) => namedLink(job.worker_id, job.worker_name, "workers") },
   {
     name: "Price",
     kind: "number.extra",
@@ -104,19 +120,20 @@ export async function endedJobs(filter, limit) {
 /**
  * @param {Api["JobGroup"]} group
  * @param {"waiting" | "failed"} tab
+ * @param {Params} filter
  */
-export const groupAddress = ({ type, reason, exit_code }, tab) =>
-  address("jobs", { tab, type, ...(tab === "failed" && { error: reason, exit_code }) });
+export const groupAddress = ({ type, reason, exit_code }, tab, filter = {}) =>
+  address("jobs", { ...filter, tab, type, ...(tab === "failed" ? { error: reason, exit_code } : { reason }) });
 
 /** @param {Api["JobGroup"]} group */
-export const failureOf = (group) => (group.exit_code == null ? words(group.reason) : `exit code ${group.exit_code}`);
+export const failureOf = (group) => (group.exit_code == null ? reason(group.reason) : `exit code ${group.exit_code}`);
 
 /**
  * @param {"cancel" | "retry"} change
  * @param {Params} filter
  * @param {string[]} [ids]
  */
-async function changeAll(change, filter, ids) {
+export async function changeAll(change, filter, ids) {
   /** @type {(params: Params) => Promise<Api["JobsChanged"]>} */
   const post = (params) => send("POST", `/jobs/${change}`, { ...filter, ...params }, ids && { ids });
   const { matched } = await post({ dry_run: "true" });
@@ -163,7 +180,8 @@ export function jobsPage({ query, draw }) {
   let [limit, mayMove] = [ROWS, true];
 
   async function list() {
-    if (tab === "failed" || tab === "ended") return endedJobs(params, limit);
+    if (["failed", "completed", "cancelled", "ended"].includes(tab) && !filter.pipeline)
+      return endedJobs(params, limit);
     const order = filter.id ? "id" : tab === "all" ? "newest" : "oldest";
     return { ...(await get("/jobs", { ...params, limit, order })), refusal: null };
   }
@@ -189,20 +207,20 @@ export function jobsPage({ query, draw }) {
       ticked.clear();
       mayMove = true;
     };
-    return action(ticked.size ? `${verb} ${ticked.size} ticked` : `${verb} all that match`, MAY_CHANGE, run, {
+    return action(ticked.size ? `${verb} ${ticked.size} selected` : `${verb} all that match`, MAY_CHANGE, run, {
       key: change,
     });
   }
 
   /** @type {Column<Job>} */
   const tick = {
-    name: "Tick",
+    name: "Select",
     kind: "tick",
     cell: ({ id }) => {
       const onchange = () => (ticked.delete(id) || ticked.add(id), draw());
       return h("input", {
         type: "checkbox",
-        "aria-label": `Tick job ${short(id)}`,
+        "aria-label": `Select job ${short(id)}`,
         checked: ticked.has(id),
         "data-controlled": true,
         onchange,
@@ -216,7 +234,7 @@ export function jobsPage({ query, draw }) {
   };
 
   async function load() {
-    const [summary, { jobs, next_cursor, refusal }] = await Promise.all([get("/jobs/summary"), list()]);
+    const [summary, { jobs, next_cursor, refusal }] = await Promise.all([get("/jobs/summary", filter), list()]);
     if (filter.id && jobs.length === 1 && !next_cursor && !rows.length) location.replace(`#/jobs/${jobs[0].id}`);
     await arrange(jobs);
     const unseen = jobs.filter((job) => !rows.some((row) => row.id === job.id)).length;
@@ -229,7 +247,7 @@ export function jobsPage({ query, draw }) {
       ),
       tabBar(tab, filter, summary.counts),
       filterForm(tab, filter),
-      groups(tab, summary),
+      groups(tab, summary, filter),
       h(
         "div.jobs",
         {},
@@ -262,7 +280,7 @@ function tabBar(current, filter, counts) {
     );
   const label = (/** @type {(typeof TABS)[string]} */ { name, state }) => [
     name,
-    !Object.keys(filter).length && h("span.count", {}, count(sum(state))),
+    h("span.count", {}, count(sum(state))),
   ];
   return tabs(
     "States",
@@ -275,30 +293,33 @@ function tabBar(current, filter, counts) {
  * @param {Params} filter
  */
 function filterForm(tab, filter) {
-  const typed = ["type", "client", "tag"];
+  const typed = ["search", "type", "client", "tag"];
   const apply = submitted((values) => (location.hash = address("jobs", { ...filter, ...values, tab })));
   const removal = (/** @type {string} */ name) =>
     h(
       "a.chip",
       { href: address("jobs", { ...filter, [name]: null, tab }), title: "Remove this filter" },
       `${words(name)}: `,
-      foreign(name === "worker" ? short(`${filter[name]}`) : `${filter[name]}`),
+      foreign(["worker", "pipeline"].includes(name) ? short(`${filter[name]}`) : `${filter[name]}`),
       " ×",
     );
-  const inputs = typed.map((name) => field(name[0].toUpperCase() + name.slice(1), name, { value: filter[name] }));
+  const inputs = typed.map((name) =>
+    field(name === "search" ? "Name" : name[0].toUpperCase() + name.slice(1), name, { value: filter[name] }),
+  );
   return h("form.filters", { onsubmit: apply }, inputs, h("button", {}, "Filter"), Object.keys(filter).map(removal));
 }
 
 /**
  * @param {string} tab
  * @param {Api["JobSummary"]} summary
+ * @param {Params} filter
  */
-function groups(tab, summary) {
+function groups(tab, summary, filter) {
   if ((tab !== "waiting" && tab !== "failed") || !summary[tab].length) return null;
   const chip = (/** @type {Api["JobGroup"]} */ group) => {
     const colour = tab === "failed" || isStuck(group.reason) ? "bad" : "dim";
     return link(
-      groupAddress(group, tab),
+      groupAddress(group, tab, filter),
       h(`b.${colour}`, {}, count(group.count)),
       ` ${group.type}: ${tab === "failed" ? failureOf(group) : reason(group.reason)}`,
     );

@@ -5,12 +5,13 @@ import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { ago, count, dated, duration, isStuck, reason, several, withShortIds } from "./format.js";
 import { JOB_COLUMNS, endedJobs, failureOf, groupAddress } from "./jobs.js";
-import { address, card, heading, link, note, state, table } from "./parts.js";
+import { address, card, heading, link, note, state, table, tabs } from "./parts.js";
 
 const SERIES =
   "jobs_completed_total,jobs_failed_total,jobs_pending,jobs_running,job_wait_p50_seconds,job_wait_p95_seconds,raft_term";
 const POINTS = 120;
-const DAY_SECS = 86400;
+/** @type {Record<string, number>} */
+const RANGES = { "15 minutes": 900, hour: 3600, day: 86400 };
 
 /** @typedef {import("./chart.js").Point} Point */
 
@@ -22,8 +23,12 @@ const PAGE_OF_COMPONENT = {
   database: "#/connections",
 };
 
-/** @returns {Page} */
-export function overviewPage() {
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function overviewPage({ query }) {
+  const range = Object.hasOwn(RANGES, query.range) ? query.range : "day";
   async function load() {
     const [status, health, summary, failed] = await Promise.all([
       get("/status"),
@@ -31,14 +36,22 @@ export function overviewPage() {
       get("/jobs/summary"),
       endedJobs({ state: "failed" }, 10),
     ]);
-    const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, DAY_SECS) / POINTS));
-    const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step }))) : null;
+    const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, RANGES[range]) / POINTS));
+    const from = new Date(Date.parse(status.started_at) + (status.uptime_secs - RANGES[range]) * 1000).toISOString();
+    const trend = can("metrics")
+      ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from })))
+      : null;
     const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
     const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Price"].includes(name));
     return () => [
       heading("Overview"),
       tiles(can("read") ? status.jobs : summary.counts, can("read") ? status.workers : null),
       attention(health, summary),
+      series &&
+        tabs(
+          "Range of the charts",
+          Object.keys(RANGES).map((name) => [`Last ${name}`, address("", { range: name }), name === range]),
+        ),
       series && charts(series),
       card("Last failures", table(columns, failed.jobs, { key: (job) => job.id, empty: "No job has failed." })),
     ];
@@ -61,8 +74,8 @@ function tiles(jobs, workers) {
     of("running", "running", jobs.assigned),
     of("pending", "waiting"),
     of("failed", "failed"),
-    of("completed", "ended"),
-    of("cancelled", "ended"),
+    of("completed", "completed"),
+    of("cancelled", "cancelled"),
     workers && tile(state("online", "workers online"), workers.online + workers.busy, "#/workers"),
   );
 }

@@ -48,6 +48,23 @@ export function shortId(id, kind) {
 }
 
 /**
+ * A job or worker by its name. Names are not unique, so the short id stands beside it.
+ * @param {Maybe<string>} id
+ * @param {Maybe<string>} name
+ * @param {"jobs" | "workers"} kind
+ */
+export function namedLink(id, name, kind) {
+  if (!id || !name || (kind === "workers" && !can("read"))) return shortId(id, kind);
+  return h(
+    "a.named",
+    { href: `#/${kind}/${id}`, title: name },
+    h("bdi.clip", {}, name),
+    " ",
+    h("span.id.dim", {}, short(id)),
+  );
+}
+
+/**
  * @param {string} text
  * @param {string} label
  */
@@ -232,14 +249,18 @@ export function download(label, url, name, rights = []) {
  * A labelled input.
  * @param {string} label
  * @param {string} name
- * @param {Record<string, Maybe<string | number | boolean>>} attributes
+ * @param {Record<string, Maybe<string | number | boolean | import("./dom.js").Handler>>} attributes
  */
 export const field = (label, name, attributes = {}, tag = "input") =>
   h(
     "label",
     { key: name },
     h("span", {}, label),
-    h(tag, { name, autocomplete: "off", spellcheck: "false", ...attributes }),
+    h(
+      tag,
+      { name, autocomplete: "off", spellcheck: "false", ...attributes },
+      tag === "textarea" && `${attributes.value ?? ""}`,
+    ),
   );
 
 /**

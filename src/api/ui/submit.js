@@ -1,206 +1,245 @@
-// The form for a new job.
+// The form for new jobs: one for a text, or one for each file. With `again`, it begins with the values of that job.
 
-import { symbol, toUnits } from "./amounts.js";
+import { symbol } from "./amounts.js";
 import { Refusal, get, send } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, several } from "./format.js";
-import { act, card, field, foreign, heading, note, problem, refusalOf, submitted } from "./parts.js";
+import {
+  act,
+  address,
+  card,
+  confirmed,
+  field,
+  foreign,
+  heading,
+  note,
+  problem,
+  refusalOf,
+  submitted,
+} from "./parts.js";
+import { earlierInput, hex, inputFields, invalid, otherFields, valuesOf } from "./submission.js";
 
-/** Larger inputs are uploaded as files. Every node takes a payload of this size by default. */
-const INLINE_MAX = 64 * 1024;
-/** Browsers hash a file only as a whole, in memory. */
-const FILE_MAX = 2 ** 30;
+/** @typedef {import("./submission.js").Values} Values */
 
-/** @type {(field: string, detail: string) => Refusal} */
-const invalid = (field, detail) => new Refusal({ field, detail });
-
-/** @param {ArrayBuffer | Uint8Array} data */
-const hex = (data) => Array.from(new Uint8Array(data), (byte) => byte.toString(16).padStart(2, "0")).join("");
-
-/** @param {string} text */
-const lines = (text) => text.split("\n").filter((line) => line.trim());
-
-/**
- * The fields of a job for its input, which is uploaded if it is large.
- * @param {Blob} input
- * @param {(step: string) => void} tell
- */
-async function inputFields(input, tell) {
-  const { size } = input;
-  if (size <= INLINE_MAX)
-    return {
-      payload: btoa(
-        Array.from(new Uint8Array(await input.arrayBuffer()), (byte) => String.fromCharCode(byte)).join(""),
-      ),
-    };
-  if (size > FILE_MAX || !crypto.subtle) {
-    throw invalid(
-      "payload",
-      `This page uploads files of up to ${bytes(FILE_MAX)}, over HTTPS or on localhost. Use ciro-coordinator job submit for this one.`,
-    );
-  }
-  tell(`Reading ${bytes(size)}…`);
-  const sha256 = hex(await crypto.subtle.digest("SHA-256", await input.arrayBuffer()));
-  /** @type {Api["Upload"]} */
-  let upload = await send("POST", "/files/{sha256}/upload", { sha256, size });
-  for (const part = 2 ** 20; !upload.stored;) {
-    tell(`Uploading: ${bytes(upload.offset)} of ${bytes(size)}`);
-    upload = await send(
-      "PUT",
-      "/files/{sha256}",
-      { sha256, size, offset: upload.offset },
-      input.slice(upload.offset, upload.offset + part),
-    );
-  }
-  return { input: { uri: "ciro:", sha256, size } };
-}
+const TRUST = {
+  "": "Any worker, unchecked",
+  check: "Any worker; trusted workers check a sample",
+  redundancy: "Three workers; the majority counts",
+  trusted: "Only trusted workers",
+};
 
 /**
- * The fields of a job beside its input. Empty ones are left out.
- * @param {Record<string, string>} values
+ * The inputs that this tab has submitted, by job.
+ * @type {Map<string, Blob>}
  */
-function otherFields({ type, image, args, env, priority, max_price, tags, more }) {
-  let further;
-  try {
-    further = JSON.parse(more || "{}");
-  } catch (error) {
-    throw invalid("more", `The further fields are not JSON: ${/** @type {Error} */ (error).message}`);
-  }
-  if (max_price && toUnits(max_price) === null)
-    throw invalid("max_price", `Write a whole number${symbol() ? `, or an amount such as 0.5 ${symbol()}` : ""}.`);
-  if (lines(env).some((line) => !line.includes("="))) throw invalid("env", "Write each parameter as NAME=value.");
-  return {
-    type: type || (image ? "container" : ""),
-    ...(image && { image }),
-    ...(args && { args: lines(args) }),
-    ...(env && { env: Object.fromEntries(lines(env).map((line) => line.split(/=(.*)/, 2))) }),
-    ...(priority && { priority: Number(priority) }),
-    ...(max_price && { max_price: toUnits(max_price) }),
-    ...(tags && {
-      tags: tags
-        .split(",")
-        .map((tag) => tag.trim())
-        .filter(Boolean),
-    }),
-    ...further,
-  };
-}
+const inputs = new Map();
+
+const random = (/** @type {number} */ size) => hex(crypto.getRandomValues(new Uint8Array(size)));
 
 /**
  * @param {Context} context
  * @returns {Page}
  */
-export function submitPage({ draw }) {
-  /** @type {File | undefined} */
-  let file;
-  let step = "";
+export function submitPage({ query, draw }) {
+  /** @type {File[]} */
+  let files = [];
+  /** @type {Api["JobType"][]} */
+  let types = [];
+  /** @type {Job | undefined} */
+  let earlier;
+  /** @type {Values} */
+  let initial = {};
+  let [step, type] = ["", ""];
   // The same job gets the same key, so sending it again after a lost answer makes no second job.
-  let [sent, key] = ["", ""];
-
+  const [keys, newTag] = [new Map(), `upload-${new Date().toISOString().slice(0, 10)}-${random(2)}`];
   const tell = (/** @type {string} */ text) => ((step = text), draw());
-  const choose = (/** @type {Maybe<FileList>} */ files) => ((file = files?.[0]), draw());
+  const add = (/** @type {Maybe<FileList>} */ more) => ((files = [...files, ...(more ?? [])]), draw());
 
-  /** @param {Record<string, string>} values */
-  async function submit(values) {
-    const job = { ...(file && { name: file.name }), ...otherFields(values) };
-    Object.assign(job, await inputFields(file ?? new Blob([values.payload]), tell).finally(() => tell("")));
-    if (JSON.stringify(job) !== sent)
-      [sent, key] = [JSON.stringify(job), hex(crypto.getRandomValues(new Uint8Array(16)))];
+  /**
+   * @param {object} fields
+   * @param {Maybe<Blob>} input without one, that of the earlier job
+   */
+  async function submitOne(fields, input, prefix = "") {
+    const source = input ? await inputFields(input, (text) => tell(prefix + text)) : earlier && earlierInput(earlier);
+    if (!source) throw invalid("payload", "Give the input again: nodes do not show that of the earlier job.");
+    const job = { ...fields, ...source };
+    const text = prefix + JSON.stringify(job);
+    if (!keys.has(text)) keys.set(text, random(16));
     /** @type {Job} */
-    const { id } = await send("POST", "/jobs", {}, job, { "idempotency-key": key });
-    location.hash = `#/jobs/${id}`;
+    const { id } = await send("POST", "/jobs", {}, job, { "idempotency-key": keys.get(text) });
+    if (input) inputs.set(id, input);
+    return id;
+  }
+
+  /** @param {Values} values */
+  async function submit(values) {
+    const fields = otherFields(values);
+    const question = `No worker runs the type ${type}, so the job will wait until one does.`;
+    if (!types.some((known) => known.type === type) && !(await confirmed(question, "Submit anyway"))) return;
+    if (files.length < 2) {
+      const input = files[0] ?? (earlier && !values.payload ? inputs.get(earlier.id) : new Blob([values.payload]));
+      location.hash = `#/jobs/${await submitOne({ name: files[0]?.name, ...fields }, input)}`;
+      return;
+    }
+    const tags = fields.tags ?? [newTag];
+    for (const [place, file] of files.entries()) {
+      const prefix = `File ${place + 1} of ${files.length}. `;
+      tell(place ? `${prefix}The ones before it are submitted, with the tag ${tags[0]}.` : prefix);
+      await submitOne({ ...fields, tags, name: file.name }, file, prefix);
+    }
+    location.hash = address("batches", { tag: tags[0] });
+  }
+
+  /** @type {typeof field} */
+  function input(label, name, attributes, tag) {
+    const refusal = refusalOf("submit");
+    const isWrong = refusal instanceof Refusal && refusal.problem.field?.split(/[.[]/)[0] === name;
+    return field(label, name, { "aria-invalid": isWrong && "true", value: initial[name], ...attributes }, tag);
   }
 
   function dropZone() {
-    const picker = h("input", {
-      type: "file",
-      key: file ? "chosen" : "none",
-      "aria-label": "Input file",
-      onchange: ({ target }) => choose(/** @type {HTMLInputElement} */ (target).files),
-    });
+    const onchange = (/** @type {Event} */ { target }) => add(/** @type {HTMLInputElement} */ (target).files);
     const ondrop = (/** @type {Event} */ event) => (
       event.preventDefault(),
-      choose(/** @type {DragEvent} */ (event).dataTransfer?.files)
+      add(/** @type {DragEvent} */ (event).dataTransfer?.files)
     );
-    const chosen = file && [
-      h("b", {}, foreign(file.name)),
-      bytes(file.size),
-      h("button", { type: "button", onclick: () => choose(null) }, "Remove"),
+    const chosen = files.length > 0 && [
+      h("b", {}, foreign(files[0].name), files.length > 1 && ` and ${files.length - 1} more`),
+      bytes(files.reduce((sum, file) => sum + file.size, 0)),
+      h("button", { type: "button", onclick: () => ((files = []), draw()) }, "Remove"),
     ];
     return h(
       "div.drop",
-      { ondrop, ondragover: (event) => event.preventDefault() },
-      chosen ?? ["Or drop a file here", picker],
+      { key: "drop", ondrop, ondragover: (event) => event.preventDefault() },
+      chosen || [
+        "Or drop files here, one for each job",
+        h("input", { type: "file", multiple: true, "aria-label": "Input files", onchange }),
+      ],
     );
   }
 
-  /** @param {Api["JobType"][]} types */
-  function form(types) {
-    const refusal = refusalOf("submit");
-    const wrong = refusal instanceof Refusal ? refusal.problem.field?.split(/[.[]/)[0] : null;
-    /** @type {typeof field} */
-    const input = (label, name, attributes, tag) =>
-      field(label, name, { "aria-invalid": name === wrong && "true", ...attributes }, tag);
-    const offered = types.map(({ type, workers }) => h("option", { value: type }, several(workers, "worker")));
-    return h(
-      "form",
-      { onsubmit: submitted((values) => act("submit", () => submit(values))) },
-      h(
-        "div.columns.two",
-        {},
-        card(
-          "Work",
-          h(
-            "div.stack",
-            {},
-            input("Type", "type", { list: "types" }),
-            h("datalist", { id: "types" }, offered),
-            note(
-              types.length
-                ? `Workers run: ${types.map(({ type }) => type).join(", ")}.`
-                : "No worker is online, so the job will wait.",
-            ),
-            input("Input text", "payload", { rows: 5, disabled: !!file }, "textarea"),
-            dropZone(),
-            input("Parameters: NAME=value, one in each line", "env", { rows: 2 }, "textarea"),
-          ),
-        ),
-        card(
-          "Options",
-          h(
-            "div.stack",
-            {},
-            input("Image", "image", { placeholder: "python:3.12-slim" }),
-            input("Its command: one argument in each line", "args", { rows: 2 }, "textarea"),
-            h(
-              "div.filters",
-              {},
-              input("Priority", "priority", { type: "number", min: 1, max: 10, placeholder: 5 }),
-              input("Highest price", "max_price", { placeholder: symbol() ? `such as 0.5 ${symbol()}` : "any" }),
-              input("Tags", "tags", { placeholder: "a, b" }),
-            ),
-            input(
-              "Further fields, as JSON",
-              "more",
-              { rows: 3, placeholder: '{"resources": {"gpus": 1}, "timeout_secs": 7200}' },
-              "textarea",
-            ),
-          ),
-        ),
-      ),
-      h(
-        "div.actions",
-        {},
-        h("button.primary", {}, "Submit job"),
-        h("span", { role: "status" }, step),
-        refusal && problem(refusal),
-      ),
+  function typeField() {
+    const oninput = (/** @type {Event} */ { target }) => (
+      (type = /** @type {HTMLInputElement} */ (target).value),
+      draw()
     );
+    /** @param {Api["JobType"]} known */
+    const choice = (known) => {
+      const onclick = () => {
+        /** @type {HTMLInputElement} */ (document.querySelector("[name=type]")).value = type = known.type;
+        draw();
+      };
+      return h(
+        "button.chip",
+        { type: "button", onclick, title: several(known.workers, "worker"), "aria-pressed": `${known.type === type}` },
+        known.type,
+      );
+    };
+    return [
+      input("Type", "type", { list: "types", oninput }),
+      h(
+        "datalist",
+        { id: "types" },
+        types.map((known) => h("option", { value: known.type })),
+      ),
+      h("div.actions", { key: "types" }, types.length ? types.slice(0, 20).map(choice) : note("No worker is online.")),
+    ];
+  }
+
+  function work() {
+    const known = types.find((it) => it.type === type);
+    const takesImage = !!known?.images.length || type === "container" || !!initial.image;
+    const variables = new Set([...(known?.env ?? []), ...Object.keys(earlier?.env ?? {})]);
+    const keepsInput = earlier && (inputs.has(earlier.id) || earlierInput(earlier));
+    return [
+      typeField(),
+      takesImage && [
+        input("Image", "image"),
+        known && note("Workers allow: ", foreign(known.images.join(", "))),
+        input("Its command: one argument in each line", "args", { rows: 3 }, "textarea"),
+        h(
+          "label.tick",
+          {},
+          h("input", { type: "checkbox", name: "outputs", checked: !!initial.outputs }),
+          "The result is the directory /work/outputs",
+        ),
+      ],
+      input(
+        keepsInput ? "Input text, if it is not the earlier input" : "Input text",
+        "payload",
+        { rows: 5, disabled: files.length > 0 },
+        "textarea",
+      ),
+      dropZone(),
+      [...variables].map((name) => input(`Variable ${name}`, `env.${name}`)),
+      (takesImage || (type && !known)) &&
+        input("Variables: NAME=value, one in each line", "env", { rows: 2 }, "textarea"),
+    ];
+  }
+
+  function options() {
+    const row = (/** @type {Child[]} */ ...fields) => h("div.filters", {}, fields);
+    const number = { type: "number", min: 0, step: "any" };
+    const choices = Object.entries(TRUST).map(([value, text]) =>
+      h("option", { value, selected: value === initial.trust }, text),
+    );
+    return [
+      row(input("Name", "name", { disabled: files.length > 1 }), input("Tags, with commas", "tags")),
+      row(
+        input("GPUs", "gpus", { ...number, step: 1 }),
+        input("CPUs", "cpus", number),
+        input("Memory in GiB", "memory", number),
+      ),
+      row(
+        input("Highest price", "max_price", { placeholder: symbol() && `such as 0.5 ${symbol()}` }),
+        input("Timeout", "timeout_secs", { placeholder: "such as 2h" }),
+        input("Priority, 1 to 10", "priority", { type: "number", min: 1, max: 10 }),
+      ),
+      h("label", {}, h("span", {}, "Who runs it"), h("select", { name: "trust" }, choices)),
+      h(
+        "details",
+        {},
+        h("summary", {}, "More"),
+        input("Further fields, as JSON; they replace those above", "more", { rows: 6 }, "textarea"),
+      ),
+    ];
+  }
+
+  function view() {
+    const refusal = refusalOf("submit");
+    const isPartial = earlier?.secret_names || earlier?.callback || earlier?.files?.some((file) => file.output_of);
+    return [
+      heading(earlier ? "Run a job again" : "Submit jobs"),
+      !!isPartial &&
+        h("p.banner", {}, "Secrets, callbacks and attached outputs of other jobs are not copied. Add them under More."),
+      h(
+        "form",
+        { onsubmit: submitted((values) => act("submit", () => submit(values))) },
+        h(
+          "div.columns.two",
+          {},
+          card("Work", h("div.stack", {}, work())),
+          card("Options", h("div.stack", {}, options())),
+        ),
+        h(
+          "div.actions",
+          {},
+          h("button.primary", {}, files.length > 1 ? `Submit ${files.length} jobs` : "Submit job"),
+          h("span", { role: "status" }, step),
+          refusal && problem(refusal),
+        ),
+      ),
+    ];
   }
 
   async function load() {
-    const { job_types } = await get("/job-types");
-    return () => [heading("Submit a job"), form(job_types)];
+    types = (await get("/job-types")).job_types;
+    if (query.again && !earlier) {
+      earlier = await get("/jobs/{id}", { id: query.again });
+      [initial, type] = [valuesOf(earlier), earlier.type];
+    }
+    return view;
   }
+
   return { title: "Submit", load };
 }

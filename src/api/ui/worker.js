@@ -29,6 +29,7 @@ const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Price"].includes(n
  * @returns {Page}
  */
 export function workerPage({ id }) {
+  const page = { title: `Worker ${short(id)}`, load };
   async function load() {
     const [worker, health, earnings, history, running, failed] = await Promise.all([
       get("/workers/{id}", { id }),
@@ -40,6 +41,7 @@ export function workerPage({ id }) {
       get("/jobs", { worker: id, state: "assigned,running", order: "oldest", limit: 20 }),
       endedJobs({ worker: id, state: "failed" }, 5),
     ]);
+    page.title = worker.name ?? page.title;
     const problems = [
       ...health.ailments.map(words),
       ...worker.unavailable.map(({ type, reason, detail }) => `${type} is ${words(reason)}: ${detail}`),
@@ -54,7 +56,15 @@ export function workerPage({ id }) {
     const key = (/** @type {Job} */ job) => job.id;
     return () => [
       heading(
-        ["Worker ", h("span.id", {}, short(id)), " ", state(worker.state), " ", h("span.tag", {}, trust(worker))],
+        [
+          foreign(worker.name) ?? "Worker",
+          " ",
+          h("span.id.dim", {}, short(id)),
+          " ",
+          state(worker.state),
+          " ",
+          h("span.tag", {}, trust(worker)),
+        ],
         copyButton(id, "Copy id"),
         button,
       ),
@@ -91,7 +101,7 @@ export function workerPage({ id }) {
       ),
     ];
   }
-  return { title: `Worker ${short(id)}`, load };
+  return page;
 }
 
 /** @param {Api["Worker"]} worker */
@@ -104,7 +114,7 @@ function reserved(worker) {
   ];
   return facts([
     ["Slots", slots(worker)],
-    ["Cores", bar(cores, has.cpu_cores, `${+cores.toFixed(2)} of ${has.cpu_cores}`)],
+    ["CPUs", bar(cores, has.cpu_cores, `${+cores.toFixed(2)} of ${has.cpu_cores}`)],
     ["Memory", bar(memory, has.ram_gb * 1024, `${+(memory / 1024).toFixed(1)} of ${bytes(has.ram_gb * 2 ** 30)}`)],
     [
       worker.trusted ? "GPUs" : "GPUs, as claimed",
@@ -143,11 +153,11 @@ function machine(worker, { heartbeat }) {
   return facts([
     ["Job types", types(worker)],
     ["Region", place(worker)],
-    ["Processors", usage(heartbeat?.cpu_usage)],
+    ["CPUs", usage(heartbeat?.cpu_usage)],
     ["Memory", usage(heartbeat?.memory_usage)],
-    ["Cards", usage(heartbeat?.gpu_usage)],
+    ["GPUs", usage(heartbeat?.gpu_usage)],
     [
-      "Heard",
+      "Last seen",
       heartbeat ? `${ago(heartbeat.at)}, up for ${duration(heartbeat.uptime_secs * 1000)}` : "never by this node",
     ],
     ["Version", foreign(worker.version)],

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { h } from "./dom.js";
 import { ago, count } from "./format.js";
-import { address, bar, card, foreign, heading, link, shortId, state, table, tabs } from "./parts.js";
+import { address, bar, card, foreign, heading, link, namedLink, state, table, tabs } from "./parts.js";
 
 const ROWS = 100;
 
@@ -28,8 +28,8 @@ export function types({ capabilities, unavailable }) {
 export const trust = ({ trusted, blocked }) => (trusted ? "trusted" : blocked ? "blocked" : "stranger");
 
 /** @type {Column<Api["Worker"]>[]} */
-const COLUMNS = [
-  { name: "Worker", cell: (worker) => shortId(worker.id, "workers") },
+export const WORKER_COLUMNS = [
+  { name: "Worker", cell: (worker) => namedLink(worker.id, worker.name, "workers") },
   { name: "State", cell: (worker) => state(worker.state) },
   { name: "Trust", kind: "extra", cell: trust },
   { name: "Slots in use", cell: slots },
@@ -42,7 +42,7 @@ const COLUMNS = [
   },
   { name: "Region", kind: "extra", cell: (worker) => h("span.clip", {}, place(worker)) },
   { name: "Reputation", kind: "number.extra", cell: (worker) => worker.reputation },
-  { name: "Heard", kind: "number.extra", cell: (worker) => ago(worker.last_heartbeat_at) },
+  { name: "Last seen", kind: "number.extra", cell: (worker) => ago(worker.last_heartbeat_at) },
 ];
 
 /**
@@ -71,7 +71,7 @@ export function workersPage({ query }) {
       ),
       card(
         null,
-        table(COLUMNS, list.workers, {
+        table(WORKER_COLUMNS, list.workers, {
           key: (worker) => worker.id,
           empty:
             shown === "active"
