@@ -41,7 +41,7 @@ export async function openBrowser(story, cluster, { hosts = [], ...options } = {
 }
 
 export const short = (id) => id.slice(-8);
-export const sees = (scope, text) => scope.getByText(text).first().waitFor();
+export const sees = (scope, text) => scope.getByText(text).filter({ visible: true }).first().waitFor();
 export const follow = (scope, name) => scope.getByRole("link", { name }).first().click();
 export const press = (scope, name) => scope.getByRole("button", { name }).first().click();
 

@@ -1,9 +1,32 @@
 // The market of one job: what workers lack while it waits, and who bid what when it was awarded.
 
 import { amount } from "./amounts.js";
+import { can, get } from "./api.js";
 import { h } from "./dom.js";
 import { duration, isStuck, sentence, several, words } from "./format.js";
-import { bar, card, foreign, note, shortId, state, table } from "./parts.js";
+import { bar, card, foreign, namedLink, note, state, table } from "./parts.js";
+
+/** Each refresh of a page asks for at most so many names. */
+const NAMES_PER_REFRESH = 10;
+/** @type {Map<string, Maybe<string>>} */
+const workerNames = new Map();
+
+/**
+ * Looks up the names of the workers that an explanation mentions, once for each.
+ * @param {Api["Explanation"]} why
+ */
+export async function loadWorkerNames({ attempts, workers, award }) {
+  if (!can("read")) return;
+  const ids = new Set(
+    [...attempts, ...workers, ...(award?.evidence?.offers ?? [])].flatMap((it) => it.worker_id ?? []),
+  );
+  const unknown = [...ids].filter((id) => !workerNames.has(id)).slice(0, NAMES_PER_REFRESH);
+  const pages = await Promise.all(unknown.map((search) => get("/workers", { search, state: "all" })));
+  unknown.forEach((id, index) => workerNames.set(id, pages[index]?.workers.find((it) => it.id === id)?.name));
+}
+
+/** @param {Maybe<string>} id */
+export const workerLink = (id) => namedLink(id, id && workerNames.get(id), "workers");
 
 /** @param {Api["Explanation"]} why */
 export function waiting({
@@ -21,7 +44,7 @@ export function waiting({
     h("div", {}, h("b", {}, words(requirement)), ": needs ", foreign(wanted), "; has ", foreign(offered || "none"));
   /** @type {Column<Api["WorkerFit"]>[]} */
   const fits = [
-    { name: "Worker", cell: (worker) => shortId(worker.worker_id, "workers") },
+    { name: "Worker", cell: (worker) => workerLink(worker.worker_id) },
     { name: "State", cell: (worker) => state(worker.state) },
     {
       name: "Lacks",
@@ -32,7 +55,7 @@ export function waiting({
   ];
   /** @type {Column<Api["LostBid"]>[]} */
   const bids = [
-    { name: "Bidder", cell: (bid) => shortId(bid.worker_id, "workers") },
+    { name: "Bidder", cell: (bid) => workerLink(bid.worker_id) },
     { name: "Why not", kind: "text", cell: (bid) => bid.detail },
     { name: "Price", kind: "number", cell: (bid) => amount(bid.price) },
   ];
@@ -103,14 +126,14 @@ export function market(job, { award, winning_prices }) {
       "Market",
       note(
         "The bids of this award are no longer kept. ",
-        shortId(award.worker_id, "workers"),
+        workerLink(award.worker_id),
         ` won at a price of ${amount(award.price)}.`,
       ),
     );
   const { offers, bids } = award.evidence;
   /** @type {Column<Api["Offer"]>[]} */
   const columns = [
-    { name: "Bidder", cell: (offer) => shortId(offer.worker_id, "workers") },
+    { name: "Bidder", cell: (offer) => workerLink(offer.worker_id) },
     { name: "Price", kind: "number", cell: (offer) => amount(offer.price) },
     { name: "Reputation", kind: "number.extra", cell: (offer) => offer.reputation },
     {

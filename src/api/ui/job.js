@@ -18,7 +18,7 @@ import {
 } from "./format.js";
 import { checkCard } from "./job-check.js";
 import { jobLog } from "./job-log.js";
-import { market, waiting } from "./job-market.js";
+import { loadWorkerNames, market, waiting, workerLink } from "./job-market.js";
 import { jobOutput } from "./job-output.js";
 import { MAY_CHANGE } from "./jobs.js";
 import {
@@ -31,7 +31,6 @@ import {
   foreign,
   heading,
   link,
-  namedLink,
   note,
   shortId,
   state,
@@ -55,6 +54,7 @@ export function jobPage({ id, query, draw }) {
       get("/jobs/{id}/status", { id }),
       optional(get("/jobs/{id}/pipeline", { id })).then(orNull),
     ]);
+    await loadWorkerNames(why);
     page.title = job.name ?? page.title;
     output.follow(job);
     log.follow(job, why.attempts);
@@ -180,7 +180,7 @@ function timeline(job, { attempts, history }) {
     const spans = [span("hatched", queuedBefore(awarded), awarded), span(colour, awarded, ended_at)];
     const text = [
       `waited ${duration(between(queuedBefore(awarded), awarded))}, ran ${duration(between(awarded, ended_at))} on `,
-      namedLink(worker_id, worker_id === job.worker_id ? job.worker_name : null, "workers"),
+      workerLink(worker_id),
     ];
     return row([`${attempt}. `, state(outcome)], spans, text);
   });

@@ -38,9 +38,7 @@ export function overviewPage({ query }) {
     ]);
     const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, RANGES[range]) / POINTS));
     const from = new Date(Date.parse(status.started_at) + (status.uptime_secs - RANGES[range]) * 1000).toISOString();
-    const trend = can("metrics")
-      ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from })))
-      : null;
+    const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from }))) : null;
     const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
     const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Price"].includes(name));
     return () => [

@@ -118,6 +118,9 @@ fn lacking_size(job: &Job, workers: &[RankedWorker]) -> Option<String> {
         workers.iter().map(|(worker, _)| &worker.capabilities).filter(|has| has.job_types.contains(&job.spec.kind));
     let gpus = of_type.clone().map(|has| has.gpu_count).max()?;
     let cpus = of_type.map(|has| has.cpu_cores).max()?;
+    if gpus == 0 && job.spec.requirements.min_gpu_memory_mb > 0 {
+        return Some("it needs a GPU, and none of its type's workers has one".to_owned());
+    }
     let wanted = job.spec.resources()?;
     match wanted.gpus {
         1 if gpus == 0 => Some("it needs 1 GPU, and none of its type's workers has one".to_owned()),
