@@ -10,7 +10,7 @@
 #
 #   peers      submits beside etcd, short jobs beside a work queue on NATS and beside xargs; needs Go
 #   slots      lone jobs, jobs of 20 ms, a far worker, and the cost of a cluster without load
-#   scale      processor time for a job with up to N workers (--crowd), and with long queues
+#   scale      CPU time for a job behind long queues
 #   tokens     submits on networks that require tokens, compared with others
 #   clearing   cost of the assignments against the optimum; needs no cluster
 #   market     100 and N simulated workers (--crowd, 1000): announcement to award, gossip, memory, explanations
@@ -113,10 +113,10 @@ worker_command() {
   printf '%q ' "$@"
 }
 
-# crowd N: N simulated workers in one process; heartbeats every 2 s. The bench waits until they have joined.
+# crowd N: N simulated workers in one process. The bench waits until they have joined.
 crowd() {
   mkdir -p "$CIRO_DEVNET_DIR/crowd"
-  CIRO_WORKER__WORKER__HEARTBEAT_MS=2000 setsid sh -c "exec $(worker_command crowd --simulate "$1" --simulate-price-spread 1000)" \
+  setsid sh -c "exec $(worker_command crowd --simulate "$1" --simulate-price-spread 1000)" \
     >>"$CIRO_DEVNET_DIR/crowd/log" 2>&1 </dev/null &
   remember_process $! "$CIRO_DEVNET_DIR/crowd/pid"
 }

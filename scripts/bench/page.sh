@@ -80,7 +80,7 @@ market_table() {
   row "memory of the largest node during it" market "$(value market .results.largest_node_mib) MiB"
   row "gossip messages per award and node during it, with all copies" market "$(tenths market .results.gossip_messages_per_award)"
   row "\`explain\` with $WAITING waiting jobs and $CROWD workers" market "p50 $(ms market .results.explain_latency.p50_us) ms, p99 $(ms market .results.explain_latency.p99_us) ms"
-  row "killed worker marked offline, 100 workers, $KILLS kills" notice "p99 $(ms notice .results.sigkill_to_offline_latency.p99_us) ms"
+  row "killed idle worker marked offline, 100 workers, $KILLS kills" notice "p99 $(ms notice .results.sigkill_to_offline_latency.p99_us) ms"
   row "the same if the leader is killed with it" notice "p99 $(ms notice .results.sigkill_to_offline_with_the_leader_latency.p99_us) ms"
   row "running workers that were marked offline" notice "$(value notice .results.false_verdicts)"
   row "cost of the chosen assignments above the optimum, random rounds" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
@@ -138,7 +138,7 @@ cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_
 share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
 end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
 
-# curve PREFIX SIZE...: the nodes' processor time for a job at each size.
+# curve PREFIX SIZE...: the nodes' CPU time for a job at each size.
 curve() {
   local size prefix=$1 text=''
   shift
@@ -147,19 +147,18 @@ curve() {
 }
 
 peers_table() {
-  head_of 'With default settings, beside etcd and NATS' \
-    "Each system has three replicas, and syncs every write. They run in turns: mean and standard error of $PEER_ROUNDS rounds."
+  head_of 'With default settings, compared with other systems' \
+    "Like the nodes, etcd and NATS have three replicas and sync every write. All run in turns: mean and standard error of $PEER_ROUNDS rounds."
   row "single durable submits relative to puts of etcd ${ETCD_VERSION#v}, 256 clients" etcd "$(relative etcd)"
   row "no-op jobs relative to a work queue on NATS JetStream ${NATS_VERSION#v}" nats "$(relative nats)"
   row "jobs of \`sha256sum\` relative to \`xargs -P\`" xargs "$(relative xargs)"
-  row 'processor time for a submit: of the nodes; of the machine' beside_etcd "$(cpu_per_job beside_etcd)"
+  row "jobs of \`sha256sum\` relative to HyperQueue $HYPERQUEUE_VERSION, which replicates nothing" hyperqueue "$(relative hyperqueue)"
+  row 'CPU time for a submit: of the nodes; of the machine' beside_etcd "$(cpu_per_job beside_etcd)"
   row 'the same for a no-op job' beside_nats "$(cpu_per_job beside_nats)"
   row 'a lone no-op job, from its submission to its end' lone_job "$(end_to_end lone_job)"
   row 'the same from 4 clients, while jobs of 10 s hold a third of the slots' mix "$(end_to_end mix)"
   row 'slots busy with jobs of 20 ms' short "$(value short .results.slots_busy_percent) %"
   row 'slots busy with jobs of 1 s, on a worker at 300 ms' far "$(value far .results.percent) %"
   row 'share of a core without load: leader, follower, worker' idle "$(share leader), $(share follower), $(share worker) %"
-  row "nodes' processor time for a job, at 200 jobs/s: $((CROWD / 10)), $((CROWD * 3 / 10)), $CROWD workers" "workers_$CROWD" \
-    "$(curve workers $((CROWD / 10)) $((CROWD * 3 / 10)) "$CROWD")"
-  row "the same at full speed: 20000, 60000, $WAITING jobs submitted at once" "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
+  row "nodes' CPU time for a job at full speed: 20000, 60000, $WAITING jobs submitted at once" "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
 }

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # For bench.sh: the parts `peers`, `slots` and `scale`. All workers have their default settings.
 
-ETCD_VERSION=v3.7.4 NATS_VERSION=v2.15.3
+ETCD_VERSION=v3.7.4 NATS_VERSION=v2.15.3 HYPERQUEUE_VERSION=0.27.0
 PEER_ROUNDS=3 PEER_SECS=8 PEER_JOBS=30000 COMMAND_JOBS=3000
 PEERS=$(cache_dir)/peers-etcd-$ETCD_VERSION-nats-$NATS_VERSION
 PEER_DIR=$ROOT/run/bench-peers
@@ -78,6 +78,18 @@ xargs_rate() {
   RATE=$((COMMAND_JOBS * 1000 / ($(now_ms) - began)))
 }
 
+# HyperQueue listens on all interfaces, so it gets a network of its own.
+hyperqueue_rate() {
+  local tools
+  devnet down >/dev/null
+  need_tools ip:iproute2
+  tools=$(python_tools hyperqueue "hyperqueue==$HYPERQUEUE_VERSION") || die 'could not install HyperQueue'
+  RATE=$(unshare --map-root-user --net --uts sh -c 'hostname localhost && ip link set lo up && exec "$@"' - \
+    "$tools/python" "$ROOT/tests/bench/hyperqueue_rate.py" "$COMMAND_JOBS") || die 'the load on HyperQueue failed'
+    # Its server prints a table first.
+  RATE=${RATE##*$'\n'}
+}
+
 fresh_defaults() { CIRO_DEVNET_WORKER_FLAGS=--noop fresh; }
 
 # beside PEER ARGUMENTS...: one round of the peer, and of our bench with these arguments.
@@ -93,13 +105,14 @@ beside() {
 peers() {
   local round peer
   build_peers || die 'could not build etcd and NATS'
-  rm -f "$OUT"/{etcd,nats,xargs}.tsv
+  rm -f "$OUT"/{etcd,nats,xargs,hyperqueue}.tsv
   for ((round = 0; round < PEER_ROUNDS; round++)); do
     beside etcd submit --clients 256 --duration-secs "$PEER_SECS"
     beside nats e2e --jobs "$PEER_JOBS"
     beside xargs e2e --type sha256 --jobs "$COMMAND_JOBS"
+    beside hyperqueue e2e --type sha256 --jobs "$COMMAND_JOBS"
   done
-  for peer in etcd nats xargs; do bench "$peer" ratio "$OUT/$peer.tsv"; done
+  for peer in etcd nats xargs hyperqueue; do bench "$peer" ratio "$OUT/$peer.tsv"; done
 }
 
 slots() {
@@ -124,15 +137,9 @@ far_worker() {
   python3 -B "$ROOT/tests/wan/trials.py" busy | sed -n 's/.*: \([0-9.]*\) %$/{"results": {"percent": \1}}/p' | tee "$OUT/far.json"
 }
 
-# The same work with more workers, and behind a longer queue.
+# The same work behind a longer queue. tests/bench/crowd.py does it with more workers.
 scale() {
   local size
-  for size in $((CROWD / 10)) $((CROWD * 3 / 10)) "$CROWD"; do
-    fresh_market 0
-    crowd "$size"
-    try_bench "workers_$size" market --workers "$size" --duration-secs "$SECS" --join-secs 600
-  done
-  disperse
   for size in 20000 60000 "$WAITING"; do
     fresh_defaults
     try_bench "queue_$size" e2e --jobs "$size" --timeout-secs 900

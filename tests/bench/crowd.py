@@ -74,7 +74,8 @@ class Crowd:
         """Starts workers that run `noop` and one more type."""
         config = self.directory / f"{kind}.toml"
         config.write_text(f"[jobs.{kind}]\nbuiltin = 'noop'\n")
-        members = (self.directory / "members").read_text().strip().split(",")
+        # The file has QUIC addresses. A worker that is given host names uses TCP.
+        members = (self.directory / "members").read_text().strip().replace("udp", "tcp").replace("/quic-v1", "").split(",")
         command = [WORKER, "--config", config, "--data-dir", self.directory / kind, "--network=ciro-devnet"]
         command += [f"--simulate={count}", "--price=1000", "--simulate-price-spread=1000"]
         with config.with_suffix(".log").open("a") as log:

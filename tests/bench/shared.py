@@ -24,7 +24,7 @@ with tempfile.TemporaryDirectory() as directory, Client() as ciro:
     model, many = Path(directory, "model"), Path(directory, "many")
     model.mkdir()
     (model / "weights").write_bytes(os.urandom(269_000_000))
-    for shared in [{}, {"model": model}]:
+    for shared in [{}, {"model": model}, {"model": model}]:
         before = [usage(pid) for pid in PIDS]
         list(ciro.map("sh", ["true"] * 200, shared=shared).results())
         seconds, written = ([usage(pid)[i] - was[i] for pid, was in zip(PIDS, before)] for i in (0, 1))
