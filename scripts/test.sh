@@ -266,9 +266,17 @@ tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' && env_survives_the_leader || return
   for guide in jobs trust files workers earn kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
-  as_documented docs/guides/jobs.md Pipelines && dashboards_work || return
+  as_documented docs/guides/pipelines.md Pipelines && tutorial_works && dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }
+}
+
+# All commands of the tutorial run in one shell. The cheat must have been caught, and no result may be its answer.
+tutorial_works() {
+  bash -euxo pipefail -c "trap 'kill \$(jobs -p) 2>/dev/null || true' EXIT
+    $(sed -n '/^```sh$/,/^```$/{/^```/!p}' docs/tutorial.md)
+    ciro-coordinator --json job list --state all --tag primes-\$\$ | jq -e 'any(.jobs[]; .check.rejected_workers[0])'
+    ! grep -rx 42 results" </dev/null
 }
 
 # The variables from before and from after the death of the leader name a node that answers.
