@@ -86,7 +86,7 @@ hyperqueue_rate() {
   tools=$(python_tools hyperqueue "hyperqueue==$HYPERQUEUE_VERSION") || die 'could not install HyperQueue'
   RATE=$(unshare --map-root-user --net --uts sh -c 'hostname localhost && ip link set lo up && exec "$@"' - \
     "$tools/python" "$ROOT/tests/bench/hyperqueue_rate.py" "$COMMAND_JOBS") || die 'the load on HyperQueue failed'
-    # Its server prints a table first.
+  # Its server prints a table first.
   RATE=${RATE##*$'\n'}
 }
 
