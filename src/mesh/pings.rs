@@ -17,8 +17,7 @@ use libp2p::{Multiaddr, PeerId, ping};
 
 use super::Role;
 use super::identity::from_libp2p;
-use super::shared::Shared;
-use super::transports::CONNECTIONS_FEW;
+use super::shared::{CONNECTIONS_FEW, Shared};
 
 const MEMBERS_EVERY: Duration = Duration::from_secs(1);
 const OTHERS_EVERY: Duration = Duration::from_secs(10);

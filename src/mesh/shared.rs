@@ -22,6 +22,9 @@ use super::distance::{Pings, network_time};
 use super::token_bucket::Bucket;
 use super::{Lane, PeerView, Role, Stats, Topic, addresses};
 
+/// Up to so many connections get large windows and frequent pings.
+pub(super) const CONNECTIONS_FEW: usize = 128;
+
 /// Peers with a record. Beyond this those without a connection are forgotten.
 const RECORDS_MAX: usize = 20_000;
 

@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 
 use super::behaviour::Behaviour;
 use super::identity::from_libp2p;
-use super::shared::Shared;
+use super::shared::{CONNECTIONS_FEW, Shared};
 use super::{Error, Footprint, Identity, Options, Role};
 
 /// Connections have no idle timeout: they stay until one side closes them or they break.
@@ -46,7 +46,6 @@ const UNREAD_MAX: u32 = 2 << 30;
 
 /// The window of a TCP connection to a member, or while there are few connections: 50 MB/s at a round trip of 150 ms.
 const WINDOW_LARGE: u32 = 8 << 20;
-pub(super) const CONNECTIONS_FEW: usize = 128;
 
 /// Bytes that may wait in a TCP socket before they are sent. A heartbeat waits behind no more than these.
 const UNSENT_MAX: u32 = 32 << 10;
