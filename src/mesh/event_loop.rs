@@ -39,8 +39,8 @@ use super::{Audience, Options, Role, Topic};
 const TICK: Duration = Duration::from_millis(50);
 pub(super) const TICK_LIGHT: Duration = Duration::from_millis(250);
 
-/// Interval of copying gossip scores and of looking for lost members.
-const SLOW_TICK: Duration = Duration::from_secs(1);
+/// A slow tick copies gossip scores and closes connections that are not needed.
+const TICKS_PER_SLOW_TICK: u32 = 20;
 
 const LOOK_FOR_MEMBERS: Duration = Duration::from_secs(30);
 
@@ -452,7 +452,8 @@ impl EventLoop {
         self.publish_unsent(now);
         if now >= self.slow_at {
             let connections = self.swarm.network_info().connection_counters().num_established();
-            self.slow_at = clock::next_tick(SLOW_TICK * (1 + connections / PEERS_PER_SLOW_TICK).min(SLOW_TICKS_MAX));
+            let slow_ticks = (1 + connections / PEERS_PER_SLOW_TICK).min(SLOW_TICKS_MAX);
+            self.slow_at = clock::next_tick(self.tick * TICKS_PER_SLOW_TICK * slow_ticks);
             self.copy_scores();
             self.disconnect_unsubscribed(now);
             self.make_room(now);

@@ -49,9 +49,13 @@ const QUEUED: Duration = Duration::from_secs(1);
 /// The same for a worker's messages: a late heartbeat still shows that the worker is online.
 const QUEUED_WORKER: Duration = Duration::from_secs(5);
 
-/// Interval of gossipsub's heartbeat. Workers need it less: coordinators send to them without a gossipsub mesh.
-const UPKEEP: Duration = Duration::from_millis(500);
-const UPKEEP_WORKER: Duration = Duration::from_secs(1);
+/// Interval of gossipsub's heartbeat and of the decay of scores. Both read all peers, and no published message waits
+/// for them.
+const UPKEEP: Duration = Duration::from_secs(2);
+const UPKEEP_LIGHT: Duration = Duration::from_secs(20);
+
+/// Heartbeats for which a message is kept, to be forwarded or sent again.
+const HISTORY: usize = 2;
 
 /// Messages that wait for one peer. Beyond this they are dropped, and the peer counts as slow.
 const QUEUED_MAX: usize = 1_024;
@@ -238,14 +242,12 @@ pub(super) fn behaviour(
         max_subscriptions_per_request: 16,
     };
     let listened = topics.listened(options.role, me);
-    let mut gossip = Behaviour::new_with_subscription_filter(
-        MessageAuthenticity::Signed(key.clone()),
-        config(options.role, topics, &listened, footprint).map_err(|error| setup(&error))?,
-        filter,
-    )
-    .map_err(|error| setup(&error))?;
+    let config = config(options.role, topics, &listened, footprint).map_err(|error| setup(&error))?;
+    let scores = scores(&listened, config.heartbeat_interval());
+    let mut gossip = Behaviour::new_with_subscription_filter(MessageAuthenticity::Signed(key.clone()), config, filter)
+        .map_err(|error| setup(&error))?;
     let thresholds = PeerScoreThresholds { graylist_threshold: GRAYLIST_SCORE, ..PeerScoreThresholds::default() };
-    gossip.with_peer_score(scores(&listened), thresholds).map_err(|error| setup(&error))?;
+    gossip.with_peer_score(scores, thresholds).map_err(|error| setup(&error))?;
     for topic in &listened {
         gossip.subscribe(topic).map_err(|error| setup(&error))?;
     }
@@ -265,7 +267,9 @@ fn config(
         .validate_messages()
         .message_id_fn(message_id)
         .max_transmit_size(READ_MAX)
-        .heartbeat_interval(if role == Role::Coordinator { UPKEEP } else { UPKEEP_WORKER })
+        .heartbeat_interval(if footprint == Footprint::Light { UPKEEP_LIGHT } else { UPKEEP })
+        .history_length(HISTORY)
+        .history_gossip(1)
         .heartbeat_initial_delay(Duration::from_millis(200))
         .duplicate_cache_time(remembered)
         .flood_publish(true)
@@ -306,23 +310,25 @@ pub(super) const GRAYLIST_SCORE: f64 = -80.0;
 
 /// Peer scoring. The library's defaults expect busy topics and one peer per address; here topics can be quiet, and a
 /// test host or a NAT holds many workers. Invalid messages cost much, valid ones earn little that could offset them.
-fn scores(listened: &[IdentTopic]) -> PeerScoreParams {
+fn scores(listened: &[IdentTopic], decay_interval: Duration) -> PeerScoreParams {
+    let decay = 0.9_f64.powf(decay_interval.as_secs_f64());
     let topic = TopicScoreParams {
         topic_weight: 1.0,
         time_in_mesh_weight: 0.01,
         time_in_mesh_quantum: Duration::from_secs(1),
         time_in_mesh_cap: 100.0,
         first_message_deliveries_weight: 0.1,
-        first_message_deliveries_decay: 0.9,
+        first_message_deliveries_decay: decay,
         first_message_deliveries_cap: 100.0,
         mesh_message_deliveries_weight: 0.0,
         mesh_failure_penalty_weight: 0.0,
         invalid_message_deliveries_weight: -10.0,
-        invalid_message_deliveries_decay: 0.9,
+        invalid_message_deliveries_decay: decay,
         ..TopicScoreParams::default()
     };
     PeerScoreParams {
         topics: listened.iter().map(|listened| (listened.hash(), topic.clone())).collect(),
+        decay_interval,
         ip_colocation_factor_weight: 0.0,
         behaviour_penalty_threshold: 6.0,
         retain_score: Duration::from_secs(600),
