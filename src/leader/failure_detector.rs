@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ciro_base::soft_state::heartbeats::{HeartbeatWatch, REST};
+use ciro_base::soft_state::heartbeats::{HeartbeatWatch, REST_TOLERATED};
 use ciro_domain::{State, Timestamp, WorkerView};
 
 use ciro_base::soft_state::Heartbeats;
@@ -165,7 +165,7 @@ impl FailureDetector {
         let heard = heartbeats.read(worker, |heard| (heard.instant, heard.overdue(now), heard.health_report()));
         let Some((heard_at, overdue, health_report)) = heard else {
             let since = *self.unheard.entry(worker).or_insert(now);
-            let rest = if may_rest && holds_for.is_none() { REST } else { Duration::ZERO };
+            let rest = if may_rest && holds_for.is_none() { REST_TOLERATED } else { Duration::ZERO };
             let gone = now.saturating_duration_since(since) > limit * NEVER_HEARD + rest;
             return if gone && old != Liveness::Offline { offline(worker, None) } else { Need::Nothing };
         };
@@ -390,7 +390,7 @@ mod tests {
 
     #[test]
     fn a_resting_worker_costs_no_steps_and_a_job_ends_its_rest() {
-        assert_eq!(death_during_a_rest(vec![]), (14_200, 10));
+        assert_eq!(death_during_a_rest(vec![]), (24_200, 10));
         let award = Command::Assign {
             job: JobId([1; 16]),
             attempt: 1,

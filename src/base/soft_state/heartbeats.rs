@@ -50,6 +50,9 @@ const BREAK: Duration = Duration::from_millis(2_500);
 /// The longest interval between the heartbeats of an idle worker in a crowd.
 pub const REST: Duration = Duration::from_secs(10);
 
+/// How long an idle worker may be silent. One heartbeat may be lost, as when the node that took it is killed.
+pub const REST_TOLERATED: Duration = REST.saturating_mul(2);
+
 /// The largest heartbeat that a worker sends to one node only.
 pub const DIRECT_BYTES_MAX: usize = 4 << 10;
 
@@ -77,7 +80,7 @@ pub struct LastHeartbeat {
     /// The worker recently failed to start jobs.
     pub cannot_run: bool,
     pub unavailable: Vec<UnavailableType>,
-    /// The worker is idle, and may be silent for [`REST`].
+    /// The worker is idle, and may be silent for [`REST_TOLERATED`].
     pub rests: bool,
 }
 
@@ -114,7 +117,7 @@ impl LastHeartbeat {
 
     /// The time from which the worker's silence counts.
     fn silent_from(&self) -> Instant {
-        if self.rests { self.instant + REST } else { self.instant }
+        if self.rests { self.instant + REST_TOLERATED } else { self.instant }
     }
 
     /// The worker's silence, without the rest that it has announced.
