@@ -32,7 +32,7 @@ pub const EXTENSIONS: u32 = 3;
 /// split vote, and a floor for [reputations](super::reputation).
 pub const MARKET: u32 = 4;
 
-/// The newest level that this build knows. It is not released, so its formats may still change.
+/// The newest level that this build knows. It is released, so a change of a format needs a new one.
 pub const NEWEST: u32 = MARKET;
 
 /// The error for a command of a later level than the cluster's. It is part of the state's hash, so it never changes.

@@ -1,8 +1,8 @@
-//! This build opens the data directories and the backup that a node and a worker of version 0.2.0 have stored.
+//! This build opens the data directories and the backup that a node and a worker of each release have stored.
 //!
-//! `stored_data/0.2.0.tar.gz` has both data directories, the backup, and in `answers.json` what that node answered. Its
-//! store has a snapshot with a log behind it, an archive and files. `UPDATE_GOLDENFILES=1 cargo t --test integration
-//! stored_data` writes the sample of the current version if it is missing. A released one is never written again.
+//! `stored_data/VERSION.tar.gz` has both data directories, the backup, and in `answers.json` what that node answered.
+//! Its store has a snapshot with a log behind it, an archive and files. `UPDATE_GOLDENFILES=1 cargo t --test
+//! integration stored_data` writes the current version's sample if it is missing. A released one is never rewritten.
 
 use std::fs;
 use std::io::Write as _;
@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
-const RELEASES: [&str; 1] = ["0.2.0"];
+const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
 
 /// So that a few jobs make segments and snapshots.
 const SETTINGS: [(&str, &str); 2] = [("CIRO__JOBS__HOT", "100"), ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100")];
@@ -79,6 +79,16 @@ fn submit_parent(node: &Node) -> String {
     cli(node, "job submit --type copy --idempotency-key parent large")
 }
 
+/// Returns the ids of a metered job and a checked one.
+async fn run_on_a_trusted_worker(node: &Node) -> [String; 2] {
+    let workers = node.get("/workers").await.body;
+    cli(node, &format!("--local=data worker trust {}", workers["workers"][0]["id"].as_str().unwrap()));
+    let jobs = ["--metered --trusted", "--check"]
+        .map(|flags| cli(node, &format!("job submit --type copy --payload x {flags}")));
+    cli(node, &format!("job wait {}", jobs.join(" ")));
+    jobs
+}
+
 async fn write_sample(path: &Path) {
     let mut node = Node::start_in(directory_with_keys(), &SETTINGS).await;
     let copier = worker(&node, COPY);
@@ -94,9 +104,14 @@ async fn write_sample(path: &Path) {
         cli(&node, &format!("job submit --type join --tag child --env WORD=end --output-of first={parent} large"));
     let image = cli(&node, "job submit --image alpine:3 --cpus 2 --gpus 1 --name reserved -- true");
     cli(&node, "--local=data token create --name shop --can submit --expires never");
+    let [metered, checked] = run_on_a_trusted_worker(&node).await;
     let mut answers = Map::new();
     let results = [&jobs[0], &jobs[399], &parent].map(|id| format!("/jobs/{id}/result"));
-    for path in [&jobs[0], &parent, &child, &image].map(|id| format!("/jobs/{id}")).into_iter().chain(results) {
+    for path in [&jobs[0], &parent, &child, &image, &metered, &checked]
+        .map(|id| format!("/jobs/{id}"))
+        .into_iter()
+        .chain(results)
+    {
         let answer = node.get(&path).await;
         assert_eq!(answer.status, 200, "{path}");
         answers.insert(path, answer.body);

@@ -6,6 +6,7 @@
 //! needs a new level, see [`crate::feature_level`].
 
 mod level3;
+mod level4;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -290,6 +291,8 @@ fn update() {
     write("level2.state", &bytes(&state_of_level2()));
     write("level3.txt", lines(level3::commands().iter()).as_bytes());
     write("level3.state", &bytes(&level3::state()));
+    write("level4.txt", lines(level4::commands().iter()).as_bytes());
+    write("level4.state", &level4::states());
 }
 
 fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {

@@ -92,3 +92,8 @@ fn registration(n: u8) -> Command {
 fn spec_with(extension: JobExtension) -> JobSpec {
     JobSpec { extensions: [extension].into(), ..fixtures::spec() }
 }
+
+/// States with what level 4 has added. They are stored as samples of its format, so the steps must not change.
+pub(super) fn samples() -> Vec<State> {
+    [lots::samples(), checkpoints::samples(), metering::samples(), standing::samples(), votes::samples()].concat()
+}

@@ -167,3 +167,10 @@ proptest! {
         }
     }
 }
+
+pub(super) fn samples() -> Vec<State> {
+    let mut market = Market::saving(10, 1);
+    market.save_and_leave(3, 2_000);
+    market.save_and_leave(4, 3_000);
+    vec![market.0]
+}

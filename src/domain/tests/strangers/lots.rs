@@ -220,3 +220,13 @@ fn the_largest_lot_closes_when_too_many_bytes_are_held_but_not_while_it_runs() {
     market.lead(0);
     assert_eq!(market.0.job(market.only_check()).unwrap().spec.check_of().unwrap().lot, 2);
 }
+
+/// Lots that wait for a judge, have passed, and have failed.
+pub(super) fn samples() -> Vec<State> {
+    let waiting = Market::with_lot(&judged(), "right");
+    let mut passed = Market::with_lot(&checked(small_check()), "right");
+    passed.check_with(&["right", "right"]);
+    let mut failed = Market::with_lot(&checked(small_check()), "junk");
+    failed.check_with(&["right", "right"]);
+    vec![waiting.0, passed.0, failed.0]
+}

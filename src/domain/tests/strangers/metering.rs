@@ -99,3 +99,10 @@ fn a_streamed_job_has_no_further_attempt_and_owes_its_bid_unless_the_worker_fail
         assert_eq!(market.job(1).total_owed(), Some(Price(owed)));
     }
 }
+
+pub(super) fn samples() -> Vec<State> {
+    let mut market = Market::new().running(&metered());
+    market.must(Command::SetCurrency(Some(crate::currency::Currency::strk())));
+    market.after(5_000, result(2_000)).unwrap();
+    vec![market.0]
+}

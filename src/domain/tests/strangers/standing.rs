@@ -102,3 +102,12 @@ fn free_keys_do_not_displace_the_address_of_a_worker_that_has_earned() {
     }
     assert!(market.0.payout_address(worker(3)).is_some() && market.0.trust.departed.len() == 6);
 }
+
+pub(super) fn samples() -> Vec<State> {
+    let mut market = Market::new();
+    market.fail_new_job(1, 3, "exit_code");
+    market.must(Command::UnregisterWorker { worker: worker(3) });
+    market.must(Command::Access(AccessCommand::BlockWorker(worker(4))));
+    market.must(Command::Access(AccessCommand::InviteTrusted { id: Digest::of(b"invitation"), ttl_ms: 60_000 }));
+    vec![market.0]
+}

@@ -71,3 +71,9 @@ proptest! {
         prop_assert!(job.outcome.is_none() || trusted.is_empty() || trusted.iter().any(|run| job.counts(run)));
     }
 }
+
+pub(super) fn samples() -> Vec<State> {
+    let mut market = with_redundancy(2);
+    [(3, "junk"), (4, "right"), (1, "right")].into_iter().for_each(|(on, output)| market.run(job(1), on, output));
+    vec![market.0]
+}
