@@ -58,7 +58,7 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries || return
-  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/wan tests/bench tests/model_image examples || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
@@ -164,10 +164,12 @@ step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuz
 
 # Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
+  local tools
   older_build "$OLDEST" && export CIRO_TEST_LEVEL1_BUILD=$BUILD || return
   older_build "$LEVEL2" && export CIRO_TEST_LEVEL2_BUILD=$BUILD || return
   older_build "$LEVEL3" && export CIRO_TEST_LEVEL3_BUILD=$BUILD || return
-  some_tests --test cluster -- --ignored upgrade::
+  tools=$(python_tools old-sdk aiohttp==3.13.2 "git+file://$ROOT@$LEVEL3#subdirectory=sdk/python") || return
+  CIRO_TEST_OLD_PYTHON=$tools/python some_tests --test cluster -- --ignored upgrade::
 }
 
 # older_build COMMIT: sets BUILD to the directory of its programs, built once a machine. With today's profile and flags for C,
@@ -484,7 +486,7 @@ build_node_meanwhile() {
   [ "$ALL" = yes ] || return 0
   case " $* " in *' chain '*) ;; *) return 0 ;; esac
   has_node && return
-  say "building a Starknet node beside the steps: about 40 minutes of CPU time, once; its log is $LOG.node"
+  say "building a Starknet node in the background: about 40 minutes of CPU time, once; its log is $LOG.node"
   scripts/starknet.sh fetch --gently >"$LOG.node" 2>&1 </dev/null &
   # shellcheck disable=SC2064 # this very process
   trap "kill $! 2>/dev/null" EXIT

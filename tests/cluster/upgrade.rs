@@ -88,7 +88,10 @@ async fn replace_release(variable: &str, first_level: u32) {
     let long = Mark { timeout_secs: 600, ..cluster.client.mark(500.0) };
     let long = cluster.client.submit(0, &long).await;
     cluster.client.in_state(0, &long.id, "running", secs(20)).await;
-    let mut script = OldScript { program: older.join("ciro-coordinator"), submitted: vec![] };
+    // The Python package came with level 3.
+    let python = (first_level >= 3)
+        .then(|| std::env::var_os("CIRO_TEST_OLD_PYTHON").expect("a Python with the old package").into());
+    let mut script = OldScript { program: older.join("ciro-coordinator"), python, submitted: vec![] };
     script.run(&cluster);
 
     cluster.take_this_build();
@@ -127,9 +130,10 @@ async fn replace_release(variable: &str, first_level: u32) {
     cluster.finish().await;
 }
 
-/// A user's script on the command line of an older release.
+/// A user's script on the command line and the Python package of an older release.
 struct OldScript {
     program: PathBuf,
+    python: Option<PathBuf>,
     submitted: Vec<String>,
 }
 
@@ -145,6 +149,9 @@ impl OldScript {
         job(&["wait", "--timeout", "120", &id]);
         assert!(job(&["result", &id]).starts_with(&hex::encode(Digest::of(b"input").0)));
         job(&["list"]);
+        if let Some(python) = &self.python {
+            run(clean(python.clone()).args(["-c", include_str!("upgrade.py"), &cluster.api(number % 3)]));
+        }
         self.submitted.push(id);
     }
 }
