@@ -1,9 +1,7 @@
 // Real nodes, workers, a broker and a database for one story. Everything ends with the story.
 
 import { execFileSync, spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
 import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
@@ -38,14 +36,9 @@ export async function until(what, condition, seconds = 90) {
   }
 }
 
-/** A port below those that the kernel gives to connections. */
-export const freePort = () =>
-  until("a free port", async () => {
-    const [port, server] = [randomInt(10000, 20000), createServer()];
-    await new Promise((resolve, reject) => server.on("error", reject).listen(port, "127.0.0.1", resolve));
-    await new Promise((resolve) => server.close(resolve));
-    return port;
-  });
+/** A port from the counter that all scripts and tests share, so none is given twice before its server starts. */
+export const freePort = async () =>
+  Number(execFileSync("bash", ["-c", '. scripts/lib.sh && free_port port && echo "$port"'], { cwd: ROOT }));
 
 export class Cluster {
   dir = mkdtempSync(join(tmpdir(), "ciro-ui-"));
@@ -122,8 +115,10 @@ export class Cluster {
         ...keys.flatMap(([key, value]) => ["--set", `${key}=${value}`]),
       ]);
     }
-    for (const { url } of this.nodes)
-      await until(`${url} is ready`, async () => (await fetch(`${url}/health/ready`)).ok);
+    for (const { id, url } of this.nodes)
+      await until(`${url} is ready`, async () => (await fetch(`${url}/health/ready`)).ok).catch((cause) => {
+        throw new Error(readFileSync(join(this.dir, `${id}.log`), "utf8"), { cause });
+      });
   }
 
   newToken(name, rights) {
