@@ -57,15 +57,15 @@ life_table() {
   cat <<TEXT
 | SIGKILL of the leader to the first accepted write, $(whole .rounds) times | p50 $(ms failover .results.first_write_accepted_latency.p50_us) ms, max $(ms failover .results.first_write_accepted_latency.max_us) ms |
 TEXT
-  row "the same under load, $LIFE_ROUNDS times" failover_load "p50 $(ms failover_load .results.first_write_accepted_latency.p50_us) ms, p99 $(ms failover_load .results.first_write_accepted_latency.p99_us) ms"
+  row "SIGKILL of the leader to the first accepted write under load, $LIFE_ROUNDS times" failover_load "p50 $(ms failover_load .results.first_write_accepted_latency.p50_us) ms, p99 $(ms failover_load .results.first_write_accepted_latency.p99_us) ms"
   cat <<TEXT
 | running jobs restarted by the $(whole .rounds) fail-overs without load | $(value failover .results.running_jobs_restarted) of $(value failover .results.running_jobs) |
 TEXT
   row "leadership transfer under load, pause in writes, $LIFE_ROUNDS times" handover "p50 $(ms handover .results.write_gap_latency.p50_us) ms, p99 $(ms handover .results.write_gap_latency.p99_us) ms (without a transfer p99 $(ms handover .results.usual_gap_latency.p99_us) ms)"
   row "rolling restart of all nodes under load: writes failed after retry" rolling "$(value rolling .results.writes_failed) of $(value rolling .results.writes)"
-  row "longest pause in writes during it" rolling "$(ms rolling .results.write_gap_latency.max_us) ms"
+  row "longest pause in writes during the rolling restart" rolling "$(ms rolling .results.write_gap_latency.max_us) ms"
   row "3 → 5 → 3 members under load, $MEMBERS_TURNS times: writes failed after retry" members "$(value members .results.writes_failed) of $(value members .results.writes)"
-  row "longest pause in writes during it" members "$(ms members .results.write_gap_latency.max_us) ms"
+  row "longest pause in writes during the changes of members" members "$(ms members .results.write_gap_latency.max_us) ms"
   row "writes during a backup, p99" backup "$(ms backup .results.write_during_backup_latency.p99_us) ms (without a backup $(ms backup .results.write_without_latency.p99_us) ms)"
   row "restore of 100 000 jobs on 3 nodes, until all have the same state" restore "$(tenths restore .results.restore_secs) s"
 }
@@ -76,28 +76,28 @@ honest_jobs() { printf 'p50 %s ms, p90 %s ms' "$(ms hostile ".results.$1_latency
 market_table() {
   head_of 'Scheduling'
   row "announcement to award, 100 workers, 200 jobs/s" market100 "p99 at most $(ms market100 .results.announce_to_award_latency.p99_us) ms"
-  row "the same with $CROWD simulated workers" market "p99 at most $(ms market .results.announce_to_award_latency.p99_us) ms"
-  row "memory of the largest node during it" market "$(value market .results.largest_node_mib) MiB"
-  row "gossip messages per award and node during it, with all copies" market "$(tenths market .results.gossip_messages_per_award)"
+  row "announcement to award, $CROWD simulated workers" market "p99 at most $(ms market .results.announce_to_award_latency.p99_us) ms"
+  row "memory of the largest node with those workers" market "$(value market .results.largest_node_mib) MiB"
+  row "gossip messages per award and node with those workers, with all copies" market "$(tenths market .results.gossip_messages_per_award)"
   row "\`explain\` with $WAITING waiting jobs and $CROWD workers" market "p50 $(ms market .results.explain_latency.p50_us) ms, p99 $(ms market .results.explain_latency.p99_us) ms"
   row "killed idle worker marked offline, 100 workers, $KILLS kills" notice "p99 $(ms notice .results.sigkill_to_offline_latency.p99_us) ms"
-  row "the same if the leader is killed with it" notice "p99 $(ms notice .results.sigkill_to_offline_with_the_leader_latency.p99_us) ms"
+  row "killed worker marked offline, if the leader is killed with it" notice "p99 $(ms notice .results.sigkill_to_offline_with_the_leader_latency.p99_us) ms"
   row "running workers that were marked offline" notice "$(value notice .results.false_verdicts)"
   row "cost of the chosen assignments above the optimum, random rounds" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
   row "assigning 512 jobs to 1 000 workers, 64 bids per job, p99" clearing "$(ms clearing .results.clear_512_jobs_1000_workers_64_bids_each_latency.p99_us) ms"
   row "submission to result with 20 dishonest among 100 workers" hostile "$(honest_jobs honest_jobs_among_liars) (without them $(honest_jobs honest_jobs))"
-  row "nodes restarted, and growth of their memory during it" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
+  row "nodes restarted, and growth of their memory, with the dishonest workers" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
 }
 
 sinks_table() {
   head_of 'Kafka and Starknet'
   row "jobs read from one Apache Kafka, $KAFKA_JOBS jobs, no worker" kafka "$(value kafka .results.intake_jobs_per_sec)/s"
-  row "results written to it with \`exactly_once\`, as many" kafka "$(value kafka .results.delivery_records_per_sec)/s"
+  row "results written to Kafka with \`exactly_once\`" kafka "$(value kafka .results.delivery_records_per_sec)/s"
   row "calls settled on one starknet-devnet, as steps of \`perform\`, $CHAIN_JOBS jobs" chain "$(value chain .results.calls_per_sec)/s"
-  row "jobs with at least one stage in a transaction, during it" chain "$(tenths chain .results.jobs_per_transaction)"
+  row "jobs with at least one stage in each of those transactions" chain "$(tenths chain .results.jobs_per_transaction)"
   row "time that \`register_before_distribution\` adds, p50" chain "$(tenths chain .results.registration_adds_p50_ms) ms"
   row "jobs with \`settle_later\`, Starknet node limited to a tenth of a core" chain "$(value chain .results.e2e_settle_later_chain_dozing_jobs_per_sec)/s (without settlement $(value chain .results.e2e_chain_off_jobs_per_sec)/s)"
-  row "the same, Starknet node without that limit" chain "$(value chain .results.e2e_settle_later_jobs_per_sec)/s"
+  row "jobs that are settled later, Starknet node without that limit" chain "$(value chain .results.e2e_settle_later_jobs_per_sec)/s"
 }
 
 size_table() {
@@ -105,13 +105,13 @@ size_table() {
   cat <<TEXT
 | memory of the largest node with $(whole .finished) finished jobs | $(whole .memory_mib) MiB |
 TEXT
-  row "the same with 1 000 000 finished jobs" million "$(value million .results.largest_node_mib) MiB ($(value million .results.largest_node_after_restart_mib) MiB after a restart)"
+  row "memory of the largest node with 1 000 000 finished jobs" million "$(value million .results.largest_node_mib) MiB ($(value million .results.largest_node_after_restart_mib) MiB after a restart)"
   row "its restart, until it answers for the oldest job" million "$(tenths million .results.slowest_restart_secs) s"
   row "longest pause in applying the log because of a snapshot" million "$(value million .results.longest_pause_by_a_checkpoint_us) µs"
   # Not part of a whole run, because it takes long.
   if [ -s "$OUT/soak.json" ]; then
     row "growth from the second to the last fifth of $(value soak .results.jobs) jobs, without the keys of removed jobs: memory" soak "$(tenths soak .results.memory_growth_percent) % (at most $(value soak .results.memory_mib) MiB)"
-    row "the same: disk" soak "$(tenths soak .results.disk_growth_percent) % (at most $(value soak .results.disk_mib) MiB)"
+    row "growth of the disk in that time" soak "$(tenths soak .results.disk_growth_percent) % (at most $(value soak .results.disk_mib) MiB)"
   fi
   row "lost jobs, results accepted twice, and other violations in checked histories and simulations" proof "$(proof_told)"
 }
@@ -154,9 +154,9 @@ peers_table() {
   row "jobs of \`sha256sum\` relative to \`xargs -P\`" xargs "$(relative xargs)"
   row "jobs of \`sha256sum\` relative to HyperQueue $HYPERQUEUE_VERSION, which replicates nothing" hyperqueue "$(relative hyperqueue)"
   row 'CPU time for a submit: of the nodes; of the machine' beside_etcd "$(cpu_per_job beside_etcd)"
-  row 'the same for a no-op job' beside_nats "$(cpu_per_job beside_nats)"
+  row 'CPU time for a no-op job: of the nodes; of the machine' beside_nats "$(cpu_per_job beside_nats)"
   row 'a lone no-op job, from its submission to its end' lone_job "$(end_to_end lone_job)"
-  row 'the same from 4 clients, while jobs of 10 s hold a third of the slots' mix "$(end_to_end mix)"
+  row 'lone no-op jobs from 4 clients, while jobs of 10 s hold a third of the slots' mix "$(end_to_end mix)"
   row 'slots busy with jobs of 20 ms' short "$(value short .results.slots_busy_percent) %"
   row 'slots busy with jobs of 1 s, on a worker at 300 ms' far "$(value far .results.percent) %"
   row 'share of a core without load: leader, follower, worker' idle "$(share leader), $(share follower), $(share worker) %"

@@ -82,6 +82,7 @@ mod tests {
     use super::super::topic_rates::{Topics, Traffic};
 
     const MANUAL: &str = include_str!("../../../docs/operations/monitoring.md");
+    const REFERENCE: &str = include_str!("../../../docs/reference/metrics.md");
     const RULES: &str = include_str!("../../../deploy/prometheus/ciro.yml");
     const DASHBOARD: &str = include_str!("../../../deploy/grafana/cluster.json");
 
@@ -208,8 +209,8 @@ mod tests {
         let json = metrics::render_json(&talkative());
         let shown = json["metrics"].as_object().unwrap().keys().cloned();
         for name in shown.chain(counters()) {
-            let is_there = MANUAL.contains(&format!("`{name}`")) || MANUAL.contains(&format!("`{name}{{"));
-            assert!(is_there, "{name} in docs/operations/monitoring.md");
+            let is_there = REFERENCE.contains(&format!("`{name}`")) || REFERENCE.contains(&format!("`{name}{{"));
+            assert!(is_there, "{name} in docs/reference/metrics.md");
         }
     }
 
