@@ -56,7 +56,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} hears no leader'
-          description: The node has heard no leader for {{ $value | humanizeDuration }}, so what it shows is old. Check its network.
+          description: The node has not heard from a leader for {{ $value | humanizeDuration }}, so what it shows is old. Check its network.
           runbook_url: docs/operations/monitoring.md#health
 
       - alert: CiroStatesDiffer
@@ -254,5 +254,5 @@ groups:
           severity: critical
         annotations:
           summary: The history loses jobs, or will soon
-          description: The nodes can not keep more jobs for the database. Bring it back, or raise history.backlog_mb.
+          description: The nodes cannot keep more jobs for the database. Bring it back, or raise history.backlog_mb.
           runbook_url: docs/reference/history.md#failures

@@ -10,7 +10,7 @@ FILE_MS=50            # … and this much more for each of them,
 FILE_SYNCS=2          # and so many syncs, which take long on a slow disk
 TELL_SECS=10          # between two lines about how far it is
 PAYLOAD_MAX=262144    # bytes a job may carry inline
-ROWS=10               # of each table, beside those that are wrong; --all shows all
+ROWS=10               # of each table, in addition to those that are wrong; --all shows all
 
 demo() {
   local kill=no dir=$ROOT/src

@@ -51,7 +51,7 @@ kafka_settings() {
 # Starts a killed broker again. An embedded one can not return: it would have another address and another cluster id.
 restart_kafka() {
   running "$RUN/kafka" && die "the broker is already running"
-  [ "$(kafka_kind)" = apache ] || die "the embedded broker stores nothing, so it can not be restarted alone. Restart the network: down, then resume"
+  [ "$(kafka_kind)" = apache ] || die "the embedded broker stores nothing, so it cannot be restarted alone. Restart the network: down, then resume"
   "$ROOT/scripts/kafka.sh" start --dir "$RUN/kafka" 9>&-
 }
 

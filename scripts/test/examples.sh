@@ -22,7 +22,7 @@ need_podman() {
   # shellcheck disable=SC2086 # no word or one
   tar -C "$root" -c . | command podman import --quiet - "$IMAGE" >/dev/null &&
     command podman run --rm --network none --ulimit nofile=1024 --ulimit nproc=1024 ${CIRO_WORKER__CONTAINERS__OPTIONS:-} "$IMAGE" true ||
-    skip 'podman can not run a container here: CONTAINERS WERE NOT CHECKED'
+    skip 'podman cannot run a container here: CONTAINERS WERE NOT CHECKED'
 }
 
 step_containers() {

@@ -227,7 +227,7 @@ async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need
         (decided, _) => decided?,
     };
     if api.limits().access.is_cut_off(api.client(), need, identity) {
-        let detail = "this node has heard no leader for longer than api.cut_off_secs";
+        let detail = "this node has not heard from a leader for longer than api.cut_off_secs";
         return Err(Problem::new(Code::CutOff, detail));
     }
     let caller = Caller { identity, address };

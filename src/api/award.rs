@@ -86,7 +86,7 @@ struct OfferBody {
     score: f64,
     /// In millionths, lower is better.
     cost: u32,
-    /// won; lost; elsewhere: the worker's free places were used for other jobs; let_down: the worker failed this job
+    /// won; lost; elsewhere: the worker's free slots were used for other jobs; let_down: the worker failed this job
     /// before; held_back: the worker has never completed a job, and another bidder has.
     #[schema(pattern = "^(won|lost|elsewhere|let_down|held_back)$")]
     fate: &'static str,

@@ -56,7 +56,7 @@ struct ClusterBody {
     voters: Vec<String>,
     /// Ids of the learners.
     learners: Vec<String>,
-    /// Voters that this node has not heard for a long time.
+    /// Voters that this node has not seen for a long time.
     dead_voters: Option<Vec<String>>,
     /// The change of membership that is in progress.
     change_in_flight: Option<String>,

@@ -28,7 +28,7 @@ pub fn params() -> [Param; 3] {
         Param::new(
             "max_staleness_ms",
             Kind::Integer { min: 0, max: u64::MAX >> 1 },
-            "Refuse the request if this node has not heard a leader for longer than this.",
+            "Refuse the request if this node has not heard from a leader for longer than this.",
         ),
     ]
 }
@@ -63,9 +63,9 @@ pub fn check_staleness(api: &Api, request: &Request) -> Result<(), Problem> {
     match api.client().status().staleness_ms {
         Some(staleness) if staleness <= most => Ok(()),
         Some(staleness) => Err(too_stale(format!(
-            "this node last heard a leader {staleness} ms ago, more than max_staleness_ms ({most})"
+            "this node last heard from a leader {staleness} ms ago, more than max_staleness_ms ({most})"
         ))),
-        None => Err(too_stale("this node has not heard a leader since it started".to_owned())),
+        None => Err(too_stale("this node has not heard from a leader since it started".to_owned())),
     }
 }
 

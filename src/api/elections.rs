@@ -37,7 +37,7 @@ struct Election {
     leader_id: String,
     #[schema(format = DateTime)]
     at: String,
-    /// For how long this node had heard no leader, exact to 250 ms; null for the first leader that it saw.
+    /// For how long this node had not heard from a leader, exact to 250 ms; null for the first leader that it saw.
     leaderless_ms: Option<u64>,
 }
 

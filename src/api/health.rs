@@ -211,7 +211,7 @@ fn files(api: &Api) -> Component {
             view.unstored_outputs,
             "outputs are only on their workers, until the disks and the limits of files allow them",
         ),
-        (missing > 0).then(|| format!("this node has still to copy {missing} files, {mib} MiB")),
+        (missing > 0).then(|| format!("this node still has to copy {missing} files, {mib} MiB")),
         view.is_unchecked.then(|| "this node has not yet compared its copies with the leader's list".to_owned()),
         view.differing_limit.map(|difference| format!("{difference}: set the same on all nodes")),
     ];

@@ -48,8 +48,8 @@ pub fn routes() -> Vec<Route> {
 impl From<database::Error> for Problem {
     fn from(error: database::Error) -> Self {
         // Clients that may only submit get this answer, too. The cause is for operators.
-        tracing::debug!(%error, "the history can not be read");
-        Self::new(Code::HistoryUnavailable, "the database with the history of jobs can not be used now")
+        tracing::debug!(%error, "the history cannot be read");
+        Self::new(Code::HistoryUnavailable, "the database with the history of jobs cannot be used now")
     }
 }
 
@@ -88,7 +88,7 @@ struct StatusBody {
     backlog_limit_bytes: Option<u64>,
     /// Jobs that were removed from the nodes before the database got them.
     lost: Option<u64>,
-    /// When they ended: the newest 100 gaps. Empty while the database can not be read.
+    /// When they ended: the newest 100 gaps. Empty while the database cannot be read.
     gaps: Vec<GapBody>,
     alarms: Vec<Alarm>,
 }

@@ -14,17 +14,17 @@ pub struct MemberBody {
     /// Multiaddr with the peer id.
     pub address: String,
     pub voter: bool,
-    /// Index of the newest log entry that the member is known to have; null unless the leader tells.
+    /// Index of the newest log entry that the member is known to have; null if the leader has not reported it.
     pub matched_index: Option<u64>,
-    /// Number of log entries that the member lacks; null unless the leader tells.
+    /// Number of log entries that the member lacks; null if the leader has not reported it.
     pub lag: Option<u64>,
     /// The highest feature level that the member's build supports; null if this node has not asked it yet.
     pub newest_level: Option<u32>,
-    /// Milliseconds since the leader last heard the member; null unless the leader tells.
+    /// Milliseconds since the leader last saw the member; null if the leader has not reported it.
     pub silent_ms: Option<u64>,
     /// Whether the member counts as dead because of its silence. Unless the leader tells, by this node's connections.
     pub dead: Option<bool>,
-    /// Milliseconds for which the member has lagged behind the leader; null unless the leader tells.
+    /// Milliseconds for which the member has lagged behind the leader; null if the leader has not reported it.
     pub behind_ms: Option<u64>,
     /// The URL at which browsers reach the member; null if this node does not know it.
     pub api_url: Option<String>,

@@ -13,7 +13,7 @@ pub fn json<T: Serialize>(value: &T) -> Result<Response, Problem> {
 
 pub fn with_status<T: Serialize>(status: StatusCode, value: &T) -> Result<Response, Problem> {
     let body = serde_json::to_vec(value).map_err(|error| {
-        tracing::error!(%error, "can not serialise an answer");
+        tracing::error!(%error, "cannot serialise an answer");
         Problem::new(Code::Internal, "the answer could not be written")
     })?;
     let mut response = written(body);

@@ -149,7 +149,7 @@ where
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "can not accept a connection");
+                    tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -165,7 +165,7 @@ where
         let (stream, connection) = match opened {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "can not open a connection");
+                tracing::debug!(%error, "cannot open a connection");
                 return;
             }
             // The client sent nothing.
@@ -248,7 +248,7 @@ async fn serve_requests(
 fn prepare(stream: &TcpStream, stall: Duration) {
     let stall = u32::try_from(stall.as_millis()).unwrap_or(u32::MAX);
     if let Err(error) = setsockopt(stream, sockopt::TcpUserTimeout, &stall) {
-        tracing::debug!(%error, "can not limit unsent data of a connection");
+        tracing::debug!(%error, "cannot limit unsent data of a connection");
     }
     // Sends small responses at once instead of waiting for more data.
     let _ = stream.set_nodelay(true);

@@ -94,7 +94,7 @@ pub fn of(headers: &HeaderMap) -> Result<Option<Token>, Problem> {
 }
 
 fn invalid(why: &str) -> Problem {
-    let problem = Problem::new(Code::InvalidHeader, format!("{NAME} can not be used: {why}")).field(NAME);
+    let problem = Problem::new(Code::InvalidHeader, format!("{NAME} cannot be used: {why}")).field(NAME);
     problem.hint("Send the value of the last answer unchanged, or omit the header to start a new session.")
 }
 

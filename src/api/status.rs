@@ -59,7 +59,7 @@ struct StatusBody {
     /// The last event that was delivered to `kafka` and to `chain`. A sink that was never used or was given up is
     /// missing.
     journal_cursors: BTreeMap<&'static str, u64>,
-    /// Milliseconds since this node heard a leader; null if it never did.
+    /// Milliseconds since this node heard from a leader; null if it never did.
     staleness_ms: Option<u64>,
     ready: bool,
     #[schema(format = DateTime)]

@@ -178,7 +178,7 @@ fn warning(shown: &Shown, now: Timestamp) -> Option<String> {
             Some(_) => "The API shows the node's own certificate, which clients that expect yours refuse".to_owned(),
             None => format!("The API keeps its certificate, which is valid until {}", time(expires)),
         };
-        return Some(format!("api.tls_certificate_file and api.tls_key_file can not be used: {problem}. {effect}"));
+        return Some(format!("api.tls_certificate_file and api.tls_key_file cannot be used: {problem}. {effect}"));
     }
     let is_near = expires.0.saturating_sub(now.0) < WARN_MS;
     is_near.then(|| format!("a certificate in api.tls_certificate_file expires at {}: replace it", time(expires)))

@@ -111,7 +111,7 @@ struct WorkerBody {
     location: LocationBody,
     #[schema(minimum = 0, maximum = 1000)]
     reputation: u32,
-    /// From 0 to 1, according to the last heartbeat; null if this node heard none.
+    /// From 0 to 1, according to the last heartbeat; null if this node received none.
     load: Option<f64>,
     jobs_running: usize,
     max_parallel_jobs: u32,
@@ -119,7 +119,7 @@ struct WorkerBody {
     free: ResourcesBody,
     #[schema(format = DateTime)]
     registered_at: String,
-    /// When this node heard the last heartbeat; null if never.
+    /// When this node received the last heartbeat; null if never.
     #[schema(format = DateTime)]
     last_heartbeat_at: Option<String>,
     /// The owner's label, which need not be unique.
@@ -349,7 +349,7 @@ struct WorkerHealth {
     /// Problems that prevent the worker from running jobs: memory_full, disk_full, cannot_run. If they last for some
     /// seconds, the worker becomes unhealthy.
     ailments: Vec<&'static str>,
-    /// The last heartbeat that this node heard; null if none.
+    /// The last heartbeat that this node received; null if none.
     heartbeat: Option<HeartbeatBody>,
     reputation: ReputationBody,
 }

@@ -56,7 +56,7 @@ pub enum Error {
     Format { found: u32, known: u32 },
     #[error("its state has format {found}, this build reads {known}: restore it with the version that wrote it")]
     StateFormat { found: u32, known: u32 },
-    #[error("it has a section {0:?} that this build can not restore: use a newer version of ciro-coordinator")]
+    #[error("it has a section {0:?} that this build cannot restore: use a newer version of ciro-coordinator")]
     Section(String),
 }
 

@@ -137,7 +137,7 @@ fn section<'a>(written: &'a Written, name: &str) -> Result<&'a Section, Error> {
 fn packed(error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-            Error::Damaged(format!("a section can not be unpacked: {error}"))
+            Error::Damaged(format!("a section cannot be unpacked: {error}"))
         }
         _ => Error::Io(error),
     }

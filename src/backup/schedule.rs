@@ -235,7 +235,7 @@ fn prune(schedule: &Schedule, prefix: &str, now: Timestamp) -> io::Result<()> {
     for path in gone {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                warn!(path = %path.display(), %error, "can not remove an old backup");
+                warn!(path = %path.display(), %error, "cannot remove an old backup");
             }
             _ => {}
         }

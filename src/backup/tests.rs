@@ -392,7 +392,7 @@ async fn a_file_that_can_not_be_removed_does_not_fail_a_backup() {
     for _ in 0..3 {
         super::schedule::take(&service, &client, "ciro-test", "n-", &tasks).await.unwrap();
     }
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the file that can not be removed, and the newest backup");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the file that cannot be removed, and the newest backup");
     cluster.shutdown().await;
 }
 

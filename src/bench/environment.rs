@@ -62,7 +62,7 @@ impl Setup {
         let mut workers_online = 0;
         let asked = cluster.iter().flat_map(|cluster| cluster.nodes().iter().map(move |url| (cluster, url)));
         for (cluster, url) in asked {
-            let status = cluster.status(url).await.context("can not reach the cluster; check that it is running")?;
+            let status = cluster.status(url).await.context("cannot reach the cluster; check that it is running")?;
             members = members.max(status.members.len());
             let count = |state| status.workers.get(state).copied().unwrap_or(0);
             workers_online = count("online") + count("busy");

@@ -129,7 +129,7 @@ async fn hold(args: &FailoverArgs, cluster: &Cluster) -> anyhow::Result<Vec<Stri
     for id in &held {
         while cluster.job(cluster.node(0), id).await?.state != "running" {
             if clock::instant() > deadline {
-                bail!("job {id} does not run: check that a worker for type {:?} has free places", args.hold_type);
+                bail!("job {id} does not run: check that a worker for type {:?} has free slots", args.hold_type);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -110,7 +110,7 @@ pub enum Bench {
     Clearing(ClearingArgs),
     /// Restoring a backup of many jobs as a cluster of three nodes; needs no running cluster
     Restore(RestoreArgs),
-    /// Processor time of a leader, a follower and a worker without load
+    /// CPU time of a leader, a follower and a worker without load
     Idle(IdleArgs),
     /// Mean and standard error of a ratio that was measured in rounds; needs no cluster
     Ratio(RatioArgs),

@@ -81,7 +81,7 @@ fn state_with_jobs(jobs: u64) -> anyhow::Result<State> {
         let record = LogEntry { at: Timestamp(now.0 + first), commands: std::mem::take(&mut commands) };
         let replies = state.apply(position, &record);
         if let Some(Err(refusal)) = replies.iter().find(|reply| reply.is_err()) {
-            bail!("the state can not be created: {refusal}");
+            bail!("the state cannot be created: {refusal}");
         }
     }
     Ok(state)

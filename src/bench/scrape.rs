@@ -133,7 +133,7 @@ mod tests {
         assert!((scrape(0, 0, 7).sum("bytes_in") - 9.0).abs() < 1e-9);
         assert!(scrape(0, 0, 7).sum("bytes").abs() < 1e-9);
         let grown = growth("bytes_in", &[scrape(0, 0, 7), scrape(0, 0, 9)], &[scrape(0, 0, 10), scrape(0, 0, 1)]);
-        assert_eq!(grown, [3.0, 3.0], "the second node began anew");
+        assert_eq!(grown, [3.0, 3.0], "the second node began again");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No endpoint returned a usable answer in time.
-    #[error("can not reach the chain: {0}")]
+    #[error("cannot reach the chain: {0}")]
     Down(String),
     /// Every endpoint asks for a pause.
     #[error("the chain's endpoints limit requests: retry in {retry_in_ms} ms")]

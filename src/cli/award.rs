@@ -119,7 +119,7 @@ impl Trusted {
 
     fn lines(&self) -> Vec<String> {
         let whys = [
-            (self.elsewhere, "the worker's free places were used for other jobs of the round"),
+            (self.elsewhere, "the worker's free slots were used for other jobs of the round"),
             (self.held_back, "the worker had never completed a job"),
             (self.let_down, "the worker had failed this job before"),
         ];

@@ -38,7 +38,7 @@ const RUNS: &[(&str, &str)] = &[
 const BIDS: &[(&str, &str)] = &[("worker", "worker_id"), ("price", "price"), ("why it lost", "detail")];
 
 const WORKERS: &[(&str, &str)] =
-    &[("worker", "id"), ("state", "state"), ("may bid", "may_bid"), ("free places", "room"), ("lacks", "lacks")];
+    &[("worker", "id"), ("state", "state"), ("may bid", "may_bid"), ("free slots", "room"), ("lacks", "lacks")];
 
 pub(super) fn show(answer: &Value) -> Result<(), Failure> {
     for sentence in sentences(answer) {

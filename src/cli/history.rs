@@ -27,7 +27,7 @@ const COUNTS: &[(&str, &str)] = &[
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// How far the database is, what it lacks, and alarms with what to do
+    /// The progress of the database, what it lacks, and alarms with what to do
     Status,
     /// Count finished jobs, with their times and prices
     Stats(StatsArgs),

@@ -32,7 +32,7 @@ impl Reference {
         let here = match local {
             [] => local_path(uri),
             [one] => Some(one.clone()),
-            _ => return Err(Failure::usage("--input-uri can not be combined with several files")),
+            _ => return Err(Failure::usage("--input-uri cannot be combined with several files")),
         };
         let (sha256, size) = match (&self.sha256, self.size, here) {
             (Some(sha256), Some(size), _) => (sha256.clone(), size),

@@ -33,7 +33,7 @@ impl Login {
     }
 
     pub fn read(path: &Path) -> Result<Option<Self>, Failure> {
-        let damaged = |_| Failure::usage(format!("{} is damaged", path.display())).hint("`login` writes it anew");
+        let damaged = |_| Failure::usage(format!("{} is damaged", path.display())).hint("`login` writes it again");
         match fs::read(path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(damaged),
             // With `sudo -u`, the directory may belong to another user.

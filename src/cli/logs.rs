@@ -28,7 +28,7 @@ const BLOCK: u64 = 64 << 10;
 pub struct Args {
     /// The job: its id, short id or name
     pub id: String,
-    /// Go on until the job has ended, through all its further attempts
+    /// Continue until the job has ended, through all its further attempts
     #[arg(long, short)]
     follow: bool,
     /// Only this attempt; by default the one that runs, or the last

@@ -161,7 +161,7 @@ fn row(member: &Value, leader: &Value) -> Value {
         (true, ..) => "leads".to_owned(),
         (false, Some(true), false) => format!("dead: silent for {}", ms("silent_ms")),
         (false, Some(true), true) => "dead, or not reachable from this node".to_owned(),
-        (false, _, false) => format!("heard {} ago", ms("silent_ms")),
+        (false, _, false) => format!("seen {} ago", ms("silent_ms")),
         (false, _, true) => "-".to_owned(),
     };
     json!({ "id": member["id"], "role": role, "log": log, "state": state, "address": member["address"] })
@@ -244,7 +244,7 @@ mod tests {
         let leader = json!({"id": "a", "voter": true, "lag": 0, "silent_ms": 0, "dead": false, "behind_ms": 0});
         assert_eq!(told(leader), ["leader", "complete", "leads"]);
         let late = json!({"id": "b", "voter": true, "lag": 9, "silent_ms": 40, "dead": false, "behind_ms": 3_000});
-        assert_eq!(told(late), ["voter", "9 entries behind for 3 s", "heard 40 ms ago"]);
+        assert_eq!(told(late), ["voter", "9 entries behind for 3 s", "seen 40 ms ago"]);
         let dead = json!({"id": "c", "voter": false, "lag": 9, "silent_ms": 61_000, "dead": true, "behind_ms": 0});
         assert_eq!(told(dead)[2], "dead: silent for 1 min 1 s");
         assert_eq!(told(json!({"id": "c", "voter": false, "lag": null, "silent_ms": null})), ["learner", "-", "-"]);

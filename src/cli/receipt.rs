@@ -297,12 +297,12 @@ fn awards(receipt: &Value) -> Result<String, String> {
     }
     let better = match passed_over {
         0 => String::new(),
-        count => format!("; that {count} better bids were rejected for good reasons can not be verified"),
+        count => format!("; that {count} better bids were rejected for good reasons cannot be verified"),
     };
     let kept = if gone == 0 {
         String::new()
     } else {
-        format!("; {gone} can not be verified, because their evidence is no longer stored")
+        format!("; {gone} cannot be verified, because their evidence is no longer stored")
     };
     Ok(format!("{judged} awards follow from the recorded bids, and the winners signed theirs{better}{kept}"))
 }

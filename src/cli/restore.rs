@@ -287,7 +287,7 @@ fn warn(found: &Findings) -> Result<(), Failure> {
         text += &format!("  {} {} {}\n", member.id, member.address, if member.voter { "(voter)" } else { "(learner)" });
     }
     text += &format!(
-        "\nWrites that a majority without this node acknowledged after entry {} will be lost. This node can not tell how \
+        "\nWrites that a majority without this node acknowledged after entry {} will be lost. This node cannot tell how \
          many there are.\n\n\
          If another member still has its data directory, run this command there too before you continue here. Recover \
          the member with the higher term, or with the same term the one with the higher entry.\n\n\

@@ -38,7 +38,7 @@ fn lines(status: &Value) -> Vec<(&'static str, String)> {
 
 fn role(status: &Value) -> String {
     let (role, term) = (cell(&status["role"]), cell(&status["term"]));
-    let heard = status["staleness_ms"].as_u64().map(|ms| format!(", heard {} ago", milliseconds(ms)));
+    let heard = status["staleness_ms"].as_u64().map(|ms| format!(", seen {} ago", milliseconds(ms)));
     match status["leader_id"].as_str() {
         _ if role == "leader" => format!("leader in term {term}"),
         Some(leader) => format!("{role} in term {term}; the leader is {leader}{}", heard.unwrap_or_default()),
@@ -90,7 +90,7 @@ mod tests {
         });
         let lines = lines(&status);
         let told = |subject: &str| lines.iter().find(|line| line.0 == subject).unwrap().1.as_str();
-        assert_eq!(told("Role"), "follower in term 4; the leader is n2, heard 12 ms ago");
+        assert_eq!(told("Role"), "follower in term 4; the leader is n2, seen 12 ms ago");
         assert_eq!(told("Up"), "for 2 h 3 min, since T");
         assert_eq!(told("Log"), "applied up to index 90, 2 behind what is committed, state hash ab");
         assert_eq!(told("Jobs"), "7 completed, 1 failed; 9 submitted in all");

@@ -112,8 +112,8 @@ async fn list(client: &Client, limit: usize, remote: &Remote) -> Result<(), Fail
         let totals = client.call(&Call::get("/files").query("limit", 1)).await?.body;
         let mib = |field: &str| totals[field].as_u64().unwrap_or(0).div_ceil(1 << 20);
         output::say(&format!(
-            "{} files, {} MiB; the store holds {} MiB",
-            totals["used_files"],
+            "{}, {} MiB; the store holds {} MiB",
+            output::counted(totals["used_files"].as_u64().unwrap_or(0), "file"),
             mib("used_bytes"),
             mib("max_bytes")
         ));

@@ -245,7 +245,7 @@ impl JobArgs {
         if named.is_empty() && self.payload.is_none() {
             match (self.module.is_given(), complete) {
                 (true, true) => {
-                    return Err(Failure::usage("the spec already has an input, which can not be combined with --wasm"));
+                    return Err(Failure::usage("the spec already has an input, which cannot be combined with --wasm"));
                 }
                 // A module may run without input.
                 (true, false) => return files::sources(&[], Some(""), &[]),

@@ -19,7 +19,7 @@ use super::output::say;
 const FILE_MAX: u64 = 1 << 20;
 
 /// The hint if a node ends the handshake.
-pub const REFUSED: &str = "if the node asks for a certificate, --client-certificate must be of the authority in its \
+pub const REFUSED: &str = "if the node asks for a certificate, --client-certificate must be from the CA in its \
                            api.tls_client_ca_file, and valid now";
 
 /// Removes the peer ids from the URLs, because an HTTP client would send them as user names. Returns them.
@@ -64,7 +64,7 @@ pub fn trusting(
     } else {
         egress::trusting_nodes(builder, ids, certificate)
     };
-    let unusable = |error| format!("the client certificate can not be used: {}", egress::innermost(&error));
+    let unusable = |error| format!("the client certificate cannot be used: {}", egress::innermost(&error));
     made.map_err(|error| Failure::new(super::error::Kind::Failed, unusable(error)))
 }
 

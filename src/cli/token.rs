@@ -33,7 +33,7 @@ Examples:
 pub enum Command {
     /// Create a token. Standard output gets only the token, which is not shown again
     Create(CreateArgs),
-    /// List tokens, without their secrets; ended ones for another 30 days
+    /// List tokens, without their secrets; expired and revoked ones are listed for 30 days
     List,
     /// Show a token, without its secret
     #[command(name = "get", alias = "show")]

@@ -40,8 +40,8 @@ pub async fn run(client: &Client, named: &[Digest], remote: &Remote) -> Result<(
             output::list(&findings, COLUMNS)?;
         }
         output::line(&format!(
-            "{} files: {} of {copies} copies are intact, {repaired} of them after a repair",
-            files.len(),
+            "{}: {} of {copies} copies are intact, {repaired} of them after a repair",
+            output::counted(files.len() as u64, "file"),
             copies - bad
         ))?;
     }

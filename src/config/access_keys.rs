@@ -15,8 +15,8 @@ pub(super) const ADMIN_SOCKET: Key = word(
     "node.admin_socket",
     rule::any,
     EMPTY,
-    "Socket for `ciro-coordinator --local`. Who can open it is administrator: the user of the node, and root. Empty: \
-     admin.sock in data_dir. none: there is none.",
+    "Socket for `ciro-coordinator --local`. Whoever can open it is an administrator: the user of the node, and root. \
+     Empty: admin.sock in data_dir. none: no socket.",
 );
 
 pub(super) const RATE_WITHOUT_TOKEN: Key = integer(
@@ -32,15 +32,15 @@ pub(super) const CUT_OFF_SECS: Key = integer(
     0,
     86_400,
     0,
-    "A node that has heard no leader for so long answers only probes, metrics and its socket, because tokens may have \
-     been required or revoked meanwhile. 0: it goes on.",
+    "After this long without contact to a leader, a node answers only probes, metrics and its socket, because tokens \
+     may have been required or revoked meanwhile. 0: no limit.",
 );
 
 pub(super) const TLS_CERTIFICATE_FILE: Key = word(
     "api.tls_certificate_file",
     rule::path,
     EMPTY,
-    "PEM file with the certificate for https://, followed by those of its authorities. Read again when it changes. \
+    "PEM file with the certificate for https://, followed by those of its CAs. Read again when it changes. \
      Empty: the node makes a certificate, tls.crt in data_dir, which proves its peer id.",
 );
 
@@ -51,7 +51,7 @@ pub(super) const TLS_CLIENT_CA_FILE: Key = word(
     "api.tls_client_ca_file",
     rule::path,
     EMPTY,
-    "PEM file with the authorities that sign certificates of clients. Then calls need such a certificate beside their \
+    "PEM file with the CAs that sign certificates of clients. Then calls need such a certificate as well as their \
      token, except probes, calls from this machine over http://, and those of trusted proxies. Read again when it \
      changes. Empty: clients need none.",
 );
@@ -61,7 +61,7 @@ pub(super) const PLAIN_HTTP: Key = word(
     rule::plain_http,
     Default::By(|environment| Const::Text(if environment.is_local() { "all" } else { "no_tokens" })),
     "Requests that are served over http://, on the same port. all: every request. no_tokens: none with a token from \
-     another machine, because others can read it on its way. local: only those from this machine, and probes.",
+     another machine, because others can read it in transit. local: only those from this machine, and probes.",
 );
 
 pub(super) const TRUSTED_PROXIES: Key = list(
@@ -83,7 +83,7 @@ pub(super) const PUBLIC_URL: Key = word(
     "api.public_url",
     rule::http_url,
     EMPTY,
-    "The URL at which browsers reach this node. Its web UI may change things there, and goes on at the URL of another \
+    "The URL at which browsers reach this node. Its web UI may change things there, and switches to the URL of another \
      member when this node is gone. Empty: api.bind, if that is one address.",
 );
 

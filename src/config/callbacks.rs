@@ -25,7 +25,7 @@ pub struct Callbacks {
 pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     let callbacks = &config.callbacks;
     if callbacks.secret.is_some() && !callbacks.secret_file.as_os_str().is_empty() {
-        refuse("callbacks.secret_file", "can not be combined with callbacks.secret; set one of them".to_owned());
+        refuse("callbacks.secret_file", "cannot be combined with callbacks.secret; set one of them".to_owned());
     }
 }
 

@@ -162,7 +162,7 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     if chain.insecure_dev_key.is_some() && chain.has_keystore() {
         refuse(
             "blockchain.insecure_dev_key",
-            "can not be combined with blockchain.keystore; set one of them".to_owned(),
+            "cannot be combined with blockchain.keystore; set one of them".to_owned(),
         );
     }
     let fees = [

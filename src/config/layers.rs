@@ -155,7 +155,7 @@ fn shown(key: &Key, value: &Value) -> String {
 fn read_file(path: &Path) -> Result<Vec<RawSetting>, String> {
     let shown = path.display();
     let bytes = operator_files::read(path).map_err(|error| {
-        format!("{shown}: can not be read: {error}; `ciro-coordinator generate-config` writes an example")
+        format!("{shown}: cannot be read: {error}; `ciro-coordinator generate-config` writes an example")
     })?;
     let (source, table) =
         text_input::parse_toml(&bytes).map_err(|error| format!("{shown}:{}: {}", error.line, error.detail))?;

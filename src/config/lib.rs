@@ -303,7 +303,7 @@ impl Config {
     pub fn load(sources: &Sources) -> Result<(Self, Layered), Error> {
         let layered = Layered::read(sources)?;
         let mut config: Self = layered.to_table().try_into().map_err(|error: toml::de::Error| {
-            Error(vec![format!("configuration can not be understood: {}", error.message())])
+            Error(vec![format!("configuration cannot be understood: {}", error.message())])
         })?;
         if config.node.key_file.as_os_str().is_empty() {
             config.node.key_file = config.node.data_dir.join("node.key");

@@ -101,7 +101,7 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     let cluster = &config.cluster;
     let has_file = !cluster.secret_file.as_os_str().is_empty();
     if cluster.secret.is_some() && has_file {
-        refuse("cluster.secret_file", "can not be combined with cluster.secret: set one of them".to_owned());
+        refuse("cluster.secret_file", "cannot be combined with cluster.secret: set one of them".to_owned());
     }
     for (key, is_set) in [("cluster.expect", cluster.expect > 0), ("cluster.peers", !cluster.peers.is_empty())] {
         if is_set && cluster.secret.is_none() && !has_file {
@@ -110,7 +110,7 @@ pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     }
     let has_invitation = cluster.invitation.is_some() || !cluster.invitation_file.as_os_str().is_empty();
     if cluster.expect > 0 && (has_invitation || !cluster.join.is_empty() || !cluster.initial_members.is_empty()) {
-        let reason = "can not be combined with cluster.initial_members, cluster.join or an invitation: remove those";
+        let reason = "cannot be combined with cluster.initial_members, cluster.join or an invitation: remove those";
         refuse("cluster.expect", reason.to_owned());
     }
 }

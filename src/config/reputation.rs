@@ -21,7 +21,7 @@ pub(super) const COMPLETED: Key =
 pub(super) const LATE: Key = penalty(
     "reputation.late",
     RULES.late,
-    "The same, but late: more than 3 times the duration in its bid plus 30 s after the award.",
+    "The worker delivered it late: more than 3 times the duration in its bid plus 30 s after the award.",
 );
 
 pub(super) const FAILED_BY_WORKER: Key = penalty(

@@ -32,7 +32,7 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
     ),
     ("backup", "Scheduled backups; see docs/operations/backup.md."),
     ("logging", "Logs go to standard error. The variable RUST_LOG wins over logging.level."),
-    ("metrics", "Metrics on /metrics; see docs/operations/monitoring.md."),
+    ("metrics", "Metrics on /metrics; see docs/reference/metrics.md."),
     ("graphite", "Sends the metrics to Graphite; see docs/operations/monitoring.md."),
     ("traces", "Sends traces of jobs by OTLP; see docs/operations/monitoring.md."),
     ("history", "The history of jobs in database_url; see docs/guides/history.md. Set the same on all nodes."),
@@ -79,7 +79,7 @@ const KEYS: &[Key] = &[
         "Address and port. As long as the cluster requires no tokens, everybody who can connect may use the API: keep \
          it on loopback. Port 0 (development and test only): any free port.",
     ),
-    integer("api.max_connections", 1, 100_000, 2_048, "Maximum of clients' connections. Others get status 429."),
+    integer("api.max_connections", 1, 100_000, 2_048, "Maximum number of client connections. Others get status 429."),
     integer(
         "api.max_payload_bytes",
         1,
@@ -119,8 +119,8 @@ const KEYS: &[Key] = &[
         kind: Kind::Integer { min: 0, max: 65_535 },
         default: Default::By(|environment| Const::Integer(if environment == Environment::Test { 0 } else { 4_001 })),
         secret: false,
-        doc: "TCP and UDP (QUIC) port. Must differ from the port of api.bind. 0 (development and test only): any free \
-         port.",
+        doc: "TCP and UDP (QUIC) port. If api.bind has the same port, the mesh uses only UDP. \
+              0 (development and test only): any free port.",
     },
     word(
         "network.listen_address",
@@ -187,7 +187,13 @@ const KEYS: &[Key] = &[
         2_000,
         "Log entries kept behind a snapshot, so that slow followers need no snapshot.",
     ),
-    integer("cluster.max_inflight", 16, 1_000_000, 20_000, "Maximum of writes in progress. More get status 429."),
+    integer(
+        "cluster.max_inflight",
+        16,
+        1_000_000,
+        20_000,
+        "Maximum number of writes in progress. More get status 429.",
+    ),
     integer(
         "cluster.min_free_disk_mb",
         1,
@@ -214,7 +220,7 @@ const KEYS: &[Key] = &[
         4_000,
         "A worker without heartbeats for this long is offline. Its jobs go to others after their grace.",
     ),
-    integer("scheduler.max_open_per_announcement", 1, 512, 512, "Maximum of jobs in one announcement."),
+    integer("scheduler.max_open_per_announcement", 1, 512, 512, "Maximum number of jobs in one announcement."),
     // blockchain
     blockchain_keys::ENABLED,
     blockchain_keys::RPC_URL,
@@ -287,13 +293,19 @@ const KEYS: &[Key] = &[
         10_000,
         "Reading pauses when this many jobs from Kafka are unfinished, and resumes at half of it.",
     ),
-    integer("kafka.batch_records", 1, 10_000, 500, "Most Kafka records in one log entry; above 8192, 8192."),
+    integer(
+        "kafka.batch_records",
+        1,
+        10_000,
+        500,
+        "Most Kafka records in one log entry; higher values than 8192 count as 8192.",
+    ),
     integer(
         "kafka.batch_bytes",
         1_024,
         4 << 20,
         1 << 20,
-        "Most bytes of these records together; above 1 MiB, 1 MiB. A single record may be larger.",
+        "Most bytes of these records together; higher values than 1 MiB count as 1 MiB. A single record may be larger.",
     ),
     word(
         "kafka.security_protocol",
@@ -366,7 +378,7 @@ const KEYS: &[Key] = &[
         "callbacks.ca_file",
         rule::path,
         EMPTY,
-        "PEM file of further certificate authorities for receivers, beside those that Mozilla trusts.",
+        "PEM file of further certificate authorities for receivers, in addition to those that Mozilla trusts.",
     ),
     // jobs, reputation, backup
     retention::HOT,

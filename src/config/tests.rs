@@ -157,7 +157,7 @@ fn invalid_values_are_refused_with_what_is_expected() {
     }
     assert!(refused("a = \nb = 1").starts_with("1: not valid TOML: "), "{}", refused("a = \nb = 1"));
     let missing = Sources { file: Some("/nowhere/c.toml".into()), ..Sources::default() };
-    assert!(Config::load(&missing).unwrap_err().to_string().starts_with("/nowhere/c.toml: can not be read: "));
+    assert!(Config::load(&missing).unwrap_err().to_string().starts_with("/nowhere/c.toml: cannot be read: "));
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn members(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     if !config.cluster.join.is_empty() && !config.cluster.initial_members.is_empty() {
         refuse(
             "cluster.join",
-            "can not be combined with cluster.initial_members: a node either joins a running cluster or forms a new \
+            "cannot be combined with cluster.initial_members: a node either joins a running cluster or forms a new \
              one"
             .to_owned(),
         );
@@ -138,8 +138,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     }
     if config.shares_port_with_api() {
         warnings.push(format!(
-            "network.p2p_port is {0}, like the port of api.bind, so the mesh uses only UDP there. Workers and nodes can \
-             not find this node by its host name: give them /ip4/ADDRESS/udp/{0}/quic-v1/p2p/ID, or choose another port",
+            "network.p2p_port is {0}, like the port of api.bind, so the mesh uses only UDP there. Workers and nodes \
+             cannot find this node by its host name: give them /ip4/ADDRESS/udp/{0}/quic-v1/p2p/ID, or choose another port",
             config.network.p2p_port
         ));
     }

@@ -52,7 +52,7 @@ const WAITING_MAX: usize = 64;
 
 /// Why an archived job can not be read on this node now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("segment {segment} of the archive can not be read: {why}")]
+#[error("segment {segment} of the archive cannot be read: {why}")]
 pub struct Unreadable {
     /// The file's name.
     pub segment: String,

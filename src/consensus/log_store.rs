@@ -434,7 +434,7 @@ async fn sweep_behind(shared: Weak<Shared>, mut first: watch::Receiver<u64>, tas
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) | Err(_) => break,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "can not delete purged log entries now; they are deleted at the next start");
+                    tracing::warn!(%error, "cannot delete purged log entries now; they are deleted at the next start");
                     break;
                 }
             }

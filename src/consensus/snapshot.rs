@@ -58,7 +58,7 @@ impl File {
             return;
         }
         if let Err(error) = set_aside(&self.path, error) {
-            tracing::warn!(path = %self.path.display(), %error, "can not rename a damaged snapshot");
+            tracing::warn!(path = %self.path.display(), %error, "cannot rename a damaged snapshot");
         }
     }
 }

@@ -164,7 +164,7 @@ fn run(context: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks
     let archive = context.clone();
     tasks.spawn_until_stopped("archive", async move {
         let error = archive.archive.clone().run(archive.tasks.clone()).await;
-        tracing::error!(%error, "the archive can not be written");
+        tracing::error!(%error, "the archive cannot be written");
         archive.fail(error);
     });
     tasks.spawn_until_stopped("archive-repair", fetch::repair(context.clone()));

@@ -264,7 +264,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 tracing::warn!("snapshot postponed: not enough disk space; the log grows until there is enough");
                 return None;
             }
-            Err(error) => tracing::warn!(%error, "can not check the disk space for a snapshot"),
+            Err(error) => tracing::warn!(%error, "cannot check the disk space for a snapshot"),
             Ok(_) => {}
         }
         Some(self.get_snapshot_builder().await)

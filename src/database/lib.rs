@@ -148,7 +148,7 @@ impl Handle {
         loop {
             let probed = self.probe(&mut connection).await;
             match (&probed, self.view().probe) {
-                (Err(error), None | Some(Ok(()))) => tracing::warn!(%error, "the database can not be used"),
+                (Err(error), None | Some(Ok(()))) => tracing::warn!(%error, "the database cannot be used"),
                 (Ok(_), Some(Err(_))) => tracing::info!("the database answers again"),
                 _ => {}
             }

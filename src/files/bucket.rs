@@ -309,5 +309,5 @@ impl Bucket {
 }
 
 fn unavailable(why: &dyn std::fmt::Display) -> Error {
-    Error::Unavailable(format!("the bucket can not be used: {why}"))
+    Error::Unavailable(format!("the bucket cannot be used: {why}"))
 }

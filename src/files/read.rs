@@ -157,7 +157,7 @@ impl Files {
                 self.0.inventory.lock().note_damaged(FileRef { sha256, size });
                 self.0.repair.wake();
             }
-            Err(Missing::File(error)) => tracing::error!(%sha256, %error, "can not read a file"),
+            Err(Missing::File(error)) => tracing::error!(%sha256, %error, "cannot read a file"),
             _ => {}
         }
         read

@@ -5,7 +5,7 @@ use ciro_domain::kafka::Partition;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No broker answered in time. The request may have been executed all the same.
-    #[error("can not reach Kafka: {0}")]
+    #[error("cannot reach Kafka: {0}")]
     Down(String),
     #[error("topic {0} does not exist")]
     NoTopic(String),
@@ -20,7 +20,7 @@ pub enum Error {
     Truncated { partition: Partition, next: u64, from: u64 },
     /// The next records of a partition are damaged, or compressed in a way that this build does not support. librdkafka
     /// does not say which partition it is.
-    #[error("some records can not be read: {0}")]
+    #[error("some records cannot be read: {0}")]
     Unreadable(String),
     /// A newer [`TransactionalWriter`](super::TransactionalWriter) of this cluster exists.
     #[error("another leader took over writing")]
@@ -38,7 +38,7 @@ pub enum Error {
     #[error("Kafka refuses: {0}")]
     Refused(String),
     /// This reader or writer is unusable. A new one may work.
-    #[error("the Kafka client can not be used any more: {0}")]
+    #[error("the Kafka client cannot be used any more: {0}")]
     Spent(String),
     /// The node stops.
     #[error("this node is stopping")]

@@ -117,7 +117,7 @@ impl ChainEvents {
                 (AlarmKind::NoRoom, format!("jobs from the chain are not accepted now: {refusal}"))
             }
             Error::Chain(error) if failures + 1 >= ERRORS => {
-                (AlarmKind::RequestsFail, format!("the contract's events can not be read: {error}"))
+                (AlarmKind::RequestsFail, format!("the contract's events cannot be read: {error}"))
             }
             _ => return,
         };

@@ -120,7 +120,7 @@ impl Children {
             match command {
                 Ok(command) => commands.push(command),
                 Err(error) => {
-                    warn!(%job, error, "can not read a job that this one waits for");
+                    warn!(%job, error, "cannot read a job that this one waits for");
                     unreadable.insert(job);
                 }
             }

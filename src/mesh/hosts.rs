@@ -92,7 +92,7 @@ pub async fn answers_at(address: &str) -> Option<bool> {
 pub async fn unanswered(hosts: &[Host], found: &[(PeerId, String)]) -> Vec<String> {
     let answers = |address: &SocketAddr| found.iter().any(|(peer, at)| *at == peer_address(*address, *peer));
     let reason = async |host: &Host| match look_up(host).await {
-        Err(error) => Some(format!("{} can not be resolved: {error}", host.name)),
+        Err(error) => Some(format!("{} cannot be resolved: {error}", host.name)),
         Ok(addresses) if addresses.iter().any(answers) => None,
         Ok(addresses) => Some(format!("{} does not answer at {addresses:?}", host.name)),
     };
@@ -123,7 +123,7 @@ mod tests {
         let hosts = ["nodes.invalid", "127.0.0.1:1", "127.0.0.1:2"].map(|host| host.parse().unwrap());
         let peer = crate::Identity::from_secret([1; 32]).id();
         let said = unanswered(&hosts, &[(peer, peer_address(([127, 0, 0, 1], 2).into(), peer))]).await;
-        assert!(said[0].starts_with("nodes.invalid can not be resolved"), "{said:?}");
+        assert!(said[0].starts_with("nodes.invalid cannot be resolved"), "{said:?}");
         assert_eq!(said[1..], ["127.0.0.1 does not answer at {127.0.0.1:1}"]);
     }
 

@@ -226,7 +226,7 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let refused = Identity::load_or_create(&path).unwrap_err().to_string();
         assert!(refused.contains("chmod o= ") && refused.contains("node.key"), "{refused}");
-        assert!(!refused.contains("remove"), "without its key a node can not go on: {refused}");
+        assert!(!refused.contains("remove"), "without its key a node cannot go on: {refused}");
         fs::remove_file(&path).unwrap();
         write_private(&path, b"not a key");
         let refused = Identity::load_or_create(&path).unwrap_err().to_string();

@@ -15,7 +15,7 @@ const TOKEN_MAX: u64 = 1 << 16;
 /// Why there is no node to ask. A node that was told to join must not form a cluster of its own instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the invitation in {} can not be read: {error}; {ADVICE}", path.display())]
+    #[error("the invitation in {} cannot be read: {error}; {ADVICE}", path.display())]
     File { path: PathBuf, error: std::io::Error },
     #[error("the invitation in {} is not valid: it is {why}; {ADVICE}", path.display())]
     NoToken { path: PathBuf, why: &'static str },
@@ -112,7 +112,7 @@ mod tests {
         let whole = Token::new(Secret([7; 32]), [member()]).to_string();
         let alone = Token::new(Secret([7; 32]), []).to_string();
         let (cut, join) = (&whole[..whole.len() - 3], member());
-        let bad = [(None, "can not be read"), (Some(""), "is not valid"), (Some(cut), "is not valid")];
+        let bad = [(None, "cannot be read"), (Some(""), "is not valid"), (Some(cut), "is not valid")];
         for (text, why) in bad.into_iter().chain([(Some(alone.as_str()), "has no address of a member")]) {
             if let Some(text) = text {
                 std::fs::write(&path, text).unwrap();

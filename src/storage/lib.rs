@@ -75,10 +75,10 @@ pub enum Error {
 }
 
 /// What to do when data is lost. The rest of it, or an older copy, lacks votes and entries that other nodes rely on.
-pub const WAY_OUT: &str = "This node must not go on with what is left, nor with an older copy: the others go on \
-     without it. Way out: on another node run `ciro-coordinator cluster remove` with this node's id and \
-     `ciro-coordinator cluster invite`; here move the data directory away, node.key and all, and start with `--join`: \
-     the node comes back under a new identity and fetches everything from the others";
+pub const WAY_OUT: &str = "Do not start this node with the remaining data or an older copy; the cluster continues \
+     without it. To recover, run `ciro-coordinator cluster remove` with this node's id and \
+     `ciro-coordinator cluster invite` on another node. Here, move the whole data directory away, including node.key, \
+     and start with `--join`: the node returns with a new identity and fetches everything from the others";
 
 impl Error {
     /// Data that is no longer usable. `what` names the file and the damage.

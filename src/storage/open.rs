@@ -412,7 +412,7 @@ fn sled_error(dir: &Path, error: sled::Error) -> Error {
 }
 
 fn in_sled(dir: &Path, what: &str) -> String {
-    format!("{} can not be opened: {what}", dir.join(DB).display())
+    format!("{} cannot be opened: {what}", dir.join(DB).display())
 }
 
 /// sled returns the error of the lock as text.

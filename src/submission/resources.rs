@@ -28,10 +28,10 @@ pub struct ResourcesDto {
     /// MiB. For an image 1024 by default.
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 1073741824)]
     pub(super) ram_mb: Option<Int>,
-    /// Whole cards. By default 1 if the job names a card's model or memory, else 0.
+    /// Whole GPUs. By default 1 if the job names a GPU's model or memory, else 0.
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 1024)]
     pub(super) gpus: Option<Int>,
-    /// Words of the cards' name, such as H100.
+    /// Words of the GPUs' name, such as H100.
     #[schema(min_length = 1, max_length = 64)]
     pub(super) gpu_model: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! The operator's command that filters bids or changes their prices.
 //!
 //! It runs once per announcement that this worker would bid for, with JSON on standard input and output
-//! (docs/guides/workers.md). Jobs that its answer does not name get no bid. If the answer is late or malformed, or too
+//! (docs/reference/worker.md). Jobs that its answer does not name get no bid. If the answer is late or malformed, or too
 //! many commands run already, there is no bid at all.
 
 use std::collections::BTreeMap;

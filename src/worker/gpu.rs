@@ -94,12 +94,12 @@ impl Gpus {
 
     fn log(&self) {
         if let Some(reason) = &self.failure {
-            warn!(reason, "nvidia-smi has failed: this worker offers no graphics card until it works");
+            warn!(reason, "nvidia-smi has failed: this worker offers no GPU until it works");
         }
         for Card { id, model, memory_mb, .. } in self.offered() {
             info!(id, model, memory_mb, "offering a GPU");
             if memory_mb == 0 {
-                warn!(id, "the driver does not report this card's memory: set capabilities.gpu_memory_mb");
+                warn!(id, "the driver does not report this GPU's memory: set capabilities.gpu_memory_mb");
             }
         }
     }

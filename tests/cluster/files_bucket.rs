@@ -64,7 +64,7 @@ async fn a_bucket_has_the_files_and_its_failures_are_named() {
         "{}",
         refused.body
     );
-    until_health(&cluster, 0, "degraded", "the bucket can not be used").await;
+    until_health(&cluster, 0, "degraded", "the bucket cannot be used").await;
     // MinIO has a directory for each object.
     let object = objects(root.path()).into_iter().find(|path| !before.contains(path)).unwrap();
     fs::remove_file(&object).or_else(|_| fs::remove_dir_all(&object)).unwrap();

@@ -48,7 +48,7 @@ async fn the_only_voter_is_replaced_only_when_its_successor_has_the_files() {
     cluster.nodes[1].machine.free_space(Some(400 << 20));
     let invitation = cluster.invite(0, &[]);
     cluster.join(1, &invitation);
-    until_health(&cluster, 1, "degraded", "still to copy 1 files").await;
+    until_health(&cluster, 1, "degraded", "has to copy 1 files").await;
     assert!(get(&cluster.client, 1, &name(&file)).await.unwrap().1 == file);
     assert_eq!(cluster.client.get(0, "/cluster").await.unwrap().body["voters"], json!([cluster.nodes[0].id]));
 

@@ -284,7 +284,7 @@ async fn a_worker_whose_engine_ignores_limits_takes_no_images() {
     cluster.add_worker_with(&podman.worker(&engine.split(' ').map(str::to_owned).collect::<Vec<_>>(), ""));
     let id = submit(&cluster, &format!("{}/tools:1", podman.registry), &[], "");
     until(secs(60), "explain names the cause", async || {
-        cluster.cli(0, &["job", "explain", &id]).contains("cannot limit memory, processors, processes").then_some(())
+        cluster.cli(0, &["job", "explain", &id]).contains("cannot limit memory, CPUs, processes").then_some(())
     })
     .await;
     // A rootless podman leaves a process that keeps its namespace.

@@ -242,7 +242,7 @@ async fn a_node_with_an_unreachable_chain_accepts_jobs_and_explains_the_wait() {
     assert_eq!((unsettled.status, &unsettled.body["max_price"]), (201, &Value::Null));
     what_can_not_be_settled_is_refused(&node).await;
     let reset = json!({"chain_id": "SN_SEPOLIA", "job_manager_address": "0xc0", "account_address": "0xacc"});
-    assert_eq!(node.post("/blockchain/reset", &reset).await.status, 409, "the node can not verify that chain");
+    assert_eq!(node.post("/blockchain/reset", &reset).await.status, 409, "the node cannot verify that chain");
     let forget = node.ask("DELETE", "/blockchain/cursor").send().await;
     assert_eq!((forget.status, forget.code()), (409, "conflict"), "the chain is enabled");
 }

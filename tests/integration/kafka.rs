@@ -94,11 +94,7 @@ async fn invalid_operator_requests_name_the_field() {
     let refused = node.post("/kafka/intake/seek", &seek("ciro.jobs", json!(0), json!(5))).await;
     assert_eq!((refused.status, refused.code()), (409, "conflict"), "the partition is not being read");
     let refused = node.post("/kafka/intake/reset", &json!({"cluster_id": "lkc-1"})).await;
-    assert_eq!(
-        (refused.status, refused.code()),
-        (409, "conflict"),
-        "a disconnected node can not verify the cluster id"
-    );
+    assert_eq!((refused.status, refused.code()), (409, "conflict"), "a disconnected node cannot verify the cluster id");
     let forgotten = node.ask("DELETE", "/kafka/cursor").send().await;
     assert_eq!((forgotten.status, &forgotten.body["changed"]), (200, &json!(false)), "there was no cursor to delete");
 }

@@ -114,7 +114,7 @@ impl Reset {
 
 /// Refuses a target that this node is not configured for, and any target while the node has not seen the chain.
 pub fn may_reset(summary: &Summary, wanted: &SettlementTarget) -> Result<(), Problem> {
-    let Some(own) = &summary.own else { return Err(disabled("it can not check that contract")) };
+    let Some(own) = &summary.own else { return Err(disabled("it cannot check that contract")) };
     let hint = "GET /blockchain/status shows chain_id, job_manager_address and account_address.";
     match own.target() {
         Some(target) if target == *wanted => Ok(()),
@@ -123,7 +123,7 @@ pub fn may_reset(summary: &Summary, wanted: &SettlementTarget) -> Result<(), Pro
             Err(Problem::new(Code::Conflict, detail).hint(hint))
         }
         None => {
-            let detail = "this node has not connected to the chain yet, so it can not check that contract";
+            let detail = "this node has not connected to the chain yet, so it cannot check that contract";
             Err(Problem::new(Code::Conflict, detail)
                 .hint("Send the request to a node whose GET /blockchain/status shows a connection."))
         }

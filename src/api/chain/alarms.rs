@@ -50,7 +50,7 @@ fn down(summary: &Summary) -> Option<String> {
         |at| format!("it last answered at {}", json_format::time(at)),
     );
     Some(format!(
-        "the chain can not be used{why}; {seen}. The node keeps trying. Jobs with settle_later continue; \
+        "the chain cannot be used{why}; {seen}. The node keeps trying. Jobs with settle_later continue; \
          {} events and {} transactions wait",
         summary.unsettled, summary.waiting
     ))
@@ -139,7 +139,7 @@ fn spend_limit(summary: &Summary) -> Option<String> {
 fn parked(summary: &Summary) -> Option<String> {
     (summary.parked > 0).then(|| {
         format!(
-            "{} stages of jobs are parked because they can not be settled. `ciro-coordinator blockchain dlq list` \
+            "{} stages of jobs are parked because they cannot be settled. `ciro-coordinator blockchain dlq list` \
              shows the reasons, `… dlq retry` settles them again. Other jobs are not affected",
             summary.parked
         )

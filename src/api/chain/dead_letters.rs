@@ -67,7 +67,7 @@ pub struct ParkedBody {
     pub job_id: String,
     #[schema(pattern = "^(register|assign|settle|refund)$")]
     pub stage: &'static str,
-    /// A stable code for the reason why the stage can not be settled.
+    /// A stable code for the reason why the stage cannot be settled.
     pub code: String,
     /// The reason as text.
     pub reason: String,

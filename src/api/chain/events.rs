@@ -147,7 +147,7 @@ pub fn range(request: &Request, head: u64) -> Result<(u64, u64), Problem> {
 }
 
 async fn events(api: Api, request: Request) -> Result<Response, Problem> {
-    let Some(chain) = api.context.chain.clone() else { return Err(disabled("it can not read the contract's events")) };
+    let Some(chain) = api.context.chain.clone() else { return Err(disabled("it cannot read the contract's events")) };
     if chain.view().block.is_none() {
         return Err(unreachable("this node has not connected to the chain yet".to_owned()));
     }
@@ -161,7 +161,7 @@ fn unreachable(why: String) -> Problem {
 
 #[cfg(not(feature = "chain"))]
 async fn read(_: &Api, _: &ciro_chain::Handle, _: &Request) -> Result<Response, Problem> {
-    Err(disabled("it can not read the contract's events"))
+    Err(disabled("it cannot read the contract's events"))
 }
 
 #[cfg(feature = "chain")]

@@ -59,7 +59,7 @@ pub struct BlockchainMetrics {
     /// Number of stages that are planned again.
     again: u64,
     parked: u64,
-    /// Number of jobs created from the contract's events. `jobs_refused` counts those that the cluster can not run.
+    /// Number of jobs created from the contract's events. `jobs_refused` counts those that the cluster cannot run.
     jobs_arrived: u64,
     jobs_refused: u64,
     applied_index: u64,

@@ -45,14 +45,14 @@ pub fn routes() -> Vec<Route> {
             .param(number("wait_secs", 3_600, "Answer 202 if the copies take longer. By default the answer waits."))
             .takes_stream()
             .answers::<UploadBody>(201, "Stored: a majority of the voters, or the bucket, has the file on disk")
-            .answers::<UploadBody>(200, "The caller has the file already. Its time begins anew")
+            .answers::<UploadBody>(200, "The caller has the file already. Its retention time starts again")
             .answers::<UploadBody>(202, "Not stored yet: continue at the offset, if need be without a body")
             .write()
             .problems(&refusals)
             .problems(&[Code::DigestMismatch, Code::UploadOffset]),
         Route::post(Right::Submit, "/files/{sha256}/upload", "Ask where an upload begins or continues", prepare)
             .param(size())
-            .answers::<UploadBody>(200, "If the caller has the file already, its time begins anew")
+            .answers::<UploadBody>(200, "If the caller has the file already, its retention time starts again")
             .write()
             .problems(&refusals),
     ]

@@ -18,7 +18,7 @@ pub struct RunBody {
     trusted: bool,
     /// assigned and running: the run is active. voted: it returned a result or failed permanently, and waits for the
     /// other runs. agreed: its result is the job's. outvoted: the majority returned another result. failed: the worker
-    /// reports that the job can not be run. cancelled: the job ended without this run. silent: the worker is not heard;
+    /// reports that the job cannot be run. cancelled: the job ended without this run. silent: the worker is offline;
     /// the run continues if the worker returns before another one takes its place and before the lease ends.
     #[schema(pattern = "^(assigned|running|silent|voted|agreed|outvoted|failed|cancelled)$")]
     state: &'static str,

@@ -171,11 +171,11 @@ pub fn may_reset(summary: &Summary, wanted: &str) -> Result<(), Problem> {
     let refuse = |detail: String, hint: &str| Err(Problem::new(Code::Conflict, detail).field("cluster_id").hint(hint));
     match summary.own.as_ref().map(|own| own.cluster_id.as_deref()) {
         None => refuse(
-            "Kafka is disabled on this node, so it can not check that cluster".to_owned(),
+            "Kafka is disabled on this node, so it cannot check that cluster".to_owned(),
             "Send the request to a node on which Kafka is enabled.",
         ),
         Some(None) => refuse(
-            "this node has not connected to Kafka yet, so it can not check that cluster".to_owned(),
+            "this node has not connected to Kafka yet, so it cannot check that cluster".to_owned(),
             "Send the request to a node whose GET /kafka/status shows a connection.",
         ),
         Some(Some(found)) if found != wanted => refuse(

@@ -118,7 +118,7 @@ fn undelivered(summary: &Summary) -> Option<String> {
     let delay = summary.now.since(summary.waiting_since?);
     (delay >= DELAY_MAX_MS).then(|| {
         format!(
-            "the oldest undelivered event is {} s old, and {} events wait: the leader can not publish, or has not \
+            "the oldest undelivered event is {} s old, and {} events wait: the leader cannot publish, or has not \
              caught up. GET /kafka/status on the leader shows the reason",
             delay / 1_000,
             summary.undelivered

@@ -142,7 +142,7 @@ pub struct DeadLetter {
     pub key_size: Option<u64>,
     pub value_size: Option<u64>,
     pub header_count: u64,
-    /// False if the value was too large to be stored. Then the dead letter can not be replayed.
+    /// False if the value was too large to be stored. Then the dead letter cannot be replayed.
     pub complete: bool,
 }
 

@@ -57,10 +57,10 @@ impl ClientAuthorities {
         let loaded = self.loaded.lock();
         let problem = loaded.problem.as_ref()?;
         let effect = match loaded.verifier {
-            Some(_) => "The API keeps the authorities that it has",
+            Some(_) => "The API keeps the CAs that it has",
             None => "Until then the API refuses all clients that need a certificate",
         };
-        Some(format!("api.tls_client_ca_file can not be used: {problem}. {effect}"))
+        Some(format!("api.tls_client_ca_file cannot be used: {problem}. {effect}"))
     }
 
     /// Returns a configuration of the handshake that also asks the client for its certificate.
@@ -106,7 +106,7 @@ mod tests {
         let file = directory.path().join("clients.pem");
         let authorities = ClientAuthorities::open(file.clone());
         let warning = authorities.warning().unwrap();
-        assert!(warning.contains("clients.pem can not be read") && warning.contains("refuses all"), "{warning}");
+        assert!(warning.contains("clients.pem cannot be read") && warning.contains("refuses all"), "{warning}");
         let pem = Authority::new().pem();
         let becomes = |text: &str| {
             std::fs::write(&file, text).unwrap();
@@ -119,7 +119,7 @@ mod tests {
         for text in ["", "no certificate", &pem[..pem.len() / 2]] {
             let (now, warning) = becomes(text);
             assert!(Arc::ptr_eq(&first, &now), "{text:?}");
-            assert!(warning.unwrap().contains("keeps the authorities"), "{text:?}");
+            assert!(warning.unwrap().contains("keeps the CAs"), "{text:?}");
         }
         assert_eq!(becomes(&pem).1, None);
     }

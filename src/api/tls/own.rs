@@ -38,7 +38,7 @@ pub fn load_or_make(directory: &Path, identity: &Identity, names: Vec<String>, n
     }
     let (certificate, key) = make(identity, names)?;
     if let Err(error) = store(&stored, &certificate, &key) {
-        tracing::warn!(%error, path = %stored.certificate.display(), "can not store the certificate of the API");
+        tracing::warn!(%error, path = %stored.certificate.display(), "cannot store the certificate of the API");
     }
     Ok(Pair::parse(certificate.as_bytes(), key.as_bytes(), now)?)
 }

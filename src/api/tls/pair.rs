@@ -27,7 +27,7 @@ pub struct Files {
 /// Why a certificate and a key can not be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PairError {
-    #[error("{0} can not be read: {1}")]
+    #[error("{0} cannot be read: {1}")]
     Unreadable(PathBuf, io::ErrorKind),
     #[error("the certificate is missing, incomplete or not PEM")]
     Certificate,

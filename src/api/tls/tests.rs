@@ -64,7 +64,7 @@ fn only_a_complete_and_valid_certificate_with_its_key_replaces_the_old_one() {
     }
     std::fs::remove_file(&operator.files.key).unwrap();
     certificates.refresh(clock::now());
-    assert!(certificates.warning().unwrap().contains("key.pem can not be read"));
+    assert!(certificates.warning().unwrap().contains("key.pem cannot be read"));
     operator.write(&other);
     certificates.refresh(clock::now());
     assert!(certificates.warning().is_none() && certificates.expires() > expires);
@@ -88,7 +88,7 @@ fn the_end_of_a_certificate_is_reported_three_weeks_before() {
 fn a_node_starts_with_its_own_certificate_until_the_files_are_right() {
     let operator = Operator::new();
     let certificates = operator.open();
-    assert!(certificates.warning().unwrap().contains("can not be read"));
+    assert!(certificates.warning().unwrap().contains("cannot be read"));
     let own = certificates.expires();
     operator.write(&ending_in(3000));
     certificates.refresh(clock::now());

@@ -15,7 +15,7 @@ const FILE_MAX: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("can not be read")]
+    #[error("cannot be read")]
     Read(#[from] std::io::Error),
     #[error("is longer than {FILE_MAX} bytes")]
     Long,

@@ -14,10 +14,10 @@ pub(super) fn metrics(chain: &Chain) -> Vec<Metric> {
         counter("ciro_chain_calls", "Calls of transactions that succeeded", as_f64(chain.calls)),
         counter("ciro_chain_fee_fri", "Fees paid, in the fee token's smallest unit", wide(chain.fees)),
         counter("ciro_chain_jobs_arrived", "Jobs created from the contract's events", as_f64(chain.arrived)),
-        counter("ciro_chain_jobs_refused", "Jobs on chain that this cluster can not run", as_f64(chain.refused)),
+        counter("ciro_chain_jobs_refused", "Jobs on chain that this cluster cannot run", as_f64(chain.refused)),
         gauge("ciro_chain_waiting", "Transactions that are not in a block yet", as_f64(chain.waiting)),
         gauge("ciro_chain_again", "Stages of jobs that will be sent again", as_f64(chain.again)),
-        gauge("ciro_chain_parked", "Parked stages, which can not be settled now", as_f64(chain.parked)),
+        gauge("ciro_chain_parked", "Parked stages, which cannot be settled now", as_f64(chain.parked)),
         gauge(
             "ciro_chain_unsettled",
             "Events of the journal that settlement has not processed",

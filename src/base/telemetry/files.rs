@@ -33,8 +33,8 @@ fn gauges(files: &Gauges) -> [Metric; 11] {
         ("ciro_files_stored", Unit::None, "Files that the cluster stores", files.stored),
         ("ciro_files_used", Unit::Bytes, "Size of the stored files", files.bytes),
         ("ciro_files_limit", Unit::Bytes, "Limit for the size of all stored files", files.limit_bytes),
-        ("ciro_files_missing", Unit::None, "Files that this node has still to copy", files.missing),
-        ("ciro_files_to_copy", Unit::Bytes, "Size of the files that this node has still to copy", files.missing_bytes),
+        ("ciro_files_missing", Unit::None, "Files that this node still has to copy", files.missing),
+        ("ciro_files_to_copy", Unit::Bytes, "Size of the files that this node still has to copy", files.missing_bytes),
         (
             "ciro_files_below_majority",
             Unit::None,

@@ -53,12 +53,7 @@ fn replicated(g: &Gauges) -> Vec<Metric> {
         gauge("ciro_callback_receivers", Unit::None, "Receivers with waiting callbacks", g.callback_receivers),
         gauge("ciro_raft_term", Unit::None, "Current Raft term", g.term),
         gauge("ciro_raft_is_leader", Unit::None, "1 on the leader", u64::from(g.leader)),
-        gauge(
-            "ciro_raft_voters_dead",
-            Unit::None,
-            "Dead voters: not heard by this node for a long time",
-            g.voters_dead,
-        ),
+        gauge("ciro_raft_voters_dead", Unit::None, "Dead voters: not seen by this node for a long time", g.voters_dead),
         gauge("ciro_raft_states_differ", Unit::None, differ, u64::from(g.states_differ)),
         gauge("ciro_raft_applied_index", Unit::None, "Newest log index that this node has applied", g.applied),
         gauge(
@@ -110,7 +105,7 @@ fn local(g: &Gauges) -> Vec<Metric> {
         metrics.push(Metric::one(
             "ciro_raft_staleness",
             Unit::Seconds,
-            "Time since this node last heard a leader",
+            "Time since this node last heard from a leader",
             secs,
         ));
     }

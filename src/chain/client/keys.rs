@@ -183,7 +183,7 @@ pub fn check_class(class: Felt) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Key(format!(
-        "accounts of class {class} can not be created with this command, only OpenZeppelin's. Deploy the account with \
+        "accounts of class {class} cannot be created with this command, only OpenZeppelin's. Deploy the account with \
          its wallet, and set blockchain.account_address"
     )))
 }

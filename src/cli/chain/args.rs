@@ -56,7 +56,7 @@ pub struct Origin {
 pub struct Deploy {
     #[command(flatten)]
     pub chain: Chain,
-    /// ERC-20 token in which jobs are paid; it can not be changed later. By default, a worthless token for development
+    /// ERC-20 token in which jobs are paid; it cannot be changed later. By default, a worthless token for development
     /// is deployed
     #[arg(long, value_name = "ADDRESS")]
     pub token: Option<Felt>,

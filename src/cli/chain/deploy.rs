@@ -23,7 +23,7 @@ pub async fn run(args: args::Deploy, remote: &Remote) -> Result<(), Failure> {
     }
     if args.token.is_none() {
         // On a devnet the warning is needless, but neither its id nor its address shows that it is one.
-        say("warning: jobs will be paid in a new, worthless token, and this can not be changed later. To use another \
+        say("warning: jobs will be paid in a new, worthless token, and this cannot be changed later. To use another \
              token, set --token");
     }
     let class = args.origin.account_class.or_else(|| ACCOUNT_CLASS.parse().ok()).unwrap_or_default();

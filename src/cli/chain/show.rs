@@ -87,7 +87,7 @@ pub enum Command {
         #[arg(long, value_name = "BLOCK")]
         to: Option<u64>,
     },
-    /// Parked stages: steps of jobs that can not be settled now
+    /// Parked stages: steps of jobs that cannot be settled now
     #[command(subcommand)]
     Dlq(Letters),
     /// Accept the contract, account and chain of a node's configuration, in place of those used so far

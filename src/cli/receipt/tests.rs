@@ -242,7 +242,7 @@ fn missing_evidence_is_reported() {
     let checks = check(&resigned(bare), None, &[]);
     assert_eq!(lie(&checks), None, "{checks:?}");
     assert!(
-        checks.iter().any(|check| check.found.as_ref().is_ok_and(|found| found.contains("; 3 can not be verified")))
+        checks.iter().any(|check| check.found.as_ref().is_ok_and(|found| found.contains("; 3 cannot be verified")))
     );
 }
 

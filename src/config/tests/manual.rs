@@ -10,7 +10,7 @@ use super::{Environment, generate};
 
 const INTRODUCTION: &str = "\
 The command line wins over environment variables, these win over the file, and the file over the
-defaults. With an unknown key, a value out of range or a combination that can not work, the program
+defaults. With an unknown key, a value out of range or a combination that cannot work, the program
 does not start, and prints what is expected.
 
 | | node (`ciro-coordinator`) | worker (`ciro-worker`) |

@@ -28,7 +28,7 @@ impl Error {
             io::ErrorKind::NotFound => Self::Damaged("it is missing"),
             io::ErrorKind::UnexpectedEof => Self::Damaged("it is too short"),
             // A bad sector. The replacement of this file is written elsewhere.
-            _ if error.raw_os_error() == Some(Errno::EIO as i32) => Self::Damaged("the disk can not read it"),
+            _ if error.raw_os_error() == Some(Errno::EIO as i32) => Self::Damaged("the disk cannot read it"),
             _ => Self::Disk(error),
         }
     }
@@ -80,7 +80,7 @@ impl Files {
         let unread = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => "it is missing",
             io::ErrorKind::UnexpectedEof => "it is too short",
-            _ => "it can not be read",
+            _ => "it cannot be read",
         };
         let file = File::open(self.path(segment)).map_err(unread)?;
         if file.metadata().map_err(unread)?.len() != segment.bytes || segment.bytes > LENGTH_MAX {

@@ -144,7 +144,7 @@ async fn give_away(context: &NodeContext, reason: Reason) -> bool {
         return false;
     };
     let moved = transfer::hand_over(context, Some(to), reason, MOVE_LIMIT).await;
-    moved.inspect_err(|error| tracing::warn!(%to, %error, "can not hand over leadership")).is_ok()
+    moved.inspect_err(|error| tracing::warn!(%to, %error, "cannot hand over leadership")).is_ok()
 }
 
 async fn ask(context: &NodeContext, member: NodeId) -> Option<MemberHealth> {

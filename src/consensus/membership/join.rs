@@ -141,7 +141,7 @@ impl JoinState {
             ))),
             Answer::Denied(denied @ MembershipError::Full { .. }) => self.log_once(peer, &denied.to_string(), false),
             Answer::Denied(denied) if !inside && !was_member(context) => context.fail(Error::Setup(format!(
-                "can not join the cluster: {denied}. To create a new invitation, run `ciro-coordinator cluster invite` \
+                "cannot join the cluster: {denied}. To create a new invitation, run `ciro-coordinator cluster invite` \
                  on a member"
             ))),
             Answer::Denied(denied) => tracing::warn!(%peer, %denied, "not known as a member"),

@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(
             agreed(NOON + HOUR, &[before]),
             NOON,
-            "with two clocks, the earlier one counts, because time can not go back"
+            "with two clocks, the earlier one counts, because time cannot go back"
         );
         assert_eq!(agreed(NOON, &[before + HOUR]), NOON);
     }

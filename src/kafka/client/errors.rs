@@ -20,7 +20,7 @@ pub(super) fn error(code: Code, why: Option<String>, topic: &str) -> Error {
 pub(super) fn of(error_of_library: &KafkaError, why: Option<String>, topic: &str) -> Error {
     match error_of_library {
         // Its text contains the value, which may be a secret.
-        KafkaError::ClientConfig(_, _, key, _) => Error::Refused(format!("the value for {key} can not be used")),
+        KafkaError::ClientConfig(_, _, key, _) => Error::Refused(format!("the value for {key} cannot be used")),
         KafkaError::MessageConsumptionFatal(code) => Error::Spent(code.to_string()),
         KafkaError::Transaction(inner) => of_transaction(inner),
         other => match other.rdkafka_error_code() {
@@ -136,7 +136,7 @@ mod tests {
         let refused = config.create_native_config().err().unwrap();
         assert_eq!(
             of(&refused, None, "").to_string(),
-            "Kafka refuses: the value for enable.idempotence can not be used"
+            "Kafka refuses: the value for enable.idempotence cannot be used"
         );
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn shape(
         Ok((brokers, found))
     });
     let (brokers, found) = asked
-        .ok_or_else(|| Error::Refused("the brokers' answer can not be read".to_owned()))?
+        .ok_or_else(|| Error::Refused("the brokers' answer cannot be read".to_owned()))?
         .map_err(|error| with_reason(consumer, &error, topic))?;
     let partitions = match found {
         Some((_, Some(Code::UnknownTopicOrPartition | Code::UnknownTopic))) | None => None,

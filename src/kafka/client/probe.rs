@@ -98,7 +98,7 @@ impl Probe {
                     consumer.client().context().keep_reason(self.consumer.client().context().reason());
                     self.consumer = consumer;
                 }
-                Err(error) => warn!(%error, "can not replace the client that checks the connection"),
+                Err(error) => warn!(%error, "cannot replace the client that checks the connection"),
             }
         }
     }

@@ -137,7 +137,7 @@ fn submit(chain: &Handle, job: &JobEvent, spec: &Spec, now: Timestamp) -> Option
             Some(submit)
         }
         Err(why) => {
-            debug!(chain_job = %job.id, why, "a job on chain can not be run by this cluster");
+            debug!(chain_job = %job.id, why, "a job on chain cannot be run by this cluster");
             None
         }
     }

@@ -159,7 +159,7 @@ impl PartitionBuffers {
         if let Some(buffer) = self.buffers.get_mut(partition) {
             let (Partition { topic, number }, next) = (partition, buffer.read);
             buffer.unreadable = Some(format!(
-                "{topic}/{number} can not be read from offset {next}: {why}. The node retries every minute. To skip \
+                "{topic}/{number} cannot be read from offset {next}: {why}. The node retries every minute. To skip \
                  the records, set a later offset with `ciro-coordinator kafka seek`"
             ));
             buffer.left_out = Some(at + EXCLUDED_FOR);

@@ -301,7 +301,7 @@ async fn unreadable_records_block_only_their_partition_and_are_not_skipped() {
     hostile::write(&stage.broker.bootstrap_servers(), "jobs", 0, &hostile::damaged()).await;
     stage.produce(jobs(30..60)).await;
     let term = stage.lead(stage.term);
-    stage.alarm("jobs/0 can not be read from offset 10:").await;
+    stage.alarm("jobs/0 cannot be read from offset 10:").await;
     stage.produce(jobs(60..90)).await;
     wait_until("the others", || stage.taken().jobs == 70).await;
     assert_eq!(stage.read(|state| state.kafka().next_offset(&partition(0))), Some(10));

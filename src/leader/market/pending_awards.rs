@@ -234,7 +234,7 @@ mod tests {
         commits.push(Box::pin(std::future::pending()));
         assert!(commits.is_full());
         let (outcome, completed) = commits.alongside(told).await;
-        assert!(outcome.is_ok(), "the commit was driven, else the round would wait for ever");
+        assert!(outcome.is_ok(), "the commit was driven, else the round would wait forever");
         assert!(completed.len() <= 1);
     }
 }

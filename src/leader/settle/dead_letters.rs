@@ -84,7 +84,7 @@ impl<E: Environment> Settler<E> {
         let wanted = parked.saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         let Some((class, given_up)) = self.env.read(|state| to_evict(state, wanted)) else {
             let text = format!(
-                "settlement waits: {limit} stages are parked, all of completed jobs that can not be paid until the \
+                "settlement waits: {limit} stages are parked, all of completed jobs that cannot be paid until the \
                  account has funds (`blockchain account fund-hint`). Nothing is lost"
             );
             self.alarms.note(AlarmKind::ParkedFull, Some(text));

@@ -165,7 +165,7 @@ pub(super) fn block_reason(
     match view.state {
         Connection::Connected => {}
         Connection::Connecting | Connection::Down => {
-            let text = format!("the chain can not be used: {}. Jobs continue and are settled later", told());
+            let text = format!("the chain cannot be used: {}. Jobs continue and are settled later", told());
             return Some((AlarmKind::Down, text));
         }
         Connection::Paused => return Some((AlarmKind::Paused, format!("nothing is sent: {}", told()))),

@@ -284,7 +284,7 @@ impl<E: Environment> Settler<E> {
             Ok(bounds) => bounds,
             Err(short) => {
                 let (hash, (_, why)) = (newest.hash, short.alarm());
-                let text = format!("transaction {hash} (nonce {nonce}) waits, and its fee can not be raised: {why}");
+                let text = format!("transaction {hash} (nonce {nonce}) waits, and its fee cannot be raised: {why}");
                 self.alarms.note(AlarmKind::TransactionRefused, Some(text));
                 self.send_history.postpone_replacement(nonce, self.env.now());
                 return Ok(());

@@ -20,7 +20,7 @@ async fn peers_found_by_mdns_are_dialled() {
         a.on_behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(vec![(to_libp2p(peer), address)])));
         a.shared.addresses(peer).len()
     };
-    assert_eq!(find(id(3), "/ip4/127.0.0.1/udp/9"), 0, "the address can not be dialled");
+    assert_eq!(find(id(3), "/ip4/127.0.0.1/udp/9"), 0, "the address cannot be dialled");
     assert_eq!(find(b.id(), &addresses(&[&b])[0]), 1);
     let connected = async {
         while !a.shared.is_connected(b.id()) {

@@ -252,5 +252,5 @@ fn the_ballast_has_real_blocks() {
 fn a_log_that_ends_too_early_is_damage_whenever_that_is_noticed() {
     let short = sled::Error::Io(std::io::ErrorKind::UnexpectedEof.into());
     let said = Error::sled("read", Path::new("/data"), short).to_string();
-    assert!(said.contains("read in /data") && said.contains("Way out"), "{said}");
+    assert!(said.contains("read in /data") && said.contains("To recover"), "{said}");
 }

@@ -24,7 +24,7 @@ pub(super) fn engine(layered: &Layered) -> Result<Option<SharedEngine>, config::
     if file.jobs.values().all(|job| job.images.is_empty()) {
         return Ok(None);
     } else if std::path::absolute(&file.worker.data_dir).is_ok_and(|path| path.to_string_lossy().contains(':')) {
-        return Err(layered.refuse("worker.data_dir", "a container engine can not mount a path with a colon"));
+        return Err(layered.refuse("worker.data_dir", "a container engine cannot mount a path with a colon"));
     }
     let refuse = |detail| layered.refuse("containers.engine", detail);
     let (name, global_options) = keys.engine.split_first().ok_or_else(|| refuse("expected podman or docker".into()))?;

@@ -30,7 +30,7 @@ pub(super) fn check(
     range(layered, "capabilities.gpu_memory_mb", wanted.gpu_memory_mb, 0..=memory_max.unwrap_or(0))?;
     let names = [("gpu_model", &wanted.gpu_model), ("cuda_compute_capability", &wanted.cuda_compute_capability)];
     match names.iter().find(|(_, name)| cards.is_empty() && !name.is_empty()) {
-        Some((key, _)) => Err(layered.refuse(format!("capabilities.{key}"), "no NVIDIA card was found")),
+        Some((key, _)) => Err(layered.refuse(format!("capabilities.{key}"), "no NVIDIA GPU was found")),
         None => Ok(gpus),
     }
 }
@@ -39,8 +39,8 @@ pub(super) fn warnings(file: &config::File, gpus: &Gpus) -> impl Iterator<Item =
     let has_cards = !gpus.offered().is_empty();
     file.jobs.iter().filter(move |(_, job)| has_cards && job.max_memory_mb.is_some()).map(|(kind, _)| {
         format!(
-            "jobs.{kind}.max_memory_mb limits addresses, of which CUDA needs a multiple of a card's memory: a command \
-             that uses a card will fail with \"out of memory\""
+            "jobs.{kind}.max_memory_mb limits virtual memory, of which CUDA needs several times a GPU's memory: a \
+             command that uses a GPU will fail with \"out of memory\""
         )
     })
 }
@@ -76,7 +76,7 @@ mod tests {
             let error = offered(more, two(23_028)).unwrap_err();
             assert!(error.contains(": capabilities.gpu_") && error.contains("is not between 0 and"), "{error}");
         }
-        assert!(offered("gpu_model = 'H100'", Ok(vec![])).unwrap_err().contains("no NVIDIA card was found"));
+        assert!(offered("gpu_model = 'H100'", Ok(vec![])).unwrap_err().contains("no NVIDIA GPU was found"));
     }
 
     #[test]

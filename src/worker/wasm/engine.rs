@@ -148,7 +148,7 @@ fn before(error: &Error) -> End {
     if too_large {
         return End::OutOfMemory;
     }
-    End::Invalid(format!("the module can not be started: {error}"))
+    End::Invalid(format!("the module cannot be started: {error}"))
 }
 
 fn during(error: &Error) -> End {

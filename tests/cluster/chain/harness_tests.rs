@@ -106,7 +106,7 @@ async fn chain_devnet_keeps_its_state_when_killed_and_can_abort_blocks() {
 
 async fn invoke_fails(hand: &AccountClient, contract: Felt) -> String {
     let failed = hand.try_invoke(vec![call(contract, "assert_epoch", vec![Felt::from(9_u8)])]).await;
-    failed.expect_err("the account can not pay the fee").to_lowercase()
+    failed.expect_err("the account cannot pay the fee").to_lowercase()
 }
 
 /// A job is settled call by call. The checks and starknet.py must read the same about it.

@@ -131,7 +131,7 @@ impl Table {
         let read = self.read(leader).await;
         followers.iter().for_each(|node| self.cluster.pause(*node));
         self.produce().await;
-        until(secs(10), "the leader has read records that it can not commit", async || {
+        until(secs(10), "the leader has read records that it cannot commit", async || {
             (self.read(leader).await > read).then_some(())
         })
         .await;

@@ -17,7 +17,7 @@
 {{- end }}
 {{- /* An update begins with the last pod, and does not wait for those before it. */}}
 {{- if and (not $ready) (lt (add1 $ordinal) (min $running $wanted)) }}
-{{- fail (printf "%s is not ready, so restarting another node could cost the majority. Mend it first, or accept an outage with --set node.force=true" $pod) }}
+{{- fail (printf "%s is not ready, so restarting another node could cost the majority. Repair it first, or accept an outage with --set node.force=true" $pod) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -104,7 +104,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes the connections. Jobs go on."""
+        """Closes the connections. Jobs continue."""
         self._close()
 
     def job(self, job_id: str) -> "Job":
@@ -165,7 +165,7 @@ def _unpickle_jobs(name: _ClientName, ids: list[str], label: str) -> "Jobs":
 
 
 class Job(JobId):
-    """A job in the cluster. It goes on without this object, and without the client."""
+    """A job in the cluster. It continues without this object, and without the client."""
 
     def __init__(self, client: Client, twin: AsyncJob) -> None:
         self.id, self._client, self._twin = twin.id, client, twin

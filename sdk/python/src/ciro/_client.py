@@ -27,7 +27,7 @@ class AsyncClient:
 
     nodes: one URL or several. By default CIRO_NODE, the command line's login, or this machine.
     token: by default the one in CIRO_TOKEN_FILE, CIRO_TOKEN, or the login.
-    patience: how many seconds a call goes on while no node serves it.
+    patience: how many seconds a call continues while no node serves it.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections. Jobs go on."""
+        """Closes the connections. Jobs continue."""
         await self._ends.close()
         await self._transport.close()
 
@@ -86,7 +86,7 @@ class AsyncClient:
         key: a later call with the same key and inputs returns the same jobs, and submits only missing ones.
         progress: whether waiting for the jobs shows a bar. By default it does on a terminal.
 
-        An exception has the ids of the jobs that go on in `accepted`, and the key to continue with in `key`.
+        An exception has the ids of the jobs that continue in `accepted`, and the key to continue with in `key`.
         """
         mapper = await self._mapper(type, key, options)
         try:
@@ -111,7 +111,7 @@ class AsyncClient:
 
 @contextlib.contextmanager
 def naming_the_job(key: str | None) -> Iterator[tuple[str, list[str]]]:
-    """Yields the key of a submission, and a list for its job's id. An error gets both if the job may go on."""
+    """Yields the key of a submission, and a list for its job's id. An error gets both if the job may continue."""
     key, accepted = key or uuid.uuid4().hex, list[str]()
     try:
         yield key, accepted

@@ -31,7 +31,7 @@ class ApiError(CiroError):
 
 
 class SubmissionRefused(ApiError):
-    """An input of `map` was refused. The jobs in `accepted` exist and go on."""
+    """An input of `map` was refused. The jobs in `accepted` exist and continue."""
 
     index: int
     accepted: list[str]

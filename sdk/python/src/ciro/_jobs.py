@@ -34,7 +34,7 @@ J = TypeVar("J")
 
 
 class AsyncJob(JobId):
-    """A job in the cluster. It goes on without this object, and without the client."""
+    """A job in the cluster. It continues without this object, and without the client."""
 
     def __init__(self, transport: Transport, ends: Ends, job_id: str, end: "asyncio.Future[End] | None" = None) -> None:
         self.id = str(uuid.UUID(job_id))
@@ -98,7 +98,7 @@ class AsyncJob(JobId):
         return _logs.lines(self._transport, self.id, stream, follow)
 
     async def _wait(self, timeout: float | None) -> End:
-        late = TimeoutError(f"job {self.id} has not ended within {timeout} s; it goes on")
+        late = TimeoutError(f"job {self.id} has not ended within {timeout} s; it continues")
         begun = time.monotonic()
         try:
             end = await asyncio.wait_for(self._expect_end(), None if timeout is None else max(timeout, _LOOK_SECS))

@@ -54,7 +54,7 @@ def groups(inputs: Iterable[Input]) -> Iterator[list[Input]]:
 
 
 def name_jobs(error: BaseException, accepted: list[str], key: str) -> None:
-    """Adds the jobs that go on to an exception of any type, and says how to get them again."""
+    """Adds the jobs that continue to an exception of any type, and says how to get them again."""
     vars(error).update(accepted=accepted, key=key)
     jobs = f"{len(accepted)} jobs were" if accepted else "a job may have been"
     if len(accepted) == 1:

@@ -64,7 +64,7 @@ def _stored_login() -> dict[str, str]:
     except (FileNotFoundError, PermissionError):
         return {}
     except (ValueError, KeyError, TypeError):
-        raise CiroError("invalid_login", f"{path} is damaged", "`ciro-coordinator login` writes it anew.") from None
+        raise CiroError("invalid_login", f"{path} is damaged", "`ciro-coordinator login` writes it again.") from None
 
 
 def _split(text: str) -> tuple[str, str | None]:

@@ -162,7 +162,7 @@ def _ids(option: str, jobs: object) -> list[str]:
     jobs = [jobs] if isinstance(jobs, JobId) else jobs
     if isinstance(jobs, str) or not isinstance(jobs, Sequence) or not all(isinstance(job, JobId) for job in jobs):
         hint = "Path(…) names a file, and client.job(…) a job"
-        raise TypeError(f"{option} can not take this {type(jobs).__name__}: {hint}")
+        raise TypeError(f"{option} cannot take this {type(jobs).__name__}: {hint}")
     return [job.id for job in jobs]
 
 

@@ -113,7 +113,7 @@ class Transport:
                 error, seconds = answer, response.headers.get("Retry-After", "")
                 retry_after = float(seconds) if seconds.isdigit() else 0
             except aiohttp.ClientConnectorCertificateError as wrong:
-                hint = "Name the authority in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
+                hint = "Name the CA in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
                 raise VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint) from None
             except BROKEN as broken:
                 error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", "Check CIRO_NODE.")

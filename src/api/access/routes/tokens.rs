@@ -38,7 +38,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get(Need::AlwaysAdmin, "/tokens", "List tokens, without their secrets", list)
             .fresh()
-            .answers::<TokenList>(200, "All tokens; ended ones for another 30 days"),
+            .answers::<TokenList>(200, "All tokens; expired and revoked ones are listed for 30 days"),
         Route::post(Need::AlwaysAdmin, "/tokens", "Create a token", create)
             .takes::<TokenRequest>(true, BODY_MAX)
             .answers::<Created>(201, "The token with its secret, which is not shown again")
@@ -79,7 +79,7 @@ struct TokenRequest {
     /// Requests per second on each node; no limit by default.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 1_000_000)]
     rate: Option<Int>,
-    /// Validity in seconds, by default a year; 0: for ever.
+    /// Validity in seconds, by default a year; 0: forever.
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 3_153_600_000_i64)]
     ttl_secs: Option<Int>,
     /// All jobs of the token run only on trusted workers. Needs feature level 4.

@@ -125,7 +125,7 @@ impl LostBody {
                 let detail = format!("{}: wanted {}, offered {}", lack.requirement, lack.wanted, lack.offered);
                 ("unfit", detail)
             }
-            Why::NoRoom => ("no_room", "the worker's free places went to jobs ahead in the queue".to_owned()),
+            Why::NoRoom => ("no_room", "the worker's free slots went to jobs ahead in the queue".to_owned()),
         };
         let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());
         Self { worker_id, price, expected_ms: bid.expected_ms, why, detail }

@@ -26,7 +26,7 @@ pub struct WorkerFit {
     state: &'static str,
     /// Whether the worker may bid: it accepts jobs and meets all requirements.
     eligible: bool,
-    /// Free places according to the worker's last heartbeat; null if this node heard none.
+    /// Free slots according to the worker's last heartbeat; null if this node received none.
     room: Option<u32>,
     misfits: Vec<MisfitBody>,
 }
@@ -62,7 +62,7 @@ pub struct Candidates {
 }
 
 impl Candidates {
-    /// `now` returns a worker's load and free places, as far as this node has heard or measured them.
+    /// `now` returns a worker's load and free slots, as far as this node has heard or measured them.
     pub fn of(
         job: &Job,
         workers: &[RankedWorker],

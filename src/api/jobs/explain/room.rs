@@ -26,7 +26,7 @@ pub fn shortage(state: &State, job: &Job) -> Option<String> {
 /// Further clauses for the explanation of a pending job. `set_aside` is known only to the leader.
 pub fn notes(job: &Job, set_aside: Option<WorkerId>) -> String {
     let kept =
-        set_aside.map(|worker| format!("; worker {worker} is set aside for it: later jobs can not delay it there"));
+        set_aside.map(|worker| format!("; worker {worker} is set aside for it: later jobs cannot delay it there"));
     let long = "; only workers that have raised limits.max_run_secs bid for a timeout of more than a day";
     kept.unwrap_or_default() + if job.spec.timeout_secs > DAY_SECS { long } else { "" }
 }

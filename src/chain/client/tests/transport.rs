@@ -269,7 +269,7 @@ async fn the_probe_reports_that_the_chain_is_down_and_back() {
         }
         handle.view()
     };
-    assert_eq!(wait(State::Down).await.last_error.as_deref(), Some("can not reach the chain: HTTP status 500"));
+    assert_eq!(wait(State::Down).await.last_error.as_deref(), Some("cannot reach the chain: HTTP status 500"));
     up.store(true, Ordering::Relaxed);
     assert_eq!(wait(State::Paused).await.last_error.as_deref(), Some("there is no contract at 0x1"));
     tasks.cancel();

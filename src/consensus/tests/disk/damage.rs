@@ -118,7 +118,7 @@ async fn a_damaged_disk_is_refused_or_has_no_effect() {
                     harmless += 1;
                 }
                 Err(why) => {
-                    assert!(why.contains("Way out") || why.contains("format"), "{done:?}: {why}");
+                    assert!(why.contains("To recover") || why.contains("format"), "{done:?}: {why}");
                     refused += 1;
                 }
             }

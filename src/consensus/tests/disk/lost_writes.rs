@@ -225,7 +225,7 @@ fn a_disk_that_lost_what_was_acknowledged_is_refused() {
         disk.lose_power(image.path(), Mood::Drop, &mut StdRng::seed_from_u64(seed));
         let why = runtime.block_on(read_back(image.path())).expect_err("acknowledged entries are missing");
         println!("{kept} of {syncs} syncs kept: {why}");
-        assert!(why.contains("Way out"), "{why}");
+        assert!(why.contains("To recover"), "{why}");
     }
 }
 

@@ -354,7 +354,7 @@ fn an_unreadable_partition_is_left_out_for_a_while_and_none_of_its_records_skipp
     assert!(!buffers.resume(after(60_000)), "once");
     assert_eq!(buffers.assignment(), [(partition(0), 3), (partition(1), 0)]);
     assert!(
-        buffers.alarms()[0].starts_with("jobs/0 can not be read from offset 3: damaged"),
+        buffers.alarms()[0].starts_with("jobs/0 cannot be read from offset 3: damaged"),
         "the alarm lasts until the partition is read"
     );
     buffers.push(entries(0, 3..4));

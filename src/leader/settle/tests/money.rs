@@ -120,7 +120,7 @@ async fn clients_that_set_a_limit_and_do_not_pay_are_parked_and_cost_nobody_else
     // A client that has allowed the charge, but has too little money.
     let allow = calls::approve(bench.token, contract, U256 { high: 0, low: u128::MAX });
     client.send(vec![allow]).await;
-    assert!(bench.balance(client.address).await < 100_000, "it still can not pay");
+    assert!(bench.balance(client.address).await < 100_000, "it still cannot pay");
     let first = bench.read_chain(|chain| chain.parked_after(None).next().map(|parked| parked.item.seq).unwrap());
     bench.act(ChainCommand::Retry { seq: first }).await;
     bench.run_until_settled().await;

@@ -20,7 +20,7 @@ pub struct Info {
 
 /// Each limit, with its controller in podman's answer and its field in docker's.
 const LIMITS: [(&str, &str, &str); 3] =
-    [("memory", "memory", "MemoryLimit"), ("processors", "cpu", "CpuCfsQuota"), ("processes", "pids", "PidsLimit")];
+    [("memory", "memory", "MemoryLimit"), ("CPUs", "cpu", "CpuCfsQuota"), ("processes", "pids", "PidsLimit")];
 
 impl Info {
     /// # Errors
@@ -34,7 +34,7 @@ impl Info {
         let (host, is_podman) = (&all["host"], all["host"].is_object());
         let lists = |list: &Value, item: &str| list.as_array().is_some_and(|list| list.contains(&item.into()));
         if lists(&all["SecurityOptions"], "name=rootless") {
-            return Err("a rootless daemon can not share files with an ordinary user of a container: use podman".into());
+            return Err("a rootless daemon cannot share files with an ordinary user of a container: use podman".into());
         }
         let is_rootless = host["security"]["rootless"] == true;
         // Without a user session podman falls back to cgroupfs. It then lists the controllers, and ignores the limits.
@@ -71,11 +71,11 @@ mod tests {
     fn limits_that_an_engine_would_ignore_are_found() {
         let podman = |version, controllers| json!({"host": {"cgroupVersion": version, "cgroupControllers": controllers, "security": {"rootless": true}}});
         assert_eq!(missing(&podman("v2", json!(["cpu", "memory", "pids"]))).unwrap(), "");
-        assert_eq!(missing(&podman("v2", json!(["memory", "pids"]))).unwrap(), "processors");
-        assert_eq!(missing(&podman("v1", json!(["cpu", "memory", "pids"]))).unwrap(), "memory processors processes");
+        assert_eq!(missing(&podman("v2", json!(["memory", "pids"]))).unwrap(), "CPUs");
+        assert_eq!(missing(&podman("v1", json!(["cpu", "memory", "pids"]))).unwrap(), "memory CPUs processes");
         let mut without_session = podman("v2", json!(["cpu", "memory", "pids"]));
         without_session["host"]["cgroupManager"] = "cgroupfs".into();
-        assert_eq!(missing(&without_session).unwrap(), "memory processors processes");
+        assert_eq!(missing(&without_session).unwrap(), "memory CPUs processes");
 
         assert_eq!(missing(&json!({"MemoryLimit": false, "CpuCfsQuota": true, "PidsLimit": true})).unwrap(), "memory");
         assert_eq!(missing(&json!({"ServerErrors": ["Cannot connect"]})).unwrap_err(), "Cannot connect");

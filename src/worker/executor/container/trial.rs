@@ -32,7 +32,7 @@ unlimited() {
   done
 }
 unlimited memory memory.max memory/memory.limit_in_bytes
-unlimited processors cpu.max cpu/cpu.cfs_quota_us
+unlimited CPUs cpu.max cpu/cpu.cfs_quota_us
 unlimited processes pids.max pids/pids.max
 { [ -e /dev/nvidiactl ] || [ -e /dev/dxg ]; } && echo gpu
 echo >/work/written
@@ -71,7 +71,7 @@ impl<'a> Trial<'a> {
             let fix = "if the daemon has userns-remap, add --userns=host to containers.options";
             return Err(format!("a container cannot write to the worker's data directory: {fix}"));
         }
-        Ok(["memory", "processors", "processes"].into_iter().filter(|limit| found.contains(limit)).collect())
+        Ok(["memory", "CPUs", "processes"].into_iter().filter(|limit| found.contains(limit)).collect())
     }
 
     /// The first way in which the engine gives a container each of the offered GPUs.

@@ -87,7 +87,7 @@ impl Usage {
         let detail = match tree_bytes(&self.directories, most) {
             Ok(bytes) if bytes.saturating_add(self.deleted_bytes()) < most => return None,
             Ok(_) => return Some(self.disk_limit()),
-            Err(error) => format!("the container's files can not be measured: {error}"),
+            Err(error) => format!("the container's files cannot be measured: {error}"),
         };
         Some(Failure::retryable("disk_limit", detail))
     }

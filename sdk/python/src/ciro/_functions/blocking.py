@@ -11,13 +11,13 @@ from .options import FunctionOptions
 
 
 class Call(Generic[R]):
-    """One call. It goes on without this object."""
+    """One call. It continues without this object."""
 
     def __init__(self, client: Client, twin: AsyncCall[R]) -> None:
         self.job, self.key, self._loop, self._twin = Job(client, twin.job), twin.key, client._loop, twin
 
     def result(self, timeout: float | None = None) -> R:
-        """Raises the function's exception, or JobFailed. After TimeoutError the call goes on."""
+        """Raises the function's exception, or JobFailed. After TimeoutError the call continues."""
         try:
             return self._loop.run(self._twin.result(timeout))
         except CiroError as error:
@@ -29,7 +29,7 @@ class Call(Generic[R]):
 
 
 class Calls(Generic[R]):
-    """The calls of a `map`. They go on without this object, and `key` finds them again."""
+    """The calls of a `map`. They continue without this object, and `key` finds them again."""
 
     def __init__(self, client: Client, twin: AsyncCalls[R]) -> None:
         self.jobs, self.key, self._loop, self._twin = Jobs(client, twin.jobs), twin.key, client._loop, twin

@@ -57,7 +57,7 @@ def _cell(value: object) -> str:
 
 
 class AsyncCalls(Generic[R]):
-    """The calls of a `map`. They go on without this object, and `key` finds them again."""
+    """The calls of a `map`. They continue without this object, and `key` finds them again."""
 
     def __init__(
         self, jobs: AsyncJobs, key: str, parameters: list[dict[str, Any]], size: int, options: FunctionOptions
@@ -203,13 +203,13 @@ class AsyncCalls(Generic[R]):
 
 
 class AsyncCall(Generic[R]):
-    """One call. It goes on without this object."""
+    """One call. It continues without this object."""
 
     def __init__(self, calls: AsyncCalls[R]) -> None:
         self.job, self.key, self._calls = calls.jobs[0], calls.key, calls
 
     async def result(self, timeout: float | None = None) -> R:
-        """Raises the function's exception, or JobFailed. After TimeoutError the call goes on."""
+        """Raises the function's exception, or JobFailed. After TimeoutError the call continues."""
 
         async def value() -> R:
             (only,) = [value async for value in self._calls.results()]

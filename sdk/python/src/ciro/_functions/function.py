@@ -103,7 +103,7 @@ class Wrapper(Generic[P, R]):
 
 @contextlib.contextmanager
 def naming_the_call(job_id: str, key: str) -> Iterator[None]:
-    """Tells whoever stops waiting that the call goes on."""
+    """Tells whoever stops waiting that the call continues."""
     try:
         yield
     except (KeyboardInterrupt, asyncio.CancelledError, Unreachable) as error:
