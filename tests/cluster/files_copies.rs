@@ -38,7 +38,7 @@ async fn all_nodes_are_replaced_on_a_slow_link_by_waiting_only_until_each_is_rea
         cluster.replace_node(node);
         let invitation = cluster.invite(other, &[]);
         cluster.join(node, &invitation);
-        until_health(&cluster, node, "degraded", "still to copy").await;
+        until_health(&cluster, node, "degraded", "has to copy").await;
         cluster.ready(node).await;
         assert!(files.iter().all(|file| copy_on(&cluster, node, file).exists()), "node {node} is ready without a file");
         cluster.voters(other, &[0, 1, 2]).await;
