@@ -1,7 +1,7 @@
 //! A stored backup of the first feature level, which must remain readable for ever.
 //!
 //! `formats/level1.ciro-backup` has a pending job, a finished job, and an archived job. `UPDATE_GOLDENFILES=1 cargo
-//! test formats` writes it again; see [`ciro_domain::feature_level`] for when to do so.
+//! test formats` writes it only if it is missing.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/formats/level1.ciro-bac
 
 /// Writes the sample if requested. Only a running node has archive segments.
 async fn update() {
-    if std::env::var_os("UPDATE_GOLDENFILES").is_none() {
+    if std::env::var_os("UPDATE_GOLDENFILES").is_none() || Path::new(FILE).exists() {
         return;
     }
     let cluster = Cluster::new(1).await;
