@@ -135,10 +135,10 @@ fn an_emptied_or_exchanged_database_is_noticed() {
 
     let db = dir.path().join("db");
     fs::remove_dir_all(&db).unwrap();
-    assert!(damaged(Store::open(dir.path(), OWNER)).contains("nor with an older copy"));
+    assert!(damaged(Store::open(dir.path(), OWNER)).contains("or an older copy"));
     assert!(!db.exists(), "a refused open changes nothing");
     copy(&other.path().join("db"), &db);
-    assert!(damaged(Store::open(dir.path(), OWNER)).contains("nor with an older copy"));
+    assert!(damaged(Store::open(dir.path(), OWNER)).contains("or an older copy"));
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn damage_is_an_error_that_says_what_to_do() {
         }
     }
     let what = damaged(Store::open(dir.path(), OWNER));
-    assert!(what.contains("nor with an older copy"), "{what}");
+    assert!(what.contains("or an older copy"), "{what}");
 }
 
 /// sled panics when a blob file is missing, as after a power loss.
@@ -216,7 +216,7 @@ fn a_panic_inside_sled_is_an_error() {
     }
     assert!(blobs > 0, "large pages are blobs");
     let what = damaged(Store::open(dir.path(), OWNER));
-    assert!(what.contains("cannot find pid") && what.contains("nor with an older copy"), "{what}");
+    assert!(what.contains("cannot find pid") && what.contains("or an older copy"), "{what}");
     assert!(!super::super::is_opening());
 }
 
