@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::chain::Felt;
 use ciro_domain::feature_level::MARKET;
+use ciro_domain::job::Cause;
 use ciro_domain::lots::Lots;
 use ciro_domain::matching::may_win;
 use ciro_domain::resources::Room;
@@ -26,8 +27,9 @@ const NEW_SHARE: u64 = 10;
 pub(super) struct Doubt {
     /// How many runs of the job may be of the same owner, by payout address or because both keys are new.
     same_owner: usize,
-    /// The worker has failed the job, or has run the check that this job repeats.
-    has_tried: bool,
+    /// 1 if the worker has failed the job or has run the check that this job repeats, and 1 for each lease of the job
+    /// that it let expire after the first. Otherwise a worker that never answers would count as untried forever.
+    tries: usize,
     unearned: Unearned,
 }
 
@@ -93,7 +95,7 @@ fn earned_jobs(worker: &Worker) -> Option<u64> {
 
 impl Doubt {
     /// The least doubt about a new worker, while slots are limited.
-    pub const NEW: Self = Self { same_owner: 0, has_tried: false, unearned: Unearned::ForNew };
+    pub const NEW: Self = Self { same_owner: 0, tries: 0, unearned: Unearned::ForNew };
 }
 
 /// What a round knows about the workers that may win its jobs.
@@ -120,7 +122,10 @@ impl Limit {
 
     /// Whether the job's past sets it apart from the others of its class.
     pub fn is_particular(&self, job: &Job) -> bool {
-        !self.voters.is_empty() || job.failed_attempts().next().is_some() || repeated_worker(job).is_some()
+        !self.voters.is_empty()
+            || job.failed_attempts().next().is_some()
+            || repeated_worker(job).is_some()
+            || expired_leases(job).count() > 1
     }
 
     fn same_owner(&self, worker: &Worker) -> usize {
@@ -146,8 +151,15 @@ impl Limit {
 
     fn doubt_about(&self, job: &Job, worker: &Worker, unearned: Unearned) -> Doubt {
         let has_tried = job.has_failed_on(worker.id) || repeated_worker(job) == Some(worker.id);
-        Doubt { same_owner: self.same_owner(worker), has_tried, unearned }
+        let expired = expired_leases(job).filter(|holder| *holder == worker.id).count();
+        let tries = usize::from(has_tried) + expired.saturating_sub(1);
+        Doubt { same_owner: self.same_owner(worker), tries, unearned }
     }
+}
+
+/// The holder of each lease of the job that has expired.
+fn expired_leases(job: &Job) -> impl Iterator<Item = WorkerId> {
+    job.history.iter().filter(|line| line.cause == Cause::LeaseExpired).filter_map(|line| line.worker)
 }
 
 fn repeated_worker(job: &Job) -> Option<WorkerId> {

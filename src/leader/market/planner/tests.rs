@@ -1,12 +1,15 @@
 //! Rounds of the planner, with answers that the tests make up.
 
+use std::cmp::Ordering;
+
 use ciro_base::clock;
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Fail, Submit};
-use ciro_domain::job::Source;
+use ciro_domain::job::{Cause, Source, Transition};
 use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, fixtures};
 
 use super::*;
+use crate::market::vetting::Limit;
 
 mod backfill;
 mod crowd;
@@ -131,6 +134,20 @@ fn after_a_failure(is_good_busy: bool) -> State {
 fn a_job_that_has_failed_waits_for_a_busy_worker_that_has_not_failed_it() {
     let round = plan(&mut RoundPlanner::default(), &after_a_failure(true), clock::instant());
     assert!(round.jobs.is_empty() && round.free_workers.contains_key(&WORKER));
+}
+
+#[test]
+fn a_worker_that_keeps_letting_the_lease_expire_is_not_preferred_to_one_that_failed_once() {
+    let state = after_a_failure(false);
+    let mut job = Job::clone(state.job(RETRIED).unwrap());
+    let limit = Limit::strictest(&state, &job);
+    let expiry = Transition { cause: Cause::LeaseExpired, worker: Some(GOOD), ..job.history[0] };
+    for expected in [Ordering::Less, Ordering::Equal, Ordering::Greater] {
+        job.history.push(expiry.clone());
+        let [silent, failed] =
+            [GOOD, WORKER].map(|id| limit.doubt_to_await(&job, state.worker(id).unwrap(), &Default::default()));
+        assert_eq!(silent.cmp(&failed), expected);
+    }
 }
 
 #[test]
