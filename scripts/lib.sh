@@ -186,7 +186,7 @@ say_progress() {
     text+=$part
     if [ "$status" -le 128 ]; then # else nothing came for a while, or half a line
       [[ $text =~ \]\ ([0-9]+)/([0-9]+) ]] && built=${BASH_REMATCH[1]} all=${BASH_REMATCH[2]} first=${first:-$built}
-      grep -vE '^ *(Building|Compiling|Finished|Downloaded) |^ *$' <<<"$text"
+      grep -vE '^ *(Fetch|Downloading|Downloaded|Building|Compiling|Finished) |^ *$' <<<"$text"
       text=''
     fi
     [ $((spent - said)) -ge 15 ] && [ "$built" -gt 0 ] || continue
