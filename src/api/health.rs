@@ -218,7 +218,8 @@ fn files(api: &Api) -> Component {
     let problems: Vec<String> = problems.into_iter().flatten().collect();
     if problems.is_empty() {
         let (used, quotas) = api.client().read(|state| (state.files().usage(), state.files().quotas()));
-        let detail = format!("{} files, {} of {} MiB", used.files, used.bytes >> 20, quotas.total_bytes >> 20);
+        let noun = if used.files == 1 { "file" } else { "files" };
+        let detail = format!("{} {noun}, {} of {} MiB", used.files, used.bytes >> 20, quotas.total_bytes >> 20);
         return Component::new(Condition::Healthy, detail);
     }
     let condition = if view.disk_error.is_some() { Condition::Unhealthy } else { Condition::Degraded };

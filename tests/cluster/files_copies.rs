@@ -59,7 +59,7 @@ async fn a_file_with_another_damaged_block_in_every_copy_is_read_and_all_copies_
     }
     for node in 0..3 {
         until_copied(&cluster, node, &file).await;
-        until_health(&cluster, node, "healthy", "1 files").await;
+        until_health(&cluster, node, "healthy", "1 file,").await;
         assert!(!copy_on(&cluster, node, &file).with_extension("damaged").exists());
     }
 
@@ -97,7 +97,7 @@ async fn the_only_copy_survives_damaged_digests_and_a_damaged_one_is_set_aside_u
     assert_eq!(fs::metadata(copy.with_extension("damaged")).unwrap().len(), file.len() as u64);
     cluster.cli(0, &["file", "put", &cluster.file("again", &file)]);
     assert_readable(&cluster, 0, &file).await;
-    until_health(&cluster, 0, "healthy", "1 files").await;
+    until_health(&cluster, 0, "healthy", "1 file,").await;
     cluster.finish().await;
 }
 
@@ -132,7 +132,7 @@ async fn lost_files_that_are_put_back_on_one_node_are_copied_before_that_node_is
     cluster.voters(0, &[0, 1]).await;
     cluster.retire(2).await;
     assert_readable(&cluster, 0, &file).await;
-    until_health(&cluster, 1, "healthy", "1 files").await;
+    until_health(&cluster, 1, "healthy", "1 file,").await;
     cluster.finish().await;
 }
 
@@ -182,6 +182,6 @@ async fn a_dead_member_that_may_have_the_last_copy_is_removed_only_by_force() {
 
     cluster.restart(2).await;
     until_copied(&cluster, 0, &file).await;
-    until_health(&cluster, leader, "healthy", "1 files").await;
+    until_health(&cluster, leader, "healthy", "1 file,").await;
     cluster.finish().await;
 }

@@ -35,7 +35,7 @@ async fn missing_and_damaged_copies_are_repaired_and_a_lost_file_can_be_uploaded
     let job = cluster.client.ended(0, made.body["id"].as_str().unwrap(), secs(60)).await;
     assert_eq!(job["error"]["code"], "input_not_found", "{job}");
     assert_eq!(put(&cluster.client, 2, &file).await.status, 201);
-    until_health(&cluster, 0, "healthy", "1 files").await;
+    until_health(&cluster, 0, "healthy", "1 file,").await;
     cluster.finish().await;
 }
 

@@ -40,7 +40,7 @@ async fn a_leader_that_cannot_store_an_output_hands_over() {
     let second = cluster.leader().await;
     assert_ne!(second, first);
     cluster.nodes[first].machine.read_only_files(false);
-    until_health(&cluster, first, "healthy", "1 files").await;
+    until_health(&cluster, first, "healthy", "1 file,").await;
 
     cluster.nodes[second].machine.free_space(NO_ROOM_FOR_FILES);
     assert_eq!(run_job(&cluster, second, "full").await["output_stored"], true);
@@ -62,7 +62,7 @@ async fn an_output_without_room_is_named_and_is_copied_when_there_is_room() {
     assert!(waited.status.success() && said.contains(&format!("does not store the output of job {id}")), "{said}");
 
     cluster.nodes[0].machine.free_space(None);
-    until_health(&cluster, 0, "healthy", "1 files").await;
+    until_health(&cluster, 0, "healthy", "1 file,").await;
     cluster.kill_worker(worker);
     assert_eq!(cluster.client.output(0, id, None).await.unwrap().1.len(), 1 << 20);
     let removed = cluster.client.delete(0, &format!("/workers/{}", job["worker_id"].as_str().unwrap())).await.unwrap();

@@ -101,5 +101,5 @@ async fn a_missing_right_a_wrong_clock_and_expired_keys_are_named_until_they_are
     assert!(put(&cluster.client, 0, b"a").await.body["detail"].to_string().contains("ExpiredToken"));
     fs::write(root.path().join("keys"), KEYS).unwrap();
     assert_eq!(put(&cluster.client, 0, b"a").await.status, 201);
-    until_health(cluster, 0, "healthy", "1 files").await;
+    until_health(cluster, 0, "healthy", "1 file,").await;
 }
