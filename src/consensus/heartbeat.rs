@@ -12,6 +12,7 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftState, RaftTypeConfig};
+use tokio::sync::oneshot;
 
 /// Sends heartbeats while this node leads, at the ticks at which the other periodic tasks run.
 pub(super) async fn send<C: RaftTypeConfig, SM: RaftStateMachine<C>>(raft: Raft<C, SM>, interval: Duration) {
@@ -44,6 +45,19 @@ where
     tokio::select! {
         biased;
         response = raft.append_entries(request) => response,
-        Ok(true) = raft.with_raft_state(follows) => Ok(AppendEntriesResponse::Success),
+        true = state_is(raft, follows) => Ok(AppendEntriesResponse::Success),
     }
+}
+
+/// Whether Raft's state meets the condition. This future may be dropped: `Raft::with_raft_state` logs an error then.
+async fn state_is<C, SM>(raft: &Raft<C, SM>, condition: impl FnOnce(&RaftState<C>) -> bool + Send + 'static) -> bool
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let (sender, receiver) = oneshot::channel();
+    let asked = raft.external_request(move |state| {
+        let _ = sender.send(condition(state));
+    });
+    asked.await.is_ok() && receiver.await == Ok(true)
 }

@@ -88,6 +88,9 @@ async fn jobs_from_all_nodes_run_on_all_workers() {
         assert_eq!(cluster.executions(&ticket.name), 1, "{ticket:?}");
     }
     assert_eq!(workers.len(), 3, "a worker got no job, although 60 jobs need more than 24 slots");
+    for node in 0..3 {
+        assert!(!cluster.log(node).contains(" ERROR "), "node {node} logs an error without a fault");
+    }
     cluster.finish().await;
 }
 
