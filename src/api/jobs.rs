@@ -60,8 +60,9 @@ const IDEMPOTENCY_KEY: Header = Header {
 
 const PREFER: Header = Header {
     name: "Prefer",
-    pattern: "^[ -~]*$",
-    about: "With return=minimal, an accepted item has only the id and the state of its job.",
+    pattern: ".*",
+    about: "With return=minimal, an accepted item has only the id and the state of its job. Other preferences are \
+            ignored.",
 };
 
 pub fn routes(limits: &Limits) -> Vec<Route> {
