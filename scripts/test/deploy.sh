@@ -175,16 +175,18 @@ upgrade_each() {
 
 # ---------------------------------------------------------------------- image
 
-# With a store of its own, so that no image or container of the user is touched.
+# With a store of its own, so that no image or container of the user is touched. The store is not made a mount point,
+# because the clean-up of a removed container may mount it again after the step has ended.
 podman() {
-  DISABLE_HC_SYSTEMD=true command podman --runtime runc --root "$SITE/store" --runroot "$SITE/running" --cgroup-manager cgroupfs --events-backend none "$@"
+  DISABLE_HC_SYSTEMD=true command podman --runtime runc --root "$SITE/store" --runroot "$SITE/running" --cgroup-manager cgroupfs --events-backend none \
+    --storage-driver overlay --storage-opt overlay.skip_mount_home=true "$@"
 }
 
 step_image() {
   open_network && need_tools podman buildah runc && go_tool helm "$HELM" && make_packages || return
   PYTHON=$(python_tools kubernetes-validate "$VALIDATOR")/python || return
   # shellcheck disable=SC2317 # close_network calls it
-  before_close() { podman rm --all --force --time 0 >/dev/null; umount "$SITE/store/overlay" 2>/dev/null; }
+  before_close() { podman rm --all --force --time 0 >/dev/null; }
   build_image && single_container && single_pod && pods && return
   for name in $(podman ps --all --format '{{.Names}}'); do say "--- $name" && podman logs --tail 25 "$name" 2>&1; done
   return 1
