@@ -23,7 +23,7 @@ usage() {
   cat <<TEXT
 scripts/starknet.sh — one starknet-devnet $VERSION on this machine
 
-  scripts/starknet.sh fetch [--gently]    only build the node: about 40 minutes of CPU time, once; not needed if
+  scripts/starknet.sh fetch [--gently]    only build the node: 40 to 90 minutes of CPU time, once; not needed if
                                           starknet-devnet $VERSION is on the PATH
   scripts/starknet.sh program             print the path of the node's program
   scripts/starknet.sh start [OPTIONS] [MORE OF STARKNET-DEVNET'S OWN OPTIONS]
@@ -75,7 +75,7 @@ progress() {
 # Builds in a directory of its own, because 2.5 GB of files are not needed afterwards.
 build() {
   local began=$SECONDS status=0 pid
-  step "building starknet-devnet $VERSION into $HOME_DIR (about 40 minutes of CPU time, 20 to 25 on two cores, once)"
+  step "building starknet-devnet $VERSION into $HOME_DIR (40 to 90 minutes of CPU time, half of that on two cores, once)"
   : >"$BUILD_LOG"
   (cd "$(cache_dir)" && exec setsid bash -c "$(declare -f with_niceness build_command); build_command \"\$@\"" _ \
     "$1" "$VERSION" "$HOME_DIR" "$TARGET") >>"$BUILD_LOG" 2>&1 </dev/null 8>&- &

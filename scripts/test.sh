@@ -480,13 +480,13 @@ install_schemathesis() { python_tools schemathesis "schemathesis==$SCHEMATHESIS_
 
 has_node() { scripts/starknet.sh status --json | jq -e .installed >/dev/null; }
 
-# A Starknet node takes 40 minutes of CPU time to build, once a machine: only --all does. It is
+# A Starknet node takes 40 to 90 minutes of CPU time to build, once a machine: only --all does. It is
 # begun with the first step and gets the time that the steps leave over.
 build_node_meanwhile() {
   [ "$ALL" = yes ] || return 0
   case " $* " in *' chain '*) ;; *) return 0 ;; esac
   has_node && return
-  say "building a Starknet node in the background: about 40 minutes of CPU time, once; its log is $LOG.node"
+  say "building a Starknet node in the background: 40 to 90 minutes of CPU time, once; its log is $LOG.node"
   scripts/starknet.sh fetch --gently >"$LOG.node" 2>&1 </dev/null &
   # shellcheck disable=SC2064 # this very process
   trap "kill $! 2>/dev/null" EXIT
