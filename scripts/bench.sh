@@ -54,6 +54,7 @@ PROOF_SEEDS=1000
 PORTIONS=20       # of a soak: each is submitted when the one before has ended
 SAMPLE_SECS=10    # between two samples of a soak; one more follows each portion
 GROWTH_MAX=20     # percent, from the second fifth of a soak to the last
+STOLEN_MAX=10     # percent of a bench's CPU time that the host may take without a warning
 KEPT=150000       # finished jobs that it keeps at most
 while [ $# -gt 0 ]; do
   case "$1" in
@@ -91,14 +92,28 @@ export CIRO_DEVNET_DIR=$ROOT/run/bench-devnet RUST_LOG=${RUST_LOG:-warn} NO_COLO
 devnet() { "$ROOT/scripts/devnet.sh" "$@"; }
 apis() { devnet status --json | jq -r '.nodes[].api'; }
 
+# Prints two counts in hundredths of a second: the CPU time that the host took from this virtual machine, and all CPU time.
+cpu_ticks() { awk '$1 == "cpu" { print $9, $2 + $3 + $4 + $5 + $6 + $7 + $8 + $9 }' /proc/stat; }
+
+# warn_of_steal NAME STOLEN ALL: with the counts from the start of this bench. Less than a second says nothing.
+warn_of_steal() {
+  local stolen all
+  read -r stolen all < <(cpu_ticks)
+  stolen=$((stolen - $2)) all=$((all - $3))
+  ((all < 100 || stolen * 100 <= all * STOLEN_MAX)) ||
+    warn "the host took $((stolen * 100 / all)) % of the CPU time during bench $1 (steal time): measure it again"
+}
+
 # bench NAME ARGUMENTS...: runs one bench and saves its JSON.
 bench() {
-  local name=$1
+  local name=$1 stolen all
   local -a nodes=()
   shift
   while read -r api; do nodes+=(--node "$api"); done < <(apis)
   step "bench $*"
+  read -r stolen all < <(cpu_ticks)
   "$(bin ciro-coordinator)" "${nodes[@]}" --json bench --disk-dir "$CIRO_DEVNET_DIR" "$@" >"$OUT/$name.raw" || die "bench $name failed, see above"
+  warn_of_steal "$name" "$stolen" "$all"
   jq --arg commit "$COMMIT" '. + {commit: $commit}' "$OUT/$name.raw" >"$OUT/$name.json"
   rm -f "$OUT/$name.raw"
   jq -c . "$OUT/$name.json"
