@@ -54,8 +54,8 @@ PROOF_SEEDS=1000
 PORTIONS=20       # of a soak: each is submitted when the one before has ended
 SAMPLE_SECS=10    # between two samples of a soak; one more follows each portion
 GROWTH_MAX=20     # percent, from the second fifth of a soak to the last
-STOLEN_MAX=10     # percent of a bench's CPU time that the host may take without a warning
 KEPT=150000       # finished jobs that it keeps at most
+STOLEN_MAX=10     # percent of a bench's CPU time that the host may take without a warning
 while [ $# -gt 0 ]; do
   case "$1" in
     --rounds) ROUNDS=$2; shift 2 ;;
@@ -93,7 +93,7 @@ devnet() { "$ROOT/scripts/devnet.sh" "$@"; }
 apis() { devnet status --json | jq -r '.nodes[].api'; }
 
 # Prints two counts in hundredths of a second: the CPU time that the host took from this virtual machine, and all CPU time.
-cpu_ticks() { awk '$1 == "cpu" { print $9, $2 + $3 + $4 + $5 + $6 + $7 + $8 + $9 }' /proc/stat; }
+cpu_ticks() { awk '$1 == "cpu" { printf "%.0f %.0f\n", $9, $2 + $3 + $4 + $5 + $6 + $7 + $8 + $9 }' /proc/stat; }
 
 # warn_of_steal NAME STOLEN ALL: with the counts from the start of this bench. Less than a second says nothing.
 warn_of_steal() {
