@@ -183,6 +183,12 @@ finished_jobs() { curl -s "$(apis | head -n 1)/status" | jq '[.jobs.completed, .
 
 # ---------------------------------------------------------------------- soak
 
+# peak_kib PID: the most memory that the process had since the last call. A single reading would miss most short peaks.
+peak_kib() {
+  awk '/^VmHWM:/ { print $2 }' "/proc/$1/status"
+  echo 5 >"/proc/$1/clear_refs" # resets VmHWM, and nothing else
+}
+
 # Appends a sample: jobs submitted so far, then the memory and disk usage of each node in KiB. Fails if a node is gone.
 sample() {
   local line pid data
@@ -190,7 +196,7 @@ sample() {
   [ -n "$line" ] || return 1
   while read -r pid data; do
     [ -r "/proc/$pid/status" ] || return 1
-    line+=$'\t'$(awk '/^VmRSS:/ { print $2 }' "/proc/$pid/status")$'\t'$(du -sk "$data" 2>/dev/null | cut -f 1)
+    line+=$'\t'$(peak_kib "$pid")$'\t'$(du -sk "$data" 2>/dev/null | cut -f 1)
   done < <(devnet status --json | jq -r '.nodes[] | "\(.pid) \(.data_dir)"')
   printf '%s\n' "$line" >>"$OUT/soak.tsv"
 }
