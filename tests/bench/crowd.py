@@ -116,6 +116,8 @@ class Crowd:
         thread.join()
 
     def kills(self) -> None:
+        # The last visitors of `mixed` were idle, so their absence is noticed late.
+        seconds_until(lambda: get(nodes()[0], "/status")["workers"]["online"] == self.figures["workers"])
         for role in ["follower", "leader"]:
             number, node = next((n, it) for n, it in enumerate(nodes(), 1) if it["role"] == role)
             events = get(node, "/status")["journal_seq"]
