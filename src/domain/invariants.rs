@@ -95,7 +95,9 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     let holders: BTreeSet<WorkerId> = job.runs_held().map(|run| run.award.worker).collect();
     for run in job.runs_held() {
         let holder = state.worker(run.award.worker).unwrap_or_else(|| panic!("{id} is held by a stranger"));
-        assert_eq!(run.is_disconnected(), holder.verdict == Liveness::Offline, "{id} {run:?}");
+        // A result shows that its run is connected, even before its worker counts as online again.
+        let has_result = state.files().produced_by(id, run.attempt).is_some();
+        assert!(has_result || run.is_disconnected() == (holder.verdict == Liveness::Offline), "{id} {run:?}");
     }
     let named = state.index.held.iter().filter(|(_, held)| held.contains(&id)).map(|(worker, _)| *worker);
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
@@ -117,8 +119,8 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert!((1..=HISTORY_MAX).contains(&job.history.len()));
     let last = job.history.last().unwrap();
     assert_eq!(last.state, job.state);
-    let fenced = job.submitted_index <= state.fence.index && job.attempt >= state.fence.floor;
-    assert!(last.attempt == job.attempt || job.spec.redundancy > 1 || fenced);
+    let fenced = job.submitted_index <= state.fence.index && job.attempt > last.attempt;
+    assert!(last.attempt == job.attempt || job.spec.redundancy > 1 || fenced, "{job:?}");
     assert!(job.history.is_sorted_by_key(|line| (line.index, line.at)));
 }
 

@@ -13,6 +13,7 @@ mod fixture;
 mod formats;
 mod golden;
 mod kafka;
+mod life_cycle;
 mod lost;
 mod market;
 mod members;
