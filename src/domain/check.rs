@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::JobExtension;
+use super::extension::{JobExtension, find_extension};
 use super::files::{Attachment, FileKey, FileRef};
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::job::{EXIT_CODE_PREFIX, Job, JobError, JobSpec, Outcome, Retry};
@@ -134,17 +134,11 @@ pub fn verdict(output: &[u8]) -> Option<bool> {
 
 impl JobSpec {
     pub fn check(&self) -> Option<&Check> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Check(check) => Some(&**check),
-            _ => None,
-        })
+        find_extension!(self, Check).map(AsRef::as_ref)
     }
 
     pub fn checking(&self) -> Option<&Checking> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Checking(checking) => Some(&**checking),
-            _ => None,
-        })
+        find_extension!(self, Checking).map(AsRef::as_ref)
     }
 
     /// Does nothing unless the job is checked.
@@ -156,10 +150,7 @@ impl JobSpec {
     }
 
     pub fn check_of(&self) -> Option<&CheckOf> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::CheckOf(of) => Some(&**of),
-            _ => None,
-        })
+        find_extension!(self, CheckOf).map(AsRef::as_ref)
     }
 
     pub fn is_judge(&self) -> bool {

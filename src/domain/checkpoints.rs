@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::extension::JobExtension;
+use crate::extension::{JobExtension, find_extension};
 use crate::files::FileRef;
 use crate::job::Cause;
 use crate::metering::{bought_ms, charge};
@@ -83,10 +83,7 @@ impl Saving {
 
 impl JobSpec {
     pub fn save_every_secs(&self) -> Option<u32> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::SaveEverySecs(secs) => Some(*secs),
-            _ => None,
-        })
+        find_extension!(self, SaveEverySecs).copied()
     }
 
     pub fn saves(&self) -> bool {
@@ -94,17 +91,11 @@ impl JobSpec {
     }
 
     pub fn resume_from(&self) -> Option<FileRef> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::ResumeFrom(file) => Some(*file),
-            _ => None,
-        })
+        find_extension!(self, ResumeFrom).copied()
     }
 
     fn saving(&self) -> Option<&Saving> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Saving(saving) => Some(&**saving),
-            _ => None,
-        })
+        find_extension!(self, Saving).map(AsRef::as_ref)
     }
 
     /// Does nothing for a job that does not save.

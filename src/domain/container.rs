@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::JobExtension;
+use super::extension::find_extension;
 use super::job::JobSpec;
 
 /// Most bytes of an image's name or of the working directory.
@@ -90,17 +90,11 @@ pub fn pull_secs(timeout_secs: u32) -> u32 {
 
 impl JobSpec {
     pub fn image_options(&self) -> Option<&ImageOptions> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::ImageOptions(options) => Some(&**options),
-            _ => None,
-        })
+        find_extension!(self, ImageOptions).map(AsRef::as_ref)
     }
 
     pub fn container(&self) -> Option<&Container> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Container(container) => Some(&**container),
-            _ => None,
-        })
+        find_extension!(self, Container).map(AsRef::as_ref)
     }
 }
 

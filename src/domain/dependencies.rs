@@ -17,7 +17,7 @@ mod queries;
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::JobExtension;
+use super::extension::{JobExtension, find_extension};
 use super::files::{Attachment, FileRef, Owner};
 use super::ids::{Digest, JobId};
 use super::job::{Job, JobSpec, JobState, Outcome};
@@ -117,20 +117,12 @@ pub enum Verdict {
 impl JobSpec {
     /// Sorted.
     pub fn parents(&self) -> &[JobId] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::After(parents) => Some(&parents[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, After).map_or(&[], |all| all)
     }
 
     /// Sorted. Only a submission has them.
     pub(crate) fn ended_parents(&self) -> &[EndedParent] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::EndedParents(parents) => Some(&parents[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, EndedParents).map_or(&[], |all| all)
     }
 
     pub fn add_ended_parents(&mut self, parents: Vec<EndedParent>) {
@@ -148,11 +140,7 @@ impl JobSpec {
     }
 
     pub fn outputs_of(&self) -> &[OutputsOf] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::OutputsOf(all) => Some(&all[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, OutputsOf).map_or(&[], |all| all)
     }
 
     /// The parent of each output that the job gets.
@@ -162,10 +150,7 @@ impl JobSpec {
 
     /// `None` until the job is released.
     pub fn parent_outputs(&self) -> Option<&[ParentOutput]> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Released(outputs) => Some(&outputs[..]),
-            _ => None,
-        })
+        find_extension!(self, Released).map(AsRef::as_ref)
     }
 
     /// The job whose output is this job's input.

@@ -3,7 +3,7 @@
 //! A break of the network must not cost more work than it saves time. So the grace grows with the age of the run, and
 //! a young run has none. The leader keeps to it when it offers jobs and ends leases. The log does not depend on it.
 
-use super::extension::JobExtension;
+use super::extension::find_extension;
 use super::ids::WorkerId;
 use super::job::Job;
 use super::run::Run;
@@ -25,10 +25,7 @@ fn default_ms(age_ms: u64) -> u64 {
 impl Job {
     /// The grace that the client has set.
     pub fn disconnect_grace_secs(&self) -> Option<u32> {
-        self.spec.extensions.iter().find_map(|extension| match extension {
-            JobExtension::DisconnectGraceSecs(secs) => Some(*secs),
-            _ => None,
-        })
+        find_extension!(self.spec, DisconnectGraceSecs).copied()
     }
 
     /// When the grace of a run ends. `None` if the run is not disconnected.
@@ -56,6 +53,7 @@ impl Job {
 #[cfg(test)]
 mod tests {
     use crate::apply::Position;
+    use crate::extension::JobExtension;
     use crate::worker::Liveness;
     use crate::{Command, JobId, LogEntry, PeerId, Price, fixtures};
 

@@ -28,6 +28,21 @@ use crate::models::{ModelRequest, Models};
 /// The memory for a parent with its index entry, or for an output with its digest.
 const PARENT_BYTES: usize = 64;
 
+/// A reference to the value of a record's extension, if it has that variant: `find_extension!(spec, Name)`.
+macro_rules! find_extension {
+    ($record:expr, $variant:ident) => {
+        $crate::extension::find_extension!($record, JobExtension::$variant)
+    };
+    ($record:expr, $kind:ident::$variant:ident) => {
+        $record.extensions.iter().find_map(|extension| match extension {
+            $crate::extension::$kind::$variant(value) => Some(value),
+            _ => None,
+        })
+    };
+}
+
+pub(crate) use find_extension;
+
 pub trait Extension: Sized {
     /// The feature level that added this extension.
     fn level(&self) -> u32;

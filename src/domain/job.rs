@@ -18,7 +18,7 @@ use super::auction::PackedEvidence;
 use super::boxed_default::{BoxedDefault, StaticDefault};
 use super::callback::Callback;
 use super::chain::SettlementTerms;
-use super::extension::{Extension, JobExtension, serde_with_extensions};
+use super::extension::{Extension, JobExtension, find_extension, serde_with_extensions};
 use super::feature_level::EXTENSIONS;
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::price_limit::Escalation;
@@ -127,10 +127,7 @@ impl JobSpec {
     }
 
     pub fn name(&self) -> Option<&str> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Name(name) => Some(&**name),
-            _ => None,
-        })
+        find_extension!(self, Name).map(AsRef::as_ref)
     }
 
     /// Postpones the deadline, for a log whose clock is ahead of the real time by `ms` milliseconds.

@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::extension::{JobExtension, WorkerExtension};
+use crate::extension::{JobExtension, find_extension};
 use crate::run::Run;
 use crate::worker::Capabilities;
 use crate::{Job, JobSpec, JobState, Price};
@@ -54,10 +54,7 @@ pub fn bought_ms(bid: Price, amount: Price, timeout_secs: u32) -> u64 {
 
 impl Capabilities {
     pub fn hourly_prices(&self) -> Option<HourlyPrices> {
-        self.extensions.iter().find_map(|extension| match extension {
-            WorkerExtension::HourlyPrices(prices) => Some(*prices),
-            _ => None,
-        })
+        find_extension!(self, WorkerExtension::HourlyPrices).copied()
     }
 }
 
@@ -75,10 +72,7 @@ impl Job {
             let owes = self.state.is_final() && paid.iter().any(|paid| self.charge_for(paid).0 > 0);
             return (owes || self.state == JobState::Completed).then(|| paid.iter().map(|paid| paid.used_ms).sum());
         }
-        self.spec.extensions.iter().find_map(|extension| match extension {
-            JobExtension::UsedMs(ms) => Some(*ms),
-            _ => None,
-        })
+        find_extension!(self.spec, UsedMs).copied()
     }
 
     /// Whether the job has ended with a payment, which may be 0. Such a job has a receipt.

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::JobSpec;
-use crate::extension::{JobExtension, WorkerExtension};
+use crate::extension::{JobExtension, WorkerExtension, find_extension};
 use crate::worker::Capabilities;
 
 /// The type of all jobs that name a model, so that all workers with that model compete.
@@ -73,20 +73,13 @@ pub fn is_name(name: &str) -> bool {
 impl Capabilities {
     pub fn models(&self) -> &Models {
         static NONE: Models = Models { names: Vec::new(), types: Vec::new() };
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            WorkerExtension::Models(models) => Some(models),
-            _ => None,
-        });
-        found.unwrap_or(&NONE)
+        find_extension!(self, WorkerExtension::Models).unwrap_or(&NONE)
     }
 }
 
 impl JobSpec {
     pub fn model(&self) -> Option<&ModelRequest> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Model(request) => Some(&**request),
-            _ => None,
-        })
+        find_extension!(self, Model).map(AsRef::as_ref)
     }
 
     /// Whether a client has received a part of the current attempt's output.

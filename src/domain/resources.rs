@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::JobExtension;
+use super::extension::find_extension;
 use super::job::JobSpec;
 use super::worker::Capabilities;
 
@@ -102,17 +102,11 @@ pub fn is_gpu_model(model: &str, wanted: &str) -> bool {
 
 impl JobSpec {
     pub fn resources(&self) -> Option<Resources> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Resources(resources) => Some(*resources),
-            _ => None,
-        })
+        find_extension!(self, Resources).copied()
     }
 
     pub fn gpu_model(&self) -> Option<&str> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::GpuModel(model) => Some(&**model),
-            _ => None,
-        })
+        find_extension!(self, GpuModel).map(AsRef::as_ref)
     }
 
     /// The room that a run takes while its worker holds it.

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chain::Felt;
 use super::command::Complete;
-use super::extension::JobExtension;
+use super::extension::{JobExtension, find_extension};
 use super::ids::{Digest, Price, WorkerId};
 use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
 use super::metering;
@@ -132,11 +132,7 @@ impl Job {
     }
 
     pub fn extra_runs(&self) -> u8 {
-        let found = self.spec.extensions.iter().find_map(|extension| match extension {
-            JobExtension::ExtraRuns(runs) => Some(*runs),
-            _ => None,
-        });
-        found.unwrap_or(0)
+        find_extension!(self.spec, ExtraRuns).copied().unwrap_or(0)
     }
 
     /// Number of runs in the current round.
@@ -152,11 +148,7 @@ impl Job {
     }
 
     fn trusted_runs(&self) -> &[u32] {
-        let found = self.spec.extensions.iter().find_map(|extension| match extension {
-            JobExtension::TrustedRuns(attempts) => Some(&attempts[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self.spec, TrustedRuns).map_or(&[], |all| all)
     }
 
     /// Whether the worker of this attempt was trusted while it ran.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::access::TokenId;
 use super::chain::Felt;
 use super::cow_map::{Map, Set};
-use super::extension::JobExtension;
+use super::extension::{JobExtension, find_extension};
 use super::ids::{Digest, WorkerId};
 use super::job::JobSpec;
 use super::time::Timestamp;
@@ -100,10 +100,7 @@ impl Worker {
 
 impl JobSpec {
     pub fn workers(&self) -> Option<&WorkerChoice> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Workers(choice) => Some(&**choice),
-            _ => None,
-        })
+        find_extension!(self, Workers).map(AsRef::as_ref)
     }
 
     /// Lets only trusted workers run the job.

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::auction::PackedEvidence;
-use super::extension::{JobExtension, WorkerExtension};
+use super::extension::{JobExtension, find_extension};
 use super::job::{Award, Job};
 use super::state::State;
 use super::worker::{Capabilities, Worker};
@@ -63,11 +63,7 @@ impl Job {
 impl Capabilities {
     /// See [`WorkerExtension::WaitingSlots`].
     pub fn waiting_slots(&self) -> u32 {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            WorkerExtension::WaitingSlots(slots) => Some(*slots),
-            _ => None,
-        });
-        found.unwrap_or(0)
+        find_extension!(self, WorkerExtension::WaitingSlots).copied().unwrap_or(0)
     }
 
     /// Most jobs that the worker holds.

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::chain::Felt;
-use super::extension::{Extension, WorkerExtension, serde_with_extensions};
+use super::extension::{Extension, WorkerExtension, find_extension, serde_with_extensions};
 use super::ids::WorkerId;
 use super::reputation::Change;
 use super::time::Timestamp;
@@ -44,18 +44,11 @@ serde_with_extensions!(Capabilities, payout_address);
 impl Capabilities {
     /// See [`WorkerExtension::Features`].
     pub fn features(&self) -> &[String] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            WorkerExtension::Features(features) => Some(&features[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, WorkerExtension::Features).map_or(&[], |all| all)
     }
 
     pub fn name(&self) -> Option<&str> {
-        self.extensions.iter().find_map(|extension| match extension {
-            WorkerExtension::Name(name) => Some(name.as_str()),
-            _ => None,
-        })
+        find_extension!(self, WorkerExtension::Name).map(String::as_str)
     }
 
     pub fn has_feature(&self, name: &str) -> bool {

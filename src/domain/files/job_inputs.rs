@@ -8,7 +8,7 @@ use super::{FileKey, RATE_MIN};
 use crate::checkpoints;
 use crate::container::{IMAGE_OPTIONS, is_image_allowed, pull_secs};
 use crate::dependencies::OutputsOf;
-use crate::extension::{JobExtension, WorkerExtension};
+use crate::extension::find_extension;
 use crate::ids::Digest;
 use crate::job::{Job, JobSpec};
 use crate::run::Run;
@@ -84,33 +84,19 @@ pub fn is_variable_name(name: &str) -> bool {
 
 impl JobSpec {
     pub fn attachments(&self) -> &[Attachment] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Attachments(attachments) => Some(&attachments[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, Attachments).map_or(&[], |all| all)
     }
 
     pub fn env(&self) -> Option<&BTreeMap<String, String>> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Env(env) => Some(env),
-            _ => None,
-        })
+        find_extension!(self, Env)
     }
 
     pub fn secret_names(&self) -> &[String] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::SecretNames(names) => Some(&names[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, SecretNames).map_or(&[], |all| all)
     }
 
     pub fn secrets_file(&self) -> Option<FileRef> {
-        self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::SecretsFile(file) => Some(*file),
-            _ => None,
-        })
+        find_extension!(self, SecretsFile).copied()
     }
 
     /// Whether its worker needs the feature [`TREES`].
@@ -159,11 +145,7 @@ impl Job {
 
 impl Capabilities {
     pub fn accepted_inputs(&self) -> &[AcceptedInputs] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            WorkerExtension::AcceptedInputs(accepted) => Some(&accepted[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, WorkerExtension::AcceptedInputs).map_or(&[], |all| all)
     }
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.

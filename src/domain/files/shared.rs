@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::job_inputs::{ATTACHMENTS_MAX, Attachment, is_attachment_name};
 use crate::JobSpec;
-use crate::extension::JobExtension;
+use crate::extension::find_extension;
 
 /// The feature of workers that take such files.
 pub const FEATURE: &str = "shared";
@@ -36,10 +36,6 @@ pub fn are_valid(items: &[Attachment]) -> bool {
 
 impl JobSpec {
     pub fn shared(&self) -> &[Attachment] {
-        let found = self.extensions.iter().find_map(|extension| match extension {
-            JobExtension::Shared(items) => Some(&items[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        find_extension!(self, Shared).map_or(&[], |all| all)
     }
 }
