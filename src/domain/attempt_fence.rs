@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::job::{Job, JobState};
+use super::job::Job;
+use super::phase::Phase;
 
 /// The attempts that the old cluster may have assigned after the backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,9 +25,10 @@ impl AttemptFence {
 
 /// Whether the job may get another attempt in its present state.
 fn awaits_attempt(job: &Job) -> bool {
-    match job.state {
-        JobState::Pending => job.held_result().is_none(),
-        JobState::Assigned | JobState::Running => job.spec.redundancy > 1,
-        JobState::Completed | JobState::Failed | JobState::Cancelled => false,
+    match job.phase(job.next_attempt_at) {
+        Phase::AwaitsParents | Phase::AwaitsChain | Phase::Delayed { .. } | Phase::Open => true,
+        Phase::Disconnected | Phase::AwaitsVotes => true,
+        Phase::Active => job.spec.redundancy > 1,
+        Phase::Held { .. } | Phase::Ended(_) => false,
     }
 }

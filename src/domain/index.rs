@@ -117,7 +117,7 @@ impl IndexEntries {
         let mut holders = job.runs_held().map(|run| run.award.worker);
         let undelivered = job.runs_in_force().filter(|run| run.award.started_at.is_none());
         let is_final = job.state.is_final();
-        let is_held = job.held_result().is_some();
+        let awaits_result = job.phase(now).awaits_result();
         let finished = is_final.then(|| (job.finished_at.unwrap_or_default(), job.id));
         Self {
             id: job.id,
@@ -132,13 +132,13 @@ impl IndexEntries {
             resources: job.spec.resources(),
             undelivered: undelivered.map(|run| run.award.worker).collect(),
             stalled: job.vote_stalls_at().map(|at| (at, job.id)),
-            deadline: job.spec.deadline.filter(|_| !is_final && !is_held).map(|deadline| (deadline, job.id)),
+            deadline: job.spec.deadline.filter(|_| awaits_result).map(|deadline| (deadline, job.id)),
             finished,
             evidenced: finished.filter(|_| job.runs.iter().any(|run| run.award.evidence.is_some())),
             evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
             bytes: weight(job),
             lot: LotEntries::of(job),
-            ballots: if is_final || is_held { 0 } else { ballots(job) },
+            ballots: if awaits_result { ballots(job) } else { 0 },
             files: if is_final { vec![] } else { job.needed_files().collect() },
             parents: if job.follows_parents() { job.spec.parents().to_vec() } else { vec![] },
             awaited_outputs: if !is_final && job.spec.awaits_parents() {

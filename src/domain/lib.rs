@@ -45,6 +45,7 @@ pub mod matching;
 pub mod membership;
 pub mod metering;
 pub mod models;
+pub mod phase;
 pub mod price_limit;
 pub mod queue;
 mod queue_key;

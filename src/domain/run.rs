@@ -118,11 +118,6 @@ impl Run {
     pub fn voted_at(&self) -> Option<Timestamp> {
         self.vote().and(self.voting.as_ref()?.waits_since)
     }
-
-    /// Whether the run is disconnected: its worker is offline, and its place is open to others.
-    pub fn is_disconnected(&self) -> bool {
-        self.voting.as_ref().is_some_and(|voting| voting.vote.is_none() && voting.waits_since.is_some())
-    }
 }
 
 impl Job {

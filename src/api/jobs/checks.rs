@@ -9,8 +9,6 @@ use ciro_submission::json_format::fraction;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub const AWAITS_CHECK: &str = "awaits_check";
-
 #[derive(Clone, Serialize, ToSchema)]
 #[schema(as = Check)]
 pub struct CheckBody {

@@ -34,10 +34,12 @@ use attempts::AttemptBody;
 use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};
 use ciro_base::clock;
+use ciro_domain::phase::Phase;
 use ciro_domain::queue_position::QueuePosition;
+use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
-use reasons::why_pending;
+use reasons::Reason;
 pub use reasons::{Reasons, is_too_low};
 use relaxations::ChangeBody;
 
@@ -156,7 +158,7 @@ struct JobView {
     open: usize,
     awaited: Option<parents::Awaited>,
     /// Why the job still waits for its registration on chain.
-    chain: Option<(&'static str, String)>,
+    chain: Option<String>,
     /// The module that the job names if its payload does not contain it.
     module: Option<Digest>,
     /// The size of an output that is being copied from its worker.
@@ -176,15 +178,17 @@ impl JobView {
     fn of(state: &State, chain: Option<&ciro_chain::View>, id: JobId, now: Timestamp) -> Option<Self> {
         let job = Arc::clone(state.job(id)?);
         let now = now.max(state.now());
-        let pending = job.state == JobState::Pending && job.held_result().is_none();
+        let phase = job.phase(now);
+        let pending = lacks_worker(phase);
         let known = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
-        let on_market = pending && job.next_attempt_at <= now && !job.awaits_chain && !job.spec.awaits_parents();
+        let on_market =
+            matches!(phase, Phase::Open | Phase::AwaitsVotes | Phase::Disconnected) && job.next_attempt_at <= now;
         Some(Self {
             workers: if pending || job.needs_run() { state.workers().map(known).collect() } else { vec![] },
             place: on_market.then(|| state.queue_position(&job, now)),
             open: state.open_count(),
-            awaited: parents::awaited(state, &job),
-            chain: (pending && job.awaits_chain).then(|| chain::why(state, chain, &job, now)),
+            awaited: (phase == Phase::AwaitsParents).then(|| parents::awaited(state, &job)),
+            chain: (phase == Phase::AwaitsChain).then(|| chain::why(state, chain, &job, now)),
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
             shortage: on_market.then(|| room::shortage(state, &job)).flatten(),
@@ -200,25 +204,13 @@ impl JobView {
 
 fn explain(glance: &JobView, context: &Context) -> Explanation {
     let JobView { job, now, place, .. } = glance;
-    let (pending, wanting) = (job.state == JobState::Pending && job.held_result().is_none(), job.needs_run());
+    let (pending, wanting) = (lacks_worker(job.phase(*now)), job.needs_run());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
     let crowd = Candidates::of(job, &glance.workers, &context.heartbeats, live);
     let unjudged = if wanting && !leads { candidates::unjudged(job) } else { vec![] };
-    let waits = pending && job.next_attempt_at > *now;
     let heard = bids::heard(context, job).filter(|_| pending && leads);
-    let otherwise = || match (why_pending(job, &crowd, waits, *now), &glance.shortage) {
-        (("in_auction", _), Some(shortage)) => ("waiting_for_resources", shortage.clone()),
-        (why, _) => why,
-    };
-    let (reason, mut detail) = match (&heard, &glance.chain) {
-        _ if let Some(awaited) = &glance.awaited_check => (checks::AWAITS_CHECK, awaited.clone()),
-        _ if !pending => why(job),
-        _ if let Some(awaited) = &glance.awaited => (parents::AWAITS_JOBS, awaited.detail.clone()),
-        (_, Some(chain)) => chain.clone(),
-        (Some(round), None) if !waits => bids::too_low(job, round, *now).unwrap_or_else(otherwise),
-        _ => otherwise(),
-    };
+    let (reason, mut detail) = why_pending(glance, &crowd, heard.as_ref()).unwrap_or_else(|| why(job));
     detail.extend(glance.module.map(named_module_note));
     if !unjudged.is_empty() && place.is_some() {
         let _ = write!(detail, "; more is known only to the leader ({}), which does not answer", unjudged.join(", "));
@@ -260,6 +252,32 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         history: job.history.iter().map(TransitionBody::of).collect(),
         applied_index: glance.applied,
     }
+}
+
+/// Whether the job has neither a run in force nor a result.
+fn lacks_worker(phase: Phase) -> bool {
+    phase.awaits_result() && phase != Phase::Active
+}
+
+/// The reason of a pending job as a code and in words. `None` for any other job.
+fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRound>) -> Option<(&'static str, String)> {
+    let (job, now) = (&glance.job, glance.now);
+    let too_low = heard.and_then(|round| bids::too_low(job, round, now));
+    let reason = Reason::of(job, now, too_low.is_some())?;
+    let (offer, about_offer) = reasons::offer(job, crowd, glance.shortage.clone());
+    let detail = match reason {
+        Reason::AwaitsJobs => glance.awaited.as_ref()?.detail.clone(),
+        Reason::AwaitsChain => glance.chain.clone()?,
+        Reason::AwaitsCheck => glance.awaited_check.clone()?,
+        Reason::PriceTooLow => too_low?,
+        Reason::WorkerSilent => reasons::silent_worker(job, now)?,
+        Reason::WaitingForRetry => {
+            let at = json_format::time(job.next_attempt_at);
+            format!("attempt {} failed; the job is offered to workers again at {at}", job.attempt)
+        }
+        Reason::Offered => about_offer,
+    };
+    Some((reason.code(|| Some(offer))?, detail))
 }
 
 fn notes_on_runs(glance: &JobView) -> String {

@@ -1,6 +1,7 @@
 //! The parallel runs of one job, as clients see them.
 
 use ciro_domain::Job;
+use ciro_domain::phase::RunPhase;
 use ciro_domain::run::{Run, Vote};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -80,15 +81,15 @@ impl RunBody {
 
 fn state(job: &Job, run: &Run) -> &'static str {
     let ended = job.state.is_final();
-    match (run.vote(), &job.outcome) {
-        (None, _) if ended => "cancelled",
-        (None, _) if run.is_disconnected() => "silent",
-        (None, _) if run.award.started_at.is_some() => "running",
-        (None, _) => "assigned",
-        (Some(Vote::Failure(_)), _) if ended => "failed",
-        (Some(Vote::Output(vote)), Some(accepted)) if vote.output_sha256 == accepted.output_sha256 => "agreed",
-        (Some(Vote::Output(_)), Some(_)) => "outvoted",
-        (Some(_), _) => "voted",
+    match run.phase() {
+        RunPhase::Voted(Vote::Failure(_)) if ended => "failed",
+        RunPhase::Voted(Vote::Output(_)) if job.counts(run) => "agreed",
+        RunPhase::Voted(Vote::Output(_)) if job.outcome.is_some() => "outvoted",
+        RunPhase::Voted(_) => "voted",
+        _ if ended => "cancelled",
+        RunPhase::Disconnected { .. } => "silent",
+        RunPhase::Running => "running",
+        RunPhase::Assigned => "assigned",
     }
 }
 

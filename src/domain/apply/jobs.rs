@@ -18,6 +18,7 @@ use crate::index::{IndexEntries, text_bytes};
 use crate::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::journal::Event;
 use crate::matching::misfits;
+use crate::phase::Phase;
 use crate::reputation::{Fact, is_banned, is_late};
 use crate::retry_delay::retry_delay_ms;
 use crate::run::{Run, RunVote, Vote};
@@ -157,13 +158,19 @@ impl Applier<'_> {
     pub(super) fn cancel(&mut self, id: JobId, reason: &str) -> Reply {
         let job = self.job(id)?;
         let error = JobError { code: "cancelled".to_owned(), detail: cut(reason) };
-        match job.state {
-            JobState::Cancelled => Ok(Applied::Unchanged),
-            state if state.is_final() => Err(Rejection::Finished { job: id, state }),
+        match job.phase(self.state.now) {
+            Phase::Ended(JobState::Cancelled) => Ok(Applied::Unchanged),
+            Phase::Ended(state) => Err(Rejection::Finished { job: id, state }),
             _ if self.is_needed_check(job) => Err(Rejection::IsCheck(id)),
             // The work is done. The job completes if its lot passes, and is cancelled otherwise.
-            _ if job.held_result().is_some() => self.change(id, |job| job.error = Some(error.into())),
-            _ => {
+            Phase::Held { .. } => self.change(id, |job| job.error = Some(error.into())),
+            Phase::AwaitsParents
+            | Phase::AwaitsChain
+            | Phase::Delayed { .. }
+            | Phase::Open
+            | Phase::Active
+            | Phase::Disconnected
+            | Phase::AwaitsVotes => {
                 self.meter_interrupted(id)?;
                 self.finish(id, None, JobState::Cancelled, Cause::Cancelled, |job| job.error = Some(error.into()))
             }
@@ -423,7 +430,9 @@ impl Applier<'_> {
         if job.state.is_final() {
             return Err(Rejection::Finished { job: id, state: job.state });
         }
-        if job.spec.deadline.is_none_or(|deadline| deadline > self.state.now) || job.held_result().is_some() {
+        if job.spec.deadline.is_none_or(|deadline| deadline > self.state.now)
+            || !job.phase(self.state.now).awaits_result()
+        {
             let stalled = job.vote_stalls_at().is_some_and(|at| at <= self.state.now);
             return if stalled { self.end_stalled_round(id) } else { Err(Rejection::DeadlineAhead { job: id }) };
         }

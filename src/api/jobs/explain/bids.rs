@@ -64,7 +64,7 @@ pub fn heard(context: &Context, job: &Job) -> Option<UnplacedRound> {
 }
 
 /// Reports that the price is too low if nothing else prevents the assignment.
-pub fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<(&'static str, String)> {
+pub fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
     let price = round.enough().filter(|_| round.cheapest.iter().all(|bid| bid.why != Why::NoRoom))?;
     let offered = job.ceiling(now).filter(|offered| *offered < price)?;
     let when = match (job.ceiling_reaches(price), job.spec.max_price) {
@@ -72,8 +72,7 @@ pub fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<(&'st
         (None, Some(most)) => format!("it will never offer that, because its max_price is {most}"),
         (None, None) => return None,
     };
-    let detail = format!("the job offers {offered}, but has to offer at least {price} to be assigned; {when}");
-    Some(("price_too_low", detail))
+    Some(format!("the job offers {offered}, but has to offer at least {price} to be assigned; {when}"))
 }
 
 pub fn evidence(job: &Job) -> Option<ciro_domain::auction::Evidence> {

@@ -10,8 +10,8 @@ use ciro_submission::settlement::confirmation_name;
 use crate::json_format;
 
 /// `view` is this node's view of the chain; `None` if settlement is disabled here.
-pub fn why(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> (&'static str, String) {
-    ("awaits_chain", format!("the job waits for its registration on chain: {}", detail(state, view, job, now)))
+pub fn why(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> String {
+    format!("the job waits for its registration on chain: {}", detail(state, view, job, now))
 }
 
 fn detail(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> String {
@@ -86,8 +86,7 @@ mod tests {
 
     fn told(state: &State, view: Option<&View>, n: u8) -> String {
         let now = Timestamp(state.now().0 + 3_000);
-        let (code, detail) = why(state, view, state.job(job(n)).unwrap(), now);
-        assert_eq!(code, "awaits_chain");
+        let detail = why(state, view, state.job(job(n)).unwrap(), now);
         detail.strip_prefix("the job waits for its registration on chain: ").unwrap().to_owned()
     }
 
