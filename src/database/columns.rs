@@ -121,7 +121,7 @@ impl<'a> Encoder<'a> {
     fn add_bill(&mut self) {
         self.add_as("price", "::numeric", |row| row.price().map(|price| price.to_string()));
         self.add_as("shares", "::jsonb", Row::shares);
-        self.add("used_ms", Type::INT8_ARRAY, |row| row.job.used_ms().map(bigint));
+        self.add("used_ms", Type::INT8_ARRAY, |row| row.job.bill()?.used_ms().map(bigint));
     }
 
     fn add_trust(&mut self) {

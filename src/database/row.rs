@@ -73,13 +73,14 @@ impl Row {
 
     /// The amount owed. `None` if the job is not billed.
     pub fn price(&self) -> Option<Price> {
-        self.job.total_owed().filter(|_| self.job.is_billed())
+        self.job.bill().map(|bill| bill.total())
     }
 
     /// Each worker's amount as a JSON object, if several are paid.
     pub(super) fn shares(&self) -> Option<String> {
-        let shares = self.job.shares().map(|(worker, amount)| (worker.to_string(), amount.to_string()));
-        (self.job.shares().count() > 1).then(|| shares.collect::<serde_json::Value>().to_string())
+        let shares = self.job.bill()?.shares();
+        let texts = shares.iter().map(|(worker, amount)| (worker.to_string(), amount.to_string()));
+        (shares.len() > 1).then(|| texts.collect::<serde_json::Value>().to_string())
     }
 
     /// About as many bytes as are sent for it.

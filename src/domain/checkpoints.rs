@@ -9,10 +9,9 @@
 //! * The last checkpoint of each attempt is stored until the job ends.
 //! * All attempts together are owed at most `max_price`, and belong to at most [`PAYEES_MAX`] workers.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
+use crate::bill::by_worker;
 use crate::extension::{JobExtension, find_extension};
 use crate::files::FileRef;
 use crate::job::Cause;
@@ -123,24 +122,10 @@ impl Job {
         self.spec.saving().map_or(&[], |saving| &saving.paid)
     }
 
-    pub fn charge_for(&self, paid: &PaidRun) -> Price {
-        charge(paid.run.award.price, paid.used_ms, self.spec.timeout_secs)
-    }
-
-    /// The amounts of the paid runs so far, by worker.
-    pub(crate) fn saved_shares(&self) -> BTreeMap<WorkerId, Price> {
-        let mut shares = BTreeMap::<WorkerId, Price>::new();
-        for paid in self.paid_runs() {
-            let share = shares.entry(paid.run.award.worker).or_default();
-            share.0 = share.0.saturating_add(self.charge_for(paid).0);
-        }
-        shares
-    }
-
     /// How long a run may last: the timeout, or less if earlier attempts have used a part of `max_price`.
     pub fn time_limit_ms(&self, run: &Run) -> u64 {
-        let earlier = self.paid_runs().iter().filter(|paid| paid.run.attempt < run.attempt);
-        let spent: Price = earlier.map(|paid| self.charge_for(paid)).sum();
+        let earlier = self.saved_lines().filter(|line| line.run.attempt < run.attempt);
+        let spent: Price = earlier.map(|line| line.amount).sum();
         let left = self.spec.max_price.map_or(u128::MAX, |most| most.0.saturating_sub(spent.0));
         bought_ms(run.award.price, Price(left), self.spec.timeout_secs)
     }
@@ -148,7 +133,7 @@ impl Job {
     /// Why the job can pay for no further attempt, if so.
     pub fn budget_obstacle(&self) -> Option<&'static str> {
         let last = self.paid_runs().last()?;
-        let shares = self.saved_shares();
+        let shares = by_worker(self.saved_lines());
         let spent: Price = shares.values().copied().sum();
         let second = charge(last.run.award.price, 1_000, self.spec.timeout_secs);
         if self.spec.max_price.is_some_and(|most| most.0.saturating_sub(spent.0) < second.0) {

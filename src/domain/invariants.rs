@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::apply::retention::SEALED_MAX;
+use crate::bill::by_worker;
 use crate::chain::TRACKED_MAX;
 use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::cow_map::Map;
@@ -84,7 +85,7 @@ fn check_saved(state: &State, job: &Job) {
     };
     assert!(job.state.is_final() || job.spec.checkpoints().iter().all(is_stored), "{} has lost a checkpoint", job.id);
     assert!(job.spec.checkpoints().is_sorted_by(|a, b| a.attempt < b.attempt));
-    let owed: Vec<u128> = job.saved_shares().values().map(|amount| amount.0).filter(|amount| *amount > 0).collect();
+    let owed: Vec<u128> = by_worker(job.saved_lines()).values().map(|amount| amount.0).filter(|it| *it > 0).collect();
     assert!(job.spec.max_price.is_none_or(|most| owed.iter().sum::<u128>() <= most.0), "{} owes too much", job.id);
     assert!(owed.len() <= crate::checkpoints::PAYEES_MAX);
     assert!(job.state.is_final() || !job.runs.is_empty() || job.budget_obstacle().is_none(), "{} is stuck", job.id);
@@ -107,7 +108,8 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert!(job.runs.iter().all(|run| job.owed(run) <= Some(run.award.price)), "{id} owes more than a bid");
     let pays_for_time = job.spec.is_metered() || (job.spec.is_streamed() && job.outcome.is_none());
     assert!(!job.spec.is_streamed() || job.runs.len() == 1, "{id} was streamed, and has left its attempt");
-    assert_eq!(job.used_ms().is_some(), pays_for_time && job.state.is_final() && job.is_billed());
+    assert!(job.bill().is_none_or(|bill| bill.used_ms().is_some() == pays_for_time && bill.main_run.is_some()));
+    assert!(job.state.is_final() || !job.spec.extensions.iter().any(|it| matches!(it, JobExtension::UsedMs(_))));
     assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_run()), "{id} runs before its parents");
     assert!(job.failures <= job.failures_max() && job.failures <= job.attempt * job.redundancy() as u32);
     assert_eq!(job.finished_at.is_some(), job.state.is_final());

@@ -11,6 +11,7 @@ pub mod archive;
 mod attempt_fence;
 pub mod auction;
 pub mod bid_proof;
+pub mod bill;
 pub mod boxed_default;
 pub mod callback;
 pub mod chain;

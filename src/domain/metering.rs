@@ -12,9 +12,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::extension::{JobExtension, find_extension};
-use crate::run::Run;
 use crate::worker::Capabilities;
-use crate::{Job, JobSpec, JobState, Price};
+use crate::{JobSpec, Price};
 
 /// The feature of workers that bid for metered jobs.
 pub const FEATURE: &str = "metered";
@@ -61,35 +60,6 @@ impl Capabilities {
 impl JobSpec {
     pub fn is_metered(&self) -> bool {
         self.extensions.contains(&JobExtension::Metered)
-    }
-}
-
-impl Job {
-    /// The time that a metered job pays for, once it has ended. A job with checkpoints that has failed and owes nothing has
-    /// none, so that it can be retried.
-    pub fn used_ms(&self) -> Option<u64> {
-        if let paid @ [_, ..] = self.paid_runs() {
-            let owes = self.state.is_final() && paid.iter().any(|paid| self.charge_for(paid).0 > 0);
-            return (owes || self.state == JobState::Completed).then(|| paid.iter().map(|paid| paid.used_ms).sum());
-        }
-        find_extension!(self.spec, UsedMs).copied()
-    }
-
-    /// Whether the job has ended with a payment, which may be 0. Such a job has a receipt.
-    pub fn is_billed(&self) -> bool {
-        self.state == JobState::Completed || self.used_ms().is_some()
-    }
-
-    /// The last run that a billed job pays for.
-    pub fn billed_run(&self) -> Option<&Run> {
-        let last_paid = self.paid_runs().last().map(|paid| &paid.run);
-        let leading = self.leading_run().filter(|run| last_paid.is_none_or(|paid| paid.attempt == run.attempt));
-        leading.or(last_paid).filter(|_| self.is_billed())
-    }
-
-    /// Whether the job has ended without a payment, so that its escrow goes back.
-    pub fn is_refundable(&self) -> bool {
-        self.state.is_final() && !self.is_billed()
     }
 }
 

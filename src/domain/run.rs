@@ -32,7 +32,6 @@ use super::command::Complete;
 use super::extension::{JobExtension, find_extension};
 use super::ids::{Digest, Price, WorkerId};
 use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
-use super::metering;
 use super::score::Nearness;
 use super::time::Timestamp;
 use super::worker::Worker;
@@ -263,34 +262,6 @@ impl Job {
         let ended = self.runs.last().filter(|_| self.state.is_final());
         let newest = || self.runs_in_force().last().or(ended);
         self.runs.iter().find(|run| Some(run.attempt) == accepted).or_else(newest)
-    }
-
-    /// The amount owed to a run's worker: the metered part of its bid, or all of it if its result was accepted, else 0.
-    /// `None` until the job has ended.
-    pub fn owed(&self, run: &Run) -> Option<Price> {
-        self.state.is_final().then(|| match self.used_ms() {
-            Some(_) if self.spec.saves() => self
-                .paid_runs()
-                .iter()
-                .filter(|paid| paid.run.attempt == run.attempt)
-                .map(|paid| self.charge_for(paid))
-                .sum(),
-            Some(used_ms) => metering::charge(run.award.price, used_ms, self.spec.timeout_secs),
-            None if self.counts(run) => run.award.price,
-            None => Price(0),
-        })
-    }
-
-    /// The workers that the job pays, with their amounts, which may be 0.
-    pub fn shares(&self) -> impl Iterator<Item = (WorkerId, Price)> {
-        let billed = self.runs.iter().filter(|run| self.counts(run) || self.used_ms().is_some());
-        let of_runs = billed.filter(|_| !self.spec.saves()).filter_map(|run| Some((run.award.worker, self.owed(run)?)));
-        of_runs.chain(self.saved_shares().into_iter().filter(|_| self.is_billed()))
-    }
-
-    /// The amount owed to all workers. `None` until the job has ended.
-    pub fn total_owed(&self) -> Option<Price> {
-        self.state.is_final().then(|| self.shares().map(|(_, amount)| amount).sum())
     }
 
     /// Whether the result of a run is the job's.

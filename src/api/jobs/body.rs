@@ -271,7 +271,7 @@ impl JobBody {
             price: job.price().map(|price| price.to_string()),
             owed: job.total_owed().map(|owed| owed.to_string()),
             metered: job.spec.is_metered(),
-            used_ms: job.used_ms(),
+            used_ms: job.bill().and_then(|bill| bill.used_ms()),
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
             lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::bill::{Basis, Bill};
 use ciro_domain::job::Outcome;
 use ciro_domain::run::Run;
 use ciro_domain::{Job, State};
@@ -186,8 +187,9 @@ pub fn issue(state: &State, job: &Job, issuer: &Identity) -> Option<SignedReceip
 impl Receipt {
     fn of(state: &State, job: &Job) -> Option<Self> {
         let outcome = job.outcome.as_ref();
-        job.is_billed().then(|| Self {
-            format: format_of(job),
+        let bill = job.bill()?;
+        Some(Self {
+            format: format_of(job, bill.basis),
             job_id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
             input_sha256: job.spec.input.sha256.to_string(),
@@ -199,7 +201,7 @@ impl Receipt {
             container: inputs::container(&job.spec),
             resources: inputs::resources(&job.spec),
             check: CheckBody::of(state, job),
-            metered: Metered::of(job),
+            metered: Metered::of(job, &bill),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
@@ -212,7 +214,7 @@ impl Receipt {
             output_size: outcome.map_or(0, |outcome| outcome.output_size),
             attempts: job.attempt,
             runs: ReceiptRun::all(job),
-            price: job.total_owed().unwrap_or_default().to_string(),
+            price: bill.total().to_string(),
             settlement: ReceiptSettlement::of(state, job),
         })
     }
@@ -225,9 +227,13 @@ impl Receipt {
     }
 }
 
-fn format_of(job: &Job) -> u32 {
+fn format_of(job: &Job, basis: Basis) -> u32 {
+    let pays_for_time = match basis {
+        Basis::WholeBid => false,
+        Basis::TimeUsed(_) | Basis::SavedTime | Basis::ClosedStream(_) => true,
+    };
     let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
-    if is_overruled || job.spec.checking().is_some() || job.used_ms().is_some() || !job.spec.shared().is_empty() {
+    if is_overruled || job.spec.checking().is_some() || pays_for_time || !job.spec.shared().is_empty() {
         5
     } else if job.spec.has_files() || job.spec.env().is_some() || job.spec.container().is_some() {
         4
@@ -237,20 +243,20 @@ fn format_of(job: &Job) -> u32 {
 }
 
 impl Metered {
-    fn of(job: &Job) -> Option<Self> {
-        let attempts = job.paid_runs().iter().map(|paid| PaidAttempt {
-            attempt: paid.run.attempt,
-            worker_id: paid.run.award.worker.to_string(),
-            price: paid.run.award.price.to_string(),
-            used_ms: paid.used_ms,
-            owed: job.charge_for(paid).to_string(),
+    fn of(job: &Job, bill: &Bill<'_>) -> Option<Self> {
+        let attempts = bill.lines.iter().map(|line| PaidAttempt {
+            attempt: line.run.attempt,
+            worker_id: line.run.award.worker.to_string(),
+            price: line.run.award.price.to_string(),
+            used_ms: line.used_ms.unwrap_or(0),
+            owed: line.amount.to_string(),
         });
         Some(Self {
-            used_ms: job.used_ms()?,
+            used_ms: bill.used_ms()?,
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
-            award: job.billed_run().filter(|_| job.outcome.is_none()).map(AwardBody::of),
-            attempts: job.spec.saves().then(|| attempts.collect()),
+            award: bill.main_run.filter(|_| job.outcome.is_none()).map(AwardBody::of),
+            attempts: (bill.basis == Basis::SavedTime).then(|| attempts.collect()),
         })
     }
 }

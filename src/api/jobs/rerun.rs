@@ -85,9 +85,8 @@ fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
         )
     });
     let mut choice = spec.workers().cloned().unwrap_or_default();
-    choice.except.extend(job.runs.iter().filter(|run| job.counts(run)).map(|run| run.award.worker));
-    // The result rests on the checkpoints of these workers too.
-    choice.except.extend(job.paid_runs().iter().map(|paid| paid.run.award.worker));
+    // The result also rests on the checkpoints that were paid for.
+    choice.except.extend(job.bill().iter().flat_map(|bill| &bill.lines).map(|line| line.run.award.worker));
     choice.except.sort_unstable();
     choice.except.dedup();
     spec.set_extension(JobExtension::Workers(choice.into()));

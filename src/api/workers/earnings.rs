@@ -59,8 +59,8 @@ fn totals(state: &State, worker: WorkerId) -> Totals {
 
 fn earnings(state: &State, worker: WorkerId) -> Earnings {
     let (mut jobs, mut amount, mut since) = (0, 0_u128, None);
-    for job in state.jobs_after(None).filter(|job| job.is_billed()) {
-        let share = job.shares().find(|(payee, _)| *payee == worker).map(|(_, owed)| owed);
+    for (job, bill) in state.jobs_after(None).filter_map(|job| Some((job, job.bill()?))) {
+        let share = bill.shares().into_iter().find(|(payee, _)| *payee == worker).map(|(_, owed)| owed);
         if let Some(owed) = share.or(job.has_worker(worker).then(Default::default)) {
             (jobs, amount) = (jobs + 1, amount.saturating_add(owed.0));
             since = since.into_iter().chain(job.finished_at).min();

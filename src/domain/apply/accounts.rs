@@ -66,7 +66,8 @@ impl Applier<'_> {
 
     fn shares_of(&self, id: JobId) -> Vec<(WorkerId, Price)> {
         let job = self.state.job(id).filter(|_| self.state.level >= MARKET);
-        job.into_iter().flat_map(|job| job.shares()).filter(|(_, amount)| amount.0 > 0).collect()
+        let shares = job.and_then(|job| job.bill()).map(|bill| bill.shares()).unwrap_or_default();
+        shares.into_iter().filter(|(_, amount)| amount.0 > 0).collect()
     }
 
     fn change_account(&mut self, worker: WorkerId, change: impl FnOnce(&mut Account)) {

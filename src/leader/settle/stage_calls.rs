@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use ciro_chain::calls::{self, Outcome};
 use ciro_chain::{ContractVersion, Share};
+use ciro_domain::bill::Bill;
 use ciro_domain::chain::{Call, ChainState, Felt, JobStage, Stage, U256};
 use ciro_domain::job::Source;
 use ciro_domain::{Job, State, WorkerId};
@@ -105,14 +106,13 @@ impl SettlementContext {
 
     fn settle(&self, state: &State, request: StageRequest) -> StageResult {
         let job = request.job;
-        let Some(worker) = job.billed_run().map(|run| run.award.worker) else {
-            return StageResult::Nothing;
-        };
+        let Some(bill) = job.bill() else { return StageResult::Nothing };
+        let Some(worker) = bill.main_run.map(|run| run.award.worker) else { return StageResult::Nothing };
         // A metered job may pay without a result. Its digest is then zero.
         let output = job.outcome.as_ref().map(|accepted| accepted.output_sha256).unwrap_or_default();
-        let duration_ms = job.used_ms().or(job.outcome.as_ref().map(|accepted| accepted.duration_ms));
+        let duration_ms = bill.used_ms().or(job.outcome.as_ref().map(|accepted| accepted.duration_ms));
         let outcome = Outcome { worker, output, seconds: duration_ms.unwrap_or(0).div_ceil(1_000) };
-        let shares = shares(job, worker);
+        let shares = shares(&bill, worker);
         let call = calls::settle_job(self.contract, id_of(state.chain(), job), &outcome, &shares);
         let mut item = item(request, vec![call]);
         item.payees = paid_workers(job).into_iter().map(|worker| (worker, UNKNOWN_ADDRESS)).collect();
@@ -205,14 +205,15 @@ pub(super) fn can_be_paid(state: &State, item: &JobStage) -> bool {
 
 /// The workers to pay, each with the price of its run. The worker of the accepted result is included even if its price
 /// is 0, so that the contract accepts the result from a worker whose assignment it has not seen.
-fn shares(job: &Job, accepted: WorkerId) -> Vec<Share> {
-    let paid = job.shares().filter(|(worker, amount)| amount.0 > 0 || *worker == accepted);
+fn shares(bill: &Bill<'_>, accepted: WorkerId) -> Vec<Share> {
+    let paid = bill.shares().into_iter().filter(|(worker, amount)| amount.0 > 0 || *worker == accepted);
     paid.map(|(worker, amount)| Share { worker, amount: amount.0 }).collect()
 }
 
 /// The workers that are paid for a job. Those that are paid nothing need no address.
 fn paid_workers(job: &Job) -> BTreeSet<WorkerId> {
-    job.shares().filter(|(_, amount)| amount.0 > 0).map(|(worker, _)| worker).collect()
+    let lines = job.bill().into_iter().flat_map(|bill| bill.lines);
+    lines.filter(|line| line.amount.0 > 0).map(|line| line.run.award.worker).collect()
 }
 
 fn has_payee(item: &JobStage, worker: WorkerId) -> bool {

@@ -25,9 +25,9 @@ struct Bill {
 impl Bills {
     /// Notes the jobs that are billed, and checks that no bill changes.
     pub fn note(&mut self, state: &State) {
-        for job in state.jobs_after(None).filter(|job| job.is_billed()) {
+        for (job, billed) in state.jobs_after(None).filter_map(|job| Some((job, job.bill()?))) {
             let bill = Bill {
-                shares: job.shares().collect(),
+                shares: billed.shares(),
                 is_settled: job.spec.settlement.is_some(),
                 has_result: job.outcome.is_some(),
             };

@@ -10,8 +10,10 @@ use crate::{Digest, Job, State};
 /// Everything that a job says about money.
 fn amounts(job: &Job) -> String {
     let runs: Vec<_> = job.runs.iter().map(|run| job.owed(run).map(|owed| owed.0)).collect();
-    let shares: Vec<_> = job.shares().map(|(worker, amount)| (worker.0[0], amount.0)).collect();
-    let bill = job.is_billed().then(|| (job.used_ms(), job.billed_run().map(|run| run.attempt), shares));
+    let bill = job.bill().map(|bill| {
+        let shares: Vec<_> = bill.shares().iter().map(|(worker, amount)| (worker.0[0], amount.0)).collect();
+        (bill.used_ms(), bill.main_run.map(|run| run.attempt), shares)
+    });
     format!("{runs:?} {bill:?} {:?} {}", job.total_owed().map(|owed| owed.0), job.is_refundable())
 }
 

@@ -83,8 +83,8 @@ fn lost_workers_use_no_retry_and_are_paid_up_to_their_checkpoints_also_after_a_c
     assert!(market.after(1, save(2, 4, 2, 40)).is_err());
     assert_eq!((market.job(1).failures, market.job(1).spec.start_checkpoint()), (0, Some(file(4))));
     market.must(cancel());
-    assert_eq!(market.job(1).shares().collect::<Vec<_>>(), [(worker(3), Price(2)), (worker(4), Price(3))]);
-    assert_eq!(market.job(1).billed_run().unwrap().attempt, 2);
+    assert_eq!(market.job(1).bill().unwrap().shares(), [(worker(3), Price(2)), (worker(4), Price(3))]);
+    assert_eq!(market.job(1).bill().unwrap().main_run.unwrap().attempt, 2);
 }
 
 #[test]
@@ -128,7 +128,9 @@ fn the_budget_ends_with_the_money_or_with_the_eighth_worker() {
 
     let mut market = Market::saving(1_000, 1);
     (1..=8).for_each(|on| market.save_and_leave(on, 1_000));
-    assert!(market.error_code() == "budget_used" && market.job(1).shares().count() == 8 && market.stores(8));
+    assert!(
+        market.error_code() == "budget_used" && market.job(1).bill().unwrap().shares().len() == 8 && market.stores(8)
+    );
 }
 
 proptest! {

@@ -1,0 +1,142 @@
+//! The bill of a job: which workers it pays, and how much.
+//!
+//! `apply` decides which time is recorded. This module turns that record into amounts. Receipts,
+//! settlement, accounts, the history and Kafka all read the same lines.
+//!
+//! Invariants
+//!
+//! * No line exceeds the bid of its run.
+//! * Only a job that has ended has a bill. The bill never changes, and its job never runs again.
+
+use std::collections::BTreeMap;
+
+use crate::checkpoints::PaidRun;
+use crate::extension::find_extension;
+use crate::metering::charge;
+use crate::run::Run;
+use crate::{Job, JobState, Price, WorkerId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    /// The job has completed. Each run whose result counts is paid its bid.
+    WholeBid,
+    /// The job is [metered](crate::metering), and its only run is paid for this time.
+    TimeUsed(u64),
+    /// The job has [checkpoints](crate::checkpoints). Each run is paid for the time that it has saved, and the last
+    /// one as in a metered job.
+    SavedTime,
+    /// The client or the timeout has ended a [stream](crate::models) that is not metered. It pays for this time, which
+    /// is the whole timeout.
+    ClosedStream(u64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Line<'a> {
+    pub run: &'a Run,
+    /// `None` if the amount does not depend on time.
+    pub used_ms: Option<u64>,
+    /// It may be 0.
+    pub amount: Price,
+}
+
+#[derive(Clone, Debug)]
+pub struct Bill<'a> {
+    pub basis: Basis,
+    /// In the order of the attempts.
+    pub lines: Vec<Line<'a>>,
+    /// The run with the job's result, else the last one that is paid.
+    pub main_run: Option<&'a Run>,
+}
+
+impl Job {
+    /// `None` if the job has not ended, or has ended without a payment.
+    pub fn bill(&self) -> Option<Bill<'_>> {
+        let basis = self.basis()?;
+        let whole = |run| Line { run, used_ms: None, amount: run.award.price };
+        let lines: Vec<Line<'_>> = match basis {
+            Basis::WholeBid => self.runs.iter().filter(|run| self.counts(run)).map(whole).collect(),
+            Basis::TimeUsed(ms) | Basis::ClosedStream(ms) => self.runs.iter().map(|run| self.line(run, ms)).collect(),
+            Basis::SavedTime => self.saved_lines().collect(),
+        };
+        let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
+        let main = lines.iter().find(|line| Some(line.run.attempt) == accepted).or(lines.last());
+        Some(Bill { basis, main_run: main.map(|line| line.run), lines })
+    }
+
+    /// A job with checkpoints that has failed and owes nothing has none, so that it can be retried.
+    fn basis(&self) -> Option<Basis> {
+        let is_completed = self.state == JobState::Completed;
+        match find_extension!(self.spec, UsedMs) {
+            _ if !self.state.is_final() => None,
+            _ if !self.paid_runs().is_empty() => {
+                (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
+            }
+            Some(&ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
+            Some(&ms) => Some(Basis::ClosedStream(ms)),
+            None => is_completed.then_some(Basis::WholeBid),
+        }
+    }
+
+    fn line<'a>(&self, run: &'a Run, used_ms: u64) -> Line<'a> {
+        Line { run, used_ms: Some(used_ms), amount: charge(run.award.price, used_ms, self.spec.timeout_secs) }
+    }
+
+    /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
+    pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
+        self.paid_runs().iter().map(|PaidRun { run, used_ms }| {
+            self.line(self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run), *used_ms)
+        })
+    }
+
+    /// Whether the job has a bill, and so a receipt.
+    pub fn is_billed(&self) -> bool {
+        self.basis().is_some()
+    }
+
+    /// Whether the job has ended without a bill, so that its escrow goes back.
+    pub fn is_refundable(&self) -> bool {
+        self.state.is_final() && !self.is_billed()
+    }
+
+    /// The total of the bill, or 0 without one. `None` until the job has ended.
+    pub fn total_owed(&self) -> Option<Price> {
+        self.state.is_final().then(|| self.bill().map(|bill| bill.total()).unwrap_or_default())
+    }
+
+    /// As [`Self::total_owed`], for one run.
+    pub fn owed(&self, run: &Run) -> Option<Price> {
+        let lines = self.bill().into_iter().flat_map(|bill| bill.lines);
+        let own = lines.filter(|line| line.run.attempt == run.attempt);
+        self.state.is_final().then(|| own.map(|line| line.amount).sum())
+    }
+}
+
+impl Bill<'_> {
+    pub fn total(&self) -> Price {
+        self.lines.iter().map(|line| line.amount).sum()
+    }
+
+    /// The time that is paid for. `None` if no amount depends on time.
+    pub fn used_ms(&self) -> Option<u64> {
+        self.lines.iter().filter_map(|line| line.used_ms).reduce(u64::saturating_add)
+    }
+
+    /// Each worker once, with its amount.
+    pub fn shares(&self) -> Vec<(WorkerId, Price)> {
+        match self.basis {
+            Basis::SavedTime => by_worker(self.lines.iter().copied()).into_iter().collect(),
+            Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) => {
+                self.lines.iter().map(|line| (line.run.award.worker, line.amount)).collect()
+            }
+        }
+    }
+}
+
+pub(crate) fn by_worker<'a>(lines: impl Iterator<Item = Line<'a>>) -> BTreeMap<WorkerId, Price> {
+    let mut shares = BTreeMap::<WorkerId, Price>::new();
+    for line in lines {
+        let share = shares.entry(line.run.award.worker).or_default();
+        share.0 = share.0.saturating_add(line.amount.0);
+    }
+    shares
+}
