@@ -13,6 +13,8 @@
 
 mod access;
 mod accounts;
+mod attempt_end;
+mod blame;
 mod callbacks;
 mod chain;
 mod checkpoints;
@@ -25,11 +27,8 @@ mod jobs;
 mod kafka;
 mod lots;
 mod membership;
-mod metering;
-mod permanent_failures;
 pub(super) mod retention;
 mod retry;
-mod streams;
 mod trust;
 mod votes;
 mod workers;
@@ -41,6 +40,7 @@ use blake3::Hasher;
 use serde::Serialize;
 
 use super::access::TokenId;
+use super::attempt_end::End;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
 use super::encoding::encode;
@@ -49,7 +49,7 @@ use super::feature_level::{ACCESS, EXTENSIONS, MARKET, needs};
 use super::files::FileKey;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
-use super::job::{Cause, HISTORY_MAX, Job, JobError, JobState, Transition};
+use super::job::{Cause, HISTORY_MAX, Job, JobState, Transition};
 use super::journal::Event;
 use super::kafka::Partition;
 use super::lots::{BatchId, LotId};
@@ -291,8 +291,8 @@ impl Applier<'_> {
             Command::Expire { job, attempt } => self.expire(*job, *attempt),
             Command::Decline { job, attempt, worker } => self.decline(*job, *attempt, *worker),
             Command::Complete(complete) => self.complete(complete),
-            Command::Fail(fail) => self.fail(fail),
-            Command::FailAfter { fail, duration_ms } => self.fail_after(fail, *duration_ms),
+            Command::Fail(fail) => self.fail(fail, None),
+            Command::FailAfter { fail, duration_ms } => self.fail(fail, Some(*duration_ms)),
             Command::PassDeadline { job } => self.pass_deadline(*job),
             Command::Delivered { sink, through } => self.delivered(*sink, *through),
             Command::ForgetSink { sink } => self.forget_sink(*sink),
@@ -311,7 +311,7 @@ impl Applier<'_> {
             Command::ByClient { caller, command } => self.by_client(*caller, command),
             Command::Access(act) => self.access(act),
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
-            Command::NotReady { job, attempt, worker } => self.reopen_declined(*job, *attempt, *worker),
+            Command::NotReady { job, attempt, worker } => self.end_attempt(*job, *attempt, *worker, End::Returned),
             Command::Streamed { job, attempt } => self.note_streamed(*job, *attempt),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
@@ -398,46 +398,6 @@ impl Applier<'_> {
         self.create_callback(id);
         self.after_checked_end(id)?;
         Ok(reply)
-    }
-
-    /// Ends a failed run. Another attempt follows after `delay_ms`, or the job fails.
-    fn attempt_failed(
-        &mut self,
-        id: JobId,
-        attempt: u32,
-        cause: Cause,
-        error: JobError,
-        delay_ms: Option<u64>,
-    ) -> Reply {
-        let job = self.state.jobs.get(&id).ok_or(Rejection::UnknownJob(id))?;
-        if job.lot().is_some() {
-            return self.waste_attempt(id, attempt, cause, error);
-        }
-        let failures = job.failures.saturating_add((!job.is_free_loss(attempt, &error.code)).into());
-        let retried = delay_ms.filter(|_| failures < job.failures_max() && !job.spec.is_streamed());
-        if let Some(ended) = retried.and_then(|_| self.end_without_budget(id, attempt)) {
-            return ended;
-        }
-        let next = self.state.now.after_ms(retried.unwrap_or(0));
-        let change = |job: &mut Job| {
-            job.failures = failures;
-            // A stranger could answer with junk where a trusted worker has failed.
-            job.spec.change_checking(|checking| checking.needs_trusted = true);
-            job.error = Some(error.into());
-        };
-        if retried.is_none() {
-            return self.finish(id, Some(attempt), JobState::Failed, cause, |job| {
-                change(job);
-                // Without redundancy the failed run stays, since it names the worker. With redundancy it is removed,
-                // since remaining runs without a vote count as cancelled.
-                let compared = job.spec.redundancy > 1;
-                job.runs.retain(|run| run.attempt != attempt || !compared);
-            });
-        }
-        self.transition(id, Some(attempt), cause, |job| {
-            change(job);
-            give_up(job, attempt, next);
-        })
     }
 
     /// Drops the award evidence of the oldest finished jobs beyond the limit.

@@ -1,6 +1,6 @@
 //! The bill of a job: which workers it pays, and how much.
 //!
-//! `apply` decides which time is recorded. This module turns that record into amounts. Receipts,
+//! [`crate::attempt_end`] decides which time is recorded. This module turns that record into amounts. Receipts,
 //! settlement, accounts, the history and Kafka all read the same lines.
 //!
 //! Invariants
@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::checkpoints::PaidRun;
-use crate::extension::find_extension;
+use crate::extension::{JobExtension, find_extension};
 use crate::metering::charge;
 use crate::run::Run;
 use crate::{Job, JobState, Price, WorkerId};
@@ -86,6 +86,18 @@ impl Job {
         self.paid_runs().iter().map(|PaidRun { run, used_ms }| {
             self.line(self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run), *used_ms)
         })
+    }
+
+    /// Records the time that the job's run is paid for. That of a job with checkpoints only grows.
+    pub(crate) fn record_paid_time(&mut self, used_ms: u64) {
+        let Some(mut run) = self.runs.first().filter(|_| self.spec.saves()).cloned() else {
+            return self.spec.set_extension(JobExtension::UsedMs(used_ms));
+        };
+        (run.award.evidence, run.voting) = (None, None);
+        self.spec.change_saving(|saving| {
+            let before = saving.paid.pop_if(|paid| paid.run.attempt == run.attempt).map_or(0, |paid| paid.used_ms);
+            saving.paid.push(PaidRun { run, used_ms: used_ms.max(before) });
+        });
     }
 
     /// Whether the job has a bill, and so a receipt.

@@ -23,6 +23,7 @@ use crate::{Job, JobId, JobSpec, Price, Timestamp, WorkerId};
 pub const FEATURE: &str = "checkpoints";
 /// The error code of a job that can pay for no further attempt.
 pub const BUDGET_USED: &str = "budget_used";
+pub(crate) const MAX_PRICE_USED: &str = "the attempts have used up max_price";
 /// The contract pays at most this many workers for one job.
 pub const PAYEES_MAX: usize = 8;
 /// Bounds the record of a job whose workers ask for nothing.
@@ -137,7 +138,7 @@ impl Job {
         let spent: Price = shares.values().copied().sum();
         let second = charge(last.run.award.price, 1_000, self.spec.timeout_secs);
         if self.spec.max_price.is_some_and(|most| most.0.saturating_sub(spent.0) < second.0) {
-            Some("the attempts have used up max_price")
+            Some(MAX_PRICE_USED)
         } else if shares.values().filter(|amount| amount.0 > 0).count() >= PAYEES_MAX {
             Some("8 workers are owed, which is the limit for one job")
         } else {
@@ -147,13 +148,6 @@ impl Job {
 
     pub fn has_saved(&self, attempt: u32) -> bool {
         self.spec.checkpoints().last().is_some_and(|checkpoint| checkpoint.attempt == attempt)
-    }
-
-    /// Whether an attempt that ends with this error code uses up no retry: it has saved, and lost its worker.
-    pub(crate) fn is_free_loss(&self, attempt: u32, code: &str) -> bool {
-        let losses =
-            ["worker_lost", "worker_stopping", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost"];
-        self.has_saved(attempt) && losses.contains(&code)
     }
 
     /// Whether the checkpoint is new. A run that a cancel or the deadline has ended may still store its last ones.

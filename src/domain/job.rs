@@ -14,6 +14,7 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use super::access::ClientId;
+use super::attempt_end::FailureKind;
 use super::auction::PackedEvidence;
 use super::boxed_default::{BoxedDefault, StaticDefault};
 use super::callback::Callback;
@@ -130,6 +131,14 @@ impl JobSpec {
         find_extension!(self, Name).map(AsRef::as_ref)
     }
 
+    pub fn timeout_ms(&self) -> u64 {
+        u64::from(self.timeout_secs) * 1_000
+    }
+
+    pub fn is_exit_final(&self) -> bool {
+        self.extensions.contains(&JobExtension::ExitIsFinal)
+    }
+
     /// Postpones the deadline, for a log whose clock is ahead of the real time by `ms` milliseconds.
     pub fn postpone_deadline(&mut self, ms: u64) {
         self.deadline = self.deadline.map(|deadline| deadline.after_ms(ms));
@@ -240,7 +249,7 @@ pub struct Outcome {
 }
 
 /// Why a job or its last attempt failed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobError {
     /// A stable `snake_case` code.
     pub code: String,
@@ -250,7 +259,7 @@ pub struct JobError {
 impl JobError {
     /// The exit code of the command that failed. Workers put it into the first line of the detail.
     pub fn exit_code(&self) -> Option<i32> {
-        let has_one = matches!(self.code.as_str(), "exit_code" | "signal" | "out_of_memory");
+        let has_one = FailureKind::of(&self.code).has_exit_code;
         self.detail.lines().next().filter(|_| has_one)?.strip_prefix(EXIT_CODE_PREFIX)?.parse().ok()
     }
 }

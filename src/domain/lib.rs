@@ -8,6 +8,7 @@ pub mod access;
 pub mod accounts;
 pub mod apply;
 pub mod archive;
+pub mod attempt_end;
 mod attempt_fence;
 pub mod auction;
 pub mod bid_proof;

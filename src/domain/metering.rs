@@ -27,11 +27,6 @@ pub struct HourlyPrices {
     pub per_memory_gb: Price,
 }
 
-/// Whether a metered job pays for an attempt that failed with this code: its timeout, or an end with an exit code.
-pub fn is_paid_failure(code: &str) -> bool {
-    matches!(code, "timeout" | "exit_code" | "signal" | "out_of_memory")
-}
-
 /// The part of a bid that is due for `used_ms`, rounded up.
 pub fn charge(bid: Price, used_ms: u64, timeout_secs: u32) -> Price {
     let timeout_ms = u128::from(timeout_secs.max(1)) * 1_000;

@@ -9,7 +9,7 @@
 //! | `Open`, `AwaitsVotes`, `Disconnected` | an award | `Active` |
 //! | `Active` | the last worker goes offline; it returns | `Disconnected`; `Active` |
 //! | `Active`, `Disconnected` | a result | `Ended`, `AwaitsVotes` or `Held` |
-//! | `Active`, `Disconnected` | another end of an attempt | `Delayed`, `Open` or `Ended` |
+//! | `Active`, `Disconnected` | another [end of an attempt](crate::attempt_end) | `Delayed`, `Open` or `Ended` |
 //! | `Delayed` | its time has come | `Open` or `AwaitsVotes` |
 //! | `AwaitsVotes` | the round stalls | `Delayed` or `Ended` |
 //! | `Held` | the lot passes; it is rejected | `Ended`; `Open`, or `Ended` if it was cancelled |

@@ -14,7 +14,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::auction::PackedEvidence;
-use super::container::IMAGE_UNAVAILABLE;
 use super::feature_level::MARKET;
 use super::ids::JobId;
 use super::job::Award;
@@ -100,34 +99,6 @@ impl Fact {
             Self::Late => "delivered the result that counts, but later than 3 times the duration in its bid plus 30 s",
             Self::WrongResult => "delivered another result than the majority of the workers with the same job",
             Self::FailedByJob => "the job failed, and the worker reports that the job itself caused it",
-        }
-    }
-
-    /// The fact that follows from an error code; `None` if the worker was told to stop. Unknown codes count as the
-    /// worker's fault: otherwise it could invent one.
-    pub(super) fn of_failure(code: &str) -> Option<Self> {
-        match code {
-            "cancelled" | "worker_stopping" => None,
-            "exit_code" | "signal" | "output_too_large" | "input_damaged" => Some(Self::FailedByJob),
-            // A bad module, payload or reference is the client's fault.
-            "module_unknown" | "wasm_payload" | "wasm_invalid" => Some(Self::FailedByJob),
-            "wasm_trap" | "wasm_out_of_fuel" | "wasm_out_of_memory" | "http_status" => Some(Self::FailedByJob),
-            "input_not_found" | "input_refused" | "input_mismatch" | "input_unreachable" | "input_forbidden" => {
-                Some(Self::FailedByJob)
-            }
-            "timeout" => Some(Self::TimedOut),
-            _ => Some(Self::FailedByWorker),
-        }
-    }
-
-    /// Like [`Self::of_failure`], for a client's own code: that decides about more kinds of failure.
-    pub(super) fn of_container_failure(code: &str) -> Option<Self> {
-        match code {
-            IMAGE_UNAVAILABLE => None,
-            "out_of_memory" | "too_many_processes" | "disk_limit" | "timeout" | "container_start" | "no_output" => {
-                Some(Self::FailedByJob)
-            }
-            _ => Self::of_failure(code),
         }
     }
 }

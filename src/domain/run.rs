@@ -23,7 +23,7 @@
 //!
 //! Absent: consequences for the workers, which `apply` decides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -172,6 +172,11 @@ impl Job {
         self.spec.retry.max_attempts.saturating_mul(u32::from(self.spec.redundancy.max(1)))
     }
 
+    /// Number of rounds that this many failures amount to, rounded up.
+    pub(crate) fn rounds(&self, failures: u32) -> u32 {
+        failures.div_ceil(u32::from(self.spec.redundancy.max(1)))
+    }
+
     /// Runs without a vote of an unfinished job, disconnected ones included.
     pub fn runs_held(&self) -> impl Iterator<Item = &Run> {
         let going = !self.state.is_final();
@@ -228,6 +233,18 @@ impl Job {
 
     pub fn has_failed_on(&self, worker: WorkerId) -> bool {
         self.failed_attempts().any(|(_, failed_on)| failed_on == worker)
+    }
+
+    /// Workers that gave the job up since it was submitted or last reopened.
+    pub(crate) fn given_up_by(&self) -> BTreeSet<WorkerId> {
+        self.left_by(Cause::Failed)
+    }
+
+    /// Workers whose runs since then ended with `cause` and left the job pending.
+    pub(crate) fn left_by(&self, cause: Cause) -> BTreeSet<WorkerId> {
+        let lines = self.history.iter().rev().take_while(|line| line.cause != Cause::Reopened);
+        let left = lines.filter(|line| line.cause == cause && line.state == JobState::Pending);
+        left.filter_map(|line| line.worker).collect()
     }
 
     /// All accepted results.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use ciro_base::wire::proto::mesh::v1::{self as proto, Report, report};
 use ciro_base::{clock, wire};
 use ciro_domain::Digest;
+use ciro_domain::attempt_end::FailureKind;
 use ciro_domain::job::EXIT_CODE_PREFIX;
-use ciro_domain::metering::is_paid_failure;
 use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -237,9 +237,13 @@ impl AttemptRunner {
 fn is_billed(ended: &AttemptResult, is_metered: bool) -> Option<bool> {
     match ended {
         AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. } => Some(true),
-        AttemptResult::Failed(Failure { code: wire::NOT_READY | "lease_lost" | "worker_stopping", .. }) => None,
+        AttemptResult::Failed(Failure { code, .. })
+            if *code == wire::NOT_READY || FailureKind::of(code).loses_worker =>
+        {
+            None
+        }
         AttemptResult::Failed(Failure { code, scope: FailureScope::Job, .. }) => {
-            Some(is_metered && (*code == "cancelled" || is_paid_failure(code)))
+            Some(is_metered && (*code == "cancelled" || FailureKind::of(code).is_paid))
         }
         AttemptResult::Failed(_) | AttemptResult::Abandoned => None,
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ciro_base::wire;
+use ciro_domain::attempt_end::FailureKind;
 
 use super::executor::Failure;
 use super::failure_pause::FAILURE_PAUSE;
@@ -22,9 +23,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Failed attempts that are remembered of each type. The first are kept, since others complete those first.
 const FAILED_MAX: usize = 1_024;
-
-/// Failures that say nothing about this machine.
-const BLAMELESS: [&str; 5] = ["cancelled", "lease_lost", "worker_stopping", "module_unknown", wire::NOT_READY];
 
 /// A job type that is to be paused.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +51,7 @@ impl OwnFaults {
     }
 
     pub fn failed(&mut self, key: Key, kind: &str, failure: &Failure) -> Option<Verdict> {
-        if BLAMELESS.contains(&failure.code) {
+        if failure.code == wire::NOT_READY || FailureKind::of(failure.code).is_blameless {
             return None;
         }
         let failures = self.0.entry(kind.to_owned()).or_default();

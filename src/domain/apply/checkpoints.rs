@@ -1,10 +1,9 @@
-//! Stores the [checkpoints](crate::checkpoints) of jobs, and decides how such a job goes on after a failure.
+//! Stores the [checkpoints](crate::checkpoints) of jobs.
 
-use super::{Applier, give_up};
-use crate::checkpoints::{BUDGET_USED, Checkpoint, PaidRun, Save};
+use super::Applier;
+use crate::checkpoints::{Checkpoint, Save};
 use crate::command::{Applied, Rejection, Reply};
 use crate::files::{Copies, File, FileKey, Kind};
-use crate::job::{Cause, JobError};
 use crate::{JobId, JobState};
 
 impl Applier<'_> {
@@ -41,18 +40,6 @@ impl Applier<'_> {
         }
     }
 
-    /// Raises the time that the job's run is paid for.
-    pub(super) fn note_paid_time(&mut self, id: JobId, used_ms: u64) -> Reply {
-        self.change(id, |job| {
-            let Some(mut run) = job.runs.first().cloned() else { return };
-            (run.award.evidence, run.voting) = (None, None);
-            job.spec.change_saving(|saving| {
-                let before = saving.paid.pop_if(|paid| paid.run.attempt == run.attempt).map_or(0, |paid| paid.used_ms);
-                saving.paid.push(PaidRun { run, used_ms: used_ms.max(before) });
-            });
-        })
-    }
-
     /// The newest checkpoint of a job that has ended without a result is kept like an output.
     pub(super) fn keep_last_checkpoint(&mut self, id: JobId) {
         let Some(job) = self.state.job(id).filter(|job| job.state != JobState::Completed) else { return };
@@ -61,32 +48,5 @@ impl Applier<'_> {
         if let Some(file) = self.state.files.get(&key) {
             self.set_file(key, Some(File { kind: file.kind.with(Kind::Output), is_spare: false, ..file }));
         }
-    }
-
-    /// Goes back by one checkpoint if the newest may have caused this failure. `None`: the failure counts as usual.
-    pub(super) fn fall_back(&mut self, id: JobId, attempt: u32, error: &JobError) -> Option<Reply> {
-        let (job, now) = (self.state.job(id)?, self.state.now);
-        let newest = job.spec.checkpoints().last()?;
-        if newest.attempt == attempt || newest.is_suspect || job.budget_obstacle().is_some() {
-            return None;
-        }
-        Some(self.transition(id, Some(attempt), Cause::Retry, |job| {
-            job.error = Some(error.clone().into());
-            job.spec
-                .change_saving(|saving| saving.checkpoints.last_mut().into_iter().for_each(|it| it.is_suspect = true));
-            give_up(job, attempt, now);
-        }))
-    }
-
-    /// Fails a job whose run has ended, if it can pay for no other.
-    pub(super) fn end_without_budget(&mut self, id: JobId, attempt: u32) -> Option<Reply> {
-        let why = self.state.job(id)?.budget_obstacle()?;
-        Some(self.fail_for_budget(id, attempt, why))
-    }
-
-    pub(super) fn fail_for_budget(&mut self, id: JobId, attempt: u32, why: &str) -> Reply {
-        let detail = format!("{why}: a new job can continue from the checkpoint, with --resume-from");
-        let error = JobError { code: BUDGET_USED.to_owned(), detail };
-        self.finish(id, Some(attempt), JobState::Failed, Cause::Failed, |job| job.error = Some(error.into()))
     }
 }

@@ -100,14 +100,8 @@ impl Applier<'_> {
         if !self.state.job(job)?.spec.is_judge() || verdict(&result.output).is_some() {
             return None;
         }
-        Some(self.fail(&Fail {
-            job,
-            attempt,
-            worker,
-            code: NO_VERDICT.to_owned(),
-            detail: String::new(),
-            retryable: true,
-        }))
+        let fail = Fail { job, attempt, worker, code: NO_VERDICT.to_owned(), detail: String::new(), retryable: true };
+        Some(self.fail(&fail, None))
     }
 
     /// Takes the finding of a check that has ended.

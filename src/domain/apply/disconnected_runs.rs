@@ -8,14 +8,11 @@
 //! Otherwise the run is lost: that counts as a failure of the job, and in the worker's reputation.
 
 use super::Applier;
-use super::lots::count_waste;
+use crate::attempt_end::{End, LOST};
 use crate::command::{Rejection, Reply};
 use crate::ids::{JobId, WorkerId};
 use crate::job::{Cause, Job, JobError};
 use crate::run::Run;
-
-/// Error code of a job whose worker went offline.
-pub(super) const LOST: &str = "worker_lost";
 
 impl Applier<'_> {
     /// Marks a run as disconnected, so that its place is open to others.
@@ -54,18 +51,7 @@ impl Applier<'_> {
         let job = self.job(id)?;
         let full = job.runs.len() >= job.runs_max();
         let Some(run) = job.runs.iter().find(|run| full && run.is_disconnected()) else { return Ok(()) };
-        let (attempt, worker) = (run.attempt, run.award.worker);
-        self.count_lost(worker, id);
-        let has_fallback = self.has_trusted_fallback(self.job(id)?);
-        let lost = self.change(id, |job| {
-            match job.lot() {
-                Some(_) => job.spec.change_checking(|checking| count_waste(checking, has_fallback)),
-                None if job.has_saved(attempt) => {}
-                None => job.failures = job.failures.saturating_add(1),
-            }
-            job.runs.retain(|run| run.attempt != attempt);
-        });
-        lost.map(drop)
+        self.end_attempt(id, run.attempt, run.award.worker, End::Replaced).map(drop)
     }
 
     /// Counts disconnected runs as lost when the job or a round ends. Not `speaker`, whose report ended it.

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use super::{Applier, cut, give_up};
+use super::{Applier, cut};
+use crate::attempt_end::End;
 use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
-use crate::command::{Applied, Complete, Fail, Rejection, Reply, Submit};
-use crate::container::IMAGE_UNAVAILABLE;
+use crate::command::{Applied, Complete, Rejection, Reply, Submit};
+use crate::extension::JobExtension;
 use crate::fair_queueing::{Owner, share};
 use crate::feature_level::EXTENSIONS;
 use crate::files::RATE_MIN;
@@ -20,14 +21,10 @@ use crate::journal::Event;
 use crate::matching::misfits;
 use crate::phase::Phase;
 use crate::reputation::{Fact, is_banned, is_late};
-use crate::retry_delay::retry_delay_ms;
 use crate::run::{Run, RunVote, Vote};
 use crate::score::weights;
 use crate::time::Timestamp;
 use crate::worker::{Liveness, Worker};
-
-/// Delay after a declined assignment, so that a full worker is not asked in a tight loop.
-const DECLINE_DELAY_MS: u64 = 200;
 
 impl Applier<'_> {
     pub(super) fn submit(&mut self, submit: &Submit) -> Reply {
@@ -170,10 +167,7 @@ impl Applier<'_> {
             | Phase::Open
             | Phase::Active
             | Phase::Disconnected
-            | Phase::AwaitsVotes => {
-                self.meter_interrupted(id)?;
-                self.finish(id, None, JobState::Cancelled, Cause::Cancelled, |job| job.error = Some(error.into()))
-            }
+            | Phase::AwaitsVotes => self.interrupt(id, JobState::Cancelled, Cause::Cancelled, error),
         }
     }
 
@@ -273,6 +267,16 @@ impl Applier<'_> {
         })
     }
 
+    /// Binds a [streamed](crate::models) job to the attempt that its client reads.
+    pub(super) fn note_streamed(&mut self, id: JobId, attempt: u32) -> Reply {
+        let (job, run) = self.current_run(id, attempt, None)?;
+        if job.spec.redundancy > 1 || job.spec.check().is_some() || job.spec.saves() {
+            return Err(Rejection::Invalid(format!("job {id} cannot be streamed")));
+        }
+        self.started(id, attempt, run.award.worker)?;
+        self.change(id, |job| job.spec.set_extension(JobExtension::Streamed))
+    }
+
     /// Extends a lease. It is never shortened: a renewal that was delayed must not undo a later one.
     pub(super) fn renew(&mut self, id: JobId, attempt: u32, lease_ms: u64) -> Reply {
         self.current_run(id, attempt, None)?;
@@ -294,24 +298,13 @@ impl Applier<'_> {
             code: "lease_expired".to_owned(),
             detail: format!("worker {worker} was not heard of until {}", until.0),
         };
-        self.count_lost(worker, id);
-        self.attempt_failed(id, attempt, Cause::LeaseExpired, error, Some(0))
+        self.end_attempt(id, attempt, worker, End::Lost { error, cause: Cause::LeaseExpired })
     }
 
     pub(super) fn decline(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
         self.current_run(id, attempt, Some(worker))?;
         self.rate(worker, id, Fact::Declined);
-        self.reopen_declined(id, attempt, worker)
-    }
-
-    /// Ends a run without a failure of its job.
-    pub(super) fn reopen_declined(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
-        self.current_run(id, attempt, Some(worker))?;
-        if let Some(ended) = self.end_without_budget(id, attempt).or_else(|| self.end_if_streamed(id, attempt)) {
-            return ended;
-        }
-        let next = self.state.now.after_ms(DECLINE_DELAY_MS);
-        self.transition(id, Some(attempt), Cause::Declined, |job| give_up(job, attempt, next))
+        self.end_attempt(id, attempt, worker, End::Returned)
     }
 
     pub(super) fn complete(&mut self, complete: &Complete) -> Reply {
@@ -378,53 +371,6 @@ impl Applier<'_> {
         Ok(reply)
     }
 
-    pub(super) fn fail(&mut self, fail: &Fail) -> Reply {
-        let (job, _) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
-        let is_redundant = job.spec.redundancy > 1;
-        let failures = job.failures.saturating_add(1);
-        let delay = retry_delay_ms(&job.spec.retry, fail.job, rounds(job, failures));
-        let is_final_exit = job.spec.is_exit_final() && fail.code == "exit_code";
-        let retryable = fail.retryable && !is_final_exit;
-        let hopeless = (is_final_exit && self.is_believed(fail.worker))
-            || (!retryable && self.fails_permanently(job, fail.worker));
-        let more = !hopeless && !job.spec.is_streamed() && failures < job.failures_max();
-        let cause = if more && retryable { Cause::Retry } else { Cause::Failed };
-        let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
-        let is_free = job.is_free_loss(fail.attempt, &fail.code);
-        self.count_failure(fail)?;
-        if fail.code == "timeout" {
-            self.bill_stream(fail.job)?;
-        } else if is_free {
-            return self.attempt_failed(fail.job, fail.attempt, Cause::Retry, error, Some(0));
-        }
-        if fail.code == "input_refused"
-            && let Some(reply) = self.fall_back(fail.job, fail.attempt, &error)
-        {
-            return reply;
-        }
-        // With redundancy a single worker cannot end a job.
-        if is_redundant && !retryable {
-            return self.vote(fail.job, fail.attempt, Vote::Failure(error), &[]);
-        }
-        self.attempt_failed(fail.job, fail.attempt, cause, error, more.then_some(delay))
-    }
-
-    /// Adds a reported failure to the record of its worker.
-    pub(super) fn count_failure(&mut self, fail: &Fail) -> Result<(), Rejection> {
-        let job = self.job(fail.job)?;
-        let is_container = job.spec.container().is_some();
-        let fact = if is_container { Fact::of_container_failure(&fail.code) } else { Fact::of_failure(&fail.code) };
-        let fact = fact.filter(|_| !job.spec.is_judge());
-        self.reconnect_run(fail.job, fail.attempt)?;
-        if !is_container || fail.code != IMAGE_UNAVAILABLE {
-            self.change_worker(fail.worker, |worker| worker.failed = worker.failed.saturating_add(1));
-        }
-        if let Some(fact) = fact {
-            self.rate(fail.worker, fail.job, fact);
-        }
-        Ok(())
-    }
-
     pub(super) fn pass_deadline(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
         if job.state.is_final() {
@@ -440,8 +386,7 @@ impl Applier<'_> {
             code: "deadline_exceeded".to_owned(),
             detail: format!("the deadline passed while the job was {}", job.state.as_str()),
         };
-        self.meter_interrupted(id)?;
-        self.finish(id, None, JobState::Failed, Cause::DeadlinePassed, |job| job.error = Some(error.into()))
+        self.interrupt(id, JobState::Failed, Cause::DeadlinePassed, error)
     }
 
     pub(super) fn job(&self, id: JobId) -> Result<&Job, Rejection> {
@@ -493,11 +438,6 @@ pub(super) fn start(job: &mut Job, attempt: u32, now: Timestamp) {
     if let Some(award) = award_of(job, attempt) {
         award.started_at.get_or_insert(now);
     }
-}
-
-/// Number of rounds that this many failures amount to, rounded up.
-pub(super) fn rounds(job: &Job, failures: u32) -> u32 {
-    failures.div_ceil(u32::from(job.spec.redundancy.max(1)))
 }
 
 /// Whether the job must be registered on chain before it may run.

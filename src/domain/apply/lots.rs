@@ -135,18 +135,6 @@ impl Applier<'_> {
         self.record_vote(id, outcome.attempt, Cause::Held, Vote::Output(outcome), output)
     }
 
-    /// Ends a stranger's failed run of a checked job. The job loses none of its attempts, and does not wait.
-    pub(super) fn waste_attempt(&mut self, id: JobId, attempt: u32, cause: Cause, error: JobError) -> Reply {
-        let now = self.state.now;
-        let cause = if cause == Cause::Failed { Cause::Retry } else { cause };
-        let has_fallback = self.has_trusted_fallback(self.job(id)?);
-        self.transition(id, Some(attempt), cause, |job| {
-            job.error = Some(error.into());
-            job.spec.change_checking(|checking| count_waste(checking, has_fallback));
-            super::give_up(job, attempt, now);
-        })
-    }
-
     /// Whether trusted workers can take the job over from strangers.
     pub(super) fn has_trusted_fallback(&self, job: &Job) -> bool {
         job.spec.check().is_some_and(|check| check.needs_trusted_runs())

@@ -2,6 +2,7 @@
 
 use super::Applier;
 use crate::access::{ADMITTED_MAX, AccessError};
+use crate::attempt_end::End;
 use crate::cow_map::Set;
 use crate::feature_level::MARKET;
 use crate::ids::WorkerId;
@@ -35,7 +36,7 @@ impl Applier<'_> {
             // Neither step can fail, since the job has this run.
             drop(self.change(job, |job| job.set_trusted(attempt, false)));
             if needs_trust {
-                drop(self.reopen_declined(job, attempt, id));
+                drop(self.end_attempt(job, attempt, id, End::Returned));
             }
         }
         was_trusted
@@ -49,7 +50,7 @@ impl Applier<'_> {
         self.distrust_worker(id);
         for job in self.held_by(id) {
             if let Some(run) = self.state.job(job).and_then(|job| job.run_of(id)) {
-                drop(self.reopen_declined(job, run.attempt, id));
+                drop(self.end_attempt(job, run.attempt, id, End::Returned));
             }
         }
         if self.state.workers.contains(&id) {

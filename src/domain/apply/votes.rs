@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::Applier;
-use super::jobs::{rounds, start};
+use super::jobs::start;
 use crate::command::{Applied, Reply};
 use crate::extension::JobExtension;
 use crate::feature_level::MARKET;
@@ -137,7 +137,7 @@ impl Applier<'_> {
         let job = self.job(id)?;
         let round = u32::try_from(job.redundancy()).unwrap_or(u32::MAX);
         let failures = job.failures.saturating_add(round).min(job.failures_max());
-        let delay = retry_delay_ms(&job.spec.retry, id, rounds(job, failures));
+        let delay = retry_delay_ms(&job.spec.retry, id, job.rounds(failures));
         let error = no_quorum(job);
         if failures >= job.failures_max() {
             return self.finish(id, None, JobState::Failed, Cause::NoQuorum, |job| {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::Applier;
-use super::disconnected_runs::LOST;
 use crate::access::AccessError;
+use crate::attempt_end::{End, LOST};
 use crate::chain::Felt;
 use crate::command::{Applied, Rejection, Reply};
 use crate::ids::{JobId, WorkerId};
@@ -229,8 +229,7 @@ impl Applier<'_> {
                 self.disconnect_run(job, attempt, error)?;
                 continue;
             }
-            self.count_lost(id, job);
-            self.attempt_failed(job, attempt, Cause::WorkerLost, error, Some(0))?;
+            self.end_attempt(job, attempt, id, End::Lost { error, cause: Cause::WorkerLost })?;
         }
         Ok(())
     }

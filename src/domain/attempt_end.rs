@@ -1,0 +1,243 @@
+//! What follows when an attempt ends without a result, and which time a job pays for. [`crate::bill`] has the amounts.
+//!
+//! Everything here is pure, and each function lists its rules in their order of precedence. `apply` carries out the
+//! [`Decision`]. All of it enters the state's hash, so a changed rule needs a new feature level.
+
+use crate::checkpoints::{BUDGET_USED, MAX_PRICE_USED};
+use crate::container::IMAGE_UNAVAILABLE;
+use crate::job::{Cause, JobError};
+use crate::reputation::Fact;
+use crate::retry_delay::retry_delay_ms;
+use crate::run::Run;
+use crate::{Job, Timestamp};
+
+/// The error code of a job whose worker went offline.
+pub(crate) const LOST: &str = "worker_lost";
+
+/// Delay after a returned assignment, so that a full worker is not asked in a tight loop.
+const RETURNED_DELAY_MS: u64 = 200;
+
+/// What the code of a failure means. In messages, codes are strings.
+#[derive(Clone, Copy, Debug)]
+pub struct FailureKind {
+    /// How the worker is rated, for a command of its own and for a client's container.
+    pub rating: Option<Fact>,
+    pub rating_in_container: Option<Fact>,
+    /// A metered job pays for it.
+    pub is_paid: bool,
+    pub has_exit_code: bool,
+    /// The run has lost its worker. That uses no attempt if the run has saved a checkpoint.
+    pub loses_worker: bool,
+    /// The worker does not suspect its own machine because of it.
+    pub is_blameless: bool,
+}
+
+const BY_WORKER: FailureKind = FailureKind {
+    rating: Some(Fact::FailedByWorker),
+    rating_in_container: Some(Fact::FailedByWorker),
+    is_paid: false,
+    has_exit_code: false,
+    loses_worker: false,
+    is_blameless: false,
+};
+const BY_CONTAINER: FailureKind = FailureKind { rating_in_container: Some(Fact::FailedByJob), ..BY_WORKER };
+const BY_JOB: FailureKind = FailureKind { rating: Some(Fact::FailedByJob), ..BY_CONTAINER };
+const STOPPED: FailureKind = FailureKind { rating: None, rating_in_container: None, is_blameless: true, ..BY_WORKER };
+
+pub const FAILURES: [(&[&str], FailureKind); 13] = [
+    (&["exit_code", "signal"], FailureKind { is_paid: true, has_exit_code: true, ..BY_JOB }),
+    (&["out_of_memory"], FailureKind { is_paid: true, has_exit_code: true, ..BY_CONTAINER }),
+    (&["timeout"], FailureKind { is_paid: true, rating: Some(Fact::TimedOut), ..BY_JOB }),
+    (&["too_many_processes", "disk_limit", "container_start", "no_output"], BY_CONTAINER),
+    (&[IMAGE_UNAVAILABLE], FailureKind { rating_in_container: None, ..BY_WORKER }),
+    (&["input_not_found", "input_refused", "input_mismatch", "input_unreachable", "input_forbidden"], BY_JOB),
+    (&["wasm_payload", "wasm_invalid", "wasm_trap", "wasm_out_of_fuel", "wasm_out_of_memory"], BY_JOB),
+    (&["input_damaged", "output_too_large", "http_status"], BY_JOB),
+    (&["module_unknown"], FailureKind { is_blameless: true, ..BY_JOB }),
+    (&["cancelled"], STOPPED),
+    (&["worker_stopping"], FailureKind { loses_worker: true, ..STOPPED }),
+    (&["lease_lost"], FailureKind { loses_worker: true, is_blameless: true, ..BY_WORKER }),
+    (&[LOST, "worker_restarted", "worker_forgot", "lease_expired"], FailureKind { loses_worker: true, ..BY_WORKER }),
+];
+
+impl FailureKind {
+    /// An unknown code counts as the worker's fault: otherwise it could invent one.
+    pub fn of(code: &str) -> Self {
+        FAILURES.iter().find(|(codes, _)| codes.contains(&code)).map_or(BY_WORKER, |(_, kind)| *kind)
+    }
+}
+
+pub(crate) enum End {
+    /// The worker reports a failure. With `duration_ms`, it asks a metered job to pay for that time.
+    Failed { error: JobError, is_retryable: bool, duration_ms: Option<u64> },
+    /// The lease has expired, or the worker is gone.
+    Lost { error: JobError, cause: Cause },
+    /// The worker gives the job back, or may no longer run it.
+    Returned,
+    /// The worker is offline, and another one gets its place.
+    Replaced,
+}
+
+/// What a decision needs besides the job.
+pub(crate) struct Facts<'a> {
+    pub now: Timestamp,
+    /// The worker's word is enough for an exit code that the client has declared final: it is no new key in an open
+    /// cluster.
+    pub is_believed: bool,
+    /// Whether another worker could run the job. This reads all workers.
+    pub has_other_worker: &'a dyn Fn() -> bool,
+}
+
+pub(crate) struct Decision {
+    pub next: Next,
+    pub uses: Uses,
+    /// Replaces the job's error.
+    pub error: Option<JobError>,
+    /// The time that the job pays the run for.
+    pub paid_ms: Option<u64>,
+}
+
+pub(crate) enum Next {
+    Retry {
+        cause: Cause,
+        delay_ms: u64,
+    },
+    /// A retry at once, from the checkpoint before the newest.
+    EarlierCheckpoint,
+    /// The award that replaces the run follows in the same step.
+    Award,
+    /// The error is the run's vote.
+    Vote,
+    Fail(Cause),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Uses {
+    Nothing,
+    Attempt,
+    /// One of the attempts that strangers may waste on a checked job. They are not the job's own.
+    StrangersAttempt,
+}
+
+impl Decision {
+    fn new(next: Next, uses: Uses, error: Option<JobError>) -> Self {
+        Self { next, uses, error, paid_ms: None }
+    }
+
+    fn without_budget(why: &str) -> Self {
+        let detail = format!("{why}: a new job can continue from the checkpoint, with --resume-from");
+        Self::new(Next::Fail(Cause::Failed), Uses::Nothing, Some(JobError { code: BUDGET_USED.to_owned(), detail }))
+    }
+}
+
+pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decision {
+    match end {
+        End::Failed { error, is_retryable, duration_ms } => {
+            // A stranger's run of a checked job is paid only for a result that passes.
+            let asked_ms = duration_ms.filter(|_| FailureKind::of(&error.code).is_paid && job.lot().is_none());
+            match asked_ms.and_then(|ms| metered_ms(job, ms, facts.now)) {
+                Some(ms) => Decision { paid_ms: Some(ms), ..after_paid_failure(job, run, error, ms) },
+                None => after_unpaid_failure(job, run, error, is_retryable, facts),
+            }
+        }
+        End::Lost { error, cause } => retry_or_fail(job, run, error, cause, Some(0)),
+        End::Returned if let Some(why) = job.budget_obstacle() => Decision::without_budget(why),
+        End::Returned if job.spec.is_streamed() => {
+            let detail = "the worker or its server stopped during the answer".to_owned();
+            retry_or_fail(job, run, JobError { code: LOST.to_owned(), detail }, Cause::WorkerLost, None)
+        }
+        End::Returned => {
+            Decision::new(Next::Retry { cause: Cause::Declined, delay_ms: RETURNED_DELAY_MS }, Uses::Nothing, None)
+        }
+        End::Replaced => Decision::new(Next::Award, uses(job, run, LOST), None),
+    }
+}
+
+/// A metered job has failed by itself. Only another checkpoint is worth a further attempt.
+fn after_paid_failure(job: &Job, run: &Run, error: JobError, paid_ms: u64) -> Decision {
+    let is_timeout = error.code == "timeout";
+    if is_timeout && job.time_limit_ms(run) < job.spec.timeout_ms() {
+        return Decision::without_budget(MAX_PRICE_USED);
+    }
+    let mut charged = job.clone();
+    charged.record_paid_time(paid_ms);
+    if !is_timeout && may_fall_back(&charged, run) {
+        return Decision::new(Next::EarlierCheckpoint, Uses::Nothing, Some(error));
+    }
+    retry_or_fail(job, run, error, Cause::Failed, None)
+}
+
+/// A worker that says that no retry can help may be wrong, or lie. So the job ends only if a second worker confirms it,
+/// or if no other worker can be asked. Until then its history has [`Cause::Failed`], with the job pending after it.
+fn after_unpaid_failure(job: &Job, run: &Run, error: JobError, is_retryable: bool, facts: &Facts<'_>) -> Decision {
+    let is_final_exit = job.spec.is_exit_final() && error.code == "exit_code";
+    let is_retryable = is_retryable && !is_final_exit;
+    if uses(job, run, &error.code) == Uses::Nothing {
+        return retry_or_fail(job, run, error, Cause::Retry, Some(0));
+    }
+    if error.code == "input_refused" && may_fall_back(job, run) {
+        return Decision::new(Next::EarlierCheckpoint, Uses::Nothing, Some(error));
+    }
+    // With redundancy a single worker cannot end a job.
+    if job.spec.redundancy > 1 && !is_retryable {
+        return Decision::new(Next::Vote, Uses::Nothing, Some(error));
+    }
+    let is_confirmed = || job.given_up_by().iter().any(|other| *other != run.award.worker);
+    let is_hopeless =
+        (is_final_exit && facts.is_believed) || (!is_retryable && (is_confirmed() || !(facts.has_other_worker)()));
+    let failures = job.failures.saturating_add(1);
+    let is_retried = !is_hopeless && !job.spec.is_streamed() && failures < job.failures_max();
+    let cause = if is_retried && is_retryable { Cause::Retry } else { Cause::Failed };
+    let delay_ms = is_retried.then(|| retry_delay_ms(&job.spec.retry, job.id, job.rounds(failures)));
+    let paid_ms = closed_stream_ms(job).filter(|_| error.code == "timeout");
+    Decision { paid_ms, ..retry_or_fail(job, run, error, cause, delay_ms) }
+}
+
+/// `delay_ms` is `None` if the failure itself allows no further attempt.
+fn retry_or_fail(job: &Job, run: &Run, error: JobError, cause: Cause, delay_ms: Option<u64>) -> Decision {
+    let uses = uses(job, run, &error.code);
+    let has_attempts = job.failures.saturating_add((uses == Uses::Attempt).into()) < job.failures_max();
+    let next = match delay_ms.filter(|_| has_attempts && !job.spec.is_streamed()) {
+        // No stranger can end or delay a checked job.
+        _ if uses == Uses::StrangersAttempt => {
+            Next::Retry { cause: if cause == Cause::Failed { Cause::Retry } else { cause }, delay_ms: 0 }
+        }
+        None => Next::Fail(cause),
+        Some(_) if let Some(why) = job.budget_obstacle() => return Decision::without_budget(why),
+        Some(delay_ms) => Next::Retry { cause, delay_ms },
+    };
+    Decision::new(next, uses, Some(error))
+}
+
+fn uses(job: &Job, run: &Run, code: &str) -> Uses {
+    match job.lot() {
+        Some(_) => Uses::StrangersAttempt,
+        None if job.has_saved(run.attempt) && FailureKind::of(code).loses_worker => Uses::Nothing,
+        None => Uses::Attempt,
+    }
+}
+
+/// Whether the newest checkpoint may have caused a failure, and the job can pay for a start from the one before.
+fn may_fall_back(job: &Job, run: &Run) -> bool {
+    let newest = job.spec.checkpoints().last();
+    newest.is_some_and(|it| it.attempt != run.attempt && !it.is_suspect) && job.budget_obstacle().is_none()
+}
+
+/// The time that a metered job pays for a result, a checkpoint or a failure: the smaller of the worker's and the log's.
+pub(crate) fn metered_ms(job: &Job, reported_ms: u64, now: Timestamp) -> Option<u64> {
+    let run = job.runs.first().filter(|_| job.spec.is_metered())?;
+    let logged_ms = run.voted_at().unwrap_or(now).since(run.award.assigned_at);
+    Some(reported_ms.min(logged_ms).min(job.time_limit_ms(run)))
+}
+
+/// The time that a job pays for if a cancel or its deadline ends it. A run is free if its worker has not started it, or
+/// is offline. `result_ms` is the time of a result whose output is still being copied.
+pub(crate) fn interrupted_ms(job: &Job, result_ms: Option<u64>, now: Timestamp) -> Option<u64> {
+    let run = job.runs_in_force().next().filter(|_| job.lot().is_none())?;
+    let ran_ms = now.since(run.award.started_at?);
+    closed_stream_ms(job).or_else(|| metered_ms(job, result_ms.unwrap_or(ran_ms), now))
+}
+
+fn closed_stream_ms(job: &Job) -> Option<u64> {
+    (job.spec.is_streamed() && !job.spec.is_metered()).then(|| job.spec.timeout_ms())
+}
