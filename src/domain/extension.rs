@@ -95,7 +95,6 @@ pub enum JobExtension {
     /// See [`super::models`].
     Model(Box<ModelRequest>),
 
-    // Only `apply` adds the following ones.
     Checking(Box<Checking>),
     CheckOf(Box<CheckOf>),
     /// The attempts that were awarded to trusted workers.
@@ -110,50 +109,67 @@ pub enum JobExtension {
     Streamed,
 }
 
-impl JobExtension {
-    /// The field of a submission that sets it.
-    pub fn field(&self) -> &'static str {
-        match self {
-            Self::Name(_) => "name",
-            Self::DisconnectGraceSecs(_) => "disconnect_grace_secs",
-            Self::AllowsFailedParents => "allow_failed_parents",
-            Self::ExitIsFinal => "retry.exit_is_final",
-            Self::OutputsOf(all) if all.iter().any(OutputsOf::is_input) => "input_of",
+/// Who adds an extension to a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Client,
+    /// The node that proposes the submission.
+    Node,
+    Apply,
+}
 
-            Self::Attachments(_) | Self::OutputsOf(_) => "files",
-            Self::After(_) | Self::Released(_) | Self::EndedParents(_) => "after",
-            Self::Env(_) => "env",
-            Self::SecretNames(_) | Self::SecretsFile(_) => "secrets",
-            Self::Resources(_) | Self::GpuModel(_) => "resources",
-            Self::Container(_) => "image",
-            Self::ImageOptions(options) if options.image_defaults => "image_defaults",
-            Self::ImageOptions(_) => "entrypoint",
-            Self::Workers(_) | Self::TrustedRuns(_) => "requirements.workers",
-            Self::Check(_) | Self::Checking(_) | Self::CheckOf(_) => "check",
-            Self::ExtraRuns(_) => "redundancy",
-            Self::InputKept => "payload",
-            Self::SaveEverySecs(_) | Self::Saving(_) => "save_every_secs",
-            Self::ResumeFrom(_) => "resume_from",
-            Self::Shared(_) => "shared",
-            Self::Model(_) | Self::Streamed => "model",
-            Self::Metered | Self::UsedMs(_) => "metered",
+impl JobExtension {
+    /// The field of a submission that it belongs to, the feature level that added it, and who adds it.
+    fn declaration(&self) -> (&'static str, u32, Origin) {
+        use Origin::{Apply, Client, Node};
+        match self {
+            Self::Name(_) => ("name", EXTENSIONS, Client),
+            Self::DisconnectGraceSecs(_) => ("disconnect_grace_secs", EXTENSIONS, Client),
+            Self::Attachments(all) if all.iter().any(Attachment::is_project) => ("files", MARKET, Client),
+            Self::Attachments(_) => ("files", EXTENSIONS, Client),
+            Self::Env(_) => ("env", EXTENSIONS, Client),
+            Self::SecretNames(_) => ("secrets", EXTENSIONS, Client),
+            Self::SecretsFile(_) => ("secrets", EXTENSIONS, Node),
+            Self::Resources(_) | Self::GpuModel(_) => ("resources", EXTENSIONS, Client),
+            Self::Container(_) => ("image", EXTENSIONS, Client),
+            Self::After(_) => ("after", EXTENSIONS, Client),
+            Self::OutputsOf(all) if all.iter().any(OutputsOf::is_input) => ("input_of", MARKET, Client),
+            Self::OutputsOf(all) if all.iter().any(|of| of.jobs.is_empty()) => ("files", MARKET, Client),
+            Self::OutputsOf(_) => ("files", EXTENSIONS, Client),
+            Self::Released(_) => ("after", EXTENSIONS, Apply),
+            Self::EndedParents(_) => ("after", MARKET, Node),
+            Self::Workers(_) => ("requirements.workers", MARKET, Client),
+            Self::Check(_) => ("check", MARKET, Client),
+            Self::Metered => ("metered", MARKET, Client),
+            Self::AllowsFailedParents => ("allow_failed_parents", MARKET, Client),
+            Self::ExitIsFinal => ("retry.exit_is_final", MARKET, Client),
+            Self::ImageOptions(options) if options.image_defaults => ("image_defaults", MARKET, Client),
+            Self::ImageOptions(_) => ("entrypoint", MARKET, Client),
+            Self::SaveEverySecs(_) => ("save_every_secs", MARKET, Client),
+            Self::ResumeFrom(_) => ("resume_from", MARKET, Client),
+            Self::Shared(_) => ("shared", MARKET, Client),
+            Self::Model(_) => ("model", MARKET, Client),
+            Self::Checking(_) | Self::CheckOf(_) => ("check", MARKET, Apply),
+            Self::TrustedRuns(_) => ("requirements.workers", MARKET, Apply),
+            Self::ExtraRuns(_) => ("redundancy", MARKET, Apply),
+            Self::InputKept => ("payload", MARKET, Apply),
+            Self::UsedMs(_) => ("metered", MARKET, Apply),
+            Self::Saving(_) => ("save_every_secs", MARKET, Apply),
+            Self::Streamed => ("model", MARKET, Apply),
         }
     }
 
-    /// Whether two submissions that differ in it are different jobs.
-    pub fn is_in_fingerprint(&self) -> bool {
-        match self {
-            Self::Name(_) | Self::SecretsFile(_) | Self::Released(_) | Self::EndedParents(_) | Self::UsedMs(_) => false,
-            Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => false,
-            Self::After(_) | Self::OutputsOf(_) | Self::Workers(_) | Self::Check(_) => true,
-            Self::DisconnectGraceSecs(_) | Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) => true,
-            Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) | Self::Metered => true,
+    pub fn field(&self) -> &'static str {
+        self.declaration().0
+    }
 
-            Self::AllowsFailedParents | Self::ExitIsFinal | Self::ImageOptions(_) => true,
-            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Shared(_) => true,
-            Self::Saving(_) | Self::Streamed => false,
-            Self::Model(_) => true,
-        }
+    pub fn origin(&self) -> Origin {
+        self.declaration().2
+    }
+
+    /// Whether two submissions that differ in it are different jobs. A name is only a label.
+    pub fn is_in_fingerprint(&self) -> bool {
+        self.origin() == Origin::Client && !matches!(self, Self::Name(_))
     }
 
     /// Bytes of the client's data in it. They count towards the backlog's size, and stay out of the history.
@@ -184,20 +200,7 @@ impl JobExtension {
 
 impl Extension for JobExtension {
     fn level(&self) -> u32 {
-        match self {
-            Self::Attachments(all) if all.iter().any(Attachment::is_project) => MARKET,
-            Self::OutputsOf(all) if all.iter().any(|of| of.is_input() || of.jobs.is_empty()) => MARKET,
-
-            Self::Name(_) | Self::DisconnectGraceSecs(_) => EXTENSIONS,
-            Self::Attachments(_) | Self::Env(_) | Self::SecretNames(_) | Self::SecretsFile(_) => EXTENSIONS,
-            Self::Resources(_) | Self::GpuModel(_) | Self::Container(_) => EXTENSIONS,
-            Self::After(_) | Self::OutputsOf(_) | Self::Released(_) => EXTENSIONS,
-            Self::EndedParents(_) | Self::Workers(_) | Self::Check(_) | Self::Checking(_) => MARKET,
-            Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => MARKET,
-            Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => MARKET,
-            Self::ImageOptions(_) | Self::Model(_) | Self::Streamed => MARKET,
-            Self::SaveEverySecs(_) | Self::ResumeFrom(_) | Self::Saving(_) | Self::Shared(_) => MARKET,
-        }
+        self.declaration().1
     }
 }
 

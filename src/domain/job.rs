@@ -19,7 +19,7 @@ use super::auction::PackedEvidence;
 use super::boxed_default::{BoxedDefault, StaticDefault};
 use super::callback::Callback;
 use super::chain::SettlementTerms;
-use super::extension::{Extension, JobExtension, find_extension, serde_with_extensions};
+use super::extension::{Extension, JobExtension, Origin, find_extension, serde_with_extensions};
 use super::feature_level::EXTENSIONS;
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::price_limit::Escalation;
@@ -125,6 +125,14 @@ impl JobSpec {
 
     pub fn remove_extensions(&mut self, is_removed: impl Fn(&JobExtension) -> bool) {
         self.extensions = std::mem::take(&mut self.extensions).into_iter().filter(|it| !is_removed(it)).collect();
+    }
+
+    /// The specification without what `apply` has added.
+    #[must_use]
+    pub fn as_submitted(&self) -> Self {
+        let mut spec = self.clone();
+        spec.remove_extensions(|extension| extension.origin() == Origin::Apply);
+        spec
     }
 
     pub fn name(&self) -> Option<&str> {

@@ -16,7 +16,7 @@ use super::check::{Check, Judge};
 use super::command::{Command, Complete, Fail, Submit};
 use super::dependencies::{OutputsOf, PARENTS_MAX};
 use super::disconnect_grace::GRACE_MAX_SECS;
-use super::extension::{JobExtension, WorkerExtension};
+use super::extension::{JobExtension, Origin, WorkerExtension};
 use super::files::Attachment;
 use super::files::{ATTACHMENTS_MAX, ENV_BYTES, is_attachment_name, is_variable_name};
 use super::ids::Digest;
@@ -319,10 +319,9 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
             };
             all.iter().all(is_valid) && all.iter().map(|of| of.jobs.len().max(1)).sum::<usize>() <= PARENTS_MAX
         }
-        // Only `apply` adds these.
-        JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => false,
-        JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => false,
-        JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => false,
+        JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => true,
+        JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
+        JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
         JobExtension::ResumeFrom(_) => true,
@@ -336,7 +335,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
 
         JobExtension::Container(container) => container.invalid_field().is_none(),
     };
-    ensure(is_valid, || format!("{} is beyond its limits", extension.field()))
+    ensure(is_valid && extension.origin() != Origin::Apply, || format!("{} is beyond its limits", extension.field()))
 }
 
 fn requirements(requirements: &Requirements) -> CheckResult {

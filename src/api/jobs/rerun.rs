@@ -54,7 +54,7 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
 fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit, Problem> {
     let spec = spec_for_others(job, tag);
     check_level(&spec, level)?;
-    if spec.check_of().is_some() {
+    if job.spec.check_of().is_some() {
         return Err(Problem::new(Code::JobIsCheck, format!("job {} is a check, which cannot run again", job.id)));
     }
     let is_inline = spec.input.uri.is_none();
@@ -76,14 +76,7 @@ fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit,
 }
 
 fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
-    use JobExtension::{Checking, ExtraRuns, InputKept, Released, Saving, Streamed, TrustedRuns, UsedMs};
-    let mut spec = JobSpec { deadline: None, tags: vec![tag.to_owned()], ..job.spec.clone() };
-    spec.remove_extensions(|it| {
-        matches!(
-            it,
-            Released(_) | Checking(_) | TrustedRuns(_) | ExtraRuns(_) | InputKept | UsedMs(_) | Saving(_) | Streamed
-        )
-    });
+    let mut spec = JobSpec { deadline: None, tags: vec![tag.to_owned()], ..job.spec.as_submitted() };
     let mut choice = spec.workers().cloned().unwrap_or_default();
     // The result also rests on the checkpoints that were paid for.
     choice.except.extend(job.bill().iter().flat_map(|bill| &bill.lines).map(|line| line.run.award.worker));
