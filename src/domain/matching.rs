@@ -1,7 +1,7 @@
 //! Whether a worker meets the requirements of a job.
 //!
-//! [`misfits`] lists each unmet requirement with the wanted and the offered value. [`fits`] only says whether there
-//! are any, which is faster for many jobs and workers.
+//! One function, [`walk`], has all conditions. [`misfits`] lists each unmet one with the wanted and the offered value.
+//! [`fits`] stops at the first and formats no text, which is faster for many jobs and workers.
 //!
 //! To win a job, a worker must also accept the way in which the job pays, and be able to give its image a GPU
 //! ([`obstacles`], [`may_win`]). Only the auction checks this, so nodes of earlier releases accept the same awards.
@@ -10,6 +10,11 @@
 //! without it only the capabilities are checked.
 //!
 //! Absent: `preferred_regions` is not a requirement. It counts in the score of an offer.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use serde::de::value::{Error, StrDeserializer};
+use serde::{Deserialize, Serialize};
 
 use super::container::NO_IMAGE_GPUS;
 use super::encoding::encode;
@@ -22,10 +27,50 @@ use super::worker::Worker;
 /// The feature of workers that take only jobs which are settled on chain.
 pub const ONLY_SETTLED: &str = "only_settled";
 
+/// Named as in the REST API. `Type` is the job type, and `Input` the URI scheme of the input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Requirement {
+    Type,
+    Input,
+    Workers,
+    Files,
+    Image,
+    Shared,
+    SaveEverySecs,
+    Model,
+    Env,
+    Secrets,
+    Resources,
+    GpuModel,
+    MinCpuCores,
+    MinRamGb,
+    MinGpuMemoryGb,
+    MinReputation,
+    RequiredFrameworks,
+    MaxWorkerLoad,
+    MaxNetworkLatencyMs,
+    PayoutAddress,
+    Settlement,
+    Metered,
+}
+
+impl Requirement {
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::deserialize(StrDeserializer::<Error>::new(name)).ok()
+    }
+}
+
+impl std::fmt::Display for Requirement {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.serialize(out)
+    }
+}
+
 /// A requirement that a worker does not meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnmetRequirement {
-    pub requirement: &'static str,
+    pub requirement: Requirement,
     pub wanted: String,
     pub offered: String,
 }
@@ -38,57 +83,66 @@ pub struct CurrentLoad {
     pub rtt_us: Option<u32>,
 }
 
-/// The requirements of `spec` that `worker` does not meet.
-///
-/// They are named as in the REST API; `type` is the job type, `input` the URI scheme of the input.
-pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Vec<UnmetRequirement> {
-    let has = &worker.capabilities;
-    let misfit = |requirement, wanted, offered: String| {
-        let offered = if offered.is_empty() { "none".to_owned() } else { offered };
-        UnmetRequirement { requirement, wanted, offered }
-    };
-    let mut lacking = Vec::new();
+/// Formats the wanted and the offered value.
+type Texts<'a> = &'a dyn Fn() -> (String, String);
+
+/// Passes each unmet requirement to `visit`, until that breaks.
+fn walk(
+    spec: &JobSpec,
+    worker: &Worker,
+    live: Option<CurrentLoad>,
+    mut visit: impl FnMut(Requirement, Texts<'_>) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let (needs, has) = (&spec.requirements, &worker.capabilities);
     if !has.job_types.contains(&spec.kind) {
-        lacking.push(misfit("type", spec.kind.clone(), has.job_types.join(", ")));
+        visit(Requirement::Type, &|| (spec.kind.clone(), has.job_types.join(", ")))?;
     }
-    if let Some(scheme) = unfetchable(spec, worker) {
-        let wanted = format!("fetches {scheme} references");
-        lacking.push(misfit("input", wanted, has.input_schemes.join(", ")));
+    if let Some(scheme) = spec.input.scheme().filter(|scheme| !has.input_schemes.iter().any(|known| known == scheme)) {
+        visit(Requirement::Input, &|| (format!("fetches {scheme} references"), has.input_schemes.join(", ")))?;
     }
     if let Some((wanted, offered)) = spec.objection_to(worker) {
-        lacking.push(misfit("workers", wanted.to_owned(), offered.to_owned()));
+        visit(Requirement::Workers, &|| (wanted.to_owned(), offered.to_owned()))?;
     }
-    let refused = has.refused_inputs(spec).into_iter().chain(has.lacking_resources(spec));
-    lacking.extend(refused.map(|(field, wanted, offered)| misfit(field, wanted, offered)));
-    for Shortage { requirement, wanted, offered, unit } in shortages(spec, worker) {
-        lacking.push(misfit(requirement, format!("at least {wanted}{unit}"), format!("{offered}{unit}")));
+    for (requirement, wanted, offered) in has.refused_inputs(spec).into_iter().chain(has.lacking_resources(spec)) {
+        visit(requirement, &|| (wanted.clone(), offered.clone()))?;
     }
-    let missing: Vec<&str> = missing_frameworks(spec, worker).collect();
-    if !missing.is_empty() {
-        lacking.push(misfit("required_frameworks", missing.join(", "), has.frameworks.join(", ")));
+    for (requirement, wanted, offered, unit) in amounts(spec, worker) {
+        if offered < wanted {
+            visit(requirement, &|| (format!("at least {wanted}{unit}"), format!("{offered}{unit}")))?;
+        }
     }
-    if let Some(load) = live.filter(|live| overloaded(spec, live)).map(|live| live.load_permille) {
-        let most = spec.requirements.max_worker_load_permille;
-        lacking.push(misfit("max_worker_load", permille(most), permille(load)));
+    let missing = needs.required_frameworks.iter().filter(|name| !has.frameworks.contains(name)).map(String::as_str);
+    if missing.clone().next().is_some() {
+        let wanted = || Vec::from_iter(missing.clone()).join(", ");
+        visit(Requirement::RequiredFrameworks, &|| (wanted(), has.frameworks.join(", ")))?;
     }
-    if let Some(rtt) = live.filter(|live| too_far(spec, live)).map(|live| live.rtt_us) {
-        let most = spec.requirements.max_network_latency_ms;
-        let measured = rtt.map_or_else(|| "not measured".to_owned(), |us| format!("{} ms", us.div_ceil(1_000)));
-        lacking.push(misfit("max_network_latency_ms", format!("at most {most} ms"), measured));
+    let Some(CurrentLoad { load_permille, rtt_us }) = live else { return Continue(()) };
+    if (1..load_permille).contains(&needs.max_worker_load_permille) {
+        visit(Requirement::MaxWorkerLoad, &|| (permille(needs.max_worker_load_permille), permille(load_permille)))?;
     }
-    lacking
+    let most_ms = needs.max_network_latency_ms;
+    if most_ms > 0 && rtt_us.is_none_or(|us| us.div_ceil(1_000) > most_ms) {
+        let measured = || rtt_us.map_or_else(|| "not measured".to_owned(), |us| format!("{} ms", us.div_ceil(1_000)));
+        visit(Requirement::MaxNetworkLatencyMs, &|| (format!("at most {most_ms} ms"), measured()))?;
+    }
+    Continue(())
+}
+
+/// The requirements of `spec` that `worker` does not meet.
+pub fn misfits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> Vec<UnmetRequirement> {
+    let mut unmet = Vec::new();
+    let _ = walk(spec, worker, live, |requirement, texts| {
+        let (wanted, offered) = texts();
+        let offered = if offered.is_empty() { "none".to_owned() } else { offered };
+        unmet.push(UnmetRequirement { requirement, wanted, offered });
+        Continue(())
+    });
+    unmet
 }
 
 /// Whether [`misfits`] is empty, without building the list.
 pub fn fits(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bool {
-    worker.capabilities.job_types.contains(&spec.kind)
-        && spec.objection_to(worker).is_none()
-        && unfetchable(spec, worker).is_none()
-        && worker.capabilities.refused_inputs(spec).is_empty()
-        && worker.capabilities.lacking_resources(spec).is_none()
-        && shortages(spec, worker).next().is_none()
-        && missing_frameworks(spec, worker).next().is_none()
-        && live.is_none_or(|live| !overloaded(spec, &live) && !too_far(spec, &live))
+    walk(spec, worker, live, |_, _| Break(())).is_continue()
 }
 
 /// Everything that prevents `worker` from winning a job: unmet requirements, and the way in which the job pays.
@@ -102,18 +156,12 @@ pub fn obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> 
 
 /// Number of [`obstacles`], in a fraction of the time.
 pub fn count_obstacles(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> usize {
-    let one = [
-        !worker.capabilities.job_types.contains(&spec.kind),
-        unfetchable(spec, worker).is_some(),
-        spec.objection_to(worker).is_some(),
-        worker.capabilities.lacking_resources(spec).is_some(),
-        missing_frameworks(spec, worker).next().is_some(),
-        live.is_some_and(|live| overloaded(spec, &live)),
-        live.is_some_and(|live| too_far(spec, &live)),
-        auction_obstacle(spec, worker).is_some(),
-    ];
-    let refused_inputs = worker.capabilities.refused_inputs(spec).len();
-    shortages(spec, worker).count() + refused_inputs + one.into_iter().filter(|lacks| *lacks).count()
+    let mut count = usize::from(auction_obstacle(spec, worker).is_some());
+    let _ = walk(spec, worker, live, |_, _| {
+        count += 1;
+        Continue(())
+    });
+    count
 }
 
 /// Whether [`obstacles`] is empty, without building the list.
@@ -122,16 +170,16 @@ pub fn may_win(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bo
 }
 
 /// The requirement, and its wanted and offered values.
-fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(&'static str, &'static str, &'static str)> {
+fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(Requirement, &'static str, &'static str)> {
     let has = &worker.capabilities;
     if spec.settlement.is_some() && !has.payout_address.is_some_and(|address| address.is_address()) {
-        Some(("payout_address", "an account on chain to be paid to", "none"))
+        Some((Requirement::PayoutAddress, "an account on chain to be paid to", "none"))
     } else if spec.settlement.is_none() && has.has_feature(ONLY_SETTLED) {
-        Some(("settlement", "a worker that takes unsettled jobs", "price.only_settled"))
+        Some((Requirement::Settlement, "a worker that takes unsettled jobs", "price.only_settled"))
     } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
-        Some(("metered", "prices by the hour", "none"))
+        Some((Requirement::Metered, "prices by the hour", "none"))
     } else if spec.container().and(spec.resources()).is_some_and(|it| it.gpus > 0) && has.has_feature(NO_IMAGE_GPUS) {
-        Some(("resources", "GPUs in a container", "an engine that cannot use them"))
+        Some((Requirement::Resources, "GPUs in a container", "an engine that cannot use them"))
     } else {
         None
     }
@@ -191,44 +239,16 @@ pub fn class(spec: &JobSpec) -> Class {
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// The URI scheme of the job's input, if the worker cannot download it.
-fn unfetchable<'a>(spec: &'a JobSpec, worker: &Worker) -> Option<&'a str> {
-    spec.input.scheme().filter(|scheme| !worker.capabilities.input_schemes.iter().any(|known| known == scheme))
-}
-
-struct Shortage {
-    requirement: &'static str,
-    wanted: u64,
-    offered: u64,
-    unit: &'static str,
-}
-
-fn shortages(spec: &JobSpec, worker: &Worker) -> impl Iterator<Item = Shortage> {
+/// The requirements that are minimums, each with the wanted and the offered amount and its unit.
+fn amounts(spec: &JobSpec, worker: &Worker) -> [(Requirement, u64, u64, &'static str); 4] {
     let (needs, has) = (&spec.requirements, &worker.capabilities);
     let size = |mb| if mb > 0 && has.reserves() { nominal_mb(mb) } else { mb };
-    let amounts = [
-        ("min_cpu_cores", needs.min_cpu_cores.into(), has.cpu_cores.into(), ""),
-        ("min_ram_gb", size(needs.min_ram_mb), has.ram_mb, " MB"),
-        ("min_gpu_memory_gb", size(needs.min_gpu_memory_mb), has.gpu_memory_mb, " MB"),
-        ("min_reputation", needs.min_reputation.max(FLOOR).into(), worker.reputation.into(), ""),
-    ];
-    let short = amounts.into_iter().filter(|(_, wanted, offered, _)| offered < wanted);
-    short.map(|(requirement, wanted, offered, unit)| Shortage { requirement, wanted, offered, unit })
-}
-
-fn missing_frameworks<'a>(spec: &'a JobSpec, worker: &'a Worker) -> impl Iterator<Item = &'a str> {
-    let missing = |name: &&String| !worker.capabilities.frameworks.contains(*name);
-    spec.requirements.required_frameworks.iter().filter(missing).map(String::as_str)
-}
-
-fn overloaded(spec: &JobSpec, live: &CurrentLoad) -> bool {
-    let most = spec.requirements.max_worker_load_permille;
-    most > 0 && live.load_permille > most
-}
-
-fn too_far(spec: &JobSpec, live: &CurrentLoad) -> bool {
-    let most = spec.requirements.max_network_latency_ms;
-    most > 0 && live.rtt_us.is_none_or(|us| u64::from(us) > u64::from(most) * 1_000)
+    [
+        (Requirement::MinCpuCores, needs.min_cpu_cores.into(), has.cpu_cores.into(), ""),
+        (Requirement::MinRamGb, size(needs.min_ram_mb), has.ram_mb, " MB"),
+        (Requirement::MinGpuMemoryGb, size(needs.min_gpu_memory_mb), has.gpu_memory_mb, " MB"),
+        (Requirement::MinReputation, needs.min_reputation.max(FLOOR).into(), worker.reputation.into(), ""),
+    ]
 }
 
 fn permille(value: u32) -> String {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extension::find_extension;
 use super::job::JobSpec;
+use super::matching::Requirement;
 use super::worker::Capabilities;
 
 /// The feature of workers that reserve resources, and that compare sizes by [`nominal_mb`].
@@ -146,14 +147,14 @@ impl Capabilities {
     }
 
     /// Why even an idle worker could not reserve the job's resources: the field, the wanted and the offered value.
-    pub(crate) fn lacking_resources(&self, spec: &JobSpec) -> Option<(&'static str, String, String)> {
+    pub(crate) fn lacking_resources(&self, spec: &JobSpec) -> Option<(Requirement, String, String)> {
         let wanted = spec.resources()?;
         if !self.reserves() {
-            return Some(("resources", wanted.to_string(), "a version that reserves nothing".to_owned()));
+            return Some((Requirement::Resources, wanted.to_string(), "a version that reserves nothing".to_owned()));
         } else if !self.resources().covers(wanted) {
-            return Some(("resources", wanted.to_string(), self.resources().to_string()));
+            return Some((Requirement::Resources, wanted.to_string(), self.resources().to_string()));
         }
         let model = spec.gpu_model().filter(|model| !is_gpu_model(&self.gpu_model, model))?;
-        Some(("gpu_model", model.to_owned(), self.gpu_model.clone()))
+        Some((Requirement::GpuModel, model.to_owned(), self.gpu_model.clone()))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::auction::{Bid, Bidder};
 use super::ids::{Price, WorkerId};
 use super::job::{Job, JobSpec};
-use super::matching::{CurrentLoad, UnmetRequirement, obstacles};
+use super::matching::{CurrentLoad, Requirement, UnmetRequirement, obstacles};
 use super::reputation::FLOOR;
 use super::worker::Worker;
 
@@ -88,7 +88,7 @@ fn why(job: &Job, ceiling: Option<Price>, bid: &Bid, bidder: Option<&Bidder<'_>>
 /// A change of one requirement that would admit workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    pub requirement: &'static str,
+    pub requirement: String,
     pub wanted: String,
     /// The nearest value that would suffice, in the unit of the field.
     pub would_do: String,
@@ -105,12 +105,12 @@ pub fn single_changes<'a>(
     spec: &JobSpec,
     workers: impl Iterator<Item = (&'a Worker, Option<CurrentLoad>)>,
 ) -> Vec<Change> {
-    let mut found: BTreeMap<&'static str, Nearest> = BTreeMap::new();
+    let mut found: BTreeMap<String, Nearest> = BTreeMap::new();
     for (worker, live) in workers {
         let lacks = obstacles(spec, worker, live);
         let [lack] = lacks.as_slice() else { continue };
         let Some((distance, would_do)) = enough(spec, worker, live, lack) else { continue };
-        let by_value = found.entry(lack.requirement).or_default();
+        let by_value = found.entry(lack.requirement.to_string()).or_default();
         by_value.entry((distance, would_do)).or_insert_with(|| (lack.wanted.clone(), 0)).1 += 1;
     }
     let mut changes: Vec<Change> = found
@@ -120,7 +120,7 @@ pub fn single_changes<'a>(
             Some(Change { requirement, wanted, would_do, workers })
         })
         .collect();
-    changes.sort_by(|a, b| b.workers.cmp(&a.workers).then(a.requirement.cmp(b.requirement)));
+    changes.sort_by(|a, b| b.workers.cmp(&a.workers).then(a.requirement.cmp(&b.requirement)));
     changes.truncate(CHANGES_MAX);
     changes
 }
@@ -134,24 +134,26 @@ fn enough(
 ) -> Option<(u64, String)> {
     let (needs, has) = (&spec.requirements, &worker.capabilities);
     match lack.requirement {
-        "min_cpu_cores" => Some((u64::from(needs.min_cpu_cores.abs_diff(has.cpu_cores)), has.cpu_cores.to_string())),
-        "min_ram_gb" => Some((needs.min_ram_mb.abs_diff(has.ram_mb), gigabytes(has.ram_mb))),
-        "min_gpu_memory_gb" => {
+        Requirement::MinCpuCores => {
+            Some((u64::from(needs.min_cpu_cores.abs_diff(has.cpu_cores)), has.cpu_cores.to_string()))
+        }
+        Requirement::MinRamGb => Some((needs.min_ram_mb.abs_diff(has.ram_mb), gigabytes(has.ram_mb))),
+        Requirement::MinGpuMemoryGb => {
             Some((needs.min_gpu_memory_mb.abs_diff(has.gpu_memory_mb), gigabytes(has.gpu_memory_mb)))
         }
-        "min_reputation" if worker.reputation >= FLOOR => {
+        Requirement::MinReputation if worker.reputation >= FLOOR => {
             Some((u64::from(needs.min_reputation.abs_diff(worker.reputation)), worker.reputation.to_string()))
         }
-        "required_frameworks" => {
+        Requirement::RequiredFrameworks => {
             let missing = |name: &&String| !has.frameworks.contains(*name);
             let count = needs.required_frameworks.iter().filter(missing).count();
             Some((count as u64, format!("without {}", lack.wanted)))
         }
-        "max_worker_load" => {
+        Requirement::MaxWorkerLoad => {
             let load = live?.load_permille;
             Some((u64::from(load), format!("{}.{:03}", load / 1_000, load % 1_000)))
         }
-        "max_network_latency_ms" => {
+        Requirement::MaxNetworkLatencyMs => {
             let ms = live?.rtt_us?.div_ceil(1_000);
             Some((u64::from(ms), ms.to_string()))
         }

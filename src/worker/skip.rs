@@ -1,5 +1,7 @@
 //! The reasons for which a worker does not bid for an announced job.
 
+use ciro_domain::matching::Requirement;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Skip {
     WrongType,
@@ -30,16 +32,20 @@ impl Skip {
         self.code_and_text().1
     }
 
-    /// The reason that stands for a requirement of [`ciro_domain::matching`].
-    pub fn of_requirement(requirement: &str) -> Self {
-        match requirement {
-            "type" => Self::WrongType,
-            "input" | "files" | "env" => Self::Input,
-            "image" => Self::Image,
-            "settlement" => Self::NotSettled,
-            "payout_address" => Self::NoPayoutAddress,
-            "metered" => Self::Metered,
-            _ => Self::Requirements,
+    /// The reason that stands for a [`Requirement`]. A newer node may name one that this worker does not know.
+    pub fn of_requirement(name: &str) -> Self {
+        use Requirement as R;
+        match Requirement::parse(name) {
+            Some(R::Type) => Self::WrongType,
+            Some(R::Input | R::Files | R::Env) => Self::Input,
+            Some(R::Image) => Self::Image,
+            Some(R::Settlement) => Self::NotSettled,
+            Some(R::PayoutAddress) => Self::NoPayoutAddress,
+            Some(R::Metered) => Self::Metered,
+            Some(R::Workers | R::Shared | R::SaveEverySecs | R::Model | R::Secrets | R::Resources | R::GpuModel)
+            | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
+            | Some(R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
+            | None => Self::Requirements,
         }
     }
 

@@ -11,6 +11,7 @@ use crate::dependencies::OutputsOf;
 use crate::extension::find_extension;
 use crate::ids::Digest;
 use crate::job::{Job, JobSpec};
+use crate::matching::Requirement;
 use crate::run::Run;
 use crate::worker::Capabilities;
 
@@ -149,12 +150,12 @@ impl Capabilities {
     }
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
-    pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(&'static str, String, String)> {
+    pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(Requirement, String, String)> {
         let needed = [
-            ("files", TREES, spec.needs_trees()),
-            ("image", IMAGE_OPTIONS, spec.image_options().is_some()),
-            ("shared", super::shared::FEATURE, !spec.shared().is_empty()),
-            ("save_every_secs", checkpoints::FEATURE, spec.saves()),
+            (Requirement::Files, TREES, spec.needs_trees()),
+            (Requirement::Image, IMAGE_OPTIONS, spec.image_options().is_some()),
+            (Requirement::Shared, super::shared::FEATURE, !spec.shared().is_empty()),
+            (Requirement::SaveEverySecs, checkpoints::FEATURE, spec.saves()),
         ];
         if let Some((field, feature, _)) =
             needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))
@@ -163,33 +164,33 @@ impl Capabilities {
         }
 
         if let Some(request) = spec.model().filter(|request| !self.models().names.contains(&request.name)) {
-            return vec![("model", request.name.clone(), self.models().names.join(", "))];
+            return vec![(Requirement::Model, request.name.clone(), self.models().names.join(", "))];
         }
         let none = AcceptedInputs::default();
         let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
         let image = spec.container().map(|container| container.image.as_str());
         if image.is_some() || !accepted.images.is_empty() {
             let is_allowed = image.is_some_and(|image| is_image_allowed(&accepted.images, image));
-            let refusal = || ("image", image.unwrap_or("no image").to_owned(), accepted.images.join(", "));
+            let refusal = || (Requirement::Image, image.unwrap_or("no image").to_owned(), accepted.images.join(", "));
             return (!is_allowed).then(refusal).into_iter().collect();
         } else if spec.extensions.is_empty() {
             return Vec::new();
         }
         let files = (!accepted.attachments && spec.has_files())
-            .then(|| ("files", "a command with {files}".to_owned(), String::new()));
-        let env = refused_names("env", spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
-        let secrets = refused_names("secrets", spec.secret_names().iter(), &accepted.secrets);
+            .then(|| (Requirement::Files, "a command with {files}".to_owned(), String::new()));
+        let env = refused_names(Requirement::Env, spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
+        let secrets = refused_names(Requirement::Secrets, spec.secret_names().iter(), &accepted.secrets);
         let saves = (spec.saves() && !self.has_feature(&checkpoints::feature_of(&spec.kind)))
-            .then(|| ("save_every_secs", "a command with checkpoints = true".to_owned(), String::new()));
+            .then(|| (Requirement::SaveEverySecs, "a command with checkpoints = true".to_owned(), String::new()));
         [files, env, secrets, saves].into_iter().flatten().collect()
     }
 }
 
 fn refused_names<'a>(
-    field: &'static str,
+    field: Requirement,
     wanted: impl Iterator<Item = &'a String>,
     offered: &[String],
-) -> Option<(&'static str, String, String)> {
+) -> Option<(Requirement, String, String)> {
     let refused: Vec<&str> = wanted.filter(|name| !offered.contains(name)).map(String::as_str).collect();
     (!refused.is_empty()).then(|| (field, refused.join(", "), offered.join(", ")))
 }

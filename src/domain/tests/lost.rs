@@ -39,7 +39,11 @@ fn lost_bids_are_explained_the_cheapest_first() {
     let job = state.job(job(1)).unwrap();
     let told = lost(job, Some(Price(10)), &bids.iter().collect::<Vec<_>>(), &bidders);
     assert_eq!(told.len(), BIDS_MAX);
-    assert!(matches!(&told[0].why, Why::Unfit(lack) if lack.requirement == "max_worker_load"), "{:?}", told[0]);
+    assert!(
+        matches!(&told[0].why, Why::Unfit(lack) if lack.requirement.to_string() == "max_worker_load"),
+        "{:?}",
+        told[0]
+    );
     assert_eq!((told[1].worker, &told[1].why), (worker(3), &Why::NoRoom));
     assert_eq!((told[2].worker, &told[2].why), (worker(1), &Why::TooExpensive));
     let (at, ceiling) = (Timestamp(0), Some(Price(10)));

@@ -35,7 +35,7 @@ pub struct WorkerFit {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Misfit)]
 struct MisfitBody {
-    requirement: &'static str,
+    requirement: String,
     wanted: String,
     offered: String,
 }
@@ -150,24 +150,24 @@ impl WorkerFit {
         (live, room): (CurrentLoad, Option<u32>),
         unavailable: Option<UnavailableType>,
     ) -> Self {
-        let mut lacks = obstacles(&job.spec, worker, Some(live));
+        let body = |UnmetRequirement { requirement, wanted, offered }| MisfitBody {
+            requirement: requirement.to_string(),
+            wanted,
+            offered,
+        };
+        let mut lacks: Vec<MisfitBody> = obstacles(&job.spec, worker, Some(live)).into_iter().map(body).collect();
         lacks.extend(job.has_worker(worker.id).then(has_run));
-        lacks.extend(unavailable.map(|unavailable| UnmetRequirement {
-            requirement: "ready",
+        lacks.extend(unavailable.map(|unavailable| MisfitBody {
+            requirement: "ready".to_owned(),
             wanted: format!("to take {} jobs now", job.spec.kind),
             offered: unavailable.describe(),
         }));
-        let body = |lack: UnmetRequirement| MisfitBody {
-            requirement: lack.requirement,
-            wanted: lack.wanted,
-            offered: lack.offered,
-        };
         Self {
             worker_id: worker.id.to_string(),
             state: state.as_str(),
             eligible: takes(state) && lacks.is_empty(),
             room,
-            misfits: lacks.into_iter().map(body).collect(),
+            misfits: lacks,
         }
     }
 }
@@ -197,7 +197,7 @@ fn is_present(state: WorkerState) -> bool {
 }
 
 /// The requirement that a worker misses if it already has a run of the job.
-fn has_run() -> UnmetRequirement {
+fn has_run() -> MisfitBody {
     let (wanted, offered) = ("a worker without a run of this job".to_owned(), "it has one".to_owned());
-    UnmetRequirement { requirement: "redundancy", wanted, offered }
+    MisfitBody { requirement: "redundancy".to_owned(), wanted, offered }
 }
