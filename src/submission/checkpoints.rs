@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::input::{SIZE_MAX, digest};
-use super::{FieldError, Submission, integer, invalid, small};
+use super::{FieldError, Submission, integer, small};
 
 /// The `saved` of an earlier job, or an uploaded tar archive. The first attempt finds it in `outputs`.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
@@ -23,17 +23,7 @@ pub struct CheckpointDto {
 
 pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, FieldError> {
     if submission.save_every_secs.is_none() {
-        let stray = |_| Err(invalid("resume_from", "resume_from needs save_every_secs".to_owned()));
-        return submission.resume_from.as_ref().map_or(Ok(vec![]), stray);
-    }
-    let conflicts = [
-        ("redundancy", submission.redundancy.is_some_and(|runs| runs.0 > 1)),
-        ("check", submission.check.is_some()),
-        ("metered: false", submission.metered == Some(false)),
-        ("outputs: false", submission.outputs == Some(false)),
-    ];
-    if let Some((field, _)) = conflicts.into_iter().find(|(_, is_given)| *is_given) {
-        return Err(invalid("save_every_secs", format!("save_every_secs cannot be combined with {field}")));
+        return Ok(vec![]);
     }
     let secs = integer("save_every_secs", submission.save_every_secs, 1..=TIMEOUT_MAX_SECS.into(), 0)?;
     let mut extensions = vec![JobExtension::SaveEverySecs(small(secs))];

@@ -25,13 +25,6 @@ pub struct EscalationDto {
 
 pub fn check(dto: Option<EscalationDto>, max_price: Option<Price>) -> Result<Option<Escalation>, FieldError> {
     let Some(dto) = dto else { return Ok(None) };
-    let Some(most) = max_price else {
-        let hint = Some("Set max_price, up to which the offer rises, or omit price_escalation.");
-        return Err(FieldError {
-            hint,
-            ..invalid("price_escalation", "price_escalation needs a max_price".to_owned())
-        });
-    };
     let amount = |field, text: Option<String>| match text {
         Some(text) => price(field, &text),
         None => Err(FieldError { fault: ErrorKind::Missing, ..invalid(field, format!("{field} is required")) }),
@@ -41,7 +34,7 @@ pub fn check(dto: Option<EscalationDto>, max_price: Option<Price>) -> Result<Opt
         step: amount("price_escalation.step", dto.step)?,
         every_secs: small(integer("price_escalation.every_secs", dto.every_secs, 1..=EVERY_MAX_SECS.into(), 60)?),
     };
-    if escalation.start > most {
+    if let Some(most) = max_price.filter(|most| escalation.start > *most) {
         let detail = format!("price_escalation.start is {}, above max_price {most}", escalation.start);
         let hint = Some("The offer rises from start to max_price.");
         return Err(FieldError { hint, ..invalid("price_escalation.start", detail) });
@@ -92,7 +85,6 @@ mod tests {
         assert_eq!(checked(Some("4"), Some("1"), None, Some(9)), Ok(true));
         assert_eq!(checked(Some("9"), Some("1"), Some(86_400), Some(9)), Ok(true));
         for (start, step, every, most, field) in [
-            (Some("4"), Some("1"), None, None, "price_escalation"),
             (None, Some("1"), None, Some(9), "price_escalation.start"),
             (Some("4"), None, None, Some(9), "price_escalation.step"),
             (Some("10"), Some("1"), None, Some(9), "price_escalation.start"),

@@ -13,6 +13,8 @@ pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator c
 /// Maximum length of a job's name in bytes, which is that of a file's name on Linux.
 pub const JOB_NAME_MAX: usize = 255;
 
+pub(super) const MODEL_RULE: &str = "model must have 1 to 256 bytes, and needs the type model";
+
 pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldError> {
     let grace = submission.disconnect_grace_secs.map(|secs| {
         let secs = integer("disconnect_grace_secs", Some(secs), 0..=GRACE_MAX_SECS.into(), 0)?;
@@ -22,7 +24,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
     let saving = super::checkpoints::extensions(submission)?;
-    let metered = (submission.metered == Some(true) || !saving.is_empty()).then(|| metered(submission));
+    let metered = (submission.metered == Some(true) || !saving.is_empty()).then_some(Ok(JobExtension::Metered));
     let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
     let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
 
@@ -34,25 +36,15 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
 }
 
 fn model(submission: &Submission) -> Result<Option<JobExtension>, FieldError> {
-    if submission.model.is_none() && submission.model_path.is_none() {
-        return Ok(None);
+    let Some(name) = submission.model.clone() else { return Ok(None) };
+    if !models::is_name(&name) {
+        return Err(invalid("model", MODEL_RULE.to_owned()));
     }
-    let name = submission.model.clone().filter(|name| models::is_name(name) && submission.r#type == models::TYPE);
-    let name =
-        name.ok_or_else(|| invalid("model", "model must have 1 to 256 bytes, and needs the type model".to_owned()))?;
     let path = submission.model_path.as_deref().map_or(Some(ModelPath::Chat), ModelPath::parse);
     let unknown = || {
         invalid("model_path", format!("model_path must be one of {}", ModelPath::ALL.map(ModelPath::as_str).join(", ")))
     };
     Ok(Some(JobExtension::Model(ModelRequest { name, path: path.ok_or_else(unknown)? }.into())))
-}
-
-fn metered(submission: &Submission) -> Result<JobExtension, FieldError> {
-    if submission.redundancy.is_some_and(|runs| runs.0 > 1) {
-        let hint = Some("To protect a metered job against wrong results, use trusted workers or check.");
-        return Err(FieldError { hint, ..invalid("metered", "metered cannot be combined with redundancy".to_owned()) });
-    }
-    Ok(JobExtension::Metered)
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {

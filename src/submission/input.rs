@@ -63,7 +63,6 @@ pub(super) fn given(
             let bytes = payload(bytes, inline_bytes)?;
             Ok((Input { sha256: Digest::of(&bytes), size: bytes.len() as u64, uri: None }, Some(bytes)))
         }
-        Some(_) if bytes.is_some() => Err(invalid("input", "input must not be given together with payload".to_owned())),
         Some(input) => Ok((input.check()?, None)),
     }
 }

@@ -9,6 +9,7 @@
 
 mod callback;
 mod checkpoints;
+pub mod combinations;
 pub mod decode;
 pub mod escalation;
 mod extensions;
@@ -299,19 +300,20 @@ impl Submission {
         self.check_with(payload, limits.into())
     }
 
-    /// Like [`Self::check`], but with the payload's bytes. The base64 text in `payload` is ignored.
+    /// Like [`Self::check`], but with the payload's bytes. The field `payload` only says whether there is one.
     fn check_with(
         self,
         payload: Option<Result<Vec<u8>, FieldError>>,
         limits: SubmissionLimits,
     ) -> Result<ValidSubmission, FieldError> {
+        combinations::check(&self)?;
         let extensions = extensions::of(&self)?;
         let settled = settlement::check(self.settlement, limits.settlement.as_ref())?;
         if !is_name(&self.r#type) {
             return Err(invalid("type", format!("type must be {NAME_RULE}")));
         }
         let (input, payload) = match self.input_of {
-            Some(_) => (parents::awaited_input(self.input.is_some() || payload.is_some())?, None),
+            Some(_) => (parents::awaited_input(), None),
             None => input::given(self.input, payload, limits.inline_bytes)?,
         };
         parents::check_size(&extensions, payload.as_deref())?;
@@ -336,7 +338,7 @@ impl Submission {
             settlement: settled.terms,
             extensions,
         };
-        trust::ensure_check_fits(&spec)?;
+        trust::ensure_judge_is_valid(&spec)?;
         settlement::affordable(&spec, limits.settlement.as_ref())?;
         Ok(ValidSubmission { spec, payload, secrets: self.secrets.unwrap_or_default(), asked })
     }

@@ -61,11 +61,8 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
 }
 
 /// The input of a job with `input_of`, until its parent has completed.
-pub(super) fn awaited_input(has_other: bool) -> Result<Input, FieldError> {
-    if has_other {
-        return Err(invalid("input_of", "input_of must not be given together with payload or input".to_owned()));
-    }
-    Ok(Input { sha256: Digest::of(b""), size: 0, uri: Some(INPUT_URI.into()) })
+pub(super) fn awaited_input() -> Input {
+    Input { sha256: Digest::of(b""), size: 0, uri: Some(INPUT_URI.into()) }
 }
 
 /// Fails if the payload and the list of outputs do not fit into one message to a worker.

@@ -23,7 +23,7 @@ pub(super) fn check(job: proto::Job, limits: SubmissionLimits) -> Result<ValidSu
 fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
     let submission = Submission {
         r#type: job.r#type,
-        payload: None,
+        payload: job.payload.is_some().then(String::new),
         input: job.input.map(input),
         priority: int(job.priority),
         max_price: job.max_price,

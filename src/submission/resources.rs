@@ -78,20 +78,10 @@ fn gpu_model(model: &str) -> Result<JobExtension, FieldError> {
 }
 
 fn container(submission: &Submission) -> Result<Option<Container>, FieldError> {
-    let (args, workdir) = (submission.args.clone().unwrap_or_default(), submission.workdir.clone().unwrap_or_default());
-    let outputs = submission.outputs.unwrap_or_default();
-    let Some(name) = &submission.image else {
-        let given = [
-            ("args", !args.is_empty()),
-            ("workdir", !workdir.is_empty()),
-            ("outputs", outputs),
-            ("image_defaults", submission.image_defaults == Some(true)),
-            ("entrypoint", submission.entrypoint.is_some()),
-        ];
-        let stray = given.into_iter().find(|(_, is_given)| *is_given);
-        return stray.map_or(Ok(None), |(field, _)| Err(invalid(field, format!("{field} needs an image"))));
-    };
-    let outputs = outputs || submission.save_every_secs.is_some();
+    let Some(name) = &submission.image else { return Ok(None) };
+    let args = submission.args.clone().unwrap_or_default();
+    let workdir = submission.workdir.clone().unwrap_or_default();
+    let outputs = submission.outputs == Some(true) || submission.save_every_secs.is_some();
     let container = Container { image: full_image_name(name.trim()).unwrap_or_default(), args, workdir, outputs };
     let (field, rule) = match container.invalid_field() {
         Some("image") => ("image", "a name in lower case, such as python:3.12 or ghcr.io/acme/train:v1".to_owned()),
@@ -99,9 +89,6 @@ fn container(submission: &Submission) -> Result<Option<Container>, FieldError> {
             ("args", format!("at most {ARGS_MAX} texts with {ARGS_BYTES} bytes in all, without a zero byte"))
         }
         Some(field) => (field, format!("an absolute path of at most {NAME_MAX} bytes")),
-        None if submission.redundancy.is_some_and(|Int(runs)| runs > 1) && !container.has_digest() => {
-            ("image", "given as NAME@sha256:DIGEST with redundancy: a tag may differ between workers".to_owned())
-        }
         None => return Ok(Some(container)),
     };
     Err(invalid(field, format!("{field} must be {rule}")))

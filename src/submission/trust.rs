@@ -1,7 +1,7 @@
 //! The fields of a submission that choose workers, and that ask for checks.
 
 use ciro_domain::WorkerId;
-use ciro_domain::check::{CLAIMED, Check, Judge};
+use ciro_domain::check::{Check, Judge};
 use ciro_domain::extension::JobExtension;
 use ciro_domain::job::{DAY_SECS, JobSpec};
 use ciro_domain::trust::{NAMED_MAX, WorkerChoice};
@@ -49,6 +49,13 @@ pub struct CheckDto {
     /// In place of `type`: the arguments with which the job's image judges a result.
     #[schema(max_items = 256)]
     pub args: Option<Vec<String>>,
+}
+
+impl CheckDto {
+    /// An empty list counts as none.
+    pub(super) fn judge_args(&self) -> Option<&Vec<String>> {
+        self.args.as_ref().filter(|args| !args.is_empty())
+    }
 }
 
 pub(super) fn check_schema() -> Schema {
@@ -115,12 +122,10 @@ fn ids(field: &'static str, texts: &[String]) -> Result<Vec<WorkerId>, FieldErro
 
 fn check(dto: &CheckDto) -> Result<Check, FieldError> {
     let usual = Check::default();
-    let judge = match (&dto.r#type, dto.args.as_ref().filter(|args| !args.is_empty())) {
-        (Some(_), Some(_)) => return Err(invalid("check.args", "check.args must not be given with check.type".into())),
-        (Some(kind), _) if !is_name(kind) => {
-            return Err(invalid("check.type", format!("check.type must be {NAME_RULE}")));
-        }
-        (kind, args) => kind.clone().map(Judge::Type).or(args.cloned().map(Judge::Args)),
+    let judge = match &dto.r#type {
+        Some(kind) if !is_name(kind) => return Err(invalid("check.type", format!("check.type must be {NAME_RULE}"))),
+        Some(kind) => Some(Judge::Type(kind.clone())),
+        None => dto.judge_args().cloned().map(Judge::Args),
     };
     let max_wrong = number("check.max_wrong", dto.max_wrong, 0.0..=1.0, fraction(usual.max_wrong_permille))?;
     let budget = number("check.budget", dto.budget, 0.0..=1.0, fraction(usual.budget_permille))?;
@@ -133,28 +138,13 @@ fn check(dto: &CheckDto) -> Result<Check, FieldError> {
     })
 }
 
-/// Refuses a check that does not go with the job's other fields.
-pub(super) fn ensure_check_fits(spec: &JobSpec) -> Result<(), FieldError> {
-    let Some(check) = spec.check() else { return Ok(()) };
-    let mut names = spec
-        .attachments()
-        .iter()
-        .chain(spec.shared())
-        .map(|file| &file.name)
-        .chain(spec.outputs_of().iter().map(|of| &of.name));
-    let (field, rule) = match (&check.judge, spec.container()) {
-        _ if spec.redundancy > 1 => ("check", "must not be given with redundancy"),
-        (Some(_), _) if names.any(|name| name == CLAIMED) => ("files", "must leave the name claimed to the judge"),
-        (Some(Judge::Args(_)), None) => ("check.args", "must be given with an image"),
-        (Some(Judge::Args(args)), Some(container)) if container.judge(args).invalid_field().is_some() => {
-            ("check.args", "must be at most 256 texts of 32 KiB in all, without NUL")
-        }
-        (None, Some(container)) if !container.has_digest() => {
-            ("image", "must be given as NAME@sha256:DIGEST with check: a tag may differ between workers")
-        }
-        _ => return Ok(()),
-    };
-    Err(invalid(field, format!("{field} {rule}")))
+/// Refuses arguments of a judge that no container can have.
+pub(super) fn ensure_judge_is_valid(spec: &JobSpec) -> Result<(), FieldError> {
+    let Some(Judge::Args(args)) = spec.check().and_then(|check| check.judge.as_ref()) else { return Ok(()) };
+    if spec.container().is_some_and(|container| container.judge(args).invalid_field().is_some()) {
+        return Err(invalid("check.args", "check.args must be at most 256 texts of 32 KiB in all, without NUL".into()));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
