@@ -1,9 +1,10 @@
 //! Writes `docs/reference/command-line.md` from the definitions of the commands, and tests that the page is up to date
-//! and every argument has a description.
+//! and every argument has a description. It does the same for the table of options in `docs/reference/jobs.md`.
 
 use std::fmt::Write as _;
 
 use ciro_config::testing::{cell, hold, made_by, wrap};
+use ciro_submission::combinations::{RULES, Relation};
 use ciro_worker::args::Args as Worker;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 
@@ -23,6 +24,33 @@ fn the_manual_describes_every_command() {
         describe(&program, program.get_name(), 2, &mut page);
     }
     hold("docs/reference/command-line.md", &page);
+}
+
+#[test]
+fn the_manual_has_every_rule_between_the_options_of_a_job() {
+    const START: &str = "<!-- This table is written by UPDATE_GOLDENFILES=1 cargo t --lib manual:: -->\n\n";
+    let page = include_str!("../../../docs/reference/jobs.md");
+    let (before, rest) = page.split_once(START).unwrap();
+    let (_, after) = rest.split_once("\n\n").unwrap();
+    hold("docs/reference/jobs.md", &format!("{before}{START}{}\n{after}", table_of_combinations()));
+}
+
+fn table_of_combinations() -> String {
+    let mut options: Vec<&str> = RULES.iter().map(|rule| rule.option.name).collect();
+    options.sort_unstable_by_key(|name| name.replace('`', ""));
+    options.dedup();
+    let mut table = "| a job with | needs | cannot have |\n|---|---|---|\n".to_owned();
+    for option in options {
+        let needed = related(option, Relation::Needs);
+        let excluded = related(option, Relation::Excludes);
+        writeln!(table, "| {option} | {needed} | {excluded} |").unwrap();
+    }
+    table
+}
+
+fn related(option: &str, relation: Relation) -> String {
+    let rules = RULES.iter().filter(|rule| rule.option.name == option && rule.relation == relation);
+    rules.map(|rule| rule.other.name).collect::<Vec<_>>().join(", ")
 }
 
 /// The heading of a flattened group of options must not apply to the options after the group.
