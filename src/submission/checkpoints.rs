@@ -3,7 +3,7 @@
 use ciro_domain::extension::JobExtension;
 use ciro_domain::files::FileRef;
 use ciro_domain::job::TIMEOUT_MAX_SECS;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
@@ -11,7 +11,7 @@ use super::input::{SIZE_MAX, digest};
 use super::{FieldError, Submission, integer, small};
 
 /// The `saved` of an earlier job, or an uploaded tar archive. The first attempt finds it in `outputs`.
-#[derive(Clone, Debug, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = CheckpointIn)]
 pub struct CheckpointDto {

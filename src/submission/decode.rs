@@ -6,8 +6,8 @@
 use std::marker::PhantomData;
 
 use ciro_base::text_input::misplaced_character;
-use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, Visitor};
+use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
 
@@ -40,7 +40,7 @@ impl Error {
 }
 
 /// An integer in JSON. Like in JSON Schema, `3.0` is one too. Ranges are checked later, with the field's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Int(pub i128);
 
 impl<'de> Deserialize<'de> for Int {

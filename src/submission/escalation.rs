@@ -9,7 +9,7 @@ use super::decode::Int;
 use super::{ErrorKind, FieldError, integer, invalid, price, small};
 
 /// The job offers less than `max_price` at first, and more the longer it waits. Requires `max_price`.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = PriceEscalationIn)]
 pub struct EscalationDto {

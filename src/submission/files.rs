@@ -7,7 +7,7 @@ use ciro_domain::extension::JobExtension;
 use ciro_domain::files::PROJECT;
 use ciro_domain::files::shared;
 use ciro_domain::files::{ATTACHMENTS_MAX, Attachment, ENV_BYTES, FileRef, is_attachment_name, is_variable_name};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
@@ -18,7 +18,7 @@ use super::{FieldError, integer, invalid};
 const VARIABLES_MAX: usize = 64;
 
 /// An uploaded file, or outputs of earlier jobs, that the job's command finds in the directory `{files}`.
-#[derive(Clone, Debug, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = AttachmentIn)]
 pub struct AttachmentDto {

@@ -3,7 +3,7 @@
 use ciro_domain::job::Input;
 use ciro_domain::{Digest, files};
 use reqwest::Url;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
@@ -16,7 +16,7 @@ const URI_MAX: usize = 2_000;
 pub(super) const SIZE_MAX: u64 = 1 << 40;
 
 /// A reference to the input, with its expected digest and size.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = InputIn)]
 pub struct InputDto {

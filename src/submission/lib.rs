@@ -17,6 +17,7 @@ mod files;
 mod fingerprint;
 mod input;
 pub mod json_format;
+mod of_spec;
 mod parents;
 pub mod payment;
 mod proto_json;
@@ -34,7 +35,7 @@ mod weights;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use callback::Callbacks;
@@ -67,7 +68,7 @@ const NAMES_MAX: usize = 32;
 const NAME_CHARS: usize = 64;
 
 /// A job that a client submits.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"type": "sha256", "payload": "aGVsbG8=", "priority": 7, "tags": ["docs"]}))]
 pub struct Submission {
@@ -147,6 +148,7 @@ pub struct Submission {
     pub env: Option<BTreeMap<String, String>>,
     /// As `env`, but never shown, and deleted when the job ends. Only in POST /jobs, and only in a closed cluster or
     /// for trusted or named workers.
+    #[serde(serialize_with = "of_spec::omit_secrets")]
     #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub secrets: Option<BTreeMap<String, Secret>>,
     #[serde(default, deserialize_with = "decode::object")]

@@ -1,14 +1,14 @@
 //! The requirements of a submission and its rules for retries, as clients write them.
 
 use ciro_domain::job::{Requirements, Retry};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::{FieldError, compared, integer, json_format, names_schema, number, permille, small};
 
 /// Requirements that the worker must meet. They reserve nothing. Zero and empty values mean no requirement.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = RequirementsIn)]
 pub struct RequirementsDto {
@@ -37,7 +37,7 @@ pub struct RequirementsDto {
 }
 
 /// When and how often failed attempts are repeated.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = RetryIn)]
 pub struct RetryDto {

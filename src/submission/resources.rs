@@ -3,7 +3,7 @@
 use ciro_domain::container::{ARGS_BYTES, ARGS_MAX, Container, ImageOptions, NAME_MAX, full_image_name};
 use ciro_domain::extension::JobExtension;
 use ciro_domain::resources::Resources;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
@@ -18,7 +18,7 @@ const CONTAINER_RAM_MB_MIN: u64 = 16;
 const MODEL_MAX: usize = 64;
 
 /// Resources that are the job's alone while it runs. They are also the limits of a container.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = ResourcesIn)]
 pub struct ResourcesDto {

@@ -7,8 +7,8 @@ use std::fmt;
 
 use ciro_domain::chain::{Confirmation, Felt, Policy, SettlementTerms};
 use ciro_domain::{JobSpec, Price};
-use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
+use serde::{Deserialize, Serialize};
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, OneOfBuilder, Schema, SchemaType, Type};
 
 use super::{ErrorKind, FieldError, invalid, unavailable};
@@ -43,13 +43,14 @@ pub struct Defaults {
 }
 
 /// The name of a policy, or an object with policy and confirmation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 pub enum SettlementDto {
     Named(String),
     Terms(TermsDto),
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TermsDto {
     pub policy: Option<String>,

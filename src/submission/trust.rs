@@ -7,7 +7,7 @@ use ciro_domain::job::{DAY_SECS, JobSpec};
 use ciro_domain::trust::{NAMED_MAX, WorkerChoice};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::openapi::{OneOfBuilder, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
@@ -16,7 +16,7 @@ use super::json_format::fraction;
 use super::{FieldError, NAME_RULE, Submission, integer, invalid, is_name, number, permille, small};
 
 /// The workers that may hear of the job and run it. All conditions must hold. Needs feature level 4.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = WorkerChoiceIn)]
 pub struct WorkersDto {
@@ -31,7 +31,7 @@ pub struct WorkersDto {
 }
 
 /// How the results of strangers are checked.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckDto {
     /// The mean share of wrong results that may get through. With 0, every result is checked.

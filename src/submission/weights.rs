@@ -1,14 +1,14 @@
 //! The weights for comparing bids, as clients write them.
 
 use ciro_domain::score::{Policy, WEIGHT_MAX, Weights};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::{FieldError, integer, invalid, small};
 
 /// Weights that replace those of the policy. Missing weights are 0, and at least one must be positive.
-#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = WeightsIn)]
 pub struct WeightsDto {

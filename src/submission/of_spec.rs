@@ -1,0 +1,301 @@
+//! Turns a job's specification back into a submission, for clients that run a job again.
+//!
+//! Invariants
+//!
+//! * With the job's payload, secrets and callback URL added, the submission validates to the same specification.
+//! * It has none of those three, and nothing that a node or `apply` has added to the job.
+//! * Records are taken apart without `..`, and extensions are matched without a wildcard. So a new option does not
+//!   compile until it is handled here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ciro_domain::chain::SettlementTerms;
+use ciro_domain::check::{Check, Judge};
+use ciro_domain::container::{Container, ImageOptions};
+use ciro_domain::dependencies::{INPUT_URI, OutputsOf};
+use ciro_domain::extension::JobExtension;
+use ciro_domain::files::{Attachment, FileRef};
+use ciro_domain::job::{Input, Requirements, Retry};
+use ciro_domain::models::ModelRequest;
+use ciro_domain::price_limit::Escalation;
+use ciro_domain::resources::Resources;
+use ciro_domain::score::Weights;
+use ciro_domain::trust::WorkerChoice;
+use ciro_domain::{JobId, JobSpec};
+use serde::Serializer;
+use serde_json::Value;
+
+use super::checkpoints::CheckpointDto;
+use super::decode::Int;
+use super::escalation::EscalationDto;
+use super::json_format::{self, fraction, gb};
+use super::settlement::{self, confirmation_name, policy_name};
+use super::{
+    AttachmentDto, CheckDto, InputDto, RequirementsDto, ResourcesDto, RetryDto, Secret, SettlementDto, Submission,
+    WeightsDto, WorkersDto,
+};
+
+impl Submission {
+    /// The submission of a job, without payload, secrets and callback URL.
+    pub fn of(spec: &JobSpec) -> Self {
+        let JobSpec {
+            kind,
+            input,
+            priority,
+            max_price,
+            price_escalation,
+            deadline,
+            timeout_secs,
+            requirements,
+            policy,
+            weights,
+            retry,
+            redundancy,
+            tags,
+            client_address,
+            callback_url: _,
+            settlement,
+            extensions,
+        } = spec;
+        let mut submission = Self {
+            r#type: kind.clone(),
+            input: input_dto(input),
+            priority: int(*priority),
+            max_price: max_price.map(|price| price.to_string()),
+            price_escalation: price_escalation.map(escalation_dto),
+            deadline: deadline.map(json_format::time),
+            timeout_secs: int(*timeout_secs),
+            requirements: requirements_dto(requirements),
+            policy: Some(policy.as_str().to_owned()),
+            weights: weights.map(weights_dto),
+            retry: Some(retry_dto(retry)),
+            redundancy: int(*redundancy).filter(|_| *redundancy > 1),
+            tags: texts(tags),
+            client_address: client_address.as_deref().map(str::to_owned),
+            settlement: Some(settlement_dto(*settlement)),
+            ..Self::default()
+        };
+        for extension in extensions {
+            submission.add(extension, spec);
+        }
+        submission
+    }
+
+    /// The body for `POST /jobs`, with only the fields that are set. It never has secrets.
+    pub fn to_json(&self) -> Value {
+        // Only an integer beyond 64 bits cannot be written, and no valid submission has one.
+        let mut json = serde_json::to_value(self).unwrap_or_default();
+        remove_nulls(&mut json);
+        json
+    }
+
+    fn add(&mut self, extension: &JobExtension, spec: &JobSpec) {
+        use JobExtension as E;
+        match extension {
+            E::Name(name) => self.name = Some(name.to_string()),
+            E::DisconnectGraceSecs(secs) => self.disconnect_grace_secs = int(*secs),
+            E::Attachments(all) => self.files.get_or_insert_default().extend(all.iter().map(upload_dto)),
+            E::Shared(all) => self.shared = Some(all.iter().map(upload_dto).collect()),
+            E::Env(env) => self.env = Some(env.clone()),
+            E::Resources(resources) => self.add_resources(*resources),
+            E::GpuModel(model) => self.resources.get_or_insert_default().gpu_model = Some(model.to_string()),
+            E::Container(container) => self.add_container(container),
+            E::ImageOptions(options) => self.add_image_options(options),
+            E::After(parents) => self.after = parents_without_outputs(parents, spec),
+            E::OutputsOf(all) => all.iter().for_each(|outputs| self.add_outputs(outputs)),
+            E::AllowsFailedParents => self.allow_failed_parents = Some(true),
+            E::Workers(choice) => self.requirements.get_or_insert_default().workers = Some(workers_dto(choice)),
+            E::Check(check) => self.check = Some(check_dto(check)),
+            E::Metered => self.metered = Some(true),
+            E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
+            E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
+            E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
+            E::Model(request) => self.add_model(request),
+            // Secrets are never shown, and their names alone are no field of a submission.
+            E::SecretNames(_) | E::SecretsFile(_) => {}
+            // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.
+            E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
+            E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
+        }
+    }
+
+    fn add_resources(&mut self, Resources { millicpus, ram_mb, gpus }: Resources) {
+        let resources: &mut ResourcesDto = self.resources.get_or_insert_default();
+        resources.cpus = Some(fraction(u32::try_from(millicpus).unwrap_or(u32::MAX)));
+        resources.ram_mb = int(ram_mb);
+        resources.gpus = int(gpus);
+    }
+
+    fn add_container(&mut self, Container { image, args, workdir, outputs }: &Container) {
+        self.image = Some(image.clone());
+        self.args = texts(args);
+        self.workdir = (!workdir.is_empty()).then(|| workdir.clone());
+        self.outputs = outputs.then_some(true);
+    }
+
+    fn add_image_options(&mut self, ImageOptions { image_defaults, entrypoint }: &ImageOptions) {
+        self.image_defaults = image_defaults.then_some(true);
+        self.entrypoint.clone_from(entrypoint);
+    }
+
+    fn add_outputs(&mut self, outputs: &OutputsOf) {
+        let OutputsOf { name, jobs, is_directory } = outputs;
+        let first = jobs.first().map(ToString::to_string);
+        if outputs.is_input() {
+            self.input_of = first;
+            return;
+        }
+        self.files.get_or_insert_default().push(AttachmentDto {
+            name: name.clone(),
+            sha256: None,
+            size: None,
+            unpack: false,
+            output_of: first.filter(|_| !is_directory),
+            outputs_of: is_directory.then(|| jobs.iter().map(ToString::to_string).collect()),
+        });
+    }
+
+    fn add_model(&mut self, ModelRequest { name, path }: &ModelRequest) {
+        self.model = Some(name.clone());
+        self.model_path = Some(path.as_str().to_owned());
+    }
+}
+
+/// `None` for a payload, and for a parent's output: `input_of` names that, also after the job's release.
+fn input_dto(Input { sha256, size, uri }: &Input) -> Option<InputDto> {
+    let uri = uri.as_deref().filter(|uri| *uri != INPUT_URI)?;
+    Some(InputDto { uri: Some(uri.to_owned()), sha256: Some(sha256.to_string()), size: int(*size) })
+}
+
+fn escalation_dto(Escalation { start, step, every_secs }: Escalation) -> EscalationDto {
+    EscalationDto { start: Some(start.to_string()), step: Some(step.to_string()), every_secs: int(every_secs) }
+}
+
+/// Zero means no requirement, so it is left out.
+fn requirements_dto(requirements: &Requirements) -> Option<RequirementsDto> {
+    let Requirements {
+        min_cpu_cores,
+        min_ram_mb,
+        min_gpu_memory_mb,
+        required_frameworks,
+        preferred_regions,
+        max_network_latency_ms,
+        max_worker_load_permille,
+        min_reputation,
+    } = requirements;
+    (*requirements != Requirements::default()).then(|| RequirementsDto {
+        min_cpu_cores: unless_zero(*min_cpu_cores).and_then(int),
+        min_ram_gb: unless_zero(*min_ram_mb).map(gb),
+        min_gpu_memory_gb: unless_zero(*min_gpu_memory_mb).map(gb),
+        required_frameworks: texts(required_frameworks),
+        preferred_regions: texts(preferred_regions),
+        max_network_latency_ms: unless_zero(*max_network_latency_ms).and_then(int),
+        max_worker_load: unless_zero(*max_worker_load_permille).map(fraction),
+        min_reputation: unless_zero(*min_reputation).and_then(int),
+        workers: None,
+    })
+}
+
+fn workers_dto(WorkerChoice { trusted, only, except }: &WorkerChoice) -> WorkersDto {
+    WorkersDto { trusted: trusted.then_some(true), only: texts(only), except: texts(except) }
+}
+
+fn weights_dto(Weights { price, time, reputation, load, distance }: Weights) -> WeightsDto {
+    WeightsDto {
+        price: int(price),
+        time: int(time),
+        reputation: int(reputation),
+        load: int(load),
+        distance: int(distance),
+    }
+}
+
+fn retry_dto(Retry { max_attempts, initial_delay_ms, multiplier_permille, max_delay_ms }: &Retry) -> RetryDto {
+    RetryDto {
+        max_attempts: int(*max_attempts),
+        initial_delay_ms: int(*initial_delay_ms),
+        multiplier: Some(fraction(*multiplier_permille)),
+        max_delay_ms: int(*max_delay_ms),
+        exit_is_final: None,
+    }
+}
+
+/// A job that is not settled says so, because the cluster may settle jobs by default.
+fn settlement_dto(terms: Option<SettlementTerms>) -> SettlementDto {
+    let policy = policy_name(terms).to_owned();
+    let Some(SettlementTerms { policy: _, confirmation }) = terms else { return SettlementDto::Named(policy) };
+    let confirmation = confirmation_name(confirmation).to_owned();
+    SettlementDto::Terms(settlement::TermsDto { policy: Some(policy), confirmation: Some(confirmation) })
+}
+
+fn check_dto(Check { max_wrong_permille, budget_permille, hold_secs, judge }: &Check) -> CheckDto {
+    let mut dto = CheckDto {
+        max_wrong: Some(fraction(*max_wrong_permille)),
+        budget: Some(fraction(*budget_permille)),
+        hold_secs: int(*hold_secs),
+        r#type: None,
+        args: None,
+    };
+    match judge {
+        Some(Judge::Type(kind)) => dto.r#type = Some(kind.clone()),
+        Some(Judge::Args(args)) => dto.args = Some(args.clone()),
+        None => {}
+    }
+    dto
+}
+
+fn upload_dto(Attachment { name, file, unpack }: &Attachment) -> AttachmentDto {
+    AttachmentDto {
+        name: name.clone(),
+        sha256: Some(file.sha256.to_string()),
+        size: int(file.size),
+        unpack: *unpack,
+        output_of: None,
+        outputs_of: None,
+    }
+}
+
+fn checkpoint_dto(FileRef { sha256, size }: FileRef) -> CheckpointDto {
+    CheckpointDto { sha256: sha256.to_string(), size: Int(size.into()) }
+}
+
+/// Validation adds the other parents again, from `files` and `input_of`.
+fn parents_without_outputs(parents: &[JobId], spec: &JobSpec) -> Option<Vec<String>> {
+    let with_outputs: BTreeSet<JobId> = spec.output_parents().collect();
+    let others: Vec<&JobId> = parents.iter().filter(|parent| !with_outputs.contains(parent)).collect();
+    texts(&others)
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the integers of a submission are optional")]
+fn int(value: impl Into<i128>) -> Option<Int> {
+    Some(Int(value.into()))
+}
+
+fn unless_zero<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+/// `None` for an empty list.
+fn texts(items: &[impl ToString]) -> Option<Vec<String>> {
+    (!items.is_empty()).then(|| items.iter().map(ToString::to_string).collect())
+}
+
+/// Writes the secrets of a submission as null.
+#[expect(clippy::ref_option, reason = "serde passes the field by reference")]
+pub(super) fn omit_secrets<S: Serializer>(_: &Option<BTreeMap<String, Secret>>, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_none()
+}
+
+fn remove_nulls(json: &mut Value) {
+    match json {
+        Value::Object(fields) => {
+            fields.retain(|_, value| !value.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests;
