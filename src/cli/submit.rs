@@ -34,6 +34,9 @@ pub(super) use container::mebibytes;
 /// Number of parallel submissions and waits.
 const AT_ONCE: usize = 32;
 
+/// A submission has exactly one of these.
+const INPUT_FIELDS: [&str; 3] = ["payload", "input", "input_of"];
+
 const POLICIES: &[&str] = &["balanced", "best_match", "lowest_cost", "fastest_response", "highest_reputation"];
 
 #[derive(Debug, clap::Args)]
@@ -191,9 +194,8 @@ impl JobArgs {
         set("tags", texts(&self.tags));
         set("name", self.name.clone().map(Value::from));
         set("settlement", self.settlement_field());
-        set("input", self.reference.input(&self.named())?);
-        if self.reference.is_given() {
-            spec.remove("payload");
+        if let Some(input) = self.reference.input(&self.named())? {
+            replace_input(&mut spec, "input", input);
         }
         self.extras.add_variables(&mut spec)?;
         self.container.add_to(&mut spec)?;
@@ -241,7 +243,7 @@ impl JobArgs {
         if self.reference.is_given() {
             return Ok(vec![]);
         }
-        let complete = ["payload", "input", "input_of"].iter().any(|field| spec.contains_key(*field));
+        let complete = INPUT_FIELDS.iter().any(|field| spec.contains_key(*field));
         if named.is_empty() && self.payload.is_none() {
             match (self.module.is_given(), complete) {
                 (true, true) => {
@@ -291,6 +293,12 @@ fn merge<const N: usize>(
         object.insert(key.to_owned(), value);
     }
     Ok(())
+}
+
+/// Sets one of the [`INPUT_FIELDS`], and removes the others, since flags win over a spec.
+fn replace_input(spec: &mut Map<String, Value>, field: &str, value: Value) {
+    spec.retain(|name, _| !INPUT_FIELDS.contains(&name.as_str()));
+    spec.insert(field.to_owned(), value);
 }
 
 /// Appends to the list `name`.

@@ -60,7 +60,7 @@ impl<'a> Sender<'a> {
         let Some(source) = &item.source else { return self.post(item, self.spec.clone().into(), None).await };
         if let (Source::OutputOf { id, .. }, None) = (source, self.module) {
             let mut body = self.spec.clone();
-            body.insert("input_of".to_owned(), id.as_str().into());
+            super::replace_input(&mut body, "input_of", id.as_str().into());
             return self.post(item, body.into(), None).await;
         }
 
@@ -85,8 +85,7 @@ impl<'a> Sender<'a> {
         content.upload(self.client, self.is_single).await?;
         drop(permit);
         let mut body = self.spec.clone();
-        body.remove("payload");
-        body.insert("input".to_owned(), content.as_input());
+        super::replace_input(&mut body, "input", content.as_input());
         self.post(item, body.into(), Some(&content)).await
     }
 
@@ -113,7 +112,6 @@ impl<'a> Sender<'a> {
 
 pub(super) fn with_payload(spec: &Map<String, Value>, bytes: &[u8]) -> Value {
     let mut body = spec.clone();
-    body.remove("input");
-    body.insert("payload".to_owned(), BASE64.encode(bytes).into());
+    super::replace_input(&mut body, "payload", BASE64.encode(bytes).into());
     body.into()
 }
