@@ -30,6 +30,7 @@ mod result_body;
 mod results;
 mod runs;
 mod secrets;
+mod submission;
 mod submit;
 mod summary;
 pub(crate) mod too_low;
@@ -278,6 +279,7 @@ fn parts() -> Vec<Route> {
         output(),
         logs::route(),
         pipeline::route(),
+        submission::route(),
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)
             .fresh()
             .answers::<events_body::JobEvents>(200, "All changes of the job's state, oldest first")

@@ -11,8 +11,8 @@ use crate::harness::cluster::Cluster;
 use crate::{secs, until};
 
 /// Parts of a job that every node can show: of any job, and of a completed one.
-const ANY: &[&str] = &["", "/status", "/events", "/explain"];
-const COMPLETED: &[&str] = &["", "/status", "/result", "/events", "/explain", "/receipt"];
+const ANY: &[&str] = &["", "/status", "/events", "/explain", "/submission"];
+const COMPLETED: &[&str] = &["", "/status", "/result", "/events", "/explain", "/receipt", "/submission"];
 
 /// The minimum number of finished jobs that stay in memory, and the size of an archive segment.
 const HOT: usize = 16;

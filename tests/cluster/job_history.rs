@@ -68,6 +68,8 @@ async fn removed_jobs_are_read_through_the_same_routes_by_their_own_clients() {
     assert_eq!(alice.get(0, &format!("/jobs/{own}/events")).await.unwrap().body["events"], events);
     assert_eq!(alice.get(0, &format!("/jobs/{own}/status")).await.unwrap().body["state"], "completed");
     assert_eq!(alice.get(0, &format!("/jobs/{own}/explain")).await.unwrap().body["reason"], "completed");
+    let submission = alice.get(0, &format!("/jobs/{own}/submission")).await.unwrap();
+    assert!(submission.body["detail"].as_str().unwrap().contains("only the history"), "{submission:?}");
     assert_eq!(alice.get(0, "/jobs?order=ended").await.unwrap().body["jobs"], json!([old]));
     assert_eq!(bob.get(0, &format!("/jobs/{own}")).await.unwrap().code(), "unknown_job");
     assert_eq!(bob.get(0, "/jobs?order=ended&client=alice").await.unwrap().body["jobs"], json!([]));

@@ -119,6 +119,7 @@ async fn paths_methods_and_parameters_are_checked() {
         ("GET", format!("/jobs/{JOB}/result"), 404, "unknown_job"),
         ("GET", format!("/jobs/{JOB}/events"), 404, "unknown_job"),
         ("GET", format!("/jobs/{JOB}/explain"), 404, "unknown_job"),
+        ("GET", format!("/jobs/{JOB}/submission"), 404, "unknown_job"),
         ("DELETE", format!("/jobs/{JOB}"), 404, "unknown_job"),
         ("POST", format!("/jobs/{JOB}/retry"), 404, "unknown_job"),
         ("GET", "/jobs?dead=perhaps".to_owned(), 400, "invalid_parameter"),

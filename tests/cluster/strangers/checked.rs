@@ -75,6 +75,7 @@ async fn a_held_output_reaches_its_judge_and_nobody_else() {
         assert!(cluster.cli(0, &["job", "explain", id]).contains("is held in lot"));
         let check = until(secs(30), "there is a check", async || cluster.list("type=judge").await.pop()).await;
         let shown = json!([job, check, cluster.part_of(&job, "explain").await]).to_string();
+        assert_eq!(cluster.part_of(&check, "submission").await["code"], "job_is_check");
         cluster.cli(0, &["job", "cancel-all", "--state", "all"]);
 
         cluster.cli(0, &["worker", "resume", &trusted]);
