@@ -158,11 +158,20 @@ pub struct JobArgs {
 }
 
 impl JobArgs {
+    /// Whether the options describe the job themselves, so that `--resume-from` adds only a checkpoint.
+    fn is_described(&self) -> bool {
+        self.kind.is_some() || self.spec.is_some() || self.container.has_image()
+    }
+
+    async fn earlier(&self, client: &Client) -> Result<Option<resume::Earlier>, Failure> {
+        self.resume.earlier(client, !self.is_described()).await
+    }
+
     /// The submission without its payload.
     fn spec(&self, earlier: Option<resume::Earlier>) -> Result<Map<String, Value>, Failure> {
-        let is_described = self.kind.is_some() || self.spec.is_some() || self.container.has_image();
-        let model = earlier.as_ref().filter(|_| !is_described);
-        let base = self.spec.as_deref().map(read_spec).transpose()?.or(model.map(resume::Earlier::submission));
+        let model = earlier.as_ref().filter(|_| !self.is_described());
+        let inherited = model.map(|job| job.options(self.policy.is_some()));
+        let base = self.spec.as_deref().map(read_spec).transpose()?.or(inherited);
         let mut spec = self.with_flags(base.unwrap_or_default())?;
         let has_input = !self.named().is_empty() || self.payload.is_some() || self.reference.is_given();
         model.map_or(Ok(()), |job| job.add_input(&mut spec, has_input))?;
@@ -316,7 +325,7 @@ fn read_spec(path: &Path) -> Result<Map<String, Value>, Failure> {
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
-    let spec = args.job.spec(args.job.resume.earlier(client).await?)?;
+    let spec = args.job.spec(args.job.earlier(client).await?)?;
     let sources = args.job.inputs(&spec, client).await?;
     let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, client, then).await?;
     if log.is_single() {
@@ -328,7 +337,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
 
 /// Submits a single job, and returns it.
 pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) -> Result<Value, Failure> {
-    let mut spec = args.spec(args.resume.earlier(client).await?)?;
+    let mut spec = args.spec(args.earlier(client).await?)?;
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
     }

@@ -31,7 +31,7 @@ fn job() -> Value {
 }
 
 /// A node that requires tokens, and the token of its first administrator.
-async fn node_with_tokens(settings: &[(&str, &str)]) -> (Node, String) {
+pub async fn node_with_tokens(settings: &[(&str, &str)]) -> (Node, String) {
     let node = Node::start_with(&[&[WITH_TOKENS][..], settings].concat()).await;
     until_tokens_required(&node.api).await;
     let admin = first_token(&node);
@@ -75,7 +75,7 @@ fn local(node: &Node, arguments: &[&str]) -> String {
 }
 
 /// Creates a token, and returns its text and its id.
-async fn create(node: &Node, admin: &str, wish: Value) -> (String, String) {
+pub async fn create(node: &Node, admin: &str, wish: Value) -> (String, String) {
     let made = node.ask("POST", "/tokens").token(admin).json(&wish).send().await;
     assert_eq!(made.status, 201, "{}", made.text);
     (text(&made.body["secret"]), text(&made.body["token"]["id"]))

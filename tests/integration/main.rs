@@ -26,6 +26,7 @@ mod runs;
 mod sessions;
 mod stored_data;
 mod streams;
+mod submissions;
 mod tour;
 mod views;
 mod wasm;

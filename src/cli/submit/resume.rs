@@ -1,13 +1,16 @@
 //! The options for checkpoints, and the submission that continues an earlier job.
+//!
+//! The node says what the earlier job's submission was. Only for nodes before 0.4.0 is it put together here.
 
 use serde_json::{Map, Value, json};
 
-use crate::client::Client;
+use super::INPUT_FIELDS;
+use crate::client::{Client, fresh, job_path};
 use crate::error::Failure;
 use crate::saved;
 
-/// The fields that a job shows as a submission has them.
-const INHERITED: [&str; 12] = [
+/// The fields that a node before 0.4.0 shows in a job as a submission has them. New options do not belong here.
+const SHOWN_AS_SUBMITTED: [&str; 16] = [
     "type",
     "name",
     "priority",
@@ -20,7 +23,13 @@ const INHERITED: [&str; 12] = [
     "tags",
     "shared",
     "client_address",
+    "price_escalation",
+    "disconnect_grace_secs",
+    "weights",
+    "input_of",
 ];
+
+const REPEAT_COMMAND: &str = "repeat its whole command, and add --resume-from";
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "resume")]
@@ -34,31 +43,41 @@ pub struct Args {
 }
 
 impl Args {
-    /// The job to continue, if any.
-    pub async fn earlier(&self, client: &Client) -> Result<Option<Earlier>, Failure> {
-        let Some(id) = &self.resume_from else { return Ok(None) };
-        Ok(Some(Earlier(saved::job_with_checkpoint(client, &crate::names::job(client, id).await?).await?)))
+    /// The job to continue, if any. Its submission is read only if the new job `inherits` its options.
+    pub async fn earlier(&self, client: &Client, inherits: bool) -> Result<Option<Earlier>, Failure> {
+        let Some(name) = &self.resume_from else { return Ok(None) };
+        let id = crate::names::job(client, name).await?;
+        let job = saved::job_with_checkpoint(client, &id).await?;
+        let submission = if inherits { submission_of(client, &id, &job).await? } else { Map::new() };
+        Ok(Some(Earlier { job, submission }))
     }
 }
 
-pub struct Earlier(Value);
+pub struct Earlier {
+    job: Value,
+    submission: Map<String, Value>,
+}
 
 impl Earlier {
-    /// The job as a submission, without its input.
-    pub fn submission(&self) -> Map<String, Value> {
-        let job = &self.0;
-        let mut spec: Map<_, _> = INHERITED.iter().map(|field| ((*field).to_owned(), job[field].clone())).collect();
-        spec.extend(job["container"].as_object().cloned().unwrap_or_default());
-        spec.insert("settlement".to_owned(), job["settlement"]["policy"].clone());
-        spec.insert("requirements".to_owned(), without_defaults(&job["requirements"]));
-        spec.insert("files".to_owned(), job["files"].clone());
-        spec.retain(|_, value| !value.is_null());
+    /// The job's submission, without its input and without what applied only to that job. Its weights would replace
+    /// a new policy.
+    pub fn options(&self, has_new_policy: bool) -> Map<String, Value> {
+        let mut spec = self.submission.clone();
+        spec.retain(|field, _| !INPUT_FIELDS.contains(&field.as_str()));
+        spec.remove("deadline");
+        // The parents of a job that has run have ended, and the cluster may have forgotten them since.
+        if self.job["attempt"] != 0 {
+            spec.remove("after");
+        }
+        if has_new_policy {
+            spec.remove("weights");
+        }
         spec
     }
 
     /// Adds the checkpoint. It goes only to the workers that the earlier job allowed, unless `spec` names others.
     pub fn add_checkpoint(&self, spec: &mut Map<String, Value>) -> Result<(), Failure> {
-        let job = &self.0;
+        let job = &self.job;
         spec.insert("resume_from".to_owned(), json!({"sha256": job["saved"]["sha256"], "size": job["saved"]["size"]}));
         spec.entry("save_every_secs").or_insert_with(|| job["save_every_secs"].clone());
         let has_choice = spec.get("requirements").is_some_and(|it| it["workers"].is_object());
@@ -66,24 +85,61 @@ impl Earlier {
         super::merge(spec, "requirements", [("workers", workers)])
     }
 
-    /// Completes [`Self::submission`] after the flags, or says what the cluster has not kept.
+    /// Completes [`Self::options`] after the flags, or says what the cluster has not kept.
     pub fn add_input(&self, spec: &mut Map<String, Value>, has_input: bool) -> Result<(), Failure> {
-        let job = &self.0;
-        let lacks = |what: &str, hint: &str| Err(Failure::usage(format!("the earlier job has {what}")).hint(hint));
-        if job["secret_names"].is_array() && !spec.contains_key("secrets") {
-            return lacks("secrets, which are not kept", "give them again with --secret");
-        } else if job["files"].as_array().into_iter().flatten().any(|file| file["output_of"].is_string()) {
-            return lacks("outputs of other jobs among its files", "repeat its whole command, and add --resume-from");
+        if self.job["secret_names"].is_array() && !spec.contains_key("secrets") {
+            return Err(lacks("secrets, which are not kept", "give them again with --secret"));
         }
-        match &job["input"] {
-            _ if has_input => None,
-            _ if job["input_of"].is_string() => spec.insert("input_of".to_owned(), job["input_of"].clone()),
-            input if input["uri"].is_string() => spec.insert("input".to_owned(), input.clone()),
-            input if input["size"] == 0 => spec.insert("payload".to_owned(), json!("")),
-            _ => return lacks("a payload, which is not kept", "name its file again, or repeat --payload"),
-        };
+        if !has_input {
+            let (field, value) = self.input()?;
+            spec.insert(field.to_owned(), value);
+        }
         Ok(())
     }
+
+    fn input(&self) -> Result<(&str, Value), Failure> {
+        let named = INPUT_FIELDS.into_iter().find_map(|field| Some((field, self.submission.get(field)?.clone())));
+        let shown = &self.job["input"];
+        match named {
+            Some(input) => Ok(input),
+            None if shown["uri"].is_string() => {
+                Err(lacks("an input whose URL only its client sees", "give it again with --input-uri"))
+            }
+            None if shown["size"] == 0 => Ok(("payload", json!(""))),
+            None => Err(lacks("a payload, which is not kept", "name its file again, or repeat --payload")),
+        }
+    }
+}
+
+async fn submission_of(client: &Client, id: &str, job: &Value) -> Result<Map<String, Value>, Failure> {
+    if job["kept_by"] == "history" {
+        return Err(lacks("left the nodes, and the history does not keep all its options", REPEAT_COMMAND));
+    }
+    match client.call(&fresh(&format!("{}/submission", job_path(id)))).await {
+        Err(refused) if refused.has_code("unknown_route") => submission_on_older_node(job),
+        answer => Ok(answer?.body.as_object().cloned().unwrap_or_default()),
+    }
+}
+
+fn submission_on_older_node(job: &Value) -> Result<Map<String, Value>, Failure> {
+    if job["files"].as_array().into_iter().flatten().any(|file| file["output_of"].is_string()) {
+        return Err(lacks("outputs of other jobs among its files", REPEAT_COMMAND));
+    }
+    let mut spec: Map<_, _> =
+        SHOWN_AS_SUBMITTED.iter().map(|field| ((*field).to_owned(), job[field].clone())).collect();
+    spec.extend(job["container"].as_object().cloned().unwrap_or_default());
+    spec.insert("settlement".to_owned(), job["settlement"]["policy"].clone());
+    spec.insert("requirements".to_owned(), without_defaults(&job["requirements"]));
+    spec.insert("files".to_owned(), job["files"].clone());
+    if job["input"]["uri"].is_string() && job["input_of"].is_null() {
+        spec.insert("input".to_owned(), job["input"].clone());
+    }
+    spec.retain(|_, value| !value.is_null());
+    Ok(spec)
+}
+
+fn lacks(what: &str, hint: &str) -> Failure {
+    Failure::usage(format!("the earlier job has {what}")).hint(hint)
 }
 
 /// A job shows 0 or an empty list for a requirement that it does not have.
@@ -91,4 +147,41 @@ fn without_defaults(value: &Value) -> Value {
     let Some(fields) = value.as_object() else { return value.clone() };
     let given = fields.iter().filter(|(_, value)| value.as_f64() != Some(0.0) && **value != json!([]));
     given.map(|(name, value)| (name.clone(), without_defaults(value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resumed(job: Value, submission: Map<String, Value>) -> Result<Value, Failure> {
+        let earlier = Earlier { job, submission };
+        let mut spec = earlier.options(false);
+        earlier.add_input(&mut spec, false)?;
+        Ok(spec.into())
+    }
+
+    #[test]
+    fn on_an_older_node_the_options_come_from_the_job() {
+        let mut job = json!({
+            "type": "train", "state": "failed", "weights": {"time": 3}, "max_price": null, "input_of": "parent",
+            "input": {"uri": "ciro:output", "size": 5}, "container": {"image": "python", "workdir": null},
+            "requirements": {"min_cpu_cores": 0, "min_ram_gb": 2}, "settlement": {"policy": "none"},
+        });
+        let expected = json!({
+            "type": "train", "weights": {"time": 3}, "input_of": "parent", "image": "python",
+            "requirements": {"min_ram_gb": 2}, "settlement": "none",
+        });
+        assert_eq!(resumed(job.clone(), submission_on_older_node(&job).unwrap()).unwrap(), expected);
+        job["files"] = json!([{"name": "part", "output_of": "parent"}]);
+        assert_eq!(submission_on_older_node(&job).unwrap_err().code(), 2);
+    }
+
+    #[test]
+    fn a_job_that_has_run_passes_on_neither_its_parents_nor_an_input_that_is_not_shown() {
+        let submission = Map::from_iter([("after".to_owned(), json!(["parent"]))]);
+        let with_input = |input| resumed(json!({"attempt": 1, "input": input}), submission.clone());
+        assert_eq!(with_input(json!({"size": 0})).unwrap(), json!({"payload": ""}));
+        assert_eq!(with_input(json!({"size": 5})).unwrap_err().code(), 2);
+        assert_eq!(with_input(json!({"size": 0, "uri": "https://example.org/?hidden"})).unwrap_err().code(), 2);
+    }
 }
