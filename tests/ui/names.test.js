@@ -111,6 +111,35 @@ test("three files make a batch with its cost and its failure, and a job runs aga
   assert.deepEqual([env.GREETING, timeout_secs, requirements.workers.trusted, input.size], ["goodbye", 600, true, 20]);
 });
 
+test("a job that runs again keeps the options that the form has no field for", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0 });
+  const parent = await cluster.submit("nobody", "");
+  const { id } = await cluster.submit("model", "", {
+    model: "llama3",
+    max_price: "50",
+    price_escalation: { start: "10", step: "5" },
+    disconnect_grace_secs: 0,
+    weights: { time: 3 },
+    image: "python",
+    entrypoint: "",
+    args: ["two\nlines"],
+    env: { EMPTY: "" },
+    tags: ["a, b"],
+    resources: { gpus: 0 },
+    requirements: { min_gpu_memory_gb: 24, workers: { trusted: true } },
+    files: [{ name: "part", output_of: parent.id }],
+    deadline: "2999-01-01T00:00:00Z",
+  });
+  const page = await (await openBrowser(story, cluster))(undefined, `#/submit?again=${id}`);
+  await sees(page, "deadlines are not copied");
+  await press(page, "Submit job");
+  await press(page, "Submit anyway");
+  await page.waitForURL(/#\/jobs\//);
+  const { deadline, ...expected } = await cluster.call(`/jobs/${id}/submission`);
+  assert.ok(deadline);
+  assert.deepEqual(await cluster.call(`/jobs/${page.url().split("/").pop()}/submission`), expected);
+});
+
 test("a directory shows its files and pictures but runs nothing, and the first of 20 000 lines is found", async (story) => {
   const cluster = await Cluster.start(story);
   const long = `${"n".repeat(150)}.txt`;

@@ -107,7 +107,8 @@ export function jobPage({ id, query, draw }) {
  * @param {Job} job
  * @param {Api["Relative"][]} causes the job would fail again at once, so these are retried, and it follows
  */
-function buttons({ id, state, finished_at, kept_by }, causes) {
+function buttons({ id, state, finished_at, kept_by, check_of }, causes) {
+  const hasSubmission = kept_by === "nodes" && !check_of;
   const failed = causes.filter((cause) => cause.state === "failed");
   const retry = (/** @type {{id: string}} */ job) => send("POST", "/jobs/{id}/retry", { id: job.id });
   return [
@@ -120,7 +121,10 @@ function buttons({ id, state, finished_at, kept_by }, causes) {
       action(`Retry ${several(failed.length, "failed job")} before it`, MAY_CHANGE, () =>
         Promise.all(failed.map(retry)),
       ),
-    finished_at && can("submit") && h("a.button", { href: address("submit", { again: id }) }, "Run again"),
+    finished_at &&
+      hasSubmission &&
+      can("submit") &&
+      h("a.button", { href: address("submit", { again: id }) }, "Run again"),
     copyButton(id, "Copy id"),
     copyButton(`curl -s --oauth2-bearer "$CIRO_TOKEN" ${urlOf("/jobs/{id}", { id })}`, "Copy as curl"),
   ];

@@ -1,4 +1,4 @@
-// Turns the values of the form into a submission, and a job back into such values.
+// Turns the values of the form into a submission, and a submission back into such values.
 
 import { amount, symbol, toUnits } from "./amounts.js";
 import { Refusal, send } from "./api.js";
@@ -99,11 +99,12 @@ export function otherFields(values) {
   );
   const variables = [...lines(env), ...offered].map((line) => line.split(/=(.*)/, 2));
   const { requirements, resources, ...further } = parsed(values.more);
-  const chosen = given({
-    cpus: Number(values.cpus),
-    ram_mb: Math.round(Number(values.memory) * 1024),
-    gpus: Number(values.gpus),
-  });
+  const reserved = {
+    ...resources,
+    ...given({ cpus: Number(values.cpus), ram_mb: Math.round(Number(values.memory) * 1024) }),
+    // 0 is not the default for a job that requires GPU memory.
+    ...(values.gpus && { gpus: Number(values.gpus) }),
+  };
   return {
     ...given({
       type,
@@ -112,7 +113,7 @@ export function otherFields(values) {
       args: lines(args),
       outputs: !!values.outputs,
       env: variables.length > 0 && Object.fromEntries(variables),
-      resources: given({ ...resources, ...chosen }),
+      resources: Object.keys(reserved).length > 0 && reserved,
       requirements: given({
         ...requirements,
         ...(trust === "trusted" && { workers: { ...requirements?.workers, trusted: true } }),
@@ -131,75 +132,61 @@ export function otherFields(values) {
   };
 }
 
+/** The fields of an earlier submission that the form leaves out. `earlierInput` names the input. */
+const NOT_COPIED = ["input", "input_of", "deadline"];
+
+/** @type {(text: string) => boolean} */
+const fitsLine = (text) => !!text.trim() && !/[\r\n]/.test(text);
+
 /**
- * The values with which the form submits a job again.
- * @param {Job} job
+ * The values with which the form submits a job again. What has no field in the form, or would be changed by its
+ * field, is among the further fields.
+ * @param {Api["Submission"]} submission
  * @returns {Values}
  */
-export function valuesOf(job) {
-  const { image, args = [], outputs, ...container } = job.container ?? {};
-  const { workers, ...requirements } = job.requirements;
-  const { cpus, ram_mb = 0, gpus, gpu_model } = job.resources ?? {};
-  const {
-    shared,
-    after,
-    allow_failed_parents,
-    metered,
-    save_every_secs,
-    retry,
-    policy,
-    weights,
-    client_address,
-    check,
-  } = job;
-  const fitsLines = args.every((argument) => argument.trim() && !argument.includes("\n"));
+export function valuesOf(submission) {
+  const { type, name, image, args, outputs, env, tags, timeout_secs, priority, max_price, ...rest } = submission;
+  const { cpus, ram_mb, gpus, ...resources } = rest.resources ?? {};
+  const { trusted, ...workers } = rest.requirements?.workers ?? {};
+  const argsFit = args?.every(fitsLine);
+  const envFits = Object.values(env ?? {}).every((value) => fitsLine(`${value}`));
+  const tagsFit = tags?.every((tag) => fitsLine(tag) && tag === tag.trim() && !tag.includes(","));
   const more = {
-    ...container,
-    shared,
-    after,
-    allow_failed_parents,
-    metered,
-    save_every_secs,
-    retry,
-    weights,
-    client_address,
-    policy: !weights && policy,
-    settlement: job.settlement.policy,
-    args: !fitsLines && args,
-    files: job.files?.filter((file) => !file.output_of),
-    requirements: given({ ...requirements, workers: given({ ...workers, trusted: false }) }),
-    resources: given({ gpu_model }),
-    redundancy: job.redundancy > 1 && job.redundancy,
-    check: check && {
-      ...given({ type: check.type, args: check.args }),
-      max_wrong: check.max_wrong ?? undefined,
-      budget: check.budget ?? undefined,
-    },
+    ...Object.fromEntries(Object.entries(rest).filter(([field]) => !NOT_COPIED.includes(field))),
+    args: argsFit ? undefined : args,
+    env: envFits ? undefined : env,
+    tags: tagsFit ? undefined : tags,
+    requirements: given({ ...rest.requirements, workers: given(workers) }),
+    resources: given(resources),
   };
   const values = {
+    type,
+    name,
     image,
     outputs,
+    priority,
     cpus,
-    gpus,
-    type: job.type,
-    name: job.name,
-    timeout_secs: `${job.timeout_secs}s`,
-    priority: job.priority,
-    args: fitsLines && args.join("\n"),
-    memory: ram_mb / 1024,
-    max_price:
-      job.max_price && (toUnits(`${amount(job.max_price)}`) === job.max_price ? amount(job.max_price) : job.max_price),
-    tags: job.tags.join(", "),
-    trust: workers?.trusted ? "trusted" : check && "check",
-    more: JSON.stringify(given(more), null, 1),
-    ...Object.fromEntries(Object.entries(job.env ?? {}).map(([name, value]) => [`env.${name}`, value])),
+    gpus: gpus?.toString(),
+    memory: (ram_mb ?? 0) / 1024,
+    timeout_secs: `${timeout_secs}s`,
+    args: argsFit && args?.join("\n"),
+    tags: tagsFit && tags?.join(", "),
+    max_price: max_price && (toUnits(`${amount(max_price)}`) === max_price ? amount(max_price) : max_price),
+    trust: trusted ? "trusted" : rest.check && "check",
+    more: JSON.stringify(more, null, 1),
+    ...(envFits && Object.fromEntries(Object.entries(env ?? {}).map(([name, value]) => [`env.${name}`, value]))),
   };
   return Object.fromEntries(Object.entries(given(values) ?? {}).map(([name, value]) => [name, `${value}`]));
 }
 
 /**
- * The input of a job, if the form can name it again. Nodes do not show an input that was part of the submission.
+ * The input of a job, if the form can name it again. Nodes do not show a payload, nor the query of a URL to others
+ * than the job's client.
  * @param {Job} job
+ * @param {Api["Submission"]} submission
  */
-export const earlierInput = ({ input, input_of }) =>
-  input_of ? { input_of } : input.uri ? { input } : input.size ? null : { payload: "" };
+export function earlierInput(job, { input, input_of }) {
+  if (input_of) return { input_of };
+  if (input) return { input };
+  return job.input.size || job.input.uri ? null : { payload: "" };
+}

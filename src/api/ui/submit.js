@@ -47,6 +47,8 @@ export function submitPage({ query, draw }) {
   let types = [];
   /** @type {Job | undefined} */
   let earlier;
+  /** @type {Maybe<object>} */
+  let keptInput;
   /** @type {Values} */
   let initial = {};
   let [step, type] = ["", ""];
@@ -60,7 +62,7 @@ export function submitPage({ query, draw }) {
    * @param {Maybe<Blob>} input without one, that of the earlier job
    */
   async function submitOne(fields, input, prefix = "") {
-    const source = input ? await inputFields(input, (text) => tell(prefix + text)) : earlier && earlierInput(earlier);
+    const source = input ? await inputFields(input, (text) => tell(prefix + text)) : keptInput;
     if (!source) throw invalid("payload", "Give the input again: nodes do not show that of the earlier job.");
     const job = { ...fields, ...source };
     const text = prefix + JSON.stringify(job);
@@ -150,7 +152,7 @@ export function submitPage({ query, draw }) {
     const known = types.find((it) => it.type === type);
     const takesImage = !!known?.images.length || type === "container" || !!initial.image;
     const variables = new Set([...(known?.env ?? []), ...Object.keys(earlier?.env ?? {})]);
-    const keepsInput = earlier && (inputs.has(earlier.id) || earlierInput(earlier));
+    const keepsInput = earlier && (inputs.has(earlier.id) || keptInput);
     return [
       typeField(),
       takesImage && [
@@ -207,11 +209,10 @@ export function submitPage({ query, draw }) {
 
   function view() {
     const refusal = refusalOf("submit");
-    const isPartial = earlier?.secret_names || earlier?.callback || earlier?.files?.some((file) => file.output_of);
+    const isPartial = earlier?.secret_names || earlier?.callback || earlier?.deadline;
     return [
       heading(earlier ? "Run a job again" : "Submit jobs"),
-      !!isPartial &&
-        h("p.banner", {}, "Secrets, callbacks and attached outputs of other jobs are not copied. Add them under More."),
+      !!isPartial && h("p.banner", {}, "Secrets, callbacks and deadlines are not copied. Add them under More."),
       h(
         "form",
         { onsubmit: submitted((values) => act("submit", () => submit(values))) },
@@ -235,8 +236,10 @@ export function submitPage({ query, draw }) {
   async function load() {
     types = (await get("/job-types")).job_types;
     if (query.again && !earlier) {
+      const submission = await get("/jobs/{id}/submission", { id: query.again });
       earlier = await get("/jobs/{id}", { id: query.again });
-      [initial, type] = [valuesOf(earlier), earlier.type];
+      keptInput = earlierInput(earlier, submission);
+      [initial, type] = [valuesOf(submission), submission.type];
     }
     return view;
   }
