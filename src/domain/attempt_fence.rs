@@ -26,9 +26,9 @@ impl AttemptFence {
 /// Whether the job may get another attempt in its present state.
 fn awaits_attempt(job: &Job) -> bool {
     match job.phase(job.next_attempt_at) {
-        Phase::AwaitsParents | Phase::AwaitsChain | Phase::Delayed { .. } | Phase::Open => true,
+        Phase::AwaitsParents | Phase::AwaitsChain | Phase::Delayed | Phase::Open => true,
         Phase::Disconnected | Phase::AwaitsVotes => true,
         Phase::Active => job.spec.redundancy > 1,
-        Phase::Held { .. } | Phase::Ended(_) => false,
+        Phase::Held | Phase::Ended(_) => false,
     }
 }

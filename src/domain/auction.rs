@@ -152,33 +152,23 @@ pub struct ScoredBid {
     pub fate: Fate,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Fate {
-    Won,
-    /// Another bid was better, or equal and won the tie-break.
-    Lost,
-    /// The bid was better, but the worker's slots were used for other jobs of the round.
-    Elsewhere,
-    /// An attempt of this job failed on this worker before.
-    LetDown,
-    /// The worker never completed a job, and a proven one has bid as well.
-    HeldBack,
+named_enum! {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Fate {
+        Won = "won",
+        /// Another bid was better, or equal and won the tie-break.
+        Lost = "lost",
+        /// The bid was better, but the worker's slots were used for other jobs of the round.
+        Elsewhere = "elsewhere",
+        /// An attempt of this job failed on this worker before.
+        LetDown = "let_down",
+        /// The worker never completed a job, and a proven one has bid as well.
+        HeldBack = "held_back",
+    }
 }
 
 impl Fate {
-    pub const ALL: [Self; 5] = [Self::Won, Self::Lost, Self::Elsewhere, Self::LetDown, Self::HeldBack];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Won => "won",
-            Self::Lost => "lost",
-            Self::Elsewhere => "elsewhere",
-            Self::LetDown => "let_down",
-            Self::HeldBack => "held_back",
-        }
-    }
-
     /// Additional cost of a bid with this fate.
     fn penalty(self) -> i64 {
         match self {

@@ -107,20 +107,20 @@ pub struct SettlementTarget {
     pub account: Felt,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Stage {
-    Register,
-    Assign,
-    /// Sets the result and pays the worker.
-    Settle,
-    /// Returns the escrow of a job without a result.
-    Refund,
+named_enum! {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Stage {
+        Register = "register",
+        Assign = "assign",
+        /// Sets the result and pays the worker.
+        Settle = "settle",
+        /// Returns the escrow of a job without a result.
+        Refund = "refund",
+    }
 }
 
 impl Stage {
-    pub const ALL: [Self; 4] = [Self::Register, Self::Assign, Self::Settle, Self::Refund];
-
     /// The stage that an event of a settled job requires, if any.
     pub fn of(event: &Event) -> Option<(JobId, Self)> {
         let Event::Job { job, state, cause, .. } = event else { return None };
@@ -132,15 +132,6 @@ impl Stage {
             _ => return None,
         };
         Some((*job, stage))
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Register => "register",
-            Self::Assign => "assign",
-            Self::Settle => "settle",
-            Self::Refund => "refund",
-        }
     }
 }
 

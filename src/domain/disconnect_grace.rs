@@ -31,7 +31,7 @@ impl Job {
 
     /// When the grace of a run ends. `None` if the run is not disconnected.
     pub fn grace_until(&self, run: &Run) -> Option<Timestamp> {
-        let RunPhase::Disconnected { since } = run.phase() else { return None };
+        let RunPhase::Disconnected(since) = run.phase() else { return None };
         let age_ms = since.since(run.award.started_at?);
         Some(since.after_ms(self.disconnect_grace_secs().map_or(default_ms(age_ms), |secs| u64::from(secs) * 1_000)))
     }

@@ -40,34 +40,22 @@ pub const EXIT_CODE_PREFIX: &str = "exit code ";
 /// Transitions kept per job. Beyond this the oldest ones after the first are dropped.
 pub const HISTORY_MAX: usize = 48;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum JobState {
-    Pending,
-    Assigned,
-    Running,
-    Completed,
-    Failed,
-    Cancelled,
+named_enum! {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum JobState {
+        Pending = "pending",
+        Assigned = "assigned",
+        Running = "running",
+        Completed = "completed",
+        Failed = "failed",
+        Cancelled = "cancelled",
+    }
 }
 
 impl JobState {
-    pub const ALL: [Self; 6] =
-        [Self::Pending, Self::Assigned, Self::Running, Self::Completed, Self::Failed, Self::Cancelled];
-
     pub fn is_final(self) -> bool {
         matches!(self, Self::Completed | Self::Failed | Self::Cancelled)
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Assigned => "assigned",
-            Self::Running => "running",
-            Self::Completed => "completed",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-        }
     }
 }
 
@@ -284,60 +272,41 @@ pub struct Transition {
     pub worker: Option<WorkerId>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Cause {
-    Submitted,
-    Awarded,
-    /// The worker started the run, or continues it after it was offline.
-    Started,
-    Completed,
-    /// The attempt failed and no retry is left, or its worker says that no retry can help. If the job is pending
-    /// afterwards, another worker is asked.
-    Failed,
-    /// The attempt failed and another will follow.
-    Retry,
-    /// The worker refused the assignment.
-    Declined,
-    LeaseExpired,
-    /// The worker went offline or was unregistered. After going offline it may still continue the run.
-    WorkerLost,
-    DeadlinePassed,
-    Cancelled,
-    /// A failed job was retried by command.
-    Reopened,
-    /// A run with redundancy delivered a result, which is compared with the others.
-    Voted,
-    /// The round ended without a majority.
-    NoQuorum,
-    /// A stranger delivered a result, which waits for the check of its lot.
-    Held,
-    /// The lot of the held result did not pass.
-    Rejected,
+named_enum! {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Cause {
+        Submitted = "submitted",
+        Awarded = "awarded",
+        /// The worker started the run, or continues it after it was offline.
+        Started = "started",
+        Completed = "completed",
+        /// The attempt failed and no retry is left, or its worker says that no retry can help. If the job is pending
+        /// afterwards, another worker is asked.
+        Failed = "failed",
+        /// The attempt failed and another will follow.
+        Retry = "retry",
+        /// The worker refused the assignment.
+        Declined = "declined",
+        LeaseExpired = "lease_expired",
+        /// The worker went offline or was unregistered. After going offline it may still continue the run.
+        WorkerLost = "worker_lost",
+        DeadlinePassed = "deadline_passed",
+        Cancelled = "cancelled",
+        /// A failed job was retried by command.
+        Reopened = "reopened",
+        /// A run with redundancy delivered a result, which is compared with the others.
+        Voted = "voted",
+        /// The round ended without a majority.
+        NoQuorum = "no_quorum",
+        /// A stranger delivered a result, which waits for the check of its lot.
+        Held = "held",
+        /// The lot of the held result did not pass.
+        Rejected = "rejected",
+    }
 }
 
 impl Cause {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Submitted => "submitted",
-            Self::Awarded => "awarded",
-            Self::Started => "started",
-            Self::Completed => "completed",
-            Self::Failed => "failed",
-            Self::Retry => "retry",
-            Self::Declined => "declined",
-            Self::LeaseExpired => "lease_expired",
-            Self::WorkerLost => "worker_lost",
-            Self::DeadlinePassed => "deadline_passed",
-            Self::Cancelled => "cancelled",
-            Self::Reopened => "reopened",
-            Self::Voted => "voted",
-            Self::NoQuorum => "no_quorum",
-            Self::Held => "held",
-            Self::Rejected => "rejected",
-        }
-    }
-
     /// Whether this end of an attempt counts against its worker in later auctions for the job. `Voted` does: the worker
     /// is only asked again if the round found no majority.
     pub fn counts_against_worker(self) -> bool {

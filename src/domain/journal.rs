@@ -34,23 +34,15 @@ pub const JOURNAL_MAX: usize = 1_000_000;
 /// At this many times [`JOURNAL_MAX`], entries are dropped even if a sink lacks them.
 pub const OVERRUN: usize = 2;
 
-/// A reader of the journal with a replicated cursor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Sink {
-    Kafka,
-    /// Settlement. Its cursor says which entries are planned, see [`super::chain`].
-    Chain,
-    History,
-}
-
-impl Sink {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Kafka => "kafka",
-            Self::Chain => "chain",
-            Self::History => "history",
-        }
+named_enum! {
+    /// A reader of the journal with a replicated cursor.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Sink {
+        Kafka = "kafka",
+        /// Settlement. Its cursor says which entries are planned, see [`super::chain`].
+        Chain = "chain",
+        History = "history",
     }
 }
 

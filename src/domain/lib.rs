@@ -4,6 +4,9 @@
 //! every node. No clock, no randomness, no I/O, no hash maps, no knowledge of the leader. Input from
 //! outside, such as the time, arrives in the [`command::LogEntry`].
 
+#[macro_use]
+mod named_enum;
+
 pub mod access;
 pub mod accounts;
 pub mod apply;

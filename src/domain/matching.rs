@@ -13,9 +13,6 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use serde::de::value::{Error, StrDeserializer};
-use serde::{Deserialize, Serialize};
-
 use super::container::NO_IMAGE_GPUS;
 use super::encoding::encode;
 use super::job::JobSpec;
@@ -27,43 +24,32 @@ use super::worker::Worker;
 /// The feature of workers that take only jobs which are settled on chain.
 pub const ONLY_SETTLED: &str = "only_settled";
 
-/// Named as in the REST API. `Type` is the job type, and `Input` the URI scheme of the input.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Requirement {
-    Type,
-    Input,
-    Workers,
-    Files,
-    Image,
-    Shared,
-    SaveEverySecs,
-    Model,
-    Env,
-    Secrets,
-    Resources,
-    GpuModel,
-    MinCpuCores,
-    MinRamGb,
-    MinGpuMemoryGb,
-    MinReputation,
-    RequiredFrameworks,
-    MaxWorkerLoad,
-    MaxNetworkLatencyMs,
-    PayoutAddress,
-    Settlement,
-    Metered,
-}
-
-impl Requirement {
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::deserialize(StrDeserializer::<Error>::new(name)).ok()
-    }
-}
-
-impl std::fmt::Display for Requirement {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.serialize(out)
+named_enum! {
+    /// Named as in the REST API. `Type` is the job type, and `Input` the URI scheme of the input.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Requirement {
+        Type = "type",
+        Input = "input",
+        Workers = "workers",
+        Files = "files",
+        Image = "image",
+        Shared = "shared",
+        SaveEverySecs = "save_every_secs",
+        Model = "model",
+        Env = "env",
+        Secrets = "secrets",
+        Resources = "resources",
+        GpuModel = "gpu_model",
+        MinCpuCores = "min_cpu_cores",
+        MinRamGb = "min_ram_gb",
+        MinGpuMemoryGb = "min_gpu_memory_gb",
+        MinReputation = "min_reputation",
+        RequiredFrameworks = "required_frameworks",
+        MaxWorkerLoad = "max_worker_load",
+        MaxNetworkLatencyMs = "max_network_latency_ms",
+        PayoutAddress = "payout_address",
+        Settlement = "settlement",
+        Metered = "metered",
     }
 }
 
@@ -73,6 +59,12 @@ pub struct UnmetRequirement {
     pub requirement: Requirement,
     pub wanted: String,
     pub offered: String,
+}
+
+impl std::fmt::Display for UnmetRequirement {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}: wanted {}, offered {}", self.requirement.as_str(), self.wanted, self.offered)
+    }
 }
 
 /// Load and latency of a worker at the moment.

@@ -17,26 +17,12 @@ pub const TYPE: &str = "model";
 pub const MODELS_MAX: usize = 64;
 pub const NAME_MAX: usize = 256;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ModelPath {
-    Chat,
-    Completions,
-    Embeddings,
-}
-
-impl ModelPath {
-    pub const ALL: [Self; 3] = [Self::Chat, Self::Completions, Self::Embeddings];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Chat => "/v1/chat/completions",
-            Self::Completions => "/v1/completions",
-            Self::Embeddings => "/v1/embeddings",
-        }
-    }
-
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|path| path.as_str() == text)
+named_enum! {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum ModelPath {
+        Chat = "/v1/chat/completions",
+        Completions = "/v1/completions",
+        Embeddings = "/v1/embeddings",
     }
 }
 

@@ -22,10 +22,8 @@ use crate::{Job, JobState, Timestamp};
 pub enum Phase {
     AwaitsParents,
     AwaitsChain,
-    /// The pause before the next attempt.
-    Delayed {
-        until: Timestamp,
-    },
+    /// The pause before the next attempt, until `next_attempt_at`.
+    Delayed,
     Open,
     /// A run is assigned or running. With redundancy the job may [need](Job::needs_run) more.
     Active,
@@ -34,9 +32,7 @@ pub enum Phase {
     /// All runs have voted, and more are needed.
     AwaitsVotes,
     /// A stranger's result waits for the check of its lot.
-    Held {
-        is_cancelled: bool,
-    },
+    Held,
     Ended(JobState),
 }
 
@@ -44,10 +40,8 @@ pub enum Phase {
 pub enum RunPhase<'a> {
     Assigned,
     Running,
-    /// Its worker is offline, and its place is open to others.
-    Disconnected {
-        since: Timestamp,
-    },
+    /// Its worker is offline, and its place is open to others, since this time.
+    Disconnected(Timestamp),
     Voted(&'a Vote),
 }
 
@@ -56,12 +50,11 @@ impl Job {
         match self.state {
             JobState::Completed | JobState::Failed | JobState::Cancelled => Phase::Ended(self.state),
             JobState::Assigned | JobState::Running => Phase::Active,
-            // A held job has an error only if it was cancelled.
-            JobState::Pending if self.held_result().is_some() => Phase::Held { is_cancelled: self.error.is_some() },
+            JobState::Pending if self.held_result().is_some() => Phase::Held,
             JobState::Pending if self.spec.awaits_parents() => Phase::AwaitsParents,
             JobState::Pending if self.awaits_chain => Phase::AwaitsChain,
             JobState::Pending if self.runs.iter().any(Run::is_disconnected) => Phase::Disconnected,
-            JobState::Pending if self.next_attempt_at > now => Phase::Delayed { until: self.next_attempt_at },
+            JobState::Pending if self.next_attempt_at > now => Phase::Delayed,
             JobState::Pending if self.runs.is_empty() => Phase::Open,
             JobState::Pending => Phase::AwaitsVotes,
         }
@@ -72,9 +65,9 @@ impl Phase {
     /// Whether the job has no result yet, so that its deadline can end it.
     pub fn awaits_result(self) -> bool {
         match self {
-            Self::AwaitsParents | Self::AwaitsChain | Self::Delayed { .. } | Self::Open => true,
+            Self::AwaitsParents | Self::AwaitsChain | Self::Delayed | Self::Open => true,
             Self::Active | Self::Disconnected | Self::AwaitsVotes => true,
-            Self::Held { .. } | Self::Ended(_) => false,
+            Self::Held | Self::Ended(_) => false,
         }
     }
 }
@@ -84,13 +77,13 @@ impl Run {
     pub fn phase(&self) -> RunPhase<'_> {
         match (self.vote(), self.voting.as_ref().and_then(|voting| voting.waits_since)) {
             (Some(vote), _) => RunPhase::Voted(vote),
-            (None, Some(since)) => RunPhase::Disconnected { since },
+            (None, Some(since)) => RunPhase::Disconnected(since),
             (None, None) if self.award.started_at.is_some() => RunPhase::Running,
             (None, None) => RunPhase::Assigned,
         }
     }
 
     pub fn is_disconnected(&self) -> bool {
-        matches!(self.phase(), RunPhase::Disconnected { .. })
+        matches!(self.phase(), RunPhase::Disconnected(_))
     }
 }

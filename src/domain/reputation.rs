@@ -41,51 +41,29 @@ const HOURS_MAX: u64 = 256;
 /// Changes kept per worker. Equal consecutive changes are combined.
 pub const CHANGES_MAX: usize = 16;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Fact {
-    Completed,
-    /// The attempt failed because of the worker.
-    FailedByWorker,
-    /// The attempt exceeded the job's timeout: the machine is too slow, or the job too long.
-    TimedOut,
-    /// The worker went offline during the attempt, or let its lease expire.
-    Lost,
-    /// The worker declined a job that it had bid for and won.
-    Declined,
-    /// The result was accepted, but came much later than the bid promised, see [`is_late`].
-    Late,
-    /// Most workers that ran the same job returned another result, or a check found the result wrong.
-    WrongResult,
-    /// The attempt failed because of the job, according to the worker.
-    FailedByJob,
+named_enum! {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Fact {
+        Completed = "completed",
+        /// The attempt failed because of the worker.
+        FailedByWorker = "failed_by_worker",
+        /// The attempt exceeded the job's timeout: the machine is too slow, or the job too long.
+        TimedOut = "timed_out",
+        /// The worker went offline during the attempt, or let its lease expire.
+        Lost = "lost",
+        /// The worker declined a job that it had bid for and won.
+        Declined = "declined",
+        /// The result was accepted, but came much later than the bid promised, see [`is_late`].
+        Late = "late",
+        /// Most workers that ran the same job returned another result, or a check found the result wrong.
+        WrongResult = "wrong_result",
+        /// The attempt failed because of the job, according to the worker.
+        FailedByJob = "failed_by_job",
+    }
 }
 
 impl Fact {
-    pub const ALL: [Self; 8] = [
-        Self::Completed,
-        Self::FailedByWorker,
-        Self::TimedOut,
-        Self::Lost,
-        Self::Declined,
-        Self::Late,
-        Self::WrongResult,
-        Self::FailedByJob,
-    ];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Completed => "completed",
-            Self::FailedByWorker => "failed_by_worker",
-            Self::TimedOut => "timed_out",
-            Self::Lost => "lost",
-            Self::Declined => "declined",
-            Self::Late => "late",
-            Self::WrongResult => "wrong_result",
-            Self::FailedByJob => "failed_by_job",
-        }
-    }
-
     /// A one-line description.
     pub fn about(self) -> &'static str {
         match self {

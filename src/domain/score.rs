@@ -48,32 +48,21 @@ impl Weights {
     }
 }
 
-/// Named weights. They are part of the format: all nodes must have the same.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Policy {
-    #[default]
-    Balanced,
-    BestMatch,
-    LowestCost,
-    FastestResponse,
-    HighestReputation,
+named_enum! {
+    /// Named weights. They are part of the format: all nodes must have the same.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Policy {
+        #[default]
+        Balanced = "balanced",
+        BestMatch = "best_match",
+        LowestCost = "lowest_cost",
+        FastestResponse = "fastest_response",
+        HighestReputation = "highest_reputation",
+    }
 }
 
 impl Policy {
-    pub const ALL: [Self; 5] =
-        [Self::Balanced, Self::BestMatch, Self::LowestCost, Self::FastestResponse, Self::HighestReputation];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Balanced => "balanced",
-            Self::BestMatch => "best_match",
-            Self::LowestCost => "lowest_cost",
-            Self::FastestResponse => "fastest_response",
-            Self::HighestReputation => "highest_reputation",
-        }
-    }
-
     pub fn weights(self) -> Weights {
         match self {
             Self::Balanced => Weights::of(35, 20, 20, 15, 10),
@@ -85,32 +74,23 @@ impl Policy {
     }
 }
 
-/// How close a worker is to others that run the same job, by what they declare. Workers at one place may fail
-/// together, and workers of one operator may collude, so a job with redundancy prefers distant ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Nearness {
-    /// No other worker runs the job, or all are in other countries.
-    #[default]
-    Apart,
-    Country,
-    Region,
-    /// Both are paid to the same account.
-    Operator,
+named_enum! {
+    /// How close a worker is to others that run the same job, by what they declare. Workers at one place may fail
+    /// together, and workers of one operator may collude, so a job with redundancy prefers distant ones.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Nearness {
+        /// No other worker runs the job, or all are in other countries.
+        #[default]
+        Apart = "apart",
+        Country = "country",
+        Region = "region",
+        /// Both are paid to the same account.
+        Operator = "operator",
+    }
 }
 
 impl Nearness {
-    pub const ALL: [Self; 4] = [Self::Apart, Self::Country, Self::Region, Self::Operator];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Apart => "apart",
-            Self::Country => "country",
-            Self::Region => "region",
-            Self::Operator => "operator",
-        }
-    }
-
     /// Additional cost, in millionths.
     fn penalty(self) -> u32 {
         match self {

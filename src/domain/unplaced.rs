@@ -88,7 +88,7 @@ fn why(job: &Job, ceiling: Option<Price>, bid: &Bid, bidder: Option<&Bidder<'_>>
 /// A change of one requirement that would admit workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    pub requirement: String,
+    pub requirement: &'static str,
     pub wanted: String,
     /// The nearest value that would suffice, in the unit of the field.
     pub would_do: String,
@@ -105,12 +105,12 @@ pub fn single_changes<'a>(
     spec: &JobSpec,
     workers: impl Iterator<Item = (&'a Worker, Option<CurrentLoad>)>,
 ) -> Vec<Change> {
-    let mut found: BTreeMap<String, Nearest> = BTreeMap::new();
+    let mut found: BTreeMap<&'static str, Nearest> = BTreeMap::new();
     for (worker, live) in workers {
         let lacks = obstacles(spec, worker, live);
         let [lack] = lacks.as_slice() else { continue };
         let Some((distance, would_do)) = enough(spec, worker, live, lack) else { continue };
-        let by_value = found.entry(lack.requirement.to_string()).or_default();
+        let by_value = found.entry(lack.requirement.as_str()).or_default();
         by_value.entry((distance, would_do)).or_insert_with(|| (lack.wanted.clone(), 0)).1 += 1;
     }
     let mut changes: Vec<Change> = found
@@ -120,7 +120,7 @@ pub fn single_changes<'a>(
             Some(Change { requirement, wanted, would_do, workers })
         })
         .collect();
-    changes.sort_by(|a, b| b.workers.cmp(&a.workers).then(a.requirement.cmp(&b.requirement)));
+    changes.sort_by(|a, b| b.workers.cmp(&a.workers).then(a.requirement.cmp(b.requirement)));
     changes.truncate(CHANGES_MAX);
     changes
 }

@@ -96,30 +96,17 @@ pub enum Liveness {
     Offline,
 }
 
-/// The state of a worker that users see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum WorkerState {
-    Online,
-    Busy,
-    Draining,
-    Unhealthy,
-    Offline,
-    Banned,
-}
-
-impl WorkerState {
-    pub const ALL: [Self; 6] = [Self::Online, Self::Busy, Self::Draining, Self::Unhealthy, Self::Offline, Self::Banned];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Online => "online",
-            Self::Busy => "busy",
-            Self::Draining => "draining",
-            Self::Unhealthy => "unhealthy",
-            Self::Offline => "offline",
-            Self::Banned => "banned",
-        }
+named_enum! {
+    /// The state of a worker that users see.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum WorkerState {
+        Online = "online",
+        Busy = "busy",
+        Draining = "draining",
+        Unhealthy = "unhealthy",
+        Offline = "offline",
+        Banned = "banned",
     }
 }
 

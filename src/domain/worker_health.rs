@@ -13,12 +13,14 @@ pub struct HealthReport {
     pub cannot_run: bool,
 }
 
-/// Why a worker is unhealthy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HealthProblem {
-    MemoryFull,
-    DiskFull,
-    CannotRun,
+named_enum! {
+    /// Why a worker is unhealthy.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum HealthProblem {
+        MemoryFull = "memory_full",
+        DiskFull = "disk_full",
+        CannotRun = "cannot_run",
+    }
 }
 
 /// Limits on usage, in permille.
@@ -45,16 +47,6 @@ impl HealthReport {
             (HealthProblem::CannotRun, self.cannot_run),
         ];
         ails.into_iter().filter(|(_, ails)| *ails).map(|(ailment, _)| ailment).collect()
-    }
-}
-
-impl HealthProblem {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::MemoryFull => "memory_full",
-            Self::DiskFull => "disk_full",
-            Self::CannotRun => "cannot_run",
-        }
     }
 }
 

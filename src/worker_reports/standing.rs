@@ -104,7 +104,7 @@ fn is_public(job: &Job) -> bool {
 fn unsuitable(state: &State, worker: &Worker) -> Vec<proto::UnsuitableJobs> {
     let queues = state.queues().take(QUEUES_MAX).filter(|(job, _)| is_public(job));
     let found = queues.filter_map(|(job, _)| {
-        let requirement = obstacles(&job.spec, worker, None).first()?.requirement.to_string();
+        let requirement = obstacles(&job.spec, worker, None).first()?.requirement.as_str().to_owned();
         Some(proto::UnsuitableJobs { requirement, r#type: job.spec.kind.clone() })
     });
     found.collect()

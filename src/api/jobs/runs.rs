@@ -87,7 +87,7 @@ fn state(job: &Job, run: &Run) -> &'static str {
         RunPhase::Voted(Vote::Output(_)) if job.outcome.is_some() => "outvoted",
         RunPhase::Voted(_) => "voted",
         _ if ended => "cancelled",
-        RunPhase::Disconnected { .. } => "silent",
+        RunPhase::Disconnected(_) => "silent",
         RunPhase::Running => "running",
         RunPhase::Assigned => "assigned",
     }

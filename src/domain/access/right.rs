@@ -4,34 +4,23 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A permission of callers. `metrics` ⊂ `read` ⊂ `operate` ⊂ `admin`; `admin` also includes `submit` and `spend`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Right {
-    Metrics,
-    Read,
-    Operate,
-    Admin,
-    /// To submit jobs, and to see and cancel those of the token's client.
-    Submit,
-    /// To submit jobs whose settlement the cluster pays for.
-    Spend,
+named_enum! {
+    /// A permission of callers. `metrics` ⊂ `read` ⊂ `operate` ⊂ `admin`; `admin` also includes `submit` and `spend`.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Right {
+        Metrics = "metrics",
+        Read = "read",
+        Operate = "operate",
+        Admin = "admin",
+        /// To submit jobs, and to see and cancel those of the token's client.
+        Submit = "submit",
+        /// To submit jobs whose settlement the cluster pays for.
+        Spend = "spend",
+    }
 }
 
 impl Right {
-    pub const ALL: [Self; 6] = [Self::Metrics, Self::Read, Self::Operate, Self::Admin, Self::Submit, Self::Spend];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Metrics => "metrics",
-            Self::Read => "read",
-            Self::Operate => "operate",
-            Self::Admin => "admin",
-            Self::Submit => "submit",
-            Self::Spend => "spend",
-        }
-    }
-
     fn included(self) -> &'static [Self] {
         match self {
             Self::Metrics => &[Self::Metrics],

@@ -18,7 +18,6 @@ use crate::files::FileRef;
 use crate::ids::{Digest, JobId, Price, WorkerId};
 use crate::job::{Cause, Job, JobError, JobState, Outcome};
 use crate::lots::{Finding, Lot, LotId, Sampled};
-use crate::phase::Phase;
 use crate::reputation::{Fact, HOUR_MS};
 
 type Step = Result<(), Rejection>;
@@ -243,8 +242,9 @@ impl Applier<'_> {
         let Some(&Outcome { attempt, worker, output_sha256, .. }) = job.held_result() else { return Ok(()) };
         let key = job.output_key(output_sha256);
         let has_fallback = self.has_trusted_fallback(job);
+        // A held job has an error only if it was cancelled.
+        let cancelled = job.error.clone();
         let now = self.state.now;
-        let cancelled = job.error.clone().filter(|_| job.phase(now) == Phase::Held { is_cancelled: true });
         self.drop_voted_outputs(id);
         self.transition(id, Some(attempt), Cause::Rejected, |job| {
             job.error = Some(error.clone().into());

@@ -160,10 +160,10 @@ impl Applier<'_> {
             Phase::Ended(state) => Err(Rejection::Finished { job: id, state }),
             _ if self.is_needed_check(job) => Err(Rejection::IsCheck(id)),
             // The work is done. The job completes if its lot passes, and is cancelled otherwise.
-            Phase::Held { .. } => self.change(id, |job| job.error = Some(error.into())),
+            Phase::Held => self.change(id, |job| job.error = Some(error.into())),
             Phase::AwaitsParents
             | Phase::AwaitsChain
-            | Phase::Delayed { .. }
+            | Phase::Delayed
             | Phase::Open
             | Phase::Active
             | Phase::Disconnected
@@ -247,12 +247,7 @@ impl Applier<'_> {
         if let Some(wanted) = job.spec.resources().filter(|wanted| !self.state.free_resources(worker).covers(*wanted)) {
             return Err(format!("resources: wanted {wanted}, free {}", self.state.free_resources(worker)));
         }
-        match misfits(&job.spec, worker, None).into_iter().next() {
-            Some(misfit) => {
-                Err(format!("{}: wanted {}, offered {}", misfit.requirement, misfit.wanted, misfit.offered))
-            }
-            None => Ok(()),
-        }
+        misfits(&job.spec, worker, None).first().map_or(Ok(()), |misfit| Err(misfit.to_string()))
     }
 
     pub(super) fn started(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {

@@ -47,9 +47,7 @@ impl Applier<'_> {
         }
         let unmet = self.state.trusted_workers().map(|worker| obstacles(spec, worker, None));
         let why = match unmet.min_by_key(Vec::len).unwrap_or_default().first() {
-            Some(it) => {
-                format!("no trusted worker meets {}: wanted {}, offered {}", it.requirement, it.wanted, it.offered)
-            }
+            Some(lack) => format!("no trusted worker meets {lack}"),
             None => "no trusted worker is registered".to_owned(),
         };
         Err(Rejection::CannotCheck(why))

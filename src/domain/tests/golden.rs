@@ -325,7 +325,7 @@ impl Story {
         let job = self.state.job(id).ok_or("no such job")?;
         let worker = self.state.worker(worker).ok_or("no such worker")?;
         let lacking = misfits(&job.spec, worker, None).into_iter();
-        Ok(lines(lacking.map(|m| format!("{}: wanted {}, offered {}", m.requirement, m.wanted, m.offered))))
+        Ok(lines(lacking.map(|m| m.to_string())))
     }
 }
 

@@ -40,7 +40,7 @@ fn lost_bids_are_explained_the_cheapest_first() {
     let told = lost(job, Some(Price(10)), &bids.iter().collect::<Vec<_>>(), &bidders);
     assert_eq!(told.len(), BIDS_MAX);
     assert!(
-        matches!(&told[0].why, Why::Unfit(lack) if lack.requirement.to_string() == "max_worker_load"),
+        matches!(&told[0].why, Why::Unfit(lack) if lack.requirement.as_str() == "max_worker_load"),
         "{:?}",
         told[0]
     );

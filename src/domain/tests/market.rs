@@ -325,7 +325,7 @@ fn each_unmet_requirement_is_reported() {
     assert_eq!(count_obstacles(&spec, worker, live), 9);
     let told: Vec<String> = misfits(&spec, worker, live)
         .into_iter()
-        .map(|misfit| format!("{}: {} / {}", misfit.requirement, misfit.wanted, misfit.offered))
+        .map(|misfit| format!("{}: {} / {}", misfit.requirement.as_str(), misfit.wanted, misfit.offered))
         .collect();
     assert_eq!(
         told,

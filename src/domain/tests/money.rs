@@ -59,7 +59,7 @@ fn a_worker_without_a_payout_address_wins_no_settled_jobs() {
     }
     let (state, spec) = (&cluster.0, &cluster.0.job(job(1)).unwrap().spec);
     let told = obstacles(spec, state.worker(worker(1)).unwrap(), None);
-    assert_eq!(told.iter().map(|lack| lack.requirement.to_string()).collect::<Vec<_>>(), ["payout_address"]);
+    assert_eq!(told.iter().map(|lack| lack.requirement.as_str()).collect::<Vec<_>>(), ["payout_address"]);
     assert_eq!(says(&mut cluster, Some(felt(5))), [job(1), job(2)]);
     // The address cannot be removed: jobs were awarded with it.
     assert_eq!(says(&mut cluster, nobodys), [job(1), job(2)]);

@@ -62,8 +62,8 @@ fn assign(state: &mut State, job: u8) -> Reply {
     apply(state, Command::Assign { job, attempt: 1, worker: WORKER, price: Price(0), lease_ms: 9, evidence: None })
 }
 
-fn lacks(state: &State, spec: &JobSpec) -> Vec<String> {
-    misfits(spec, state.worker(WORKER).unwrap(), None).iter().map(|misfit| misfit.requirement.to_string()).collect()
+fn lacks(state: &State, spec: &JobSpec) -> Vec<&'static str> {
+    misfits(spec, state.worker(WORKER).unwrap(), None).iter().map(|misfit| misfit.requirement.as_str()).collect()
 }
 
 #[test]

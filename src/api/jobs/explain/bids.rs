@@ -120,10 +120,7 @@ impl LostBody {
     fn of(job: &Job, bid: &LostBid) -> Self {
         let (why, detail) = match &bid.why {
             Why::TooExpensive => ("too_dear", too_dear(job, bid)),
-            Why::Unfit(lack) => {
-                let detail = format!("{}: wanted {}, offered {}", lack.requirement, lack.wanted, lack.offered);
-                ("unfit", detail)
-            }
+            Why::Unfit(lack) => ("unfit", lack.to_string()),
             Why::NoRoom => ("no_room", "the worker's free slots went to jobs ahead in the queue".to_owned()),
         };
         let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());

@@ -35,7 +35,7 @@ pub struct WorkerFit {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Misfit)]
 struct MisfitBody {
-    requirement: String,
+    requirement: &'static str,
     wanted: String,
     offered: String,
 }
@@ -109,7 +109,7 @@ impl Candidates {
 }
 
 fn describe(UnmetRequirement { requirement, wanted, offered }: &UnmetRequirement) -> String {
-    format!("for {requirement} the job wants {wanted}, and the nearest match offers {offered:.200}")
+    format!("for {} the job wants {wanted}, and the nearest match offers {offered:.200}", requirement.as_str())
 }
 
 /// Names a resource of which no worker of the job's type has enough.
@@ -151,14 +151,14 @@ impl WorkerFit {
         unavailable: Option<UnavailableType>,
     ) -> Self {
         let body = |UnmetRequirement { requirement, wanted, offered }| MisfitBody {
-            requirement: requirement.to_string(),
+            requirement: requirement.as_str(),
             wanted,
             offered,
         };
         let mut lacks: Vec<MisfitBody> = obstacles(&job.spec, worker, Some(live)).into_iter().map(body).collect();
         lacks.extend(job.has_worker(worker.id).then(has_run));
         lacks.extend(unavailable.map(|unavailable| MisfitBody {
-            requirement: "ready".to_owned(),
+            requirement: "ready",
             wanted: format!("to take {} jobs now", job.spec.kind),
             offered: unavailable.describe(),
         }));
@@ -199,5 +199,5 @@ fn is_present(state: WorkerState) -> bool {
 /// The requirement that a worker misses if it already has a run of the job.
 fn has_run() -> MisfitBody {
     let (wanted, offered) = ("a worker without a run of this job".to_owned(), "it has one".to_owned());
-    MisfitBody { requirement: "redundancy".to_owned(), wanted, offered }
+    MisfitBody { requirement: "redundancy", wanted, offered }
 }

@@ -47,10 +47,10 @@ impl Reason {
         let is_due = job.next_attempt_at <= now;
         Some(match job.phase(now) {
             Phase::Active | Phase::Ended(_) => return None,
-            Phase::Held { .. } => Self::AwaitsCheck,
+            Phase::Held => Self::AwaitsCheck,
             Phase::AwaitsParents => Self::AwaitsJobs,
             Phase::AwaitsChain => Self::AwaitsChain,
-            Phase::Delayed { .. } => Self::WaitingForRetry,
+            Phase::Delayed => Self::WaitingForRetry,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_too_low => Self::PriceTooLow,
             Phase::Disconnected if silent_worker(job, now).is_some() => Self::WorkerSilent,
             Phase::Disconnected if !is_due => Self::WaitingForRetry,

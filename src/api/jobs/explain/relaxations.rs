@@ -12,7 +12,7 @@ use super::candidates::{RankedWorker, takes};
 #[derive(Serialize, ToSchema)]
 #[schema(as = RequirementChange)]
 pub struct ChangeBody {
-    requirement: String,
+    requirement: &'static str,
     wanted: String,
     /// The required value, in the unit of the field.
     would_do: String,
