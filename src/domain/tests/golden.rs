@@ -7,19 +7,21 @@
 //! The invariants are checked after every record. At the end of each script, a snapshot must restore the same
 //! state.
 
+mod arguments;
+
 use std::error::Error;
 use std::fmt::Write as _;
 
 use goldenscript::{ArgumentConsumer, Command as Line};
 
-use super::fixture::{check, complete, fail, job, keep, register, reread, spec, submit, worker};
+use self::arguments::{draft_register, draft_submit, job_arg, milliseconds, number, sink, text, worker_arg};
+use super::fixture::{check, complete, fail, job, keep, reread, worker};
 use crate::apply::Position;
 use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::ids::{JobId, Price, WorkerId};
 use crate::job::{Job, JobState};
-use crate::journal::{Event, Sink};
+use crate::journal::Event;
 use crate::matching::misfits;
-use crate::price_limit::Escalation;
 use crate::reputation::{Change, RULES, Rules};
 use crate::retry_delay::retry_delay_ms;
 use crate::run::{Run, Vote};
@@ -341,70 +343,6 @@ fn run_text(job: &Job, run: &Run) -> String {
     };
     let owed = job.owed(run).map_or(String::new(), |owed| format!(" owed={owed}"));
     format!("{}:w{}={result_summary}{owed}", run.attempt, run.award.worker.0[0])
-}
-
-fn draft_submit(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
-    let id = job_arg(args)?;
-    let payload = text(args, "payload", "input");
-    let mut spec = spec(payload.as_bytes());
-    spec.kind = text(args, "type", "sha256");
-    spec.priority = args.lookup_parse("priority")?.unwrap_or(spec.priority);
-    spec.max_price = args.lookup_parse("max_price")?.map(Price);
-    spec.price_escalation = match (args.lookup_parse("start")?, args.lookup_parse("step")?) {
-        (Some(start), Some(step)) => Some(Escalation { start: Price(start), step: Price(step), every_secs: 10 }),
-        _ => None,
-    };
-    spec.deadline = args.lookup("deadline").map(|arg| milliseconds(&arg.value)).transpose()?.map(Timestamp);
-    spec.redundancy = args.lookup_parse("redundancy")?.unwrap_or(1);
-    spec.retry.max_attempts = args.lookup_parse("max_attempts")?.unwrap_or(spec.retry.max_attempts);
-    spec.requirements.min_cpu_cores = args.lookup_parse("cpu")?.unwrap_or(0);
-    spec.client_address = args.lookup("client").map(|arg| arg.value.as_str().into());
-    Ok(submit(id, spec, payload.as_bytes()))
-}
-
-fn draft_register(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
-    let mut command = register(worker_arg(args)?, args.lookup_parse("max")?.unwrap_or(2));
-    if let Command::RegisterWorker { capabilities, .. } = &mut command {
-        capabilities.cpu_cores = args.lookup_parse("cpu")?.unwrap_or(capabilities.cpu_cores);
-    }
-    Ok(command)
-}
-
-fn job_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<JobId> {
-    Ok(job(number(&args.next_pos().ok_or("job?")?.value, 'j')?))
-}
-
-fn worker_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<WorkerId> {
-    Ok(worker(number(&args.next_pos().ok_or("worker?")?.value, 'w')?))
-}
-
-fn number(name: &str, prefix: char) -> Outcome<u8> {
-    Ok(name.strip_prefix(prefix).ok_or_else(|| format!("{name} does not begin with {prefix}"))?.parse()?)
-}
-
-fn text(args: &mut ArgumentConsumer<'_>, key: &str, default: &str) -> String {
-    args.lookup(key).map_or(default, |arg| &arg.value).to_owned()
-}
-
-fn sink(name: &str) -> Outcome<Sink> {
-    match name {
-        "kafka" => Ok(Sink::Kafka),
-        "chain" => Ok(Sink::Chain),
-        "history" => Ok(Sink::History),
-        other => Err(format!("no sink {other}").into()),
-    }
-}
-
-fn milliseconds(text: &str) -> Outcome<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text.get(digits.len()..) {
-        Some("ms") => 1,
-        Some("s") => 1_000,
-        Some("m") => 60_000,
-        Some("h") => 3_600_000,
-        _ => return Err(format!("{text} is no time: use ms, s, m or h").into()),
-    };
-    Ok(digits.parse::<u64>()? * unit)
 }
 
 fn time(at: Timestamp) -> String {

@@ -1,0 +1,73 @@
+//! Reads the arguments of a script's lines.
+
+use goldenscript::ArgumentConsumer;
+
+use super::Outcome;
+use crate::journal::Sink;
+use crate::price_limit::Escalation;
+use crate::tests::fixture::{job, register, spec, submit, worker};
+use crate::{Command, JobId, Price, Timestamp, WorkerId};
+
+pub(super) fn draft_submit(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
+    let id = job_arg(args)?;
+    let payload = text(args, "payload", "input");
+    let mut spec = spec(payload.as_bytes());
+    spec.kind = text(args, "type", "sha256");
+    spec.priority = args.lookup_parse("priority")?.unwrap_or(spec.priority);
+    spec.max_price = args.lookup_parse("max_price")?.map(Price);
+    spec.price_escalation = match (args.lookup_parse("start")?, args.lookup_parse("step")?) {
+        (Some(start), Some(step)) => Some(Escalation { start: Price(start), step: Price(step), every_secs: 10 }),
+        _ => None,
+    };
+    spec.deadline = args.lookup("deadline").map(|arg| milliseconds(&arg.value)).transpose()?.map(Timestamp);
+    spec.redundancy = args.lookup_parse("redundancy")?.unwrap_or(1);
+    spec.retry.max_attempts = args.lookup_parse("max_attempts")?.unwrap_or(spec.retry.max_attempts);
+    spec.requirements.min_cpu_cores = args.lookup_parse("cpu")?.unwrap_or(0);
+    spec.client_address = args.lookup("client").map(|arg| arg.value.as_str().into());
+    Ok(submit(id, spec, payload.as_bytes()))
+}
+
+pub(super) fn draft_register(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
+    let mut command = register(worker_arg(args)?, args.lookup_parse("max")?.unwrap_or(2));
+    if let Command::RegisterWorker { capabilities, .. } = &mut command {
+        capabilities.cpu_cores = args.lookup_parse("cpu")?.unwrap_or(capabilities.cpu_cores);
+    }
+    Ok(command)
+}
+
+pub(super) fn job_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<JobId> {
+    Ok(job(number(&args.next_pos().ok_or("job?")?.value, 'j')?))
+}
+
+pub(super) fn worker_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<WorkerId> {
+    Ok(worker(number(&args.next_pos().ok_or("worker?")?.value, 'w')?))
+}
+
+pub(super) fn number(name: &str, prefix: char) -> Outcome<u8> {
+    Ok(name.strip_prefix(prefix).ok_or_else(|| format!("{name} does not begin with {prefix}"))?.parse()?)
+}
+
+pub(super) fn text(args: &mut ArgumentConsumer<'_>, key: &str, default: &str) -> String {
+    args.lookup(key).map_or(default, |arg| &arg.value).to_owned()
+}
+
+pub(super) fn sink(name: &str) -> Outcome<Sink> {
+    match name {
+        "kafka" => Ok(Sink::Kafka),
+        "chain" => Ok(Sink::Chain),
+        "history" => Ok(Sink::History),
+        other => Err(format!("no sink {other}").into()),
+    }
+}
+
+pub(super) fn milliseconds(text: &str) -> Outcome<u64> {
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match text.get(digits.len()..) {
+        Some("ms") => 1,
+        Some("s") => 1_000,
+        Some("m") => 60_000,
+        Some("h") => 3_600_000,
+        _ => return Err(format!("{text} is no time: use ms, s, m or h").into()),
+    };
+    Ok(digits.parse::<u64>()? * unit)
+}
