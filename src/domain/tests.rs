@@ -4,6 +4,7 @@ mod access;
 mod archive;
 mod callbacks;
 mod chain;
+mod classes;
 mod clearing;
 mod cluster_id;
 mod dependencies;

@@ -8,13 +8,16 @@
 //! state.
 
 mod arguments;
+mod features;
 
 use std::error::Error;
 use std::fmt::Write as _;
 
 use goldenscript::{ArgumentConsumer, Command as Line};
 
-use self::arguments::{draft_register, draft_submit, job_arg, milliseconds, number, sink, text, worker_arg};
+use self::arguments::{
+    draft_register, draft_submit, job_arg, milliseconds, number, sink, text, with_duration, worker_arg,
+};
 use super::fixture::{check, complete, fail, job, keep, reread, worker};
 use crate::apply::Position;
 use crate::command::{Applied, Command, LogEntry, Reply};
@@ -85,7 +88,7 @@ impl Story {
                 let sink = sink(&args.next_pos().ok_or("sink?")?.value)?;
                 Command::Delivered { sink, through: args.lookup_parse("through")?.ok_or("through?")? }
             }
-            _ => return Ok(None),
+            _ => return self.feature_command(name, args),
         }))
     }
 
@@ -94,7 +97,7 @@ impl Story {
         if !["assign", "start", "renew", "expire", "decline", "complete", "fail"].contains(&name) {
             return Ok(None);
         }
-        let id = job_arg(args)?;
+        let id = self.job_or_check(args)?;
         let known = self.state.job(id);
         let current = known.map_or(0, |job| job.attempt);
         let named = args.lookup("worker").map(|arg| number(&arg.value, 'w')).transpose()?.map(worker);
@@ -115,14 +118,14 @@ impl Story {
             "decline" => Command::Decline { job: id, attempt, worker },
             "complete" => match args.lookup_parse("kept")? {
                 Some(size) => keep(id, attempt, worker, size),
-                None => complete(id, attempt, worker, text(args, "output", "done").as_bytes()),
+                None => with_duration(complete(id, attempt, worker, text(args, "output", "done").as_bytes()), args)?,
             },
             _ => {
                 let mut command = fail(id, attempt, worker, args.lookup_parse("retryable")?.unwrap_or(true));
                 if let (Command::Fail(fail), Some(code)) = (&mut command, args.lookup("code")) {
                     fail.code.clone_from(&code.value);
                 }
-                command
+                with_duration(command, args)?
             }
         }))
     }
@@ -219,6 +222,7 @@ impl Story {
         Ok(match name {
             "limits" => self.set_limits(args)?,
             "job" => self.job_line(job_arg(args)?),
+            "bill" => self.bill(job_arg(args)?)?,
             "dead" => lines(self.state.jobs_after(None).filter(|job| job.is_dead()).map(|job| self.job_line(job.id))),
             "jobs" => lines(self.state.jobs_after(None).map(|job| self.job_line(job.id))),
             "active" => lines(self.state.active_jobs_after(None).map(|job| self.job_line(job.id))),
@@ -351,7 +355,7 @@ fn time(at: Timestamp) -> String {
 }
 
 fn name_of(id: JobId) -> String {
-    format!("j{}", id.0[0])
+    if id == job(id.0[0]) { format!("j{}", id.0[0]) } else { "check".to_owned() }
 }
 
 /// Replaces ids by short names.
@@ -409,6 +413,7 @@ golden_tests! {
     award_and_complete
     backlog
     cancel
+    checkpoints
     deadline
     decline
     disconnected_worker
@@ -421,6 +426,9 @@ golden_tests! {
     journal
     kept_output
     late_result
+    lot
+    metered
+    parents
     price_escalation
     queue
     redundancy
@@ -432,6 +440,7 @@ golden_tests! {
     second_opinion
     silent_worker
     stalled_votes
+    stream
     unregister
     worker_life
 }

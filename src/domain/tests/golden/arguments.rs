@@ -3,6 +3,8 @@
 use goldenscript::ArgumentConsumer;
 
 use super::Outcome;
+use crate::command::Complete;
+use crate::extension::WorkerExtension;
 use crate::journal::Sink;
 use crate::price_limit::Escalation;
 use crate::tests::fixture::{job, register, spec, submit, worker};
@@ -24,6 +26,8 @@ pub(super) fn draft_submit(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> 
     spec.retry.max_attempts = args.lookup_parse("max_attempts")?.unwrap_or(spec.retry.max_attempts);
     spec.requirements.min_cpu_cores = args.lookup_parse("cpu")?.unwrap_or(0);
     spec.client_address = args.lookup("client").map(|arg| arg.value.as_str().into());
+    spec.timeout_secs = args.lookup_parse("timeout")?.unwrap_or(spec.timeout_secs);
+    super::features::extend(&mut spec, args)?;
     Ok(submit(id, spec, payload.as_bytes()))
 }
 
@@ -31,8 +35,24 @@ pub(super) fn draft_register(args: &mut ArgumentConsumer<'_>) -> Outcome<Command
     let mut command = register(worker_arg(args)?, args.lookup_parse("max")?.unwrap_or(2));
     if let Command::RegisterWorker { capabilities, .. } = &mut command {
         capabilities.cpu_cores = args.lookup_parse("cpu")?.unwrap_or(capabilities.cpu_cores);
+        if args.next_pos().is_some_and(|arg| arg.value == "hourly") {
+            let features = ["metered", "checkpoints", "checkpoints:sha256"].map(str::to_owned);
+            capabilities.extensions = [WorkerExtension::Features(features.into())].into();
+        }
     }
     Ok(command)
+}
+
+/// Adds the run time that a report names with `took`.
+pub(super) fn with_duration(report: Command, args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
+    let Some(duration_ms) = args.lookup("took").map(|arg| milliseconds(&arg.value)).transpose()? else {
+        return Ok(report);
+    };
+    Ok(match report {
+        Command::Complete(result) => Command::Complete(Complete { duration_ms, ..*result }.into()),
+        Command::Fail(fail) => Command::FailAfter { fail, duration_ms },
+        other => other,
+    })
 }
 
 pub(super) fn job_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<JobId> {
