@@ -10,7 +10,8 @@
 //! `leader` duties (leases, offline workers, stop orders, dispatch, publishing); `soft_state::Heartbeats`; the worker's
 //! bidder, signatures, running attempts and reserved resources. Odd seeds have graphics cards ([`cards`]), and half of the
 //! others have waiting slots. Seeds from a million on have trusted workers, [`cheats`], and checked and metered jobs
-//! ([`bills`]); [`batch`] measures what those cheats gain.
+//! ([`bills`]), [`combined`] with checkpoints, streams, parents and every code of failure; [`batch`] measures what those
+//! cheats gain.
 //!
 //! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
 //! ([`duties`]), the mesh, execution and outbox of workers ([`workers`]), Kafka ([`broker`]) and its consumer, the
@@ -33,6 +34,7 @@ mod broker;
 mod cards;
 mod cheats;
 mod clients;
+mod combined;
 mod contract;
 mod duties;
 mod faults;

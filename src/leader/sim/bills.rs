@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use ciro_chain::worker_felt;
 use ciro_database::{Include, Row};
+use ciro_domain::bill::Basis;
 use ciro_domain::chain::{Felt, Stage};
 use ciro_domain::{JobId, Price, State, WorkerId};
 
@@ -17,6 +18,8 @@ pub(super) struct Bills(BTreeMap<JobId, Bill>);
 
 #[derive(Clone, Debug, PartialEq)]
 struct Bill {
+    basis: Basis,
+    /// Without the workers that are owed nothing, except that of the main run.
     shares: Vec<(WorkerId, Price)>,
     is_settled: bool,
     has_result: bool,
@@ -26,8 +29,14 @@ impl Bills {
     /// Notes the jobs that are billed, and checks that no bill changes.
     pub fn note(&mut self, state: &State) {
         for (job, billed) in state.jobs_after(None).filter_map(|job| Some((job, job.bill()?))) {
+            let main = billed.main_run.map(|run| run.award.worker);
             let bill = Bill {
-                shares: billed.shares(),
+                basis: billed.basis,
+                shares: billed
+                    .shares()
+                    .into_iter()
+                    .filter(|(worker, amount)| amount.0 > 0 || Some(*worker) == main)
+                    .collect(),
                 is_settled: job.spec.settlement.is_some(),
                 has_result: job.outcome.is_some(),
             };
@@ -36,7 +45,8 @@ impl Bills {
                 continue;
             }
             let total = bill.shares.iter().map(|(_, amount)| *amount).sum();
-            assert!(Some(total) <= job.price(), "job {} owes more than its bids", job.id);
+            let most = if job.spec.saves() { job.spec.max_price } else { job.price() };
+            assert!(most.is_none_or(|most| total <= most), "job {} owes more than its bids or its budget", job.id);
             assert_eq!(Row::of(state.whole_job(job.id).unwrap(), None, Include::default()).price(), Some(total));
         }
     }
@@ -48,6 +58,16 @@ impl Bills {
     /// Number of metered jobs that were paid on chain although they have no result.
     pub fn settled_without_result(&self) -> usize {
         self.0.values().filter(|bill| bill.is_settled && !bill.has_result).count()
+    }
+
+    /// The names of the ways in which jobs were billed.
+    pub fn bases(&self) -> impl Iterator<Item = &'static str> {
+        self.0.values().map(|bill| match bill.basis {
+            Basis::WholeBid => "whole bid",
+            Basis::TimeUsed(_) => "time used",
+            Basis::SavedTime => "saved time",
+            Basis::ClosedStream(_) => "closed stream",
+        })
     }
 
     /// Compares the bills with the payments on chain and with the accounts, after all work has ended.

@@ -64,6 +64,14 @@ impl Clients {
         }
     }
 
+    /// Adds a job without redundancy, for the caller to give it options.
+    pub fn add_one(&mut self, rng: &mut StdRng, n: u32) -> &mut JobSpec {
+        let mut submit = draw_submit(rng, n, Source::Api, false);
+        submit.spec.redundancy = 1;
+        self.wishes.push(SimJob { submit, at: rng.random_range(500..20_000), acknowledged: false });
+        &mut self.wishes.last_mut().unwrap().submit.spec
+    }
+
     /// Makes every second job without redundancy metered.
     pub fn meter_some(&mut self) {
         for wish in self.wishes.iter_mut().filter(|wish| wish.submit.spec.redundancy == 1).step_by(2) {
@@ -134,7 +142,8 @@ impl World {
     /// Submits a job, and repeats it under the same key until an answer arrives.
     fn ask(&mut self, wish: usize) {
         let node = self.rng.random_range(0..NODES);
-        let submit = self.clients.wishes[wish].submit.clone();
+        let mut submit = self.clients.wishes[wish].submit.clone();
+        self.add_ended_parents(&mut submit.spec);
         let job = submit.id;
         if submit.spec.level() > self.nodes[node].state.level() {
             return self.after(300, "wish", move |world| world.ask(wish));
@@ -148,7 +157,7 @@ impl World {
                     }
                     Err(Rejection::Forgotten { .. }) => world.acknowledged(wish, node, job),
                     Err(refusal) if refusal.is_for_room() && !world.clients.wishes[wish].acknowledged => Some(1_000),
-                    Err(Rejection::CannotCheck(_)) => Some(1_000),
+                    Err(Rejection::CannotCheck(_) | Rejection::UnknownParent(_)) => Some(1_000),
                     other => panic!("job {job} was answered with {other:?}"),
                 },
                 Outcome::NoLeader => Some(300),

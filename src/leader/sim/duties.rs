@@ -127,6 +127,7 @@ impl World {
                 let at = self.duty_input(leader.node).at;
                 let lots = self.nodes[leader.node].state.due_lot_commands(at, 4, || Digest(self.rng.random()));
                 commands.extend(lots.into_iter().map(Command::Lot));
+                commands.extend(self.child_commands(leader.node));
                 self.record(leader, duty, commands, |_, _| {});
             }
             Duty::LogTick => self.log_tick(leader),

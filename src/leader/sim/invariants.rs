@@ -33,6 +33,7 @@ struct Life {
     /// Runs that split votes have added.
     extra_runs: usize,
     is_checked: bool,
+    is_child: bool,
     /// The job whose result this one checks.
     check_of: Option<JobId>,
 }
@@ -124,9 +125,12 @@ impl Checks {
         OutputTopic::of(&entry.event).is_some() && !self.ends_of_checks.contains(&entry.seq)
     }
 
+    pub fn end_of(&self, job: JobId) -> Option<JobState> {
+        self.lives.get(&job)?.ended
+    }
+
     pub fn is_lost(&self, job: JobId) -> bool {
-        let ended = self.lives.get(&job).and_then(|life| life.ended);
-        matches!(ended, Some(JobState::Failed | JobState::Cancelled))
+        matches!(self.end_of(job), Some(JobState::Failed | JobState::Cancelled))
     }
 
     /// Counts the refused awards of a round.
@@ -187,7 +191,7 @@ impl Checks {
                 self.seen.repeats += 1;
             }
             Err(refusal) if refusal.is_for_room() => assert!(!self.created.contains(&job)),
-            Err(Rejection::CannotCheck(_)) => assert!(!self.created.contains(&job)),
+            Err(Rejection::CannotCheck(_) | Rejection::UnknownParent(_)) => assert!(!self.created.contains(&job)),
             other => panic!("submission of {job} came to {other:?}"),
         }
     }
@@ -242,6 +246,7 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
             assert!(life.redundancy == 0 && life.last == 0, "{}", what());
             life.redundancy = known.map_or(1, |job| job.redundancy());
             life.is_checked = known.is_some_and(|job| job.spec.check().is_some());
+            life.is_child = known.is_some_and(|job| !job.spec.parents().is_empty());
             life.check_of = known.and_then(|job| Some(job.spec.check_of()?.job));
             life.settled = known.is_some_and(|job| job.spec.settlement.is_some());
             return;
@@ -299,8 +304,8 @@ fn follow_run(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen, wh
         }
         Cause::Failed if !now.is_final() => assert!(life.runs.remove(&attempt).is_some(), "{}", what()),
         Cause::Failed => {
-            // Or the job could not be registered on chain, and was never awarded.
-            let unregistered = life.settled && life.last == 0;
+            // Or the job could not be registered on chain, and was never awarded. The same holds if a parent failed.
+            let unregistered = (life.settled || life.is_child) && life.last == 0;
             let is_stopped = life.is_checked && life.runs.is_empty() && life.votes.is_empty();
             let spoke =
                 unregistered || is_stopped || life.runs.contains_key(&attempt) || life.votes.contains_key(&attempt);

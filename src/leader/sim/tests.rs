@@ -36,16 +36,19 @@ fn more_seeds() {
 #[test]
 fn more_seeds_with_cheats() {
     let (mut delivered, mut rejected, mut metered) = (0, 0, 0);
+    let mut bases = std::collections::BTreeSet::new();
     for seed in FIRST_SEED..FIRST_SEED + number("CIRO_SIM_SEEDS").unwrap_or(40) {
         let Report { broken, seen, bills, .. } = play(seed, None, false);
         assert!(broken.is_none(), "{}", tell(seed, None));
         delivered += seen.delivered;
         metered += bills.settled_without_result();
         rejected += seen.rejected;
+        bases.extend(bills.bases());
     }
     println!("of the held results, {delivered} were delivered and {rejected} rejected");
     println!("{metered} metered jobs were settled without a result");
     assert!(delivered > 0 && rejected > 0 && metered > 0);
+    assert_eq!(Vec::from_iter(bases), ["closed stream", "saved time", "time used", "whole bid"]);
 }
 
 #[test]

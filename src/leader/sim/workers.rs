@@ -396,6 +396,7 @@ impl World {
         let (fails, retryable) = (self.chance(self.faults.failure), self.chance(800));
         let wrong = self.chance(self.faults.wrong);
         let act = self.act(worker, key.0);
+        let code = self.failure_code();
         let hand = &mut self.crew[worker];
         if hand.life != life || act == Act::Stall {
             return;
@@ -410,7 +411,7 @@ impl World {
         let ((job, attempt), by) = (key, hand.id);
         let duration_ms = if hand.cheat.is_some() { u64::MAX } else { 1_500 };
         let report = if fails || act == Act::Fail {
-            let (code, detail) = ("exit_code".to_owned(), "exited with 1".to_owned());
+            let (code, detail) = (code.to_owned(), "exited with 1".to_owned());
             let fail = Box::new(Fail { job, attempt, worker: by, code, detail, retryable });
             if self.checks.trusted.is_empty() { Command::Fail(fail) } else { Command::FailAfter { fail, duration_ms } }
         } else {

@@ -1,11 +1,14 @@
 //! Trusted workers and cheats among the simulated workers.
 
 use ciro_domain::access::AccessCommand;
+use ciro_domain::attempt_end::FAILURES;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::feature_level::MARKET;
-use ciro_domain::{Command, JobId, Price, metering, resources};
+use ciro_domain::run::Run;
+use ciro_domain::{Command, JobId, Price, checkpoints, metering, resources};
 use ciro_mesh::Identity;
 use rand::Rng as _;
+use rand::seq::IteratorRandom as _;
 
 use super::SimWorker;
 use crate::sim::cheats::{Act, Cheat};
@@ -25,6 +28,7 @@ impl World {
         self.checks.trusted = self.crew[..TRUSTED].iter().map(|hand| hand.id).collect();
         self.clients.add_checked(&mut self.rng);
         self.clients.meter_some();
+        self.add_combined_jobs();
         self.crew.iter_mut().for_each(SimWorker::sell_by_the_hour);
     }
 
@@ -46,7 +50,23 @@ impl World {
         if cheat == Cheat::ChangingKeys && !self.is_quiet() && self.chance(300) {
             self.after(1_000, "new key", move |world| world.change_key(worker));
         }
-        cheat.act(job, is_proven, &mut self.rng)
+        let saves = self.nodes[0].state.job(job).is_none_or(|job| job.spec.saves());
+        match cheat.act(job, is_proven, &mut self.rng) {
+            // Such a run gets time for its last checkpoints on the slowest link, which is more than a seed lasts.
+            Act::Stall if saves => Act::Fail,
+            act => act,
+        }
+    }
+
+    pub(in crate::sim) fn is_running(&self, job: JobId, run: &Run) -> bool {
+        self.crew.iter().any(|hand| hand.id == run.award.worker && hand.stops.contains_key(&(job, run.attempt)))
+    }
+
+    /// Half of the failures among strangers have any code.
+    pub(super) fn failure_code(&mut self) -> &'static str {
+        let codes = FAILURES.iter().flat_map(|(codes, _)| codes.iter().copied());
+        let is_any = self.has_strangers() && self.chance(500);
+        if is_any { codes.choose(&mut self.rng).unwrap() } else { "exit_code" }
     }
 
     fn change_key(&mut self, worker: usize) {
@@ -61,7 +81,9 @@ impl World {
 
 impl SimWorker {
     fn sell_by_the_hour(&mut self) {
-        let features = WorkerExtension::Features([resources::FEATURE, metering::FEATURE].map(str::to_owned).into());
+        let common = [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE].map(str::to_owned);
+        let of_types = self.terms.keys().map(|kind| checkpoints::feature_of(kind));
+        let features = WorkerExtension::Features(common.into_iter().chain(of_types).collect());
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Features(_)));
         self.capabilities.extensions = others.cloned().chain([features]).collect();
         self.terms.values_mut().for_each(|terms| terms.rates.hourly.per_cpu = Price(300));

@@ -1,0 +1,84 @@
+//! Jobs that save checkpoints, are streamed, or wait for others, among the checked and metered jobs of the seeds with
+//! strangers.
+//!
+//! Modelled: the bytes of checkpoints, the client that reads a stream, and the leader's scan for children.
+
+use ciro_domain::checkpoints::Save;
+use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
+use ciro_domain::extension::JobExtension;
+use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
+use ciro_domain::run::Run;
+use ciro_domain::{Command, Digest, Job, JobSpec};
+use rand::Rng as _;
+
+use super::world::{NODES, World};
+
+/// The tag of the jobs whose clients read the output while it is produced.
+const STREAMED: &str = "streamed";
+
+impl World {
+    pub(super) fn add_combined_jobs(&mut self) {
+        for n in 400..412 {
+            let earlier = &self.clients.wishes[self.rng.random_range(0..self.clients.wishes.len())];
+            let parent = earlier.submit.id;
+            let [has_parent, allows_failure, is_metered] = self.rng.random::<[bool; 3]>();
+            let spec = self.clients.add_one(&mut self.rng, n);
+            match n % 3 {
+                0 => spec.extensions = [JobExtension::SaveEverySecs(1), JobExtension::Metered].into(),
+                1 => spec.tags = vec![STREAMED.to_owned()],
+                _ if allows_failure => spec.set_extension(JobExtension::AllowsFailedParents),
+                _ => {}
+            }
+            if has_parent || n % 3 == 2 {
+                spec.set_extension(JobExtension::After([parent].into()));
+            }
+            if is_metered {
+                spec.set_extension(JobExtension::Metered);
+            }
+        }
+        self.after(500, "saves and streams", Self::save_and_stream);
+    }
+
+    /// Sends the commands that a node's view of the running jobs calls for. That view may be old.
+    fn save_and_stream(&mut self) {
+        let node = self.rng.random_range(0..NODES);
+        let running = self.nodes[node].state.held_runs().filter(|(job, run)| self.is_running(job.id, run));
+        let commands: Vec<Command> = running.filter_map(|(job, run)| self.next_save_or_stream(job, run)).collect();
+        if !commands.is_empty() {
+            self.submit(node, None, commands, |_, _| {});
+        }
+        let next = self.between(200, 900);
+        self.after(next, "saves and streams", Self::save_and_stream);
+    }
+
+    fn next_save_or_stream(&self, job: &Job, run: &Run) -> Option<Command> {
+        if job.spec.tags == [STREAMED] && !job.spec.is_streamed() {
+            return Some(Command::Streamed { job: job.id, attempt: run.attempt });
+        }
+        let used_ms = self.wall().since(run.award.assigned_at);
+        let number = u32::try_from(used_ms / 1_000 + 1).unwrap();
+        let file = FileRef { sha256: Digest::of(format!("{} {} {number}", job.id, run.attempt).as_bytes()), size: 1 };
+        let save = Save { job: job.id, attempt: run.attempt, worker: run.award.worker, number, file, used_ms };
+        let copies = Copies::Bucket(Object { cluster_id: 1, uuid: job.id.0 });
+        job.spec.saves().then(|| FileCommand::Save { save: save.into(), copies }.into())
+    }
+
+    /// Lists the parents that have ended, as the node that takes a submission does.
+    pub(super) fn add_ended_parents(&self, spec: &mut JobSpec) {
+        let ended = spec.parents().iter().filter(|parent| self.checks.end_of(**parent).is_some());
+        spec.add_ended_parents(ended.map(|&job| EndedParent { job, output: None }).collect());
+    }
+
+    /// The commands that are due for children, as `node` sees them.
+    pub(super) fn child_commands(&self, node: usize) -> Vec<Command> {
+        let state = &self.nodes[node].state;
+        let state_of = |parent| state.job(parent).map(|parent| parent.state).or(self.checks.end_of(parent));
+        let due = |job| match state.job(job)?.verdict(state_of) {
+            Verdict::Wait => None,
+            Verdict::Retry => (!self.is_quiet()).then_some(Command::Retry { job }),
+            Verdict::Release => Some(Command::Child(ChildCommand::Release { job, outputs: [].into() })),
+            Verdict::Fail(parent, state) => Some(Command::Child(ChildCommand::Fail { job, parent, state })),
+        };
+        state.all_children().filter_map(due).collect()
+    }
+}
