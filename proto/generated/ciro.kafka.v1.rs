@@ -121,6 +121,9 @@ pub struct Job {
     /// by default /v1/chat/completions
     #[prost(string, optional, tag = "39")]
     pub model_path: ::core::option::Option<::prost::alloc::string::String>,
+    /// 0: any price; feature level 5
+    #[prost(double, optional, tag = "40")]
+    pub max_price_factor: ::core::option::Option<f64>,
 }
 /// The checkpoint of an earlier job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -102,6 +102,9 @@ pub struct Payment {
     /// the client that its token names; empty without a token
     #[prost(string, tag = "3")]
     pub client: ::prost::alloc::string::String,
+    /// a metered job may not pay for a failure before this time
+    #[prost(uint32, tag = "4")]
+    pub free_failure_ms: u32,
 }
 /// Worker to coordinators: the answer to one announcement, also when it is empty. A worker does not answer if it is
 /// not asked, runs none of the announced types, or has neither a free slot nor an offer of waiting slots.
@@ -141,6 +144,10 @@ pub struct Bid {
     pub price: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "4")]
     pub expected_ms: u32,
+    /// The part of the price that a completed job pays only for the time used, from feature level 5 on. It is not in the
+    /// Merkle tree.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub hourly_part: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
@@ -332,13 +339,15 @@ pub struct ReputationChange {
     #[prost(uint32, tag = "3")]
     pub value: u32,
 }
-/// The median winning bid of the recent jobs of a type.
+/// The medians of the recent completed jobs of a type: what they owed, and how long they ran.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GoingPrice {
     #[prost(string, tag = "1")]
     pub r#type: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub price: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub run_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Register {
@@ -538,8 +547,23 @@ pub struct Stop {
     #[prost(message, repeated, tag = "1")]
     pub attempts: ::prost::alloc::vec::Vec<AttemptRef>,
     /// unknown_worker: register again. completed_elsewhere: the attempts have failed, and others completed their jobs.
+    /// keeps_failing: see pause.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub pause: ::core::option::Option<Pause>,
+}
+/// The worker has failed one client's jobs in a row while others completed them, so those jobs go to others for a while.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Pause {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub failures: u32,
+    #[prost(uint64, tag = "3")]
+    pub length_ms: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub last_job: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Renew {

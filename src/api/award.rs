@@ -7,6 +7,7 @@ use ciro_domain::auction::{Evidence, ScoredBid};
 use ciro_domain::bid_proof::Proof;
 use ciro_domain::run::Run;
 use ciro_domain::score::Weights;
+use ciro_domain::{Job, Price};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -35,6 +36,10 @@ pub struct AwardBody {
     attempt: u32,
     worker_id: String,
     price: String,
+    /// The part of `price` that a completed job pays only for the time used. The worker's signature does not cover it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    hourly_part: Option<String>,
     #[schema(format = DateTime)]
     assigned_at: String,
     #[schema(format = DateTime)]
@@ -108,13 +113,19 @@ struct ProofBody {
 }
 
 impl AwardBody {
-    pub fn of(run: &Run) -> Self {
+    pub fn of(job: &Job, run: &Run) -> Self {
+        Self::with_hourly_part(run, job.hourly_part(run).map(|part| part.amount))
+    }
+
+    /// For receipts, which name an hourly part only if the bill depends on it.
+    pub fn with_hourly_part(run: &Run, hourly_part: Option<Price>) -> Self {
         let award = &run.award;
         let sealed = award.evidence.as_ref().and_then(|sealed| sealed.open(award.worker, award.price));
         Self {
             attempt: run.attempt,
             worker_id: award.worker.to_string(),
             price: award.price.to_string(),
+            hourly_part: hourly_part.map(|part| part.to_string()),
             assigned_at: json_format::time(award.assigned_at),
             started_at: award.started_at.map(json_format::time),
             lease_until: json_format::time(award.lease_until),

@@ -3,6 +3,7 @@
 mod admission;
 mod archived;
 mod batch_body;
+mod bill;
 mod body;
 mod bulk;
 mod callback;

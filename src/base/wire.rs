@@ -51,6 +51,9 @@ pub const NOT_READY: &str = "not_ready";
 /// The reason in a `Stop` for attempts that failed, if another worker has completed their jobs since.
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 
+/// The reason in a `Stop` that tells a worker of a pause after failures in a row.
+pub const KEEPS_FAILING: &str = "keeps_failing";
+
 /// The features that workers of this build register with.
 pub const FEATURES: [&str; 6] = [
     "logs",

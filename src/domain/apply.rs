@@ -286,6 +286,10 @@ impl Applier<'_> {
             Command::Assign { job, attempt, worker, price, lease_ms, evidence } => {
                 self.assign(*job, *attempt, *worker, *price, *lease_ms, evidence.as_ref())
             }
+            Command::AssignHourly { job, attempt, worker, price, lease_ms, evidence, hourly_part } => {
+                self.assign(*job, *attempt, *worker, *price, *lease_ms, evidence.as_ref())?;
+                self.change(*job, |job| job.record_hourly_part(*hourly_part))
+            }
             Command::Started { job, attempt, worker } => self.started(*job, *attempt, *worker),
             Command::Renew { job, attempt, lease_ms } => self.renew(*job, *attempt, *lease_ms),
             Command::Expire { job, attempt } => self.expire(*job, *attempt),

@@ -17,6 +17,9 @@ pub(crate) const LOST: &str = "worker_lost";
 /// Delay after a returned assignment, so that a full worker is not asked in a tight loop.
 const RETURNED_DELAY_MS: u64 = 200;
 
+/// A metered job that fails before this time has failed early.
+pub const EARLY_MS: u32 = 30_000;
+
 /// What the code of a failure means. In messages, codes are strings.
 #[derive(Clone, Copy, Debug)]
 pub struct FailureKind {
@@ -84,6 +87,8 @@ pub(crate) struct Facts<'a> {
     /// The worker's word is enough for an exit code that the client has declared final: it is no new key in an open
     /// cluster.
     pub is_believed: bool,
+    /// See [`Rule::RepeatEarlyFailures`](crate::feature_level::Rule::RepeatEarlyFailures).
+    pub repeats_early_failures: bool,
     /// Whether another worker could run the job. This reads all workers.
     pub has_other_worker: &'a dyn Fn() -> bool,
 }
@@ -136,6 +141,9 @@ pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decis
             // A stranger's run of a checked job is paid only for a result that passes.
             let asked_ms = duration_ms.filter(|_| FailureKind::of(&error.code).is_paid && job.lot().is_none());
             match asked_ms.and_then(|ms| metered_ms(job, ms, facts.now)) {
+                Some(ms) if is_repeated(job, run, &error, ms, facts) => {
+                    retry_or_fail(job, run, error, Cause::Failed, Some(0))
+                }
                 Some(ms) => Decision { paid_ms: Some(ms), ..after_paid_failure(job, run, error, ms) },
                 None => after_unpaid_failure(job, run, error, is_retryable, facts),
             }
@@ -150,6 +158,29 @@ pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decis
             Decision::new(Next::Retry { cause: Cause::Declined, delay_ms: RETURNED_DELAY_MS }, Uses::Nothing, None)
         }
         End::Replaced => Decision::new(Next::Award, uses(job, run, LOST), None),
+    }
+}
+
+/// Whether another worker repeats a metered job that has failed by itself, at no cost for this run. A broken machine
+/// fails early, and cannot be told from a broken job.
+fn is_repeated(job: &Job, run: &Run, error: &JobError, used_ms: u64, facts: &Facts<'_>) -> bool {
+    let is_final = job.spec.is_exit_final() && error.code == "exit_code";
+    let has_used_budget = used_ms >= job.time_limit_ms(run) && job.time_limit_ms(run) < job.spec.timeout_ms();
+    facts.repeats_early_failures
+        && used_ms < EARLY_MS.into()
+        && !is_final
+        && !has_used_budget
+        && job.may_repeat_early_failure()
+        && (facts.has_other_worker)()
+}
+
+impl Job {
+    /// Whether a metered job still has its one repeat after an early failure. A new checkpoint gives it another.
+    pub fn may_repeat_early_failure(&self) -> bool {
+        let saved = self.spec.checkpoints().last().map_or(0, |checkpoint| checkpoint.attempt);
+        let mut lines = self.history.iter().rev().take_while(|line| line.cause != Cause::Reopened);
+        let was_repeated = lines.any(|line| line.cause == Cause::Failed && line.attempt >= saved);
+        !was_repeated && !self.spec.is_streamed() && self.failures.saturating_add(1) < self.failures_max()
     }
 }
 
@@ -231,11 +262,17 @@ pub(crate) fn metered_ms(job: &Job, reported_ms: u64, now: Timestamp) -> Option<
 }
 
 /// The time that a job pays for if a cancel or its deadline ends it. A run is free if its worker has not started it, or
-/// is offline. `result_ms` is the time of a result whose output is still being copied.
-pub(crate) fn interrupted_ms(job: &Job, result_ms: Option<u64>, now: Timestamp) -> Option<u64> {
+/// is offline. `result_ms` is the time of a result whose output is still being copied. `term` is that of the log entry,
+/// or `None` below [`Rule::KnownTime`](crate::feature_level::Rule::KnownTime).
+pub(crate) fn interrupted_ms(job: &Job, result_ms: Option<u64>, now: Timestamp, term: Option<u64>) -> Option<u64> {
     let run = job.runs_in_force().next().filter(|_| job.lot().is_none())?;
-    let ran_ms = now.since(run.award.started_at?);
-    closed_stream_ms(job).or_else(|| metered_ms(job, result_ms.unwrap_or(ran_ms), now))
+    let since_start_ms = now.since(run.award.started_at?);
+    let ran_ms = result_ms.unwrap_or_else(|| term.map_or(since_start_ms, |term| job.known_ms(run, now, term)));
+    match closed_stream_ms(job) {
+        Some(whole_ms) if job.hourly_part(run).is_some() => Some(ran_ms.min(since_start_ms).min(whole_ms)),
+        Some(whole_ms) => Some(whole_ms),
+        None => metered_ms(job, ran_ms, now),
+    }
 }
 
 fn closed_stream_ms(job: &Job) -> Option<u64> {

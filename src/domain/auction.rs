@@ -47,6 +47,8 @@ pub struct Bid {
     pub attempt: u32,
     pub worker: WorkerId,
     pub price: Price,
+    /// See [`super::hourly`]. 0: the bid has none.
+    pub hourly_part: Price,
     /// The worker's estimate of the duration; 0: none.
     pub expected_ms: u32,
     pub load_permille: u32,
@@ -60,6 +62,7 @@ pub struct Win {
     pub attempt: u32,
     pub worker: WorkerId,
     pub price: Price,
+    pub hourly_part: Price,
     pub evidence: Evidence,
 }
 
@@ -73,7 +76,7 @@ pub struct Evidence {
     pub offers: Box<[ScoredBid]>,
     /// Proof that the winner signed its bid.
     pub proof: Option<Box<Proof>>,
-    /// Bids that the leader left out, because a worker that has the job's data bid no higher a price.
+    /// Bids that the leader left out: for their expected bills, or because a worker that has the job's data bid no more.
     #[serde(skip)]
     pub left_out: u8,
 }
@@ -216,11 +219,12 @@ struct Market<'a> {
     job: &'a Job,
     scale: Scale,
     offers: BTreeMap<WorkerId, ScoredBid>,
+    bids: Vec<&'a Bid>,
 }
 
 impl<'a> Market<'a> {
-    fn of(job: &'a Job, bids: Vec<&Bid>, bidders: &BTreeMap<WorkerId, Bidder<'_>>) -> Self {
-        let offered = bids.into_iter().filter_map(|bid| {
+    fn of(job: &'a Job, bids: Vec<&'a Bid>, bidders: &BTreeMap<WorkerId, Bidder<'_>>) -> Self {
+        let offered = bids.iter().filter_map(|bid| {
             let bidder = bidders.get(&bid.worker)?;
             is_valid(job, bid, bidder).then(|| (bid.worker, terms(job, bid, bidder.worker, bidders)))
         });
@@ -248,7 +252,7 @@ impl<'a> Market<'a> {
             };
             (worker, ScoredBid { worker, terms, cost: cost(&weights, &scale, &terms), fate })
         };
-        Self { job, scale, offers: best.iter().map(offer).collect() }
+        Self { job, scale, offers: best.iter().map(offer).collect(), bids }
     }
 
     fn edges(&self, places: &[WorkerId]) -> Vec<clearing::Edge> {
@@ -277,7 +281,9 @@ impl<'a> Market<'a> {
         let (price, bids) = (won.terms.price, u32::try_from(self.offers.len()).unwrap_or(u32::MAX));
         let offers = std::iter::once(won).chain(others).take(OFFERS_MAX).collect();
         let evidence = Evidence { scale: self.scale, bids, offers, proof: None, left_out: 0 };
-        Some(Win { job: self.job.id, attempt: self.job.attempt.checked_add(1)?, worker, price, evidence })
+        let own_bids = self.bids.iter().filter(|bid| (bid.worker, bid.price) == (worker, price));
+        let hourly_part = own_bids.map(|bid| bid.hourly_part).max()?;
+        Some(Win { job: self.job.id, attempt: self.job.attempt.checked_add(1)?, worker, price, hourly_part, evidence })
     }
 }
 

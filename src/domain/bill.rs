@@ -26,8 +26,10 @@ pub enum Basis {
     /// one as in a metered job.
     SavedTime,
     /// The client or the timeout has ended a [stream](crate::models) that is not metered. It pays for this time, which
-    /// is the whole timeout.
+    /// is the whole timeout unless the bid has an hourly part.
     ClosedStream(u64),
+    /// As [`Self::WholeBid`], but a bid's [hourly part](crate::hourly) is paid only for the time of its result.
+    HourlyParts,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +37,8 @@ pub struct Line<'a> {
     pub run: &'a Run,
     /// `None` if the amount does not depend on time.
     pub used_ms: Option<u64>,
+    /// The part of the bid that depends on time, if that is recorded. The rest is owed in full.
+    pub hourly_part: Option<Price>,
     /// It may be 0.
     pub amount: Price,
 }
@@ -52,10 +56,14 @@ impl Job {
     /// `None` if the job has not ended, or has ended without a payment.
     pub fn bill(&self) -> Option<Bill<'_>> {
         let basis = self.basis()?;
-        let whole = |run| Line { run, used_ms: None, amount: run.award.price };
         let lines: Vec<Line<'_>> = match basis {
-            Basis::WholeBid => self.runs.iter().filter(|run| self.counts(run)).map(whole).collect(),
-            Basis::TimeUsed(ms) | Basis::ClosedStream(ms) => self.runs.iter().map(|run| self.line(run, ms)).collect(),
+            Basis::WholeBid | Basis::HourlyParts => {
+                self.runs.iter().filter(|run| self.counts(run)).map(|run| self.result_line(run)).collect()
+            }
+            Basis::TimeUsed(ms) => self.runs.iter().map(|run| self.line(run, None, ms)).collect(),
+            Basis::ClosedStream(ms) => {
+                self.runs.iter().map(|run| self.line(run, self.hourly_part(run).map(|it| it.amount), ms)).collect()
+            }
             Basis::SavedTime => self.saved_lines().collect(),
         };
         let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
@@ -71,20 +79,39 @@ impl Job {
             _ if !self.paid_runs().is_empty() => {
                 (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
             }
+            _ if self.runs.iter().any(|run| self.counts(run) && self.hourly_part(run).is_some()) => {
+                Some(Basis::HourlyParts)
+            }
             Some(&ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
             Some(&ms) => Some(Basis::ClosedStream(ms)),
             None => is_completed.then_some(Basis::WholeBid),
         }
     }
 
-    fn line<'a>(&self, run: &'a Run, used_ms: u64) -> Line<'a> {
-        Line { run, used_ms: Some(used_ms), amount: charge(run.award.price, used_ms, self.spec.timeout_secs) }
+    /// Without an hourly part, the whole bid is charged by time.
+    fn line<'a>(&self, run: &'a Run, hourly_part: Option<Price>, used_ms: u64) -> Line<'a> {
+        let by_time = hourly_part.unwrap_or(run.award.price);
+        let fixed = run.award.price.0.saturating_sub(by_time.0);
+        let amount = Price(fixed + charge(by_time, used_ms, self.spec.timeout_secs).0);
+        Line { run, used_ms: Some(used_ms), hourly_part, amount }
+    }
+
+    fn result_line<'a>(&self, run: &'a Run) -> Line<'a> {
+        let whole = Line { run, used_ms: None, hourly_part: None, amount: run.award.price };
+        self.hourly_part(run).map_or(whole, |part| self.line(run, Some(part.amount), part.used_ms))
+    }
+
+    /// The amount for a held result, if its lot passes.
+    pub(crate) fn held_amount(&self) -> Option<Price> {
+        let (run, result) = self.runs.first().zip(self.held_result())?;
+        let is_all_by_time = self.spec.is_metered() && self.hourly_part(run).is_none();
+        Some(if is_all_by_time { self.line(run, None, result.duration_ms) } else { self.result_line(run) }.amount)
     }
 
     /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
     pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
         self.paid_runs().iter().map(|PaidRun { run, used_ms }| {
-            self.line(self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run), *used_ms)
+            self.line(self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run), None, *used_ms)
         })
     }
 
@@ -128,16 +155,17 @@ impl Bill<'_> {
         self.lines.iter().map(|line| line.amount).sum()
     }
 
-    /// The time that is paid for. `None` if no amount depends on time.
+    /// The time that is paid for; of parallel runs, the longest. `None` if no amount depends on time.
     pub fn used_ms(&self) -> Option<u64> {
-        self.lines.iter().filter_map(|line| line.used_ms).reduce(u64::saturating_add)
+        let times = self.lines.iter().filter_map(|line| line.used_ms);
+        if self.basis == Basis::SavedTime { times.reduce(u64::saturating_add) } else { times.max() }
     }
 
     /// Each worker once, with its amount.
     pub fn shares(&self) -> Vec<(WorkerId, Price)> {
         match self.basis {
             Basis::SavedTime => by_worker(self.lines.iter().copied()).into_iter().collect(),
-            Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) => {
+            Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) | Basis::HourlyParts => {
                 self.lines.iter().map(|line| (line.run.award.worker, line.amount)).collect()
             }
         }

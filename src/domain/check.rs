@@ -11,7 +11,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::{JobExtension, find_extension};
+use super::extension::{Extension, JobExtension, Origin, find_extension};
+use super::feature_level::MARKET;
 use super::files::{Attachment, FileKey, FileRef};
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::job::{EXIT_CODE_PREFIX, Job, JobError, JobSpec, Outcome, Retry};
@@ -171,6 +172,8 @@ impl JobSpec {
         spec.retry.max_attempts = spec.retry.max_attempts.max(Retry::default().max_attempts);
         // The name stays, because the program can read it.
         spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedRuns(_)));
+        // What `apply` has noted of the job's runs is not about those of the check. The rules of released levels stay.
+        spec.remove_extensions(|extension| extension.origin() == Origin::Apply && extension.level() > MARKET);
         spec.set_extension(JobExtension::CheckOf(CheckOf { claimed: judge.and(of.claimed), ..of }.into()));
         spec.require_trusted();
         if let Some(judge) = judge {

@@ -185,6 +185,16 @@ pub enum Command {
         job: JobId,
         attempt: u32,
     },
+    /// As [`Self::Assign`], for a bid with an [hourly part](super::hourly).
+    AssignHourly {
+        job: JobId,
+        attempt: u32,
+        worker: WorkerId,
+        price: Price,
+        lease_ms: u64,
+        evidence: Option<PackedEvidence>,
+        hourly_part: Price,
+    },
 }
 
 impl From<FileCommand> for Command {

@@ -6,7 +6,7 @@ use super::access::AccessCommand;
 use super::chain::ChainCommand;
 use super::command::Command;
 use super::extension::Extension;
-use super::feature_level::{ACCESS, EXTENSIONS, FIRST, MARKET};
+use super::feature_level::{ACCESS, EXTENSIONS, FIRST, MARKET, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::membership::MembershipCommand;
@@ -81,6 +81,7 @@ impl Command {
             Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
             Self::File(command) => (file_level(command), Part::Files),
             Self::Lot(_) | Self::FailAfter { .. } | Self::Streamed { .. } => (MARKET, Part::Records),
+            Self::AssignHourly { .. } => (Rule::HourlyParts.level(), Part::Records),
         }
     }
 
@@ -129,6 +130,7 @@ impl Command {
             | Self::FailAfter { .. }
             | Self::SetCurrency(_)
             | Self::Streamed { .. }
+            | Self::AssignHourly { .. }
             | Self::File(_) => return None,
         })
     }

@@ -16,13 +16,15 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckOf, Checking};
 use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
-use super::feature_level::{EXTENSIONS, FIRST, MARKET};
+use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET};
 use super::files::{AcceptedInputs, Attachment, FileRef};
 use super::ids::{JobId, WorkerId};
 use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
 use crate::checkpoints::Saving;
+use crate::hourly::HourlyPart;
+use crate::known_time::Confirmation;
 use crate::models::{ModelRequest, Models};
 
 /// The memory for a parent with its index entry, or for an output with its digest.
@@ -107,6 +109,10 @@ pub enum JobExtension {
     UsedMs(u64),
     Saving(Box<Saving>),
     Streamed,
+    /// In thousandths; 0: any price. See [`super::price_limit`].
+    MaxPriceFactor(u32),
+    HourlyParts(Box<[HourlyPart]>),
+    Confirmed(Box<Confirmation>),
 }
 
 /// Who adds an extension to a job.
@@ -156,6 +162,8 @@ impl JobExtension {
             Self::UsedMs(_) => ("metered", MARKET, Apply),
             Self::Saving(_) => ("save_every_secs", MARKET, Apply),
             Self::Streamed => ("model", MARKET, Apply),
+            Self::MaxPriceFactor(_) => ("max_price_factor", BILLS, Client),
+            Self::HourlyParts(_) | Self::Confirmed(_) => ("metered", BILLS, Apply),
         }
     }
 
@@ -194,6 +202,7 @@ impl JobExtension {
             Self::ImageOptions(options) => options.entrypoint.as_ref().map_or(0, text),
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
+            Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) => 0,
         }
     }
 }

@@ -32,8 +32,35 @@ pub const EXTENSIONS: u32 = 3;
 /// split vote, and a floor for [reputations](super::reputation).
 pub const MARKET: u32 = 4;
 
-/// The newest level that this build knows. It is released, so a change of a format needs a new one.
-pub const NEWEST: u32 = MARKET;
+/// Adds the [`Rule`]s. It is not released, so its formats may still change.
+pub const BILLS: u32 = 5;
+
+/// The newest level that this build knows.
+pub const NEWEST: u32 = BILLS;
+
+/// The rules that hold from some level on. Code asks [`State::follows`](crate::State::follows) for them by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// The [hourly part](super::hourly) of a bid is charged for the time used.
+    HourlyParts,
+    /// Another worker repeats a metered job that has failed early, and the first run is free.
+    RepeatEarlyFailures,
+    /// A run without a report is paid only for its [known time](super::known_time).
+    KnownTime,
+    /// The leader leaves out bids by their expected bills, and by the [going price](super::price_limit).
+    CompareBills,
+    /// The leader gives a client's jobs to other workers than one that keeps failing them.
+    AvoidFailingWorkers,
+}
+
+impl Rule {
+    pub fn level(self) -> u32 {
+        match self {
+            Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
+            Self::CompareBills | Self::AvoidFailingWorkers => BILLS,
+        }
+    }
+}
 
 /// The error for a command of a later level than the cluster's. It is part of the state's hash, so it never changes.
 pub fn needs(level: u32) -> String {

@@ -6,24 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::apply::retention::SEALED_MAX;
+use crate::attempt_end::EARLY_MS;
 use crate::bill::by_worker;
 use crate::chain::TRACKED_MAX;
 use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::cow_map::Map;
 use crate::extension::JobExtension;
 use crate::fair_queueing::ClientShares;
+use crate::feature_level::Rule;
 use crate::files::Kind;
 use crate::ids::{JobId, WorkerId};
 use crate::index::Index;
 use crate::job::{Cause, HISTORY_MAX, Job, JobState};
 use crate::journal::{Event, OVERRUN};
-use crate::matching::class;
+use crate::matching::{class, may_win};
 use crate::reputation::CHANGES_MAX;
 use crate::resources::Resources;
 use crate::run::{Run, Tally};
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::worker::{Liveness, Worker};
+use crate::worker::{Liveness, Worker, WorkerState};
 
 /// Checks the invariants that hold after every record.
 pub fn check(state: &State) {
@@ -106,7 +108,8 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     check_checked(state, job);
     check_saved(state, job);
     assert!(job.runs.iter().all(|run| job.owed(run) <= Some(run.award.price)), "{id} owes more than a bid");
-    let pays_for_time = job.spec.is_metered() || (job.spec.is_streamed() && job.outcome.is_none());
+    let has_hourly_part = job.runs.iter().any(|run| job.counts(run) && job.hourly_part(run).is_some());
+    let pays_for_time = job.spec.is_metered() || has_hourly_part || (job.spec.is_streamed() && job.outcome.is_none());
     assert!(!job.spec.is_streamed() || job.runs.len() == 1, "{id} was streamed, and has left its attempt");
     assert!(job.bill().is_none_or(|bill| bill.used_ms().is_some() == pays_for_time && bill.main_run.is_some()));
     assert!(job.state.is_final() || !job.spec.extensions.iter().any(|it| matches!(it, JobExtension::UsedMs(_))));
@@ -147,7 +150,8 @@ fn check_runs(state: &State, job: &Job) {
         assert!(waits || job.tally() == Tally::Open, "{} could be decided", job.id);
         assert_eq!(kept, job.undecided().count());
     }
-    let agreeing = job.runs.iter().filter(|run| job.owed(run).is_some_and(|owed| owed == run.award.price));
+    let agreeing =
+        job.runs.iter().filter(|run| job.owed(run) == Some(run.award.price) || job.hourly_part(run).is_some());
     if let Some(outcome) = job.outcome.as_ref().filter(|_| job.spec.redundancy > 1) {
         let same = |run: &&Run| run.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
         let needed =
@@ -313,6 +317,9 @@ pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply])
         let touched = is.job(job.id).filter(|now| !Arc::ptr_eq(now, job));
         let Some(now) = touched.filter(|now| now.submitted_index == job.submitted_index) else { continue };
         let newest = |job: &Job| job.spec.checkpoints().last().map(|last| (last.attempt, last.number));
+        if is.follows(Rule::KnownTime) && was.follows(Rule::KnownTime) {
+            check_paid_end(was, job, now);
+        }
         assert!(newest(now) >= newest(job), "a checkpoint went back in time");
         let reopened = now.history.iter().filter(|line| line.cause == Cause::Reopened && line.index == is.applied());
         if reopened.count() > 0 {
@@ -334,6 +341,24 @@ pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply])
             is.jobs == was.jobs && is.workers == was.workers && is.payloads == was.payloads,
             "a refusal had effects"
         );
+    }
+}
+
+/// A job that has just ended pays for no time after its deadline, unless its worker has reported that time. A run that
+/// has failed early is paid only if the job allows no repeat, has had it, or has no other worker.
+fn check_paid_end(before: &State, was: &Job, is: &Job) {
+    let Some((bill, run)) = is.bill().zip(was.runs.first()).filter(|_| !was.state.is_final()) else { return };
+    let Some(used_ms) = bill.used_ms().filter(|_| is.spec.is_metered() && !is.spec.saves()) else { return };
+    let lines = is.history.iter().filter(|line| line.index > before.applied()).collect::<Vec<_>>();
+    let [end] = lines[..] else { return };
+    if end.cause == Cause::DeadlinePassed && before.files().produced_by(was.id, run.attempt).is_none() {
+        assert!(Some(used_ms) <= is.spec.deadline.map(|at| at.since(run.award.assigned_at)), "{is:?}");
+    }
+    if end.cause == Cause::Failed && used_ms < EARLY_MS.into() && was.may_repeat_early_failure() {
+        let is_free = |it: &&Arc<Worker>| it.id != run.award.worker && before.worker_state(it) == WorkerState::Online;
+        let others = before.workers().filter(is_free).filter(|it| may_win(&is.spec, it, None));
+        // The same entry may have taken a few of them away.
+        assert!(is.spec.is_exit_final() || others.count() <= 1, "{} has ended on one worker's word", is.id);
     }
 }
 

@@ -37,6 +37,7 @@ pub mod feature_level;
 pub mod files;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
+pub mod hourly;
 mod idempotency_keys;
 pub mod ids;
 mod index;
@@ -45,6 +46,7 @@ pub mod invariants;
 pub mod job;
 pub mod journal;
 pub mod kafka;
+pub mod known_time;
 pub mod lots;
 pub mod matching;
 pub mod membership;

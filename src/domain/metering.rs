@@ -1,7 +1,8 @@
 //! Metered jobs, which pay for the time that they use: bid × time used ÷ timeout.
 //!
 //! Such a job also pays when a cancel, its deadline, its timeout or its own exit code ends it. An attempt that is lost,
-//! or that fails because of its worker, is free, except for the time that it has [saved](super::checkpoints).
+//! that fails because of its worker, or that is [repeated](super::attempt_end) after an early failure is free, except for
+//! the time that it has [saved](super::checkpoints).
 //!
 //! Invariants
 //!
@@ -12,6 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::extension::{JobExtension, find_extension};
+use crate::resources::Resources;
 use crate::worker::Capabilities;
 use crate::{JobSpec, Price};
 
@@ -25,6 +27,25 @@ pub struct HourlyPrices {
     pub per_cpu: Price,
     /// For 1 024 MiB.
     pub per_memory_gb: Price,
+}
+
+impl HourlyPrices {
+    /// The price of a reservation for `secs`. Every job uses a CPU, and one that `needs_gpu` gets one, so reserving
+    /// nothing does not make them free.
+    pub fn rent(&self, reserved: Option<Resources>, needs_gpu: bool, secs: u32) -> Price {
+        let parts = [
+            (self.per_gpu, reserved.map_or(needs_gpu.into(), |it| it.gpus.into()), 1),
+            (self.per_cpu, reserved.map(|it| it.millicpus).filter(|it| *it > 0).unwrap_or(1_000), 1_000),
+            (self.per_memory_gb, reserved.map_or(0, |it| it.ram_mb), 1_024),
+        ];
+        let rents = parts.map(|(rate, amount, unit)| share(rate, u128::from(amount) * u128::from(secs), unit * 3_600));
+        rents.into_iter().map(Price).sum()
+    }
+}
+
+/// `rate * amount / unit`, rounded up. An overflow gives the highest price, so it never makes a job cheap.
+pub fn share(rate: Price, amount: u128, unit: u128) -> u128 {
+    rate.0.checked_mul(amount).map_or(u128::MAX, |product| product.div_ceil(unit))
 }
 
 /// The part of a bid that is due for `used_ms`, rounded up.
@@ -47,6 +68,12 @@ pub fn bought_ms(bid: Price, amount: Price, timeout_secs: u32) -> u64 {
 }
 
 impl Capabilities {
+    /// What the worker's declared hourly prices come to for the whole timeout of a job.
+    pub fn rent(&self, spec: &JobSpec) -> Price {
+        let needs_gpu = spec.requirements.min_gpu_memory_mb > 0;
+        self.hourly_prices().map(|it| it.rent(spec.resources(), needs_gpu, spec.timeout_secs)).unwrap_or_default()
+    }
+
     pub fn hourly_prices(&self) -> Option<HourlyPrices> {
         find_extension!(self, WorkerExtension::HourlyPrices).copied()
     }

@@ -3,7 +3,7 @@
 //! Invariants
 //!
 //! * A job names one of [`ModelPath::ALL`], so a client reaches no other path of a server.
-//! * A streamed job gets no further attempt. If its client or its time ends it, it owes the bid.
+//! * A streamed job gets no further attempt. If its client or its time ends it, it is [billed](crate::bill).
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,8 @@ use crate::worker::Capabilities;
 
 /// The type of all jobs that name a model, so that all workers with that model compete.
 pub const TYPE: &str = "model";
+/// How long a request waits for a worker, in milliseconds.
+pub const QUEUE_MS: u64 = 60_000;
 /// Most models of one worker, and the longest name in bytes.
 pub const MODELS_MAX: usize = 64;
 pub const NAME_MAX: usize = 256;

@@ -4,15 +4,28 @@
 //! raises it while it waits, up to `max_price`. The ceiling depends only on the job and the log's clock, so every
 //! node verifies an award alike. It counts from when the job was queued, never falls, and does not restart with an
 //! automatic retry.
+//!
+//! A job also has a limit relative to the going price, its *price factor*. Only the leader knows the going price, so the
+//! log does not enforce this one.
+
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::extension::find_extension;
 use super::ids::Price;
-use super::job::Job;
+use super::job::{Job, JobSpec};
+use super::score::Policy;
 use super::time::Timestamp;
 
 /// Longest interval of an escalation, in seconds.
 pub const EVERY_MAX_SECS: u32 = 86_400;
+
+/// The price factors that a job may set, in thousandths. 0 stands for none.
+pub const FACTORS_PERMILLE: RangeInclusive<u32> = 1_000..=1_000_000_000;
+
+const FACTOR_PERMILLE: u32 = 10_000;
+const LOWEST_COST_FACTOR_PERMILLE: u32 = 1_500;
 
 /// How a job raises its price. Needs a `max_price`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +63,22 @@ impl Escalation {
     }
 }
 
+impl JobSpec {
+    /// The price factor that the client has set, in thousandths.
+    pub fn max_price_factor(&self) -> Option<u32> {
+        find_extension!(self, MaxPriceFactor).copied()
+    }
+}
+
 impl Job {
+    /// How many times the going price the job pays rather than wait, in thousandths. `None`: any price. After a failure
+    /// `lowest_cost` has the usual factor, because the cheapest worker may be broken.
+    pub fn price_factor_permille(&self) -> Option<u32> {
+        let is_frugal = self.spec.policy == Policy::LowestCost && self.failures == 0;
+        let usual = if is_frugal { LOWEST_COST_FACTOR_PERMILLE } else { FACTOR_PERMILLE };
+        Some(self.spec.max_price_factor().unwrap_or(usual)).filter(|factor| *factor > 0)
+    }
+
     /// The price ceiling of the job at `at`; `None`: any price.
     pub fn ceiling(&self, at: Timestamp) -> Option<Price> {
         let most = self.spec.max_price?;

@@ -40,7 +40,7 @@ use super::chain::{
 };
 use super::cow_map::Map;
 use super::fair_queueing::{ClientShares, Flow};
-use super::feature_level::{ACCESS, EXTENSIONS, MARKET};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET};
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, keeps_payload};
@@ -66,8 +66,11 @@ const ACCESS_VERSION: u32 = 12;
 /// The format since [`EXTENSIONS`]: extensions, and the list of files.
 const FILES_VERSION: u32 = 13;
 
-/// The format since [`MARKET`], and the newest that this build reads: more sections about files, trust, lots and accounts.
-pub const FORMAT: u32 = 14;
+/// The format since [`MARKET`]: more sections about files, trust, lots and accounts.
+const MARKET_VERSION: u32 = 14;
+
+/// The format since [`BILLS`], and the newest that this build reads: more extensions.
+pub const FORMAT: u32 = 15;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -151,7 +154,7 @@ impl State {
         if self.format() >= FILES_VERSION {
             files::write(&self.files, self.format(), &mut writer)?;
         }
-        if self.format() >= FORMAT {
+        if self.format() >= MARKET_VERSION {
             trust::write(self, &mut writer)?;
             accounts::write(&self.accounts, &mut writer)?;
         }
@@ -161,7 +164,8 @@ impl State {
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
         match self.level {
-            MARKET.. => FORMAT,
+            BILLS.. => FORMAT,
+            MARKET => MARKET_VERSION,
             EXTENSIONS => FILES_VERSION,
             ACCESS => ACCESS_VERSION,
             _ => VERSION,
@@ -208,8 +212,8 @@ impl State {
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
-        let (trust, lots) = if layout >= FORMAT { trust::read(&mut reader)? } else { Default::default() };
-        let accounts = if layout >= FORMAT { accounts::read(&mut reader)? } else { Default::default() };
+        let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
+        let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;

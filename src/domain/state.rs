@@ -201,6 +201,10 @@ impl State {
         self.level
     }
 
+    pub fn follows(&self, rule: super::feature_level::Rule) -> bool {
+        self.level >= rule.level()
+    }
+
     /// The log's clock, which never runs backwards.
     pub fn now(&self) -> Timestamp {
         self.now

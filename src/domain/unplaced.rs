@@ -30,6 +30,19 @@ pub struct UnplacedRound {
     /// Number of bids for this job.
     pub bids: usize,
     pub cheapest: Vec<LostBid>,
+    /// Set if bids were left out because the job waits for cheaper workers.
+    pub going_price: Option<GoingPrice>,
+}
+
+/// The bill that a job expects from the busy workers that it waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GoingPrice {
+    pub bill: Price,
+    pub factor_permille: u32,
+    /// The lowest expected bill of the bids that were left out.
+    pub lowest_left_out: Price,
+    /// When the job stops waiting, because of its deadline or the queue of model requests.
+    pub waits_until: Option<super::Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +57,8 @@ pub struct LostBid {
 pub enum Why {
     /// The price was above the job's ceiling.
     TooExpensive,
+    /// The expected bill was too far above the going price.
+    AboveGoingPrice,
     /// The worker does not meet a requirement.
     Unfit(UnmetRequirement),
     /// The worker's free slots were used for other jobs of the round.
@@ -57,11 +72,13 @@ impl UnplacedRound {
     }
 }
 
-/// The cheapest of `bids` for a job that was not placed, each with the reason.
+/// The cheapest of `bids` for a job that was not placed, each with the reason. The bids of `too_dear` workers were too
+/// far above the going price.
 pub fn lost(
     job: &Job,
     ceiling: Option<Price>,
     bids: &[&Bid],
+    too_dear: &[WorkerId],
     bidders: &BTreeMap<WorkerId, Bidder<'_>>,
 ) -> Vec<LostBid> {
     let mut bids = bids.to_vec();
@@ -70,7 +87,10 @@ pub fn lost(
         worker: bid.worker,
         price: bid.price,
         expected_ms: bid.expected_ms,
-        why: why(job, ceiling, bid, bidders.get(&bid.worker)),
+        why: match too_dear.contains(&bid.worker) {
+            true => Why::AboveGoingPrice,
+            false => why(job, ceiling, bid, bidders.get(&bid.worker)),
+        },
     });
     judged.collect()
 }

@@ -23,6 +23,7 @@ use super::ids::Digest;
 use super::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry, TIMEOUT_MAX_SECS};
 use super::kafka::{DeadLetter, Ingest, IntakeItem, LETTER_BYTES, Partition};
 use super::membership;
+use super::price_limit::FACTORS_PERMILLE;
 use super::reputation::{Fact, Rules};
 use super::resources::Resources;
 use super::score::WEIGHT_MAX;
@@ -70,7 +71,11 @@ pub fn command(command: &Command) -> CheckResult {
             self::location(location)?;
             self::capabilities(capabilities)
         }
-        Command::Assign { attempt, lease_ms, evidence, .. } => {
+        Command::AssignHourly { price, hourly_part, .. } if hourly_part > price => {
+            Err("the hourly part is above the price".to_owned())
+        }
+        Command::Assign { attempt, lease_ms, evidence, .. }
+        | Command::AssignHourly { attempt, lease_ms, evidence, .. } => {
             range("attempt", u64::from(*attempt), 1, u64::from(u32::MAX - 1))?;
             range("evidence", evidence.as_ref().map_or(0, PackedEvidence::len) as u64, 0, SEALED_MAX as u64)?;
             range("lease_ms", *lease_ms, 1, LEASE_MAX_MS)
@@ -322,6 +327,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => true,
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
+        JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) => true,
+        JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
         JobExtension::ResumeFrom(_) => true,

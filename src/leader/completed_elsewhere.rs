@@ -39,14 +39,19 @@ impl PeriodicDuty for CompletedElsewhere {
             }
             tokio::task::yield_now().await;
         }
-        stream::iter(failed).for_each_concurrent(AT_ONCE, |(worker, attempts)| tell(term, worker, attempts)).await;
+        stream::iter(failed)
+            .for_each_concurrent(AT_ONCE, |(worker, attempts)| tell(term, worker, stop(attempts)))
+            .await;
         Ok(())
     }
 }
 
-async fn tell(term: &TermContext, worker: WorkerId, mut attempts: Vec<proto::AttemptRef>) {
+fn stop(mut attempts: Vec<proto::AttemptRef>) -> proto::Stop {
     attempts.truncate(wire::ITEMS_MAX);
-    let stop = proto::Stop { attempts, reason: wire::COMPLETED_ELSEWHERE.to_owned() };
+    proto::Stop { attempts, reason: wire::COMPLETED_ELSEWHERE.to_owned(), pause: None }
+}
+
+pub(super) async fn tell(term: &TermContext, worker: WorkerId, stop: proto::Stop) {
     let body = Some(proto::coordinator_request::Body::Stop(stop));
     if let Err(error) = term.ask(worker, wire::encode(&proto::CoordinatorRequest { body }), ANSWER_LIMIT).await {
         tracing::debug!(%worker, %error, "worker not told that others completed its jobs");

@@ -57,6 +57,8 @@ pub(super) struct Leases {
     omitted: BTreeMap<Key, (u32, u64)>,
     /// Attempts whose workers have not been told their current lease.
     pub(super) unsent: BTreeSet<Key>,
+    /// Runs that pay for their [known time](ciro_domain::known_time), and that this term has not confirmed yet.
+    unconfirmed: BTreeSet<Key>,
     /// Renewals that are being sent.
     sending: PendingRequests<Vec<Key>>,
     /// Time of this term's first step.
@@ -161,6 +163,9 @@ impl Leases {
         if self.since.is_none() {
             self.since = Some(input.instant);
             self.unsent.extend(held.iter().filter(|(job, attempt)| has_started(job, *attempt)).map(key));
+            let is_timed =
+                |(job, attempt): &&(Arc<Job>, u32)| job.run(*attempt).is_some_and(|it| job.needs_known_time(it));
+            self.unconfirmed.extend(held.iter().filter(is_timed).map(key));
         }
         let mut commands = Vec::new();
         for (job, attempt) in held {
@@ -195,7 +200,11 @@ impl Leases {
             if self.overran(key, job, award, input) {
                 return if lapsed { Need::Expire } else { Need::Nothing };
             }
-            return if is_due(award, now, lease) { Need::Renew } else { Need::Nothing };
+            return if self.unconfirmed.remove(&key) || is_due(award, now, lease) {
+                Need::Renew
+            } else {
+                Need::Nothing
+            };
         }
         if lapsed {
             return Need::Expire;

@@ -6,8 +6,8 @@
 //! 2. **Announce.** One message by gossip names all jobs of the round, unless it needs [`tailoring`].
 //! 3. **Collect.** Each asked worker answers with one message, even if it bids for nothing. The
 //!    round ends when all near ones have answered, or when its window is over.
-//! 4. **Award.** The planner picks the winners. Their awards are committed as one batch, while the
-//!    next round is already open ([`pending_awards`]). `dispatch` delivers the awarded jobs.
+//! 4. **Award.** The planner leaves out bids by their [`expected_bills`], and picks the winners. Their awards are
+//!    committed as one batch, while the next round is already open ([`pending_awards`]). `dispatch` delivers the jobs.
 //!
 //! The [`auctioneer`] has these steps without I/O, and simulations run the same ones.
 //!
@@ -18,21 +18,29 @@ mod attendance;
 pub(super) mod auctioneer;
 pub(super) mod backfill;
 pub(super) mod bid_signatures;
+mod expected_bills;
 pub(super) mod fanout;
 pub(super) mod far_bids;
 mod fleet;
+mod going_price;
 pub(super) mod holders;
+mod likeness;
 mod newcomers;
 pub(super) mod pauses;
 pub(super) mod pending_awards;
 pub(super) mod planner;
 mod pool;
+mod price_memory;
+mod price_notes;
 pub(super) mod redundancy;
 pub(super) mod responders;
 pub(super) mod room;
 pub(super) mod round;
 mod shortlist;
+mod speeds;
+mod streaks;
 pub(super) mod tailoring;
+mod track_record;
 pub(super) mod vetting;
 pub(super) mod waiting;
 pub(super) mod waiting_slots;
@@ -43,9 +51,11 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
-use super::{BidMessage, TermContext};
+use super::{BidMessage, TermContext, completed_elsewhere};
 use auctioneer::{Auctioneer, Decision, OpenRound};
+use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::metrics;
+use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::auction::Win;
 use ciro_domain::{JobId, State};
@@ -59,13 +69,14 @@ use round::Round;
 /// Longest pause after a check that found nothing to announce.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
-pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>) {
+pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>, tasks: Tasks) {
     let mut applied = term.context.client.applied();
     term.context.lost_bids.clear();
     let mut market = Market::new(term);
     let mut commits = Commits::default();
     loop {
         applied.borrow_and_update();
+        market.follow_runs(&tasks);
         market.wait_for_room(&mut commits).await;
         market.award_after_far_bids(&mut inbox, &mut commits).await;
         let begun = clock::instant();
@@ -125,6 +136,19 @@ impl Market {
         let decision = self.auctioneer.close(open, clock::instant(), &mut blame);
         let wins = self.note(decision);
         if wins.is_empty() { Outcome::Announced } else { Outcome::Awarded(wins) }
+    }
+
+    /// Reads how runs have ended, also while no job is open, and tells the workers that are paused for their failures.
+    fn follow_runs(&mut self, tasks: &Tasks) {
+        let (client, record) = (&self.term.context.client, &mut self.auctioneer.planner.record);
+        let at = client.log_now();
+        client.read(|state| record.follow(state, at));
+        for (worker, pause) in record.streaks.notices(at) {
+            info!(%worker, kind = pause.r#type, failures = pause.failures, "worker paused for one client's jobs");
+            let stop = proto::Stop { attempts: vec![], reason: wire::KEEPS_FAILING.to_owned(), pause: Some(pause) };
+            let term = self.term.clone();
+            tasks.spawn_until_stopped("notice", async move { completed_elsewhere::tell(&term, worker, stop).await });
+        }
     }
 
     /// Commits the awards of the jobs that have waited for far bids.

@@ -84,7 +84,11 @@ impl Reconcile {
 /// The stop that `worker` needs, if any. An unknown worker gets one that makes it register.
 pub(super) fn unwanted(state: &State, worker: WorkerId, heard: &LastHeartbeat) -> Option<proto::Stop> {
     if state.worker(worker).is_none() {
-        return (!heard.stopping).then(|| proto::Stop { attempts: vec![], reason: UNKNOWN_WORKER.to_owned() });
+        return (!heard.stopping).then(|| proto::Stop {
+            attempts: vec![],
+            reason: UNKNOWN_WORKER.to_owned(),
+            pause: None,
+        });
     }
     let is_theirs = |(job, attempt): (JobId, u32)| {
         let held = |job: &Job| job.run(attempt).is_some_and(|run| run.award.worker == worker);
@@ -96,7 +100,7 @@ pub(super) fn unwanted(state: &State, worker: WorkerId, heard: &LastHeartbeat) -
         .filter(|attempt| !is_theirs(**attempt))
         .map(|(job, attempt)| wire::attempt_ref(*job, *attempt))
         .collect();
-    (!attempts.is_empty()).then(|| proto::Stop { attempts, reason: "not_held".to_owned() })
+    (!attempts.is_empty()).then(|| proto::Stop { attempts, reason: "not_held".to_owned(), pause: None })
 }
 
 #[cfg(test)]

@@ -4,8 +4,10 @@ use ciro_domain::JobSpec;
 use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
 use ciro_domain::models::{self, ModelPath, ModelRequest};
+use ciro_domain::price_limit::FACTORS_PERMILLE;
 
-use super::{FieldError, Submission, files, integer, invalid, parents, resources, small, unavailable};
+use super::json_format::fraction;
+use super::{FieldError, Submission, files, integer, invalid, parents, permille, resources, small, unavailable};
 
 /// The hint for a request that needs a later feature level.
 pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
@@ -27,9 +29,10 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let metered = (submission.metered == Some(true) || !saving.is_empty()).then_some(Ok(JobExtension::Metered));
     let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
     let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
+    let factor = submission.max_price_factor.map(price_factor);
+    let name = submission.name.as_deref().map(name);
 
-    let simple =
-        [submission.name.as_deref().map(name), grace, attachments, env, secrets, metered, exit].into_iter().flatten();
+    let simple = [name, grace, attachments, env, secrets, metered, exit, factor].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
     saving.into_iter().map(Ok).chain(simple).chain(others.chain(model(submission)?).map(Ok)).collect()
@@ -45,6 +48,16 @@ fn model(submission: &Submission) -> Result<Option<JobExtension>, FieldError> {
         invalid("model_path", format!("model_path must be one of {}", ModelPath::ALL.map(ModelPath::as_str).join(", ")))
     };
     Ok(Some(JobExtension::Model(ModelRequest { name, path: path.ok_or_else(unknown)? }.into())))
+}
+
+fn price_factor(factor: f64) -> Result<JobExtension, FieldError> {
+    let least = fraction(*FACTORS_PERMILLE.start());
+    let most = fraction(*FACTORS_PERMILLE.end());
+    if factor != 0.0 && !(least..=most).contains(&factor) {
+        let detail = format!("max_price_factor must be from {least} to {most}, or 0 for no limit, not {factor}");
+        return Err(invalid("max_price_factor", detail));
+    }
+    Ok(JobExtension::MaxPriceFactor(permille(factor)))
 }
 
 fn name(name: &str) -> Result<JobExtension, FieldError> {

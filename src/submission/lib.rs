@@ -94,6 +94,10 @@ pub struct Submission {
     pub max_price: Option<String>,
     #[serde(default, deserialize_with = "decode::object")]
     pub price_escalation: Option<escalation::EscalationDto>,
+    /// The job waits for busy workers rather than pay more than this many times the going price: at least 1, or 0 for
+    /// no limit. By default 10, or 1.5 with the policy `lowest_cost`. Needs feature level 5.
+    #[schema(minimum = 0, maximum = 1_000_000, example = 3)]
+    pub max_price_factor: Option<f64>,
     /// Must be in the future. The job fails if it is not complete by then.
     #[schema(format = DateTime, example = "2999-01-01T00:00:00.000Z")]
     pub deadline: Option<String>,

@@ -107,6 +107,7 @@ impl Submission {
             E::Workers(choice) => self.requirements.get_or_insert_default().workers = Some(workers_dto(choice)),
             E::Check(check) => self.check = Some(check_dto(check)),
             E::Metered => self.metered = Some(true),
+            E::MaxPriceFactor(permille) => self.max_price_factor = Some(fraction(*permille)),
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
@@ -116,6 +117,7 @@ impl Submission {
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.
             E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
             E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
+            E::HourlyParts(_) | E::Confirmed(_) => {}
         }
     }
 

@@ -10,7 +10,7 @@ use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
 const NUMBERS: [(&str, &[&str]); 9] = [
-    ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs"]),
+    ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs", "max_price_factor"]),
     ("input", &["size"]),
     ("check", &["max_wrong", "budget", "hold_secs"]),
     ("files", &["size"]),

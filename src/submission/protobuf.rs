@@ -28,6 +28,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         priority: int(job.priority),
         max_price: job.max_price,
         price_escalation: job.price_escalation.map(escalation),
+        max_price_factor: job.max_price_factor,
         deadline: job.deadline,
         timeout_secs: int(job.timeout_secs),
         requirements: job.requirements.map(requirements),

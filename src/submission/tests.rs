@@ -78,6 +78,20 @@ fn a_name_needs_its_level_and_is_no_part_of_the_fingerprint() {
 }
 
 #[test]
+fn a_price_factor_is_at_least_one_or_none_and_needs_its_level() {
+    let with_factor = |factor: &str| check(&with(&format!(r#""max_price_factor":{factor}"#)));
+    for (factor, permille) in [("null", None), ("0", Some(0)), ("1.5", Some(1_500)), ("1e6", Some(1_000_000_000))] {
+        assert_eq!(with_factor(factor).unwrap().spec.max_price_factor(), permille);
+    }
+    for factor in ["0.0001", "0.9999", "-1", "1000001", r#""none""#] {
+        assert_eq!(with_factor(factor).unwrap_err().field.as_deref(), Some("max_price_factor"), "{factor}");
+    }
+    let spec = with_factor("0").unwrap().spec;
+    assert_eq!(check_level(&spec, 4).unwrap_err().field, "max_price_factor");
+    assert_eq!(check_level(&spec, 5), Ok(()));
+}
+
+#[test]
 fn units_are_converted() {
     let body = with(r#""requirements":{"min_ram_gb":1.5,"max_worker_load":0.25},"retry":{"multiplier":1.5}"#);
     let spec = check(&body).unwrap().spec;

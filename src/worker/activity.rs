@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire;
-use ciro_base::wire::proto::mesh::v1::{Bid, OpenJob, Payment};
+use ciro_base::wire::proto::mesh::v1::{Bid, OpenJob, Pause, Payment};
 use ciro_domain::Price;
+use ciro_domain::metering::charge;
 
 use super::running_attempts::Key;
 use super::skip::Skip;
@@ -23,6 +24,8 @@ pub(super) struct Activity {
     pub bids: BTreeMap<String, BidsOfType>,
     pub running: BTreeMap<Key, Running>,
     pub unavailable: Vec<UnavailableType>,
+    /// For each job type, the leader's last pause of this worker for one client, and when it ends.
+    pub pauses: BTreeMap<String, (Pause, Instant)>,
     pub last_win: Option<Instant>,
     pub last_skips: BTreeMap<Skip, Instant>,
     /// This worker's price and the job's offer, for the last job that offered too little.
@@ -36,8 +39,30 @@ pub(super) struct Activity {
 pub(super) struct BidsOfType {
     pub made: u64,
     pub won: u64,
-    pub last_price: Price,
+    pub last: Ask,
     pub last_at: Option<Instant>,
+}
+
+/// A bid, and how it is charged.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Ask {
+    price: Price,
+    by_time: Price,
+    timeout_secs: u32,
+}
+
+impl Ask {
+    fn of(job: &OpenJob, bid: &Bid) -> Option<Self> {
+        let (price, hourly_part) = (wire::price_from_bytes(&bid.price)?, wire::price_from_bytes(&bid.hourly_part)?);
+        let is_all_by_time = hourly_part.0 == 0 && job.payment.as_ref().is_some_and(|payment| payment.metered);
+        Some(Self { price, by_time: if is_all_by_time { price } else { hourly_part }, timeout_secs: job.timeout_secs })
+    }
+
+    /// What a run of this length would be owed. The bid, if the length is not known.
+    pub fn bill(self, run_ms: Option<u64>) -> Price {
+        let for_time = charge(self.by_time, run_ms.unwrap_or(u64::MAX), self.timeout_secs);
+        Price(self.price.0.saturating_sub(self.by_time.0) + for_time.0)
+    }
 }
 
 pub(super) struct Running {
@@ -60,9 +85,9 @@ impl Activity {
     ) {
         let sent: HashMap<&[u8], &Bid> = sent.iter().map(|bid| (&*bid.job, bid)).collect();
         for (job, price) in jobs.iter().zip(prices) {
-            let bid = sent.get(&*job.id).and_then(|bid| wire::price_from_bytes(&bid.price));
+            let bid = sent.get(&*job.id).and_then(|bid| Ask::of(job, bid));
             let offer = wire::price_from_bytes(&job.max_price).filter(|_| !job.any_price);
-            let outcome = match (bid.map_or(*price, Ok), offer) {
+            let outcome = match (bid.map_or(*price, |bid| Ok(bid.price)), offer) {
                 (Ok(asked), Some(offer)) if asked > offer => {
                     self.last_too_expensive = (asked, offer);
                     Err(Skip::TooExpensive)
@@ -81,7 +106,7 @@ impl Activity {
         self.running.insert(key, running);
     }
 
-    fn note(&mut self, job: &OpenJob, outcome: Result<Price, Skip>, now: Instant) {
+    fn note(&mut self, job: &OpenJob, outcome: Result<Ask, Skip>, now: Instant) {
         let Some(key) = wire::job_id(&job.id).map(|id| (id, job.attempt)) else { return };
         match self.newer.get(&key).or_else(|| self.older.get(&key)) {
             Some(None) => return,
@@ -93,9 +118,9 @@ impl Activity {
         }
         self.newer.insert(key, outcome.err());
         match outcome {
-            Ok(price) => {
+            Ok(last) => {
                 let bids = self.bids.entry(job.r#type.clone()).or_default();
-                *bids = BidsOfType { made: bids.made + 1, won: bids.won, last_price: price, last_at: Some(now) };
+                *bids = BidsOfType { made: bids.made + 1, won: bids.won, last, last_at: Some(now) };
             }
             Err(skip) => {
                 *self.skipped.entry(skip).or_default() += 1;

@@ -270,7 +270,8 @@ impl Agent {
             && let Some(is_billed) = done.is_billed.filter(|_| self.settings.owner.unpaid_limit.is_some())
         {
             // In a cluster without a token, what is owed counts as paid.
-            let is_paid = is_billed && (payment.settled || self.currency.borrow().is_none());
+            let may_be_free = done.failure.is_some() && done.worked.as_millis() < payment.free_failure_ms.into();
+            let is_paid = is_billed && !may_be_free && (payment.settled || self.currency.borrow().is_none());
             self.unpaid.add(payment.client, done.worked, is_paid, clock::instant());
         }
         self.parts.running_attempts.finish(done.key);

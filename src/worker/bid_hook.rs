@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
+use ciro_domain::Price;
+use ciro_domain::metering::share;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -220,6 +222,7 @@ fn kept(asked: Vec<Bid>, jobs: &BTreeMap<&[u8], &OpenJob>, answer: Answer) -> Ve
             if !pays {
                 return None;
             }
+            bid.hourly_part = wire::price_to_bytes(hourly_part_at(price, &bid)?);
             bid.price = wire::price_to_bytes(price);
         }
         Some(bid)
@@ -227,11 +230,19 @@ fn kept(asked: Vec<Bid>, jobs: &BTreeMap<&[u8], &OpenJob>, answer: Answer) -> Ve
     asked.into_iter().filter_map(keep).collect()
 }
 
+/// The same share of `price` is charged by time as of the price that was proposed.
+fn hourly_part_at(price: Price, proposed: &Bid) -> Option<Price> {
+    const WHOLE: u128 = 1_000_000_000;
+    let (bid, hourly) = (wire::price_from_bytes(&proposed.price)?, wire::price_from_bytes(&proposed.hourly_part)?);
+    let fraction = share(hourly, WHOLE, bid.0.max(1));
+    Some(Price(share(price, fraction, WHOLE)).min(price))
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use ciro_base::clock;
-    use ciro_domain::{JobId, Price};
+    use ciro_domain::JobId;
 
     use super::*;
 
@@ -265,6 +276,7 @@ mod tests {
             job: Bytes::copy_from_slice(&[job; 16]),
             attempt: 1,
             price: wire::price_to_bytes(Price(10)),
+            hourly_part: wire::price_to_bytes(Price(8)),
             expected_ms: 7,
         };
         Bids { room: 4, bids: (1..=3).map(bid).collect(), ..Bids::default() }
@@ -287,6 +299,12 @@ mod tests {
         );
         assert_eq!(left(&answer, 10_000).await, [(1, 10), (2, 42)], "the third price is above the job's maximum");
         assert_eq!(left(r#"echo '{"bids": [{"id": "unknown"}]}'"#, 10_000).await, []);
+    }
+
+    #[test]
+    fn a_new_price_keeps_its_hourly_share() {
+        let proposed = &bids().bids[0];
+        assert_eq!([5, 40].map(|price| hourly_part_at(Price(price), proposed)), [Some(Price(4)), Some(Price(32))]);
     }
 
     #[tokio::test]

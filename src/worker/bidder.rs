@@ -171,10 +171,12 @@ fn waiting_slots(announcement: &Announcement, capacity: &WorkerCapacity<'_>) -> 
 fn bid_for(job: &OpenJob, capacity: &WorkerCapacity<'_>, expensive: bool) -> Option<Bid> {
     wire::job_id(&job.id)?;
     let price = appraise(job, capacity).ok()?;
+    let hourly_part = capacity.terms.get(&job.r#type)?.rates.hourly_part(price, job, capacity.load_permille);
     (affordable(job, price)? != expensive).then(|| Bid {
         job: job.id.clone(),
         attempt: job.attempt,
         price: wire::price_to_bytes(price),
+        hourly_part: wire::price_to_bytes(hourly_part),
         expected_ms: capacity.expected_ms.get(&job.r#type).copied().unwrap_or(0),
     })
 }

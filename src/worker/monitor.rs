@@ -118,7 +118,7 @@ impl Monitor {
             uptime_secs: self.started.elapsed().as_secs(),
             connected: answer.is_ok(),
             takes_jobs: blocking.is_empty(),
-            causes: [blocking, causes::of_types(&activity), others].concat(),
+            causes: [blocking, causes::of_types(&activity, now), others].concat(),
             running: running_jobs(&activity),
             trusted: standing.trusted,
             reputation: standing.reputation,
@@ -185,7 +185,10 @@ fn job_counts(activity: &Activity, market: &Market) -> JobCounts {
         counts.bid += bids.made;
         counts.won += bids.won;
         if bids.made > bids.won {
-            let is_higher = market.going_prices.get(kind).is_some_and(|going| bids.last_price > *going);
+            let is_higher = market
+                .going_prices
+                .get(kind)
+                .is_some_and(|going| bids.last.bill(market.run_ms.get(kind).copied()) > *going);
             let reason = if is_higher { "higher_price" } else { "other" };
             *counts.lost.entry(reason.to_owned()).or_default() += bids.made - bids.won;
         }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use ciro_base::wire::proto::mesh::v1::OpenJob;
 use ciro_domain::Price;
-use ciro_domain::metering::HourlyPrices;
+use ciro_domain::metering::{HourlyPrices, share};
+use ciro_domain::resources::Resources;
 
 const GB: u128 = 1_000_000_000;
-const HOUR_SECS: u128 = 3_600;
 
 /// The operator's rates on top of the base price, and the clients that are refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub struct Rates {
     /// Expected run time of job types that have not run yet, in milliseconds.
     pub assumed_ms: u32,
     pub only_settled: bool,
+    /// Whether a completed job pays the hourly prices only for the time that it has used.
+    pub charge_time_used: bool,
     /// Addresses of clients whose jobs are refused.
     pub refused_clients: Arc<BTreeSet<String>>,
 }
@@ -43,31 +45,27 @@ impl Rates {
         let time = share(self.per_second, u128::from(u64::from(took_ms).min(longest_ms)), 1_000);
         let size = share(self.per_gb, u128::from(job.input_size) + u128::from(job.attachments_size), GB);
         let idle = base.0.saturating_add(time).saturating_add(size).saturating_add(self.rent(job).0);
-        let risen = share(Price(idle), u128::from(self.busy_percent) * u128::from(load_permille.min(1_000)), 100_000);
-        Some(Price(idle.saturating_add(risen)).max(self.least))
+        Some(self.under_load(Price(idle), load_permille).max(self.least))
     }
 
-    /// The price of the job's reservation until its timeout. Every job uses a CPU, and one that requires a GPU gets one,
-    /// so reserving nothing does not make them free.
+    /// The part of `price` that is charged for the time used: the rent, as far as the rest covers the minimum.
+    pub fn hourly_part(&self, price: Price, job: &OpenJob, load_permille: u32) -> Price {
+        let above_least = Price(price.0.saturating_sub(self.least.0));
+        if self.charge_time_used { self.under_load(self.rent(job), load_permille).min(above_least) } else { Price(0) }
+    }
+
+    fn under_load(&self, idle: Price, load_permille: u32) -> Price {
+        let risen = share(idle, u128::from(self.busy_percent) * u128::from(load_permille.min(1_000)), 100_000);
+        Price(idle.0.saturating_add(risen))
+    }
+
+    /// The price of the job's reservation until its timeout.
     pub fn rent(&self, job: &OpenJob) -> Price {
         let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
-        let reserved = job.resources.as_ref();
-        let parts = [
-            (self.hourly.per_gpu, reserved.map_or(needs_gpu.into(), |it| it.gpus.into()), 1),
-            (self.hourly.per_cpu, reserved.map(|it| it.millicpus).filter(|it| *it > 0).unwrap_or(1_000), 1_000),
-            (self.hourly.per_memory_gb, reserved.map_or(0, |it| it.ram_mb), 1_024),
-        ];
-        let secs = u128::from(job.timeout_secs);
-        parts
-            .into_iter()
-            .map(|(rate, amount, unit)| Price(share(rate, u128::from(amount) * secs, unit * HOUR_SECS)))
-            .sum()
+        let reserved =
+            job.resources.as_ref().map(|it| Resources { millicpus: it.millicpus, ram_mb: it.ram_mb, gpus: it.gpus });
+        self.hourly.rent(reserved, needs_gpu, job.timeout_secs)
     }
-}
-
-/// `rate * amount / unit`, rounded up.
-fn share(rate: Price, amount: u128, unit: u128) -> u128 {
-    rate.0.checked_mul(amount).map_or(u128::MAX, |product| product.div_ceil(unit))
 }
 
 #[cfg(test)]
@@ -109,6 +107,20 @@ mod tests {
         assert_eq!((price(&busy, &job(0), Some(0), 500), price(&busy, &job(0), Some(0), 1_000)), (125, 150));
         let dear = Rates { least: Price(1_000), ..rates() };
         assert_eq!((price(&dear, &job(0), Some(0), 0), price(&dear, &job(2_000_000_000), Some(0), 0)), (1_000, 2_100));
+    }
+
+    #[test]
+    fn only_the_rent_is_charged_by_time_and_never_the_minimum() {
+        let hourly = HourlyPrices { per_cpu: Price(3_600_000), ..HourlyPrices::default() };
+        let parts = |rates: Rates| {
+            let price = Price(price(&rates, &job(0), None, 500));
+            (price.0, rates.hourly_part(price, &job(0), 500).0)
+        };
+        let by_use = Rates { hourly, charge_time_used: true, ..Rates::default() };
+        assert_eq!(parts(Rates { hourly, ..Rates::default() }), (10_100, 0));
+        assert_eq!(parts(by_use.clone()), (10_100, 10_000));
+        assert_eq!(parts(Rates { busy_percent: 100, ..by_use.clone() }), (15_150, 15_000));
+        assert_eq!(parts(Rates { least: Price(700), ..by_use }), (10_100, 9_400));
     }
 
     #[test]

@@ -86,8 +86,11 @@ pub struct Market {
     /// Whether the cluster pays on chain.
     pub settles: bool,
     pub currency: Option<Currency>,
-    /// By job type, the median winning bid of recent jobs.
+    /// By job type, the median of what recent completed jobs owed.
     pub going_prices: BTreeMap<String, Price>,
+    /// The median run time of those jobs. Nodes of version 0.3.0 name none, and their going price is a bid.
+    #[serde(skip)]
+    pub run_ms: BTreeMap<String, u64>,
     /// The medians of other workers; 0 where none has a price.
     pub hourly_prices: HourlyPrices,
 }
@@ -112,6 +115,12 @@ impl Market {
             settles: standing.settles,
             currency: Currency::new(&standing.symbol, standing.decimals),
             going_prices: standing.going_prices.iter().map(|it| (it.r#type.clone(), amount(&it.price))).collect(),
+            run_ms: standing
+                .going_prices
+                .iter()
+                .filter(|it| it.run_ms > 0)
+                .map(|it| (it.r#type.clone(), it.run_ms))
+                .collect(),
             hourly_prices: standing.others_ask.as_ref().and_then(wire::hourly_from_proto).unwrap_or_default(),
         }
     }

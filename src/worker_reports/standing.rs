@@ -112,13 +112,24 @@ fn unsuitable(state: &State, worker: &Worker) -> Vec<proto::UnsuitableJobs> {
 
 fn going_prices(state: &State) -> Vec<proto::GoingPrice> {
     let recent = state.ended_in_memory(EndKey::default()..EndKey::MAX, Order::NewestFirst).take(RECENT_JOBS);
-    let mut bids: BTreeMap<String, Vec<Price>> = BTreeMap::new();
-    for job in recent.map(|ended| ended.job).filter(|job| job.is_billed() && is_public(job)) {
-        bids.entry(job.spec.kind.clone()).or_default().extend(job.leading_run().map(|run| run.award.price));
+    let mut runs: BTreeMap<String, (Vec<Price>, Vec<u64>)> = BTreeMap::new();
+    for job in recent.map(|ended| ended.job).filter(|job| is_public(job)) {
+        let Some((bill, outcome)) = job.bill().zip(job.outcome.as_ref()) else { continue };
+        let (amounts, times) = runs.entry(job.spec.kind.clone()).or_default();
+        // With redundancy, each line is a whole run of the job.
+        amounts.extend(if job.redundancy() > 1 {
+            bill.lines.first().map(|line| line.amount)
+        } else {
+            Some(bill.total())
+        });
+        times.push(bill.used_ms().unwrap_or(outcome.duration_ms).max(1));
     }
-    bids.into_iter()
-        .map(|(r#type, bids)| proto::GoingPrice { r#type, price: wire::price_to_bytes(median(bids)) })
-        .collect()
+    let going = |(r#type, (amounts, times))| proto::GoingPrice {
+        r#type,
+        price: wire::price_to_bytes(median(amounts)),
+        run_ms: median(times),
+    };
+    runs.into_iter().map(going).collect()
 }
 
 /// For each resource, the median among the other online workers that have a price for it.
@@ -133,7 +144,7 @@ fn others_ask(state: &State, asker: WorkerId) -> HourlyPrices {
     }
 }
 
-fn median(mut prices: Vec<Price>) -> Price {
-    prices.sort_unstable();
-    prices.get(prices.len() / 2).copied().unwrap_or_default()
+fn median<T: Ord + Copy + Default>(mut values: Vec<T>) -> T {
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or_default()
 }

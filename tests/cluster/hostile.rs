@@ -195,12 +195,8 @@ async fn forged_messages_are_counted_and_only_deliberate_ones_are_offences() {
 }
 
 fn invented_bids() -> proto::Bids {
-    let bid = |_| proto::Bid {
-        job: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()),
-        attempt: 1,
-        price: Bytes::new(),
-        expected_ms: 0,
-    };
+    let bid =
+        |_| proto::Bid { job: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()), attempt: 1, ..Default::default() };
     proto::Bids {
         term: 1,
         seq: rand::random(),

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use ciro_base::soft_state::Progress;
 use ciro_domain::archive::Archived;
 use ciro_domain::job::{Cause, Job, Retry, Source};
-use ciro_domain::{State, WorkerId};
+use ciro_domain::{JobState, State, WorkerId};
 use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::bill::{self, ShareBody};
 use super::callback::CallbackBody;
 use super::checks::CheckBody;
 use super::error_body::ErrorBody;
@@ -64,15 +65,31 @@ pub struct JobBody {
     /// Price of the award, in the smallest unit of the token. With redundancy, the sum over the workers; after
     /// completion, only of those whose result is the job's, because the others are not paid.
     price: Option<String>,
+    /// The part of `price` that a completed job pays only for the time used. The rest is fixed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    hourly_part: Option<String>,
     /// The amount that is due to the job's workers. Null until the job has ended.
     owed: Option<String>,
-    /// Whether the job pays price × time used ÷ timeout.
+    /// With redundancy or checkpoints: the part of `owed` for each worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    shares: Option<Vec<ShareBody>>,
+    /// Whether the job pays for the time used, also if it is cancelled or fails by itself.
     metered: bool,
-    /// The time that a metered job pays for, once it has ended.
+    /// The time that the job pays for, once it has ended, if it is metered or has an `hourly_part`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     used_ms: Option<u64>,
+    /// Only if the job has paid hourly prices for its whole timeout, and used at most a tenth of it: that timeout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    paid_for_ms: Option<u64>,
     max_price: Option<String>,
+    /// Only if the client has set it. 0 means no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    max_price_factor: Option<f64>,
     /// How the offered price rises to `max_price` while the job waits.
     price_escalation: Option<EscalationBody>,
     #[schema(format = DateTime)]
@@ -251,8 +268,6 @@ pub fn worker_of(job: &Job) -> Option<WorkerId> {
 impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
         let run = Run::of(job);
-        let pending = job.state == ciro_domain::JobState::Pending;
-        let has_large_output = job.outcome.as_ref().is_some_and(|outcome| outcome.kept);
         Self {
             id: job.id.to_string(),
             reason: None,
@@ -270,6 +285,10 @@ impl JobBody {
             check_of: job.spec.check_of().map(|of| of.job.to_string()),
             price: job.price().map(|price| price.to_string()),
             owed: job.total_owed().map(|owed| owed.to_string()),
+            hourly_part: bill::hourly_part(job).map(|part| part.to_string()),
+            shares: ShareBody::all(job),
+            paid_for_ms: bill::paid_for_ms(state, job),
+            max_price_factor: job.spec.max_price_factor().map(json_format::fraction),
             metered: job.spec.is_metered(),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
             max_price: job.spec.max_price.map(|price| price.to_string()),
@@ -281,14 +300,13 @@ impl JobBody {
             assigned_at: run.assigned_at,
             started_at: run.started_at,
             finished_at: job.finished_at.map(json_format::time),
-            next_attempt_at: pending.then(|| json_format::time(job.next_attempt_at.max(job.submitted_at))),
+            next_attempt_at: next_attempt_at(job),
             deadline: job.spec.deadline.map(json_format::time),
             timeout_secs: job.spec.timeout_secs,
             disconnect_grace_secs: job.disconnect_grace_secs(),
             error: job.error.as_deref().map(ErrorBody::of),
             input: InputBody::of(&job.spec.input),
-            after: Some(job.spec.parents().iter().map(ToString::to_string).collect())
-                .filter(|ids: &Vec<_>| !ids.is_empty()),
+            after: parent_ids(job),
             files: inputs::attachments(&job.spec),
             shared: inputs::shared(&job.spec),
             save_every_secs: job.spec.save_every_secs(),
@@ -310,10 +328,10 @@ impl JobBody {
             client_address: job.spec.client_address.as_deref().map(str::to_owned),
             submitted_index: job.submitted_index,
             source: source(job.source),
-            awaits_chain: pending && job.awaits_chain,
+            awaits_chain: job.state == JobState::Pending && job.awaits_chain,
             settlement: SettlementBody::of(state, job),
             callback: CallbackBody::of(job),
-            output_stored: has_large_output.then(|| state.stored_output(job).is_some()),
+            output_stored: is_output_stored(state, job),
             kept_by: "nodes",
             whole_uri: job.spec.input.uri.as_deref().map(|uri| (uri.to_owned(), job.source)),
         }
@@ -356,6 +374,21 @@ impl RetryBody {
             max_delay_ms: retry.max_delay_ms,
         }
     }
+}
+
+fn next_attempt_at(job: &Job) -> Option<String> {
+    (job.state == JobState::Pending).then(|| json_format::time(job.next_attempt_at.max(job.submitted_at)))
+}
+
+fn parent_ids(job: &Job) -> Option<Vec<String>> {
+    let parents = job.spec.parents();
+    (!parents.is_empty()).then(|| parents.iter().map(ToString::to_string).collect())
+}
+
+/// `None` unless the job has a large output.
+fn is_output_stored(state: &State, job: &Job) -> Option<bool> {
+    let has_large_output = job.outcome.as_ref().is_some_and(|outcome| outcome.kept);
+    has_large_output.then(|| state.stored_output(job).is_some())
 }
 
 /// A URL without its query and fragment, which are often a credential.

@@ -15,6 +15,7 @@ mod bids;
 mod candidates;
 mod chain;
 mod parents;
+pub(super) mod price_wait;
 mod reasons;
 mod relaxations;
 mod room;
@@ -40,7 +41,7 @@ use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
 use reasons::Reason;
-pub use reasons::{Reasons, is_too_low};
+pub use reasons::{Reasons, price_wait_of};
 use relaxations::ChangeBody;
 
 use super::checks::{self, CheckBody};
@@ -60,8 +61,8 @@ pub struct Explanation {
     state: &'static str,
     attempt: u32,
     /// A stable code: awaits_jobs, awaits_chain, awaits_check, worker_silent, no_workers, waiting_for_retry,
-    /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, in_auction, assigned, running,
-    /// completed, failed, cancelled.
+    /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, awaits_cheaper_worker, in_auction,
+    /// assigned, running, completed, failed, cancelled.
     reason: &'static str,
     /// The reason as text.
     detail: String,
@@ -99,7 +100,8 @@ pub struct Explanation {
     /// By worker, for the bids that lost the award on their cost: about the highest price at which each would have won.
     /// A bid that no price would have helped is left out.
     winning_prices: BTreeMap<String, String>,
-    /// Bids that were left out, because a worker that has the job's large files or image bid no higher a price.
+    /// Bids that were left out: for their expected bills, or because a worker that has the job's large files or image
+    /// bid no higher a price.
     bids_left_out: u8,
     /// With redundancy: the awards of all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -242,10 +244,10 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         unjudged,
         changes,
         attempts: attempts::of(job),
-        award: job.leading_run().map(AwardBody::of),
+        award: job.leading_run().map(|run| AwardBody::of(job, run)),
         winning_prices: bids::winning_prices(job),
         bids_left_out: bids::evidence(job).map_or(0, |evidence| evidence.left_out),
-        awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(AwardBody::of).collect()),
+        awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| AwardBody::of(job, run)).collect()),
         runs: RunBody::all(job),
         check: glance.check.clone(),
         error: job.error.as_deref().map(ErrorBody::of),
@@ -262,14 +264,14 @@ fn lacks_worker(phase: Phase) -> bool {
 /// The reason of a pending job as a code and in words. `None` for any other job.
 fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRound>) -> Option<(&'static str, String)> {
     let (job, now) = (&glance.job, glance.now);
-    let too_low = heard.and_then(|round| bids::too_low(job, round, now));
-    let reason = Reason::of(job, now, too_low.is_some())?;
+    let (price_wait, about_price) = heard.and_then(|round| bids::price_wait(job, round, now)).unzip();
+    let reason = Reason::of(job, now, price_wait)?;
     let (offer, about_offer) = reasons::offer(job, crowd, glance.shortage.clone());
     let detail = match reason {
         Reason::AwaitsJobs => glance.awaited.as_ref()?.detail.clone(),
         Reason::AwaitsChain => glance.chain.clone()?,
         Reason::AwaitsCheck => glance.awaited_check.clone()?,
-        Reason::PriceTooLow => too_low?,
+        Reason::Price(_) => about_price?,
         Reason::WorkerSilent => reasons::silent_worker(job, now)?,
         Reason::WaitingForRetry => {
             let at = json_format::time(job.next_attempt_at);

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::bill::{Basis, Bill};
+use ciro_domain::bill::{Basis, Bill, Line};
 use ciro_domain::job::Outcome;
 use ciro_domain::run::Run;
 use ciro_domain::{Job, State};
@@ -30,8 +30,12 @@ use crate::settlement::ReceiptSettlement;
 use crate::{Api, json_format, respond};
 
 /// The newest format. A receipt has the oldest one that can express it, so that older programs verify it: 3, or 4 with
-/// `files`, `env` or `container`, or 5 if the job was checked or metered, or trusted workers overruled the majority.
-pub const FORMAT: u32 = 5;
+/// `files`, `env` or `container`, or 5 if the job was checked or metered, or trusted workers overruled the majority,
+/// or [`HOURLY_FORMAT`].
+pub const FORMAT: u32 = HOURLY_FORMAT;
+
+/// The format of a receipt whose bill depends on the hourly part of a bid.
+pub const HOURLY_FORMAT: u32 = 6;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = SignedReceipt)]
@@ -87,6 +91,10 @@ struct Receipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     metered: Option<Metered>,
+    /// Only if a run has `used_ms`: the time that its whole bid would pay for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    timeout_secs: Option<u32>,
     redundancy: u8,
     /// The highest accepted price of each worker's bid.
     max_price: Option<String>,
@@ -117,7 +125,8 @@ struct Receipt {
     settlement: Option<ReceiptSettlement>,
 }
 
-/// The job owes bid × `used_ms` ÷ timeout, rounded up.
+/// The job owes bid × `used_ms` ÷ timeout, rounded up. If the award has an `hourly_part`, only that is charged by time,
+/// and the rest of the bid in full.
 #[derive(Serialize, ToSchema)]
 #[schema(as = ReceiptMetered)]
 struct Metered {
@@ -163,7 +172,11 @@ struct ReceiptRun {
     signature: String,
     /// Whether the output of this run is the job's output.
     counts: bool,
-    /// The price of the bid, or its metered part, if the run counts; otherwise 0.
+    /// The time for which the award's `hourly_part` is paid, unless `metered` has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    used_ms: Option<u64>,
+    /// The price of the bid, less the part for unused time, if the run counts; otherwise 0.
     owed: String,
     award: AwardBody,
 }
@@ -189,7 +202,7 @@ impl Receipt {
         let outcome = job.outcome.as_ref();
         let bill = job.bill()?;
         Some(Self {
-            format: format_of(job, bill.basis),
+            format: format_of(job, &bill),
             job_id: job.id.to_string(),
             r#type: job.spec.kind.clone(),
             input_sha256: job.spec.input.sha256.to_string(),
@@ -202,6 +215,7 @@ impl Receipt {
             resources: inputs::resources(&job.spec),
             check: CheckBody::of(state, job),
             metered: Metered::of(job, &bill),
+            timeout_secs: has_times_in_runs(job, &bill).then_some(job.spec.timeout_secs),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
@@ -213,7 +227,7 @@ impl Receipt {
             output_sha256: outcome.map(|outcome| outcome.output_sha256).unwrap_or_default().to_string(),
             output_size: outcome.map_or(0, |outcome| outcome.output_size),
             attempts: job.attempt,
-            runs: ReceiptRun::all(job),
+            runs: ReceiptRun::all(job, &bill),
             price: bill.total().to_string(),
             settlement: ReceiptSettlement::of(state, job),
         })
@@ -227,11 +241,11 @@ impl Receipt {
     }
 }
 
-fn format_of(job: &Job, basis: Basis) -> u32 {
-    let pays_for_time = match basis {
-        Basis::WholeBid => false,
-        Basis::TimeUsed(_) | Basis::SavedTime | Basis::ClosedStream(_) => true,
-    };
+fn format_of(job: &Job, bill: &Bill<'_>) -> u32 {
+    if bill.lines.iter().any(|line| line.hourly_part.is_some()) {
+        return HOURLY_FORMAT;
+    }
+    let pays_for_time = bill.basis != Basis::WholeBid;
     let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
     if is_overruled || job.spec.checking().is_some() || pays_for_time || !job.spec.shared().is_empty() {
         5
@@ -242,8 +256,24 @@ fn format_of(job: &Job, basis: Basis) -> u32 {
     }
 }
 
+/// Whether the times that are paid for stand in the runs. Otherwise they are in [`Metered`], if there are any.
+fn has_times_in_runs(job: &Job, bill: &Bill<'_>) -> bool {
+    bill.basis == Basis::HourlyParts && !job.spec.is_metered()
+}
+
+fn line_of<'a>(bill: &Bill<'a>, run: &Run) -> Option<Line<'a>> {
+    bill.lines.iter().find(|line| line.run.attempt == run.attempt).copied()
+}
+
+fn billed_award(bill: &Bill<'_>, run: &Run) -> AwardBody {
+    AwardBody::with_hourly_part(run, line_of(bill, run).and_then(|line| line.hourly_part))
+}
+
 impl Metered {
     fn of(job: &Job, bill: &Bill<'_>) -> Option<Self> {
+        if has_times_in_runs(job, bill) {
+            return None;
+        }
         let attempts = bill.lines.iter().map(|line| PaidAttempt {
             attempt: line.run.attempt,
             worker_id: line.run.award.worker.to_string(),
@@ -255,22 +285,22 @@ impl Metered {
             used_ms: bill.used_ms()?,
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
-            award: bill.main_run.filter(|_| job.outcome.is_none()).map(AwardBody::of),
+            award: bill.main_run.filter(|_| job.outcome.is_none()).map(|run| billed_award(bill, run)),
             attempts: (bill.basis == Basis::SavedTime).then(|| attempts.collect()),
         })
     }
 }
 
 impl ReceiptRun {
-    fn all(job: &Job) -> Vec<Self> {
-        let mut runs: Vec<Self> = job.runs.iter().filter_map(|run| Self::of(job, run)).collect();
+    fn all(job: &Job, bill: &Bill<'_>) -> Vec<Self> {
+        let mut runs: Vec<Self> = job.runs.iter().filter_map(|run| Self::of(job, bill, run)).collect();
         runs.sort_by_key(|run| (!run.counts, !run.trusted));
         runs.truncate(job.redundancy());
         runs.sort_by_key(|run| run.attempt);
         runs
     }
 
-    fn of(job: &Job, run: &Run) -> Option<Self> {
+    fn of(job: &Job, bill: &Bill<'_>, run: &Run) -> Option<Self> {
         let sole = job.outcome.as_ref().filter(|outcome| outcome.attempt == run.attempt);
         let result: &Outcome = run.output().or(sole)?;
         let owed = job.owed(run).unwrap_or_default();
@@ -286,8 +316,9 @@ impl ReceiptRun {
             duration_ms: result.duration_ms,
             signature: json_format::base64(&result.signature),
             counts: accepted == Some(result.output_sha256),
+            used_ms: line_of(bill, run).filter(|_| has_times_in_runs(job, bill)).and_then(|line| line.used_ms),
             owed: owed.to_string(),
-            award: AwardBody::of(run),
+            award: billed_award(bill, run),
         })
     }
 }

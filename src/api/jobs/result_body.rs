@@ -5,6 +5,7 @@ use ciro_domain::job::{Job, Outcome};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::bill;
 use crate::json_format;
 
 /// The result of a completed job.
@@ -36,6 +37,10 @@ pub struct ResultBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     check_state: Option<&'static str>,
+    /// As in the job: its timeout, if it has paid hourly prices for all of it, and used at most a tenth.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    paid_for_ms: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -60,6 +65,7 @@ impl ResultBody {
             attempt: outcome.attempt,
             worker_id: outcome.worker.to_string(),
             check_state: job.check_state(),
+            paid_for_ms: bill::paid_for_ms(state, job),
             output_ref: output.is_none().then(reference),
             output,
             output_sha256: outcome.output_sha256.to_string(),

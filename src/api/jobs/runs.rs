@@ -28,7 +28,11 @@ pub struct RunBody {
     country: String,
     /// Price of the worker's bid, in the smallest unit of the token.
     price: String,
-    /// The amount owed to the worker: the price if its result is the job's, otherwise 0. Null until that is decided.
+    /// The part of `price` that is paid only for the time used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    hourly_part: Option<String>,
+    /// The amount owed to the worker, which is 0 unless its result is the job's. Null until that is decided.
     owed: Option<String>,
     #[schema(format = DateTime)]
     assigned_at: String,
@@ -68,6 +72,7 @@ impl RunBody {
             region: voting.map_or_else(String::new, |voting| voting.region.clone()),
             country: voting.map_or_else(String::new, |voting| voting.country.clone()),
             price: award.price.to_string(),
+            hourly_part: job.hourly_part(run).map(|part| part.amount.to_string()),
             owed: job.owed(run).map(|price| price.to_string()),
             assigned_at: json_format::time(award.assigned_at),
             started_at: award.started_at.map(json_format::time),

@@ -1,15 +1,15 @@
-//! The waiting jobs whose price is too low. Only the leader sees bids, so the other nodes ask it.
+//! The jobs that wait because of prices. Only the leader sees bids, so the other nodes ask it.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ciro_base::clock;
-use ciro_domain::{JobId, State};
+use ciro_domain::State;
 use ciro_mesh::Lane;
 
-use super::explain::{is_too_low, other_leader};
+use super::explain::price_wait::{self, PriceWaits};
+use super::explain::{other_leader, price_wait_of};
 use crate::question::Question;
 use crate::{Api, Context};
 
@@ -18,7 +18,7 @@ const ASK_AFTER: Duration = Duration::from_secs(1);
 /// The time for an answer, besides the network's.
 const LIMIT: Duration = Duration::from_millis(300);
 
-pub type TooLow = Arc<BTreeSet<JobId>>;
+pub type TooLow = Arc<PriceWaits>;
 
 /// When the leader was last asked, and its last answer.
 pub type Cache = parking_lot::Mutex<(Option<Instant>, TooLow)>;
@@ -32,7 +32,7 @@ pub(super) async fn jobs(api: &Api) -> TooLow {
     if is_due(&api.too_low)
         && let Ok(answer) = context.mesh.request(leader, Lane::Ask, Question::TooLow.encode(), LIMIT).await
     {
-        api.too_low.lock().1 = Arc::new(answer.as_chunks().0.iter().copied().map(JobId).collect());
+        api.too_low.lock().1 = Arc::new(price_wait::decode(&answer));
     }
     Arc::clone(&api.too_low.lock().1)
 }
@@ -46,16 +46,16 @@ fn is_due(cache: &Cache) -> bool {
     is_due
 }
 
-fn known_here(context: &Context) -> BTreeSet<JobId> {
+fn known_here(context: &Context) -> PriceWaits {
     let (view, now) = (context.client.view(), context.client.log_now());
     context
         .lost_bids
         .jobs()
         .into_iter()
-        .filter(|id| view.job(*id).is_some_and(|job| is_too_low(context, job, now)))
+        .filter_map(|id| Some((id, price_wait_of(context, view.job(id)?, now)?)))
         .collect()
 }
 
 pub fn answer(context: &Context) -> Bytes {
-    known_here(context).into_iter().flat_map(|id| id.0).collect()
+    price_wait::encode(&known_here(context)).into()
 }

@@ -77,7 +77,15 @@ mod tests {
     use super::*;
 
     fn round(at: u64) -> UnplacedRound {
-        UnplacedRound { at: Timestamp(at), attempt: 1, ceiling: None, answers: 0, bids: 0, cheapest: vec![] }
+        UnplacedRound {
+            at: Timestamp(at),
+            attempt: 1,
+            ceiling: None,
+            answers: 0,
+            bids: 0,
+            cheapest: vec![],
+            going_price: None,
+        }
     }
 
     fn job(n: usize) -> JobId {

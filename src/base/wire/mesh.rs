@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use ciro_domain::attempt_end::EARLY_MS;
+use ciro_domain::feature_level::Rule;
 use ciro_domain::job::Source;
 use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId, bid_proof};
 use prost::Message;
@@ -30,9 +32,12 @@ pub fn parse_attempt(from: Option<&proto::AttemptRef>) -> Option<(JobId, u32)> {
 /// How a job pays, as workers are told.
 pub fn payment(state: &State, job: &Job) -> proto::Payment {
     let client = if let Source::Client(client) = job.source { state.access().client_name(client) } else { None };
+    let may_be_repeated =
+        job.spec.is_metered() && state.follows(Rule::RepeatEarlyFailures) && job.may_repeat_early_failure();
     proto::Payment {
         settled: job.spec.settlement.is_some(),
         metered: job.spec.is_metered(),
+        free_failure_ms: if may_be_repeated { EARLY_MS } else { 0 },
         client: client.unwrap_or_default().to_owned(),
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
     }
     let mut draft = Draft(toml! {
         limits = { low_priority = true, enforce_share = true }
+        price = { charge_time_used = true }
         jobs = { wasm = { builtin = "wasm" } }
     });
     draft.set("worker", "data_dir", data_dir(args, &config)?.display().to_string());

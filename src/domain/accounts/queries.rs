@@ -3,8 +3,7 @@
 use super::Account;
 use crate::chain::Stage;
 use crate::currency::Currency;
-use crate::metering::charge;
-use crate::{Job, Price, State, WorkerId};
+use crate::{Price, State, WorkerId};
 
 impl State {
     /// The token in which jobs are paid. `None` without a chain, and until a leader has read it.
@@ -19,7 +18,7 @@ impl State {
     /// The amount that a worker is owed if its held results pass their checks.
     pub fn held_amount(&self, worker: WorkerId) -> Price {
         let lots = self.lots.iter().filter(|(_, lot)| lot.worker == worker);
-        lots.flat_map(|(id, _)| self.held_in(id)).filter_map(|job| held_amount(job)).sum()
+        lots.flat_map(|(id, _)| self.held_in(id)).filter_map(|job| job.held_amount()).sum()
     }
 
     /// The part of [`Account::owed`] whose payments are parked.
@@ -28,9 +27,4 @@ impl State {
         let shares = payments.filter_map(|parked| self.accounts.dues.get(&parked.item.job)).flat_map(|it| it.iter());
         shares.filter(|(payee, _)| *payee == worker).map(|(_, amount)| *amount).sum()
     }
-}
-
-fn held_amount(job: &Job) -> Option<Price> {
-    let bid = job.price()?;
-    Some(if job.spec.is_metered() { charge(bid, job.held_result()?.duration_ms, job.spec.timeout_secs) } else { bid })
 }

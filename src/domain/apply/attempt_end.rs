@@ -4,8 +4,9 @@ use super::lots::count_waste;
 use super::{Applier, cut, give_up};
 use crate::attempt_end::{Decision, End, Facts, FailureKind, Next, Uses, decide, interrupted_ms, metered_ms};
 use crate::command::{Fail, Rejection, Reply};
+use crate::feature_level::Rule;
 use crate::job::{Cause, JobError};
-use crate::matching::fits;
+use crate::matching::{fits, may_win};
 use crate::reputation::is_banned;
 use crate::run::Vote;
 use crate::state::state_without_load;
@@ -36,11 +37,19 @@ impl Applier<'_> {
         let (job, run) = self.current_run(id, attempt, None)?;
         let (now, worker) = (self.state.now, run.award.worker);
         let is_believed = self.state.access().is_closed() || self.state.worker(worker).is_some_and(|it| it.is_proven());
+        let repeats_early_failures = self.state.follows(Rule::RepeatEarlyFailures);
+        // A worker that takes no metered jobs cannot repeat one.
+        let suits = if repeats_early_failures { may_win } else { fits };
         let has_other_worker = || {
             let mut others = self.state.workers().filter(|it| it.id != worker && !is_banned(it, now));
-            others.any(|it| state_without_load(it) == WorkerState::Online && fits(&job.spec, it, None))
+            others.any(|it| state_without_load(it) == WorkerState::Online && suits(&job.spec, it, None))
         };
-        Ok(decide(job, run, end, &Facts { now, is_believed, has_other_worker: &has_other_worker }))
+        Ok(decide(
+            job,
+            run,
+            end,
+            &Facts { now, is_believed, repeats_early_failures, has_other_worker: &has_other_worker },
+        ))
     }
 
     fn count_failure(&mut self, fail: &Fail) -> Result<(), Rejection> {
@@ -99,7 +108,8 @@ impl Applier<'_> {
     pub(super) fn interrupt(&mut self, id: JobId, state: JobState, cause: Cause, error: JobError) -> Reply {
         let job = self.job(id)?;
         let result = job.runs.first().and_then(|run| self.state.files.produced_by(id, run.attempt));
-        self.record_paid_time(id, interrupted_ms(job, result.map(|result| result.duration_ms), self.state.now))?;
+        let term = self.state.follows(Rule::KnownTime).then_some(self.position.term);
+        self.record_paid_time(id, interrupted_ms(job, result.map(|it| it.duration_ms), self.state.now, term))?;
         self.finish(id, None, state, cause, |job| job.error = Some(error.into()))
     }
 

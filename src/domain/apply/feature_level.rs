@@ -6,7 +6,7 @@ use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
 use crate::cow_map::Map;
 use crate::fair_queueing::ClientShares;
-use crate::feature_level::{EXTENSIONS, MARKET};
+use crate::feature_level::{EXTENSIONS, MARKET, Rule};
 use crate::index::Index;
 
 impl Applier<'_> {
@@ -31,7 +31,20 @@ impl Applier<'_> {
             let children: BTreeSet<_> = self.state.all_children().collect();
             children.into_iter().for_each(|child| self.note_parent_outputs(child, &[]));
         }
+        if to == Rule::KnownTime.level() {
+            self.confirm_running_jobs()?;
+        }
         Ok(Applied::Level(to))
+    }
+
+    /// Earlier renewals were not recorded, so the whole time up to now counts, as it did then.
+    fn confirm_running_jobs(&mut self) -> Result<(), Rejection> {
+        let (now, term) = (self.state.now, self.position.term);
+        let running = self.state.held_runs().filter(|(job, run)| job.needs_known_time(run));
+        for id in Vec::from_iter(running.map(|(job, _)| job.id)) {
+            self.change(id, |job| job.confirm_run(now, term, |_, run| now.since(run.award.started_at.unwrap_or(now))))?;
+        }
+        Ok(())
     }
 
     /// Indexes all jobs again, because the level decides to which client and flow a job belongs.

@@ -12,7 +12,7 @@ use crate::chain::Policy;
 use crate::command::{Applied, Complete, Rejection, Reply, Submit};
 use crate::extension::JobExtension;
 use crate::fair_queueing::{Owner, share};
-use crate::feature_level::EXTENSIONS;
+use crate::feature_level::{EXTENSIONS, Rule};
 use crate::files::RATE_MIN;
 use crate::ids::{Digest, JobId, Price, WorkerId};
 use crate::index::{IndexEntries, text_bytes};
@@ -275,8 +275,13 @@ impl Applier<'_> {
     /// Extends a lease. It is never shortened: a renewal that was delayed must not undo a later one.
     pub(super) fn renew(&mut self, id: JobId, attempt: u32, lease_ms: u64) -> Reply {
         self.current_run(id, attempt, None)?;
-        let until = self.state.now.after_ms(lease_ms);
+        let (now, term) = (self.state.now, self.position.term);
+        let until = now.after_ms(lease_ms);
+        let keeps_time = self.state.follows(Rule::KnownTime);
         self.change(id, |job| {
+            if keeps_time {
+                job.confirm_run(now, term, |job, run| job.known_ms(run, now, term));
+            }
             if let Some(award) = award_of(job, attempt) {
                 award.lease_until = award.lease_until.max(until);
             }
@@ -341,6 +346,10 @@ impl Applier<'_> {
         }
         let to_blame = self.workers_at_fault(job, complete.worker);
         let lot = job.lot();
+        let now = self.state.now;
+        if job.hourly_part(run).is_some() {
+            self.change(id, |job| job.record_hourly_time(complete.attempt, complete.duration_ms, now))?;
+        }
         self.reconnect_run(id, complete.attempt)?;
         if let Some(lot) = lot {
             return self.hold_result(id, lot, outcome, &complete.output);
@@ -348,7 +357,6 @@ impl Applier<'_> {
         if compared {
             return self.vote(id, complete.attempt, Vote::Output(outcome), &complete.output);
         }
-        let now = self.state.now;
         if !kept {
             self.state.outputs.insert(id, Arc::from(complete.output.as_slice()));
         }

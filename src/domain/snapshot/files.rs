@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use super::stream::{Reader, Writer};
-use super::{Error, FORMAT, Section, damaged};
+use super::{Error, MARKET_VERSION, Section, damaged};
 use crate::command::Complete;
 use crate::cow_map::Map;
 use crate::files::{File, FileKey, Files, Quotas, Removals, Unstored};
@@ -22,7 +22,7 @@ pub(super) fn write<W: Write>(files: &Files, format: u32, writer: &mut Writer<'_
     writer.section(Section::Quotas, std::iter::once((0u8, head)))?;
     writer.section(Section::Files, files.entries.iter())?;
     writer.section(Section::Produced, files.produced())?;
-    if format < FORMAT {
+    if format < MARKET_VERSION {
         return Ok(());
     }
     let head: OutputsHead = (files.removals, files.parent_outputs.len() as u64, files.unstored.len() as u64);
@@ -45,7 +45,7 @@ pub(super) fn read<R: Read>(
     }
     files.produced =
         reader.map(Section::Produced, results, |result: Arc<Complete>| ((result.job, result.attempt), result))?;
-    if format >= FORMAT {
+    if format >= MARKET_VERSION {
         read_outputs(reader, &mut files)?;
     }
     let has_run = |result: &Arc<Complete>| jobs.get(&result.job).is_some_and(|job| job.run(result.attempt).is_some());

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use blake3::Hasher;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{ACCESS_VERSION, Error, FILES_VERSION, FORMAT, Head, MAGIC, Section, VERSION, damaged};
+use super::{Error, FORMAT, Head, MAGIC, Section, VERSION, damaged};
 use crate::cow_map::Map;
 use crate::encoding::encode;
 
@@ -82,7 +82,7 @@ impl<'a, R: Read> Reader<'a, R> {
             return Err(damaged("it does not begin like one"));
         }
         match u32::from_be_bytes(self.take()?) {
-            known @ (VERSION | ACCESS_VERSION | FILES_VERSION | FORMAT) => Ok(known),
+            known @ VERSION..=FORMAT => Ok(known),
             found => Err(Error::Version { found, known: FORMAT }),
         }
     }

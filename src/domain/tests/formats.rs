@@ -46,6 +46,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Resume { .. } => "resume",
         Command::SetLiveness { .. } => "set_verdict",
         Command::Assign { .. } => "assign",
+        Command::AssignHourly { .. } => "assign_hourly",
         Command::Started { .. } => "started",
         Command::Renew { .. } => "renew",
         Command::Expire { .. } => "expire",

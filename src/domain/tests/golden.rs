@@ -2,7 +2,7 @@
 //!
 //! A line is one command, applied as one log record, or one query of the state. `UPDATE_GOLDENFILES=1 cargo test
 //! golden` rewrites the output; review the difference. Jobs are `j1`…, workers `w1`…; times are `300ms`, `31s`,
-//! `2m`. A command without `at` uses the time of the one before.
+//! `2m`. A command without `at` or `term` uses that of the one before.
 //!
 //! The invariants are checked after every record. At the end of each script, a snapshot must restore the same
 //! state.
@@ -37,6 +37,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 struct Story {
     state: State,
     at: u64,
+    term: u64,
 }
 
 impl goldenscript::Runner for Story {
@@ -45,6 +46,7 @@ impl goldenscript::Runner for Story {
         if let Some(at) = args.lookup("at") {
             self.at = milliseconds(&at.value)?;
         }
+        self.term = args.lookup_parse("term")?.unwrap_or(self.term);
         let text = match self.command(&line.name, &mut args)? {
             Some(command) => self.apply(command),
             None => self.look(&line.name, &mut args)?,
@@ -110,7 +112,12 @@ impl Story {
         Ok(Some(match name {
             "assign" => {
                 let price = Price(args.lookup_parse("price")?.unwrap_or(5));
-                Command::Assign { job: id, attempt, worker, price, lease_ms, evidence: None }
+                match args.lookup_parse("hourly")?.map(Price) {
+                    Some(hourly_part) => {
+                        Command::AssignHourly { job: id, attempt, worker, price, lease_ms, evidence: None, hourly_part }
+                    }
+                    None => Command::Assign { job: id, attempt, worker, price, lease_ms, evidence: None },
+                }
             }
             "start" => Command::Started { job: id, attempt, worker },
             "renew" => Command::Renew { job: id, attempt, lease_ms },
@@ -132,7 +139,7 @@ impl Story {
 
     fn apply(&mut self, command: Command) -> String {
         let seen = self.state.journal().last_seq();
-        let position = Position { index: self.state.applied() + 1, term: 1 };
+        let position = Position { index: self.state.applied() + 1, term: self.term };
         let replies = self.state.apply(position, &LogEntry { at: Timestamp(self.at), commands: vec![command] });
         check(&self.state);
         let mut out = String::new();
@@ -389,7 +396,7 @@ fn told_of(reply: Option<&Reply>) -> Option<(Option<JobId>, Option<WorkerId>)> {
 
 fn run_script(name: &str) {
     let path = format!("{}/golden/{name}", env!("CARGO_MANIFEST_DIR"));
-    goldenscript::run(&mut Story { state: State::within(LIMITS), at: 0 }, path).unwrap();
+    goldenscript::run(&mut Story { state: State::within(LIMITS), at: 0, term: 1 }, path).unwrap();
 }
 
 macro_rules! golden_tests {
@@ -419,12 +426,15 @@ golden_tests! {
     disconnected_worker
     drain
     duplicate_complete
+    early_failure
     exhausted_attempts
     fair_share
     forgotten_key
+    hourly_part
     invalid_commands
     journal
     kept_output
+    known_time
     late_result
     lot
     metered

@@ -79,7 +79,7 @@ fn kinds_of(job: &Job) -> impl Iterator<Item = &'static str> {
 #[test]
 fn every_kind_of_job_meets_every_end() {
     let mut met = BTreeSet::new();
-    for seed in 0..200 {
+    for seed in 0..400 {
         let end = play(Generator::new(NEWEST, seed), later::entry, |_, _, _, _| {});
         for job in end.jobs_after(None) {
             let causes = job.history.iter().map(|line| line.cause.as_str());

@@ -21,7 +21,16 @@ fn state(commands: Vec<Command>) -> State {
 }
 
 fn bid(worker: WorkerId, price: u128, load_permille: u32) -> Bid {
-    Bid { job: job(1), attempt: 1, worker, price: Price(price), expected_ms: 0, load_permille, rtt_us: None }
+    Bid {
+        job: job(1),
+        attempt: 1,
+        worker,
+        price: Price(price),
+        hourly_part: Price(0),
+        expected_ms: 0,
+        load_permille,
+        rtt_us: None,
+    }
 }
 
 #[test]
@@ -37,7 +46,7 @@ fn lost_bids_are_explained_the_cheapest_first() {
     let mut bids: Vec<Bid> = (4..=30).map(|n| bid(worker(n), 100, 0)).collect();
     bids.extend([bid(worker(1), 12, 0), bid(worker(2), 9, 501), bid(worker(3), 10, 500)]);
     let job = state.job(job(1)).unwrap();
-    let told = lost(job, Some(Price(10)), &bids.iter().collect::<Vec<_>>(), &bidders);
+    let told = lost(job, Some(Price(10)), &bids.iter().collect::<Vec<_>>(), &[], &bidders);
     assert_eq!(told.len(), BIDS_MAX);
     assert!(
         matches!(&told[0].why, Why::Unfit(lack) if lack.requirement.as_str() == "max_worker_load"),
@@ -47,7 +56,8 @@ fn lost_bids_are_explained_the_cheapest_first() {
     assert_eq!((told[1].worker, &told[1].why), (worker(3), &Why::NoRoom));
     assert_eq!((told[2].worker, &told[2].why), (worker(1), &Why::TooExpensive));
     let (at, ceiling) = (Timestamp(0), Some(Price(10)));
-    let round = UnplacedRound { at, attempt: 1, ceiling, answers: 30, bids: bids.len(), cheapest: told };
+    let round =
+        UnplacedRound { at, attempt: 1, ceiling, answers: 30, bids: bids.len(), going_price: None, cheapest: told };
     assert_eq!(round.enough(), Some(Price(12)), "the lowest price above the maximum, of workers that fit");
 }
 

@@ -32,7 +32,16 @@ fn market(jobs: u8, rooms: &[u32]) -> State {
 }
 
 fn bid(n: u8, w: u8, price: u128, load_permille: u32) -> Bid {
-    Bid { job: job(n), attempt: 1, worker: worker(w), price: Price(price), expected_ms: 0, load_permille, rtt_us: None }
+    Bid {
+        job: job(n),
+        attempt: 1,
+        worker: worker(w),
+        price: Price(price),
+        hourly_part: Price(0),
+        expected_ms: 0,
+        load_permille,
+        rtt_us: None,
+    }
 }
 
 fn clear(state: &State, bids: &[Bid]) -> Vec<Win> {

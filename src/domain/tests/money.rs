@@ -73,6 +73,7 @@ fn won(state: &State) -> Vec<JobId> {
         attempt: 1,
         worker: worker(1),
         price: Price(1),
+        hourly_part: Price(0),
         expected_ms: 0,
         load_permille: 0,
         rtt_us: None,

@@ -35,6 +35,7 @@ fn round(state: &State, bids: &[(u8, u128)], expected_ms: u32) -> Option<Win> {
         attempt: job.attempt + 1,
         worker: worker(*n),
         price: Price(*price),
+        hourly_part: Price(0),
         expected_ms,
         load_permille: 0,
         rtt_us: None,

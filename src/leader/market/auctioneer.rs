@@ -323,14 +323,14 @@ impl Auctioneer {
         let waiting: Vec<Arc<Job>> = round.jobs.extract_if(.., |job| reserved.contains_key(&job.id)).collect();
         let decided: BTreeSet<JobId> = round.jobs.iter().map(|job| job.id).collect();
         let bids = open.bids.extract_if(.., |bid| decided.contains(&bid.job)).collect();
-        let RoundResult { wins, bids, overpriced } =
+        let RoundResult { wins, bids, overpriced, left_out } =
             self.planner.close(round, bids, answers, response_rate, now, blame);
         let unheard: BTreeSet<WorkerId> = open.responses.unheard().collect();
         let is_late = |job: &Job| round.fits_any(job, &unheard) || self.is_expected_elsewhere(job);
         let mut late: BTreeSet<JobId> = overpriced.iter().map(|bid| bid.job).collect();
         late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
         let overpriced = overpriced.iter().filter(|bid| !late.contains(&bid.job));
-        let unplaced = round.unplaced(&wins, bids.iter().chain(overpriced), answers.len());
+        let unplaced = round.unplaced(&wins, bids.iter().chain(overpriced), &left_out, answers.len());
         let jobs: BTreeMap<JobId, &Arc<Job>> = round.jobs.iter().map(|job| (job.id, job)).collect();
         for (job, win) in wins.iter().filter_map(|win| Some((jobs.get(&win.job)?, win))) {
             let Some(free) = round.free_workers.get_mut(&win.worker) else { continue };
@@ -365,9 +365,12 @@ impl Auctioneer {
     pub fn award(&mut self, wins: Vec<Win>, lease: Duration) -> (u64, Vec<Command>) {
         let commit_id = self.pending_awards.begin_commit(&wins);
         let lease_ms = millis(lease.min(FIRST_LEASE));
-        let assign = |Win { job, attempt, worker, price, evidence }| {
+        let assign = |Win { job, attempt, worker, price, hourly_part, evidence }| {
             let evidence = PackedEvidence::of(evidence);
-            Command::Assign { job, attempt, worker, price, lease_ms, evidence }
+            match hourly_part.0 > 0 && self.planner.charges_time_used {
+                true => Command::AssignHourly { job, attempt, worker, price, lease_ms, evidence, hourly_part },
+                false => Command::Assign { job, attempt, worker, price, lease_ms, evidence },
+            }
         };
         (commit_id, wins.into_iter().map(assign).collect())
     }

@@ -3,16 +3,45 @@
 //! The signature of a gossip message protects only its transport. The signatures here are stored:
 //! an award keeps its winner's, so that anybody can verify the bid later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::Win;
+use ciro_domain::auction::{Bid, Win};
 use ciro_domain::{WorkerId, bid_proof};
 use ciro_mesh as mesh;
 
+use super::round::Round;
+
+/// Awards the jobs, and attaches to each award the winner's signature of its bid. Only winners' signatures are checked;
+/// a worker without a valid one is excluded, and the round is awarded again.
+pub(super) fn award(
+    round: &Round,
+    bids: &mut Vec<Bid>,
+    answers: &BTreeMap<WorkerId, proto::Bids>,
+    blame: &mut dyn FnMut(WorkerId),
+) -> Vec<Win> {
+    let mut signed = BTreeMap::new();
+    loop {
+        let mut wins = round.award(bids);
+        let mut forgers = BTreeSet::new();
+        for win in &mut wins {
+            let answer = signed.entry(win.worker).or_insert_with(|| VerifiedBids::check(win.worker, answers));
+            win.evidence.proof = answer.as_ref().and_then(|answer| answer.proof(win)).map(Box::new);
+            if win.evidence.proof.is_none() {
+                forgers.insert(win.worker);
+            }
+        }
+        if forgers.is_empty() {
+            return wins;
+        }
+        bids.retain(|bid| !forgers.contains(&bid.worker));
+        forgers.into_iter().for_each(&mut *blame);
+    }
+}
+
 /// A worker's answer with a valid signature.
-pub(super) struct VerifiedBids<'a> {
+struct VerifiedBids<'a> {
     answer: &'a proto::Bids,
     tree: bid_proof::Tree,
 }
@@ -53,6 +82,7 @@ mod tests {
             attempt: 1,
             price: wire::price_to_bytes(Price(n.into())),
             expected_ms: 3,
+            ..Default::default()
         };
         let mut bids = proto::Bids { term: 1, seq: 2, room: 9, bids: (0..5).map(bid).collect(), ..Default::default() };
         bids.signature = signer.sign(&wire::signed_bids(&bids).unwrap()).into();
@@ -65,7 +95,14 @@ mod tests {
         let answers = BTreeMap::from([(worker.id(), answer(&worker))]);
         let signed = VerifiedBids::check(worker.id(), &answers).expect("it is signed");
         let evidence = Evidence { scale: Default::default(), bids: 1, offers: Box::new([]), proof: None, left_out: 0 };
-        let win = Win { job: JobId([3; 16]), attempt: 1, worker: worker.id(), price: Price(3), evidence };
+        let win = Win {
+            job: JobId([3; 16]),
+            attempt: 1,
+            worker: worker.id(),
+            price: Price(3),
+            hourly_part: Price(0),
+            evidence,
+        };
         let proof = signed.proof(&win).expect("it is among the bids");
         let leaf = bid_proof::Leaf { job: win.job, attempt: 1, price: Price(3), expected_ms: 3 };
         let holds = |leaf| mesh::verify(worker.id(), &proof.statement(leaf).unwrap(), &proof.signature);

@@ -100,9 +100,16 @@ impl FarWorkers {
         let (id, attempt) = (job.id, job.attempt + 1);
         match self.0.get(&worker).and_then(|far| far.bids.get(&job.spec.kind)) {
             Some(last) => last.clone().map(|last| Bid { job: id, attempt, ..last }),
-            None => {
-                Some(Bid { job: id, attempt, worker, price: Price(0), expected_ms: 0, load_permille: 0, rtt_us: None })
-            }
+            None => Some(Bid {
+                job: id,
+                attempt,
+                worker,
+                price: Price(0),
+                hourly_part: Price(0),
+                expected_ms: 0,
+                load_permille: 0,
+                rtt_us: None,
+            }),
         }
     }
 }

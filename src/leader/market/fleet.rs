@@ -167,6 +167,11 @@ impl Fleet {
         self.able.get(&id).map(|(worker, _)| &**worker)
     }
 
+    /// Whether the worker has an award that is not committed yet.
+    pub fn has_new_award(&self, id: WorkerId) -> bool {
+        self.with_taken.binary_search(&id).is_ok()
+    }
+
     pub fn vetting(&self, state: &State, taken: &BTreeMap<WorkerId, Room>) -> Vetting {
         Vetting::of(state, &self.census, &self.view, taken)
     }

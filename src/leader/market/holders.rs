@@ -1,7 +1,8 @@
 //! Sends jobs to the workers that have their large files or their image.
 //!
 //! The leader remembers whom it gave such jobs, so no digest is announced and no worker can claim one. While a holder
-//! has room, the bids of other workers that are not cheaper are left out. The cost of a bid does not change.
+//! has room, the bids of other workers that are not cheaper are left out. The cost of a bid does not change. One job
+//! makes a stranger a holder, so its cache leaves out no bid of a trusted worker.
 //!
 //! Absent: jobs with redundancy or a check, whose workers are chosen for independence.
 
@@ -52,9 +53,14 @@ impl Holders {
                 continue;
             };
             let (bytes, price, mut free, before) = (held(best), best.price, free.clone(), bids.len());
+            let is_stranger = !free.worker.standing.is_trusted;
+            let is_trusted =
+                |bid: &Bid| round.free_workers.get(&bid.worker).is_some_and(|it| it.worker.standing.is_trusted);
             free.take(job, round.at);
             rooms.insert(free.worker.id, free);
-            bids.retain(|bid| bid.job != job.id || bid.price < price || held(bid) >= bytes);
+            bids.retain(|bid| {
+                bid.job != job.id || bid.price < price || held(bid) >= bytes || (is_stranger && is_trusted(bid))
+            });
             left_out.insert(job.id, before - bids.len());
         }
         left_out
@@ -95,4 +101,63 @@ fn is_reliable(job: &Job, bid: &Bid, free: &FreeWorker) -> bool {
         && worker.reputation >= REPUTATION_START
         && !auction::let_down(job, worker.id)
         && auction::is_valid(job, bid, &Bidder { worker, room: free.room })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ciro_base::clock;
+    use ciro_domain::container::Container;
+    use ciro_domain::extension::{JobExtension, WorkerExtension};
+    use ciro_domain::files::AcceptedInputs;
+    use ciro_domain::resources::Room;
+    use ciro_domain::{Price, Worker, fixtures};
+
+    use super::*;
+
+    const JOB: JobId = JobId([1; 16]);
+
+    /// Workers 1 to 3 bid the same for an image, which worker 1 has. Returns those whose bids remain.
+    fn remaining(trusted: &[u64]) -> Vec<WorkerId> {
+        let state = fixtures::state(1.into(), 1, [JOB], vec![]);
+        let mut job = Job::clone(state.job(JOB).unwrap());
+        job.spec
+            .set_extension(JobExtension::Container(Container { image: "a.io/b".into(), ..Default::default() }.into()));
+        let free = |id: u64| {
+            let mut worker = Worker { id: id.into(), completed: 1, ..Worker::clone(state.worker(1.into()).unwrap()) };
+            worker.standing.is_trusted = trusted.contains(&id);
+            let images =
+                AcceptedInputs { kind: job.spec.kind.clone(), images: vec!["a.io/".into()], ..Default::default() };
+            worker.capabilities.extensions = [WorkerExtension::AcceptedInputs(vec![images])].into();
+            (worker.id, FreeWorker::of(&state, &Arc::new(worker), Room::default()))
+        };
+        let bid = |id: u64| Bid {
+            job: JOB,
+            attempt: 1,
+            worker: id.into(),
+            price: Price(5),
+            hourly_part: Price(0),
+            expected_ms: 0,
+            load_permille: 0,
+            rtt_us: None,
+        };
+        let (now, mut bids) = (clock::instant(), [1, 2, 3].map(bid).to_vec());
+        let holders = Holders([((data_of(&job)[0].0, 1.into()), now)].into());
+        let (involved, asked, vetting, groups) = Default::default();
+        let (free_workers, jobs) = ([1, 2, 3].map(free).into(), vec![Arc::new(job)]);
+        holders.prefer(
+            &Round { at: state.now(), jobs, free_workers, involved, asked, vetting, groups },
+            &mut bids,
+            now,
+        );
+        bids.iter().map(|bid| bid.worker).collect()
+    }
+
+    #[test]
+    fn only_the_data_of_a_trusted_worker_leaves_out_a_trusted_bid() {
+        assert_eq!(remaining(&[]), [1.into()]);
+        assert_eq!(remaining(&[2]), [1.into(), 2.into()]);
+        assert_eq!(remaining(&[1, 2]), [1.into()]);
+    }
 }

@@ -179,7 +179,7 @@ mod tests {
 
     fn win(attempt: u32) -> Win {
         let evidence = Evidence { scale: Scale::default(), bids: 1, offers: Box::new([]), proof: None, left_out: 0 };
-        Win { job: JOB, attempt, worker: WORKER, price: Price(1), evidence }
+        Win { job: JOB, attempt, worker: WORKER, price: Price(1), hourly_part: Price(0), evidence }
     }
 
     fn seen(pending_awards: &PendingAwards, state: &State) -> (bool, u32) {

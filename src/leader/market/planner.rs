@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
+use ciro_domain::feature_level::Rule;
 use ciro_domain::matching::{Class, class};
 use ciro_domain::queue::ScanCursor;
 
@@ -21,18 +22,23 @@ use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::attendance::Attendance;
 use super::backfill::Backfill;
-use super::bid_signatures::VerifiedBids;
+use super::bid_signatures;
+use super::expected_bills::{self, LeftOut};
 use super::fanout::{CongestionWindow, Recipients, ResponseRate};
 use super::far_bids::{self, Reservations};
 use super::fleet::{FEW, Fleet, News, Outside};
+use super::going_price::{Groups, Survey};
 use super::holders::Holders;
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
+use super::price_memory::PriceMemory;
+use super::price_notes;
 use super::redundancy::RedundancyGate;
 use super::room::FreeWorker;
 use super::round::{Round, kinds, runs_any};
 use super::shortlist::{SEARCHED_MAX, Search, Shortlist};
 use super::tailoring::Tailor;
+use super::track_record::TrackRecord;
 use super::vetting::Vetting;
 use super::waiting::{Awaited, Passes};
 use super::waiting_slots::Offers;
@@ -108,6 +114,13 @@ pub(crate) struct RoundPlanner {
     trials: NewcomerTrials,
     holders: Holders,
     passes: Passes,
+    pub(super) record: TrackRecord,
+    prices: PriceMemory,
+    /// The jobs in back-off that wait for a cheaper worker. Any worker that gets room ends their back-off.
+    awaiting_cheaper: BTreeSet<JobId>,
+    first_plan_at: Option<Timestamp>,
+    /// Whether the cluster's level records the hourly parts of bids.
+    pub charges_time_used: bool,
     pub(super) tailor: Tailor,
 
     congestion_window: CongestionWindow,
@@ -119,6 +132,7 @@ pub(crate) struct RoundResult {
     /// All bids but those above what their jobs offer, which are in `overpriced`.
     pub bids: Vec<Bid>,
     pub overpriced: Vec<Bid>,
+    pub left_out: LeftOut,
 }
 
 /// The back-off of an unwanted job.
@@ -144,14 +158,17 @@ impl RoundPlanner {
     pub fn plan(&mut self, state: &State, input: &PlannerInput<'_>) -> Round {
         let (now, at) = (input.now, input.at);
         let mut vetting = self.update_fleet(state, input);
+        self.charges_time_used = state.follows(Rule::HourlyParts);
         self.forget(state, now);
         self.backfill.review(state, &mut self.fleet, (now, at));
         let (passes, fleet) = (std::mem::take(&mut self.passes), std::mem::take(&mut self.fleet));
-        let awaited = Awaited::new(state, &fleet, &vetting, &passes);
+        let mut record = std::mem::take(&mut self.record);
+        record.follow(state, at);
+        let awaited = Awaited::new(state, &fleet, &vetting, &passes, &record.streaks);
         let mut classes = Vec::new();
         let jobs = self.pick(state, &awaited, &mut classes, input);
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
-        (self.passes, self.fleet) = (passes, fleet);
+        (self.passes, self.fleet, self.record) = (passes, fleet, record);
         self.fleet.pool(classes, now);
         let mut free_workers = self.shortlist(state, &jobs, &vetting, input);
         if std::mem::take(&mut self.has_large) && !jobs.is_empty() {
@@ -165,9 +182,17 @@ impl RoundPlanner {
         let asked = Recipients::among(bidders.collect(), input.connected, self.fleet.len(), rounds_without_bids);
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
-        let mut round = Round { at, jobs, free_workers, involved, asked, vetting };
+        let groups = self.groups(state, &jobs, &vetting, at);
+        let mut round = Round { at, jobs, free_workers, involved, asked, vetting, groups };
         self.tailor.tailor(&mut round, state, input.connected);
         round
+    }
+
+    fn groups(&mut self, state: &State, jobs: &[Arc<Job>], vetting: &Vetting, at: Timestamp) -> Groups {
+        let leads_since = *self.first_plan_at.get_or_insert(at);
+        let (fleet, memory, record) = (&self.fleet, &self.prices, &self.record);
+        let compared = if state.follows(Rule::CompareBills) { jobs } else { &[] };
+        Survey { state, fleet, vetting, memory, record, at, leads_since }.groups(compared)
     }
 
     fn update_fleet(&mut self, state: &State, input: &PlannerInput<'_>) -> Vetting {
@@ -182,6 +207,9 @@ impl RoundPlanner {
             taken,
         };
         let News { with_more_room, joined, left } = self.fleet.update(state, changed, &outside);
+        if !with_more_room.is_empty() {
+            std::mem::take(&mut self.awaiting_cheaper).iter().for_each(|job| _ = self.backoffs.remove(job));
+        }
         self.with_new_room.extend(with_more_room);
         left.iter().for_each(|worker| self.offers.withdraw(*worker));
         if self.fleet.is_small() {
@@ -327,6 +355,7 @@ impl RoundPlanner {
     ) -> Reservations {
         round.split_overpriced(&mut bids);
         round.drop_unusable_bids(&mut bids);
+        expected_bills::leave_out(round, &self.record, &mut bids);
         self.holders.prefer(round, &mut bids, now);
         self.trials.clone().hold_trial(round, &mut bids, now);
         far_bids::reserve(round, &bids, awaited)
@@ -341,26 +370,35 @@ impl RoundPlanner {
     /// bids.
     pub fn close(
         &mut self,
-        round: &Round,
+        round: &mut Round,
         mut bids: Vec<Bid>,
         answers: &BTreeMap<WorkerId, proto::Bids>,
         response_rate: ResponseRate,
         now: Instant,
         blame: &mut dyn FnMut(WorkerId),
     ) -> RoundResult {
+        price_notes::note(round, &bids, answers, &mut self.prices, &self.record);
         let overpriced = round.split_overpriced(&mut bids);
         round.drop_unusable_bids(&mut bids);
-        let left_out = self.holders.prefer(round, &mut bids, now);
+        let left_out = expected_bills::leave_out(round, &self.record, &mut bids);
+        let for_holders = self.holders.prefer(round, &mut bids, now);
         self.trials.hold_trial(round, &mut bids, now);
-        let mut wins = award(round, &mut bids, answers, blame);
+        let mut wins = bid_signatures::award(round, &mut bids, answers, blame);
         for win in &mut wins {
-            win.evidence.left_out = left_out.get(&win.job).map_or(0, |count| u8::try_from(*count).unwrap_or(u8::MAX));
+            let count: usize = [&left_out.counts, &for_holders].iter().filter_map(|counts| counts.get(&win.job)).sum();
+            win.evidence.left_out = u8::try_from(count).unwrap_or(u8::MAX);
         }
         self.holders.note(round, &wins, now);
         self.trials.awards += if self.fleet.is_small() { 0 } else { wins.len() };
         self.passes.count(round, answers, &bids, &wins);
         self.update_backoffs(round, &bids, &wins, response_rate, now);
-        RoundResult { wins, bids, overpriced }
+        for (job, (going, _)) in &left_out.too_dear {
+            let Some(backoff) = self.backoffs.get_mut(job) else { continue };
+            let waits = going.waits_until.map_or(BACKOFF_MAX, |until| Duration::from_millis(until.since(round.at)));
+            backoff.until = backoff.until.min(now + waits);
+            self.awaiting_cheaper.insert(*job);
+        }
+        RoundResult { wins, bids, overpriced, left_out }
     }
 
     /// Starts or extends the back-offs of unwanted jobs, and ends those of the others.
@@ -420,33 +458,6 @@ fn jobs_for(fleet: &Fleet, most: usize) -> usize {
 /// Whether one of the workers has no run of the job.
 fn has_uninvolved(job: &Job, free_workers: &BTreeMap<WorkerId, FreeWorker>) -> bool {
     job.spec.redundancy <= 1 || free_workers.keys().any(|worker| !job.has_worker(*worker))
-}
-
-/// Awards the jobs, and attaches to each award the winner's signature of its bid. Only winners' signatures are checked;
-/// a worker without a valid one is excluded, and the round is awarded again.
-fn award(
-    round: &Round,
-    bids: &mut Vec<Bid>,
-    answers: &BTreeMap<WorkerId, proto::Bids>,
-    blame: &mut dyn FnMut(WorkerId),
-) -> Vec<Win> {
-    let mut signed = BTreeMap::new();
-    loop {
-        let mut wins = round.award(bids);
-        let mut forgers = BTreeSet::new();
-        for win in &mut wins {
-            let answer = signed.entry(win.worker).or_insert_with(|| VerifiedBids::check(win.worker, answers));
-            win.evidence.proof = answer.as_ref().and_then(|answer| answer.proof(win)).map(Box::new);
-            if win.evidence.proof.is_none() {
-                forgers.insert(win.worker);
-            }
-        }
-        if forgers.is_empty() {
-            return wins;
-        }
-        bids.retain(|bid| !forgers.contains(&bid.worker));
-        forgers.into_iter().for_each(&mut *blame);
-    }
 }
 
 #[cfg(test)]

@@ -15,7 +15,9 @@ use ciro_domain::unplaced::{UnplacedRound, lost};
 use ciro_domain::worker::Worker;
 use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 
+use super::expected_bills::LeftOut;
 use super::fanout::Recipients;
+use super::going_price::Groups;
 use super::pauses::Idle;
 use super::room::FreeWorker;
 use super::vetting::Vetting;
@@ -40,6 +42,7 @@ pub(crate) struct Round {
     pub involved: Vec<Arc<Worker>>,
     pub asked: Recipients,
     pub vetting: Vetting,
+    pub groups: Groups,
 }
 
 /// The types of these jobs.
@@ -229,6 +232,7 @@ impl Round {
         &self,
         wins: &[Win],
         bids: impl Iterator<Item = &'a Bid>,
+        left_out: &LeftOut,
         answers: usize,
     ) -> Vec<(JobId, UnplacedRound)> {
         let mut open: BTreeMap<JobId, Vec<&Bid>> = self.jobs.iter().map(|job| (job.id, Vec::new())).collect();
@@ -243,8 +247,13 @@ impl Round {
         let bidders = self.bidders();
         let noted = |(job, bids): (&Arc<Job>, &Vec<&Bid>)| {
             let ceiling = job.ceiling(self.at);
-            let (attempt, cheapest) = (job.attempt.saturating_add(1), lost(job, ceiling, bids, &bidders));
-            let note = UnplacedRound { at: self.at, attempt, ceiling, answers, bids: bids.len(), cheapest };
+            let (going_price, dear) = left_out.too_dear.get(&job.id).map(|(going, dear)| (*going, dear)).unzip();
+            let dear = dear.into_iter().flatten();
+            let bids: Vec<&Bid> = bids.iter().copied().chain(dear.clone()).collect();
+            let cheapest = lost(job, ceiling, &bids, &Vec::from_iter(dear.map(|bid| bid.worker)), &bidders);
+            let attempt = job.attempt.saturating_add(1);
+            let note =
+                UnplacedRound { at: self.at, attempt, ceiling, answers, bids: bids.len(), cheapest, going_price };
             (job.id, note)
         };
         self.jobs.iter().filter_map(|job| Some((job, open.get(&job.id)?))).map(noted).collect()
@@ -310,8 +319,18 @@ pub(crate) fn parse(message: &BidMessage, announced: &BTreeMap<JobId, u32>, rtt_
         let job = wire::job_id(&bid.job)?;
         let known = announced.get(&job) == Some(&bid.attempt) && named.insert(job);
         let price = wire::price_from_bytes(&bid.price)?;
+        let hourly_part = wire::price_from_bytes(&bid.hourly_part).filter(|part| *part <= price)?;
         let (attempt, expected_ms, load_permille) = (bid.attempt, bid.expected_ms, message.bids.load_permille);
-        known.then_some(Bid { job, attempt, worker: message.worker, price, expected_ms, load_permille, rtt_us })
+        known.then_some(Bid {
+            job,
+            attempt,
+            worker: message.worker,
+            price,
+            hourly_part,
+            expected_ms,
+            load_permille,
+            rtt_us,
+        })
     });
     bids.collect()
 }
@@ -332,7 +351,7 @@ mod tests {
             job: bytes::Bytes::copy_from_slice(&job.0),
             attempt: *attempt,
             price: bytes::Bytes::from_static(&[9]),
-            expected_ms: 0,
+            ..Default::default()
         });
         BidMessage {
             worker: WorkerId::default(),
@@ -356,6 +375,8 @@ mod tests {
         let mut broken = message(&[(OPEN, 3)]);
         broken.bids.bids[0].price = bytes::Bytes::from_static(&[1; 17]);
         assert_eq!(parse(&broken, &announced, None), None, "a price that is no amount");
+        (broken.bids.bids[0].price, broken.bids.bids[0].hourly_part) = (vec![8].into(), vec![9].into());
+        assert_eq!(parse(&broken, &announced, None), None, "an hourly part above the price");
     }
 
     #[test]
@@ -383,6 +404,7 @@ mod tests {
                 involved: vec![],
                 asked: Recipients::default(),
                 vetting: Vetting::default(),
+                groups: Groups::default(),
             };
             round.obstacle(awarding)
         };
@@ -430,6 +452,7 @@ mod tests {
             involved,
             asked: Recipients::default(),
             vetting: Vetting::default(),
+            groups: Groups::default(),
         };
         let told = round.announced(vec![JobDetails::default(); 20], 9_000, |job| job.0[0] < 10);
         let named: Vec<u8> = round.jobs.iter().map(|job| job.id.0[0]).collect();

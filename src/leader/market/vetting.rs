@@ -7,6 +7,7 @@
 //! A stranger also needs a place in a [lot](ciro_domain::lots) for a checked job. The log enforces that too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ciro_domain::chain::Felt;
 use ciro_domain::feature_level::MARKET;
@@ -17,7 +18,7 @@ use ciro_domain::resources::Room;
 use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
 
 /// Jobs that a stranger may hold beyond the number that it has completed.
-const UNEARNED_JOBS: u64 = 2;
+pub(super) const UNEARNED_JOBS: u64 = 2;
 
 /// New workers together hold at most one in this many unfinished jobs, or [`UNEARNED_JOBS`].
 const NEW_SHARE: u64 = 10;
@@ -27,6 +28,8 @@ const NEW_SHARE: u64 = 10;
 pub(super) struct Doubt {
     /// How many runs of the job may be of the same owner, by payout address or because both keys are new.
     same_owner: usize,
+    /// The worker is [paused](super::streaks) for such jobs.
+    keeps_failing: bool,
     /// 1 if the worker has failed the job or has run the check that this job repeats, and 1 for each lease of the job
     /// that it let expire after the first. Otherwise a worker that never answers would count as untried forever.
     tries: usize,
@@ -47,6 +50,8 @@ enum Unearned {
 pub(super) struct Limit {
     pub doubt: Doubt,
     voters: Vec<Voter>,
+    /// The workers that are paused for the job.
+    pub paused: Option<Arc<BTreeSet<WorkerId>>>,
 }
 
 #[derive(Clone)]
@@ -95,7 +100,7 @@ fn earned_jobs(worker: &Worker) -> Option<u64> {
 
 impl Doubt {
     /// The least doubt about a new worker, while slots are limited.
-    pub const NEW: Self = Self { same_owner: 0, tries: 0, unearned: Unearned::ForNew };
+    pub const NEW: Self = Self { same_owner: 0, keeps_failing: false, tries: 0, unearned: Unearned::ForNew };
 }
 
 /// What a round knows about the workers that may win its jobs.
@@ -117,12 +122,13 @@ impl Limit {
             payout_address: state.payout_address(id),
             is_new: !state.worker(id).is_some_and(|worker| worker.is_proven()),
         };
-        Self { doubt: Doubt::default(), voters: runs.map(|run| voter(run.award.worker)).collect() }
+        Self { doubt: Doubt::default(), paused: None, voters: runs.map(|run| voter(run.award.worker)).collect() }
     }
 
     /// Whether the job's past sets it apart from the others of its class.
     pub fn is_particular(&self, job: &Job) -> bool {
         !self.voters.is_empty()
+            || self.paused.is_some()
             || job.failed_attempts().next().is_some()
             || repeated_worker(job).is_some()
             || expired_leases(job).count() > 1
@@ -153,7 +159,8 @@ impl Limit {
         let has_tried = job.has_failed_on(worker.id) || repeated_worker(job) == Some(worker.id);
         let expired = expired_leases(job).filter(|holder| *holder == worker.id).count();
         let tries = usize::from(has_tried) + expired.saturating_sub(1);
-        Doubt { same_owner: self.same_owner(worker), tries, unearned }
+        let keeps_failing = self.paused.as_ref().is_some_and(|paused| paused.contains(&worker.id));
+        Doubt { same_owner: self.same_owner(worker), keeps_failing, tries, unearned }
     }
 }
 
@@ -169,7 +176,8 @@ fn repeated_worker(job: &Job) -> Option<WorkerId> {
 /// Whether a stranger's failure would end the job.
 fn is_last_attempt(job: &Job) -> bool {
     let lost = job.runs.iter().filter(|run| run.is_disconnected()).count();
-    job.spec.check().is_none() && job.failures as usize + lost + 1 >= job.failures_max() as usize
+    let is_repeat = job.spec.is_metered() && job.failures > 0 && !job.may_repeat_early_failure();
+    job.spec.check().is_none() && (is_repeat || job.failures as usize + lost + 1 >= job.failures_max() as usize)
 }
 
 impl EarnedSlots {

@@ -13,8 +13,10 @@ use ciro_domain::worker::Worker;
 use ciro_domain::{Job, JobId, State, WorkerId};
 
 use super::fleet::Fleet;
+use super::likeness::Likeness;
 use super::room::FreeWorker;
 use super::round::Round;
+use super::streaks::Streaks;
 use super::vetting::{Doubt, Limit, Vetting};
 
 /// More than one, because a worker bids for only some of many jobs, and may be ending a cancelled one.
@@ -33,17 +35,27 @@ pub(super) struct Awaited<'a> {
     pub fleet: &'a Fleet,
     vetting: &'a Vetting,
     passes: &'a Passes,
+    streaks: &'a Streaks,
     by_class: RefCell<BTreeMap<Class, Option<Doubt>>>,
 }
 
 impl<'a> Awaited<'a> {
-    pub fn new(state: &'a State, fleet: &'a Fleet, vetting: &'a Vetting, passes: &'a Passes) -> Self {
-        Self { state, fleet, vetting, passes, by_class: RefCell::default() }
+    pub fn new(
+        state: &'a State,
+        fleet: &'a Fleet,
+        vetting: &'a Vetting,
+        passes: &'a Passes,
+        streaks: &'a Streaks,
+    ) -> Self {
+        Self { state, fleet, vetting, passes, streaks, by_class: RefCell::default() }
     }
 
     /// `None` if the job waits for no worker in particular.
     pub fn limit(&self, job: &Job) -> Option<Limit> {
         let mut limit = Limit::strictest(self.state, job);
+        if self.streaks.pauses_any() {
+            limit.paused = self.streaks.paused(Likeness::of(job).work).cloned();
+        }
         let is_particular = limit.is_particular(job);
         if !is_particular && !self.vetting.earned.limits_any() {
             return None;

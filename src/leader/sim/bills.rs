@@ -65,6 +65,7 @@ impl Bills {
         self.0.values().map(|bill| match bill.basis {
             Basis::WholeBid => "whole bid",
             Basis::TimeUsed(_) => "time used",
+            Basis::HourlyParts => "hourly parts",
             Basis::SavedTime => "saved time",
             Basis::ClosedStream(_) => "closed stream",
         })

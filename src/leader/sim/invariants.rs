@@ -155,7 +155,7 @@ impl Checks {
                     let registers = parked.iter().filter(|StageToPark { item, .. }| item.stage == Stage::Register);
                     self.parked.extend(registers.map(|StageToPark { item, .. }| (item.seq, item.job)));
                 }
-                (Command::Assign { worker, .. }, Ok(_)) => {
+                (Command::Assign { worker, .. } | Command::AssignHourly { worker, .. }, Ok(_)) => {
                     let known = state.worker(*worker);
                     let held = state.jobs_of(*worker).map_or(0, BTreeSet::len);
                     let most = known.map_or(0, |worker| worker.capabilities.jobs_max());

@@ -66,6 +66,7 @@ fn market_options(random: &mut Random) -> Value {
         "priority": random.value(1..=10),
         "max_price": random.value(1_000..10_u128.pow(37)).to_string(),
         "price_escalation": {"start": "10", "step": random.value("[1-9][0-9]{0,20}"), "every_secs": random.value(1..999)},
+        "max_price_factor": random.one_of([json!(0), json!(1), json!(1.001), json!(2.34567), json!(1_000_000)]),
         "deadline": format!("2999-01-01T00:00:00.{:03}+02:00", random.value(0..1_000)),
         "timeout_secs": random.value(1..=604_800),
         "disconnect_grace_secs": random.value(0..3),

@@ -89,6 +89,7 @@ fn every_field_of_protobuf_is_used() {
         input: Some(proto::Input { uri: Some("http://x/y".to_owned()), sha256: Some("ab".repeat(32)), size: Some(5) }),
         priority: Some(9),
         max_price: Some("70".to_owned()),
+        max_price_factor: Some(2.5),
         price_escalation: Some(proto::PriceEscalation {
             start: Some("10".to_owned()),
             step: Some("5".to_owned()),
@@ -126,7 +127,7 @@ fn every_field_of_protobuf_is_used() {
         "requirements":{"minCpuCores":2,"minRamGb":1.5,"minGpuMemoryGb":"2","requiredFrameworks":["torch"],
         "preferredRegions":["eu"],"maxNetworkLatencyMs":40,"maxWorkerLoad":0.25,"minReputation":300},
         "policy":"lowest_cost","weights":{"time":3},"retry":{"maxAttempts":7,"initialDelayMs":"10","multiplier":1.5,
-        "maxDelayMs":"99"},"redundancy":3,"tags":["t"],"clientAddress":"0xabc"}"#;
+        "maxDelayMs":"99"},"redundancy":3,"tags":["t"],"clientAddress":"0xabc","maxPriceFactor":"2.5"}"#;
     let checked = read(&full.encode_to_vec(), &[]).unwrap();
     let mapped = read(json.replace("HASH", &"ab".repeat(32)).as_bytes(), &[]).unwrap();
     assert_eq!(checked.spec, mapped.spec);

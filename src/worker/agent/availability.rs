@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::soft_state::UnavailableType;
+use ciro_base::wire::proto::mesh::v1::Pause;
 use ciro_domain::container::NO_IMAGE_GPUS;
 use ciro_domain::extension::WorkerExtension;
 use tracing::warn;
@@ -35,6 +36,18 @@ impl Agent {
         if let Some(Verdict { kind, length, reason }) = self.own_faults.completed_elsewhere(key) {
             self.pause(Some(kind), length, reason);
         }
+    }
+
+    /// Notes for the owner that the leader gives one client's jobs to other workers. The worker still bids, because the
+    /// pause does not hold for other clients.
+    pub(super) fn on_paused_by_leader(&mut self, pause: &Pause) {
+        if !self.settings.terms.contains_key(&pause.r#type) {
+            return;
+        }
+        let length = Duration::from_millis(pause.length_ms.min(u32::MAX.into()));
+        let (kind, failures, seconds) = (&pause.r#type, pause.failures, length.as_secs());
+        warn!(kind, failures, seconds, "one client's jobs keep failing here but not elsewhere: check this machine");
+        self.parts.monitor.activity.lock().pauses.insert(kind.clone(), (pause.clone(), clock::instant() + length));
     }
 
     fn pause(&mut self, kind: Option<String>, length: Duration, reason: String) {

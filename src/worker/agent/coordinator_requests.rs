@@ -173,6 +173,9 @@ fn stop_attempts(agent: &mut Agent, stop: &Stop) -> Vec<Result<(), &'static str>
     if stop.reason == UNKNOWN_WORKER {
         agent.parts.registration.send_replace(Registration::Unregistered);
     }
+    if let Some(pause) = &stop.pause {
+        agent.on_paused_by_leader(pause);
+    }
     let mut stop_one = |attempt| {
         let key = wire::parse_attempt(Some(attempt)).ok_or("malformed")?;
         if stop.reason == wire::COMPLETED_ELSEWHERE {

@@ -30,6 +30,13 @@ fn without_a_file_the_example_is_used() {
 }
 
 #[test]
+fn only_a_file_made_from_the_example_charges_the_time_used() {
+    assert!(read(EXAMPLE, &[], vec![]).unwrap().price.charge_time_used);
+    assert!(!read("", &[], vec![]).unwrap().price.charge_time_used);
+    assert!(!Layered::read(None, [], vec![]).unwrap().file.price.charge_time_used);
+}
+
+#[test]
 fn the_example_has_the_default_values() {
     let example = Layered::read(None, [], vec![]).unwrap().file;
     let bare = read("", &[], vec![]).unwrap();

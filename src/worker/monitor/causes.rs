@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ciro_base::wire::proto::mesh::v1::Standing;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{Pause, Standing};
 use ciro_domain::reputation::FLOOR;
 
 use crate::activity::Activity;
@@ -43,10 +44,22 @@ pub(super) fn of_standing(standing: &Standing) -> Option<Cause> {
     })
 }
 
-/// The job types that the worker cannot run at the moment.
-pub(super) fn of_types(activity: &Activity) -> Vec<Cause> {
+/// The job types that the worker cannot run at the moment, and those of which it gets none from one client.
+pub(super) fn of_types(activity: &Activity, now: Instant) -> Vec<Cause> {
     let details = activity.unavailable.iter().map(|it| format!("the type {} is {}", it.kind, it.describe()));
-    details.map(|detail| Cause::new("type_unavailable", detail)).collect()
+    let pauses = activity.pauses.values().filter(|(_, until)| *until > now);
+    let paused = pauses.map(|(pause, until)| of_pause(pause, until.saturating_duration_since(now)));
+    details.map(|detail| Cause::new("type_unavailable", detail)).chain(paused).collect()
+}
+
+fn of_pause(Pause { r#type: kind, failures, last_job, .. }: &Pause, left: Duration) -> Cause {
+    let example = wire::job_id(last_job).map(|job| format!(", such as {job}")).unwrap_or_default();
+    let detail = format!(
+        "{failures} {kind} jobs of one client have failed here in a row{example}, while other workers complete such jobs; \
+         they go to others for another {} s",
+        left.as_secs()
+    );
+    Cause::new("keeps_failing", detail)
 }
 
 /// Why a worker that takes jobs has not won recent or waiting ones.
@@ -77,12 +90,15 @@ pub(super) fn of_market(
         types.into_iter().map(|(skip, types)| of_skip(skip, types, activity, market)).collect();
     for (kind, bids) in activity.bids.iter().filter(|(_, bids)| bids.last_at.is_some_and(is_recent)) {
         let Some(going) = market.going_prices.get(kind) else { continue };
+        let (bid, bill) = (bids.last.bill(None), bids.last.bill(market.run_ms.get(kind).copied()));
+        let usual =
+            if bill < bid { format!(", which comes to {} for a usual job", market.show(bill)) } else { String::new() };
         let prices = format!(
-            "this worker bid {} for {kind}, and the going price is {}",
-            market.show(bids.last_price),
+            "this worker bid {} for {kind}{usual}, and the going price is {}",
+            market.show(bid),
             market.show(*going)
         );
-        causes.push(if bids.last_price > *going {
+        causes.push(if bill > *going {
             Cause::new(Skip::TooExpensive.code(), prices)
         } else {
             Cause::new("outbid", format!("{prices}; speed, reputation, load and distance count too"))

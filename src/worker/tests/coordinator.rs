@@ -247,7 +247,7 @@ impl Coordinator {
 
     pub async fn stop(&self, worker: PeerId, keys: &[Key], reason: &str) -> Vec<ItemReply> {
         let attempts = keys.iter().map(|(job, attempt)| wire::attempt_ref(*job, *attempt)).collect();
-        self.order(worker, Order::Stop(Stop { attempts, reason: reason.to_owned() })).await
+        self.order(worker, Order::Stop(Stop { attempts, reason: reason.to_owned(), pause: None })).await
     }
 
     async fn order(&self, worker: PeerId, order: Order) -> Vec<ItemReply> {

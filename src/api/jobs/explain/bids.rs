@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::unplaced::{LostBid, UnplacedRound, Why};
+use ciro_domain::unplaced::{GoingPrice, LostBid, UnplacedRound, Why};
 use ciro_domain::{Job, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::price_wait::PriceWait;
 use crate::{Context, json_format};
 
 /// The price that a job offers.
@@ -63,8 +64,23 @@ pub fn heard(context: &Context, job: &Job) -> Option<UnplacedRound> {
     (round.attempt == job.attempt.saturating_add(1)).then_some(round)
 }
 
+/// Says how prices keep the job waiting, if they do.
+pub fn price_wait(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<(PriceWait, String)> {
+    let for_cheaper = round.going_price.map(|going| (PriceWait::ForCheaperWorker, awaits_cheaper(going)));
+    for_cheaper.or_else(|| Some((PriceWait::TooLow, too_low(job, round, now)?)))
+}
+
+fn awaits_cheaper(GoingPrice { bill, factor_permille, lowest_left_out, waits_until }: GoingPrice) -> String {
+    let factor = f64::from(factor_permille) / 1_000.0;
+    let until = waits_until.map(|at| format!(", at most until {}", json_format::time(at))).unwrap_or_default();
+    format!(
+        "the job waits for a busy worker that is expected to cost {bill}{until}; a free one would cost {lowest_left_out} \
+         or more, which is over {factor} times as much; max_price_factor sets that limit"
+    )
+}
+
 /// Reports that the price is too low if nothing else prevents the assignment.
-pub fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
+fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
     let price = round.enough().filter(|_| round.cheapest.iter().all(|bid| bid.why != Why::NoRoom))?;
     let offered = job.ceiling(now).filter(|offered| *offered < price)?;
     let when = match (job.ceiling_reaches(price), job.spec.max_price) {
@@ -121,6 +137,7 @@ impl LostBody {
         let (why, detail) = match &bid.why {
             Why::TooExpensive => ("too_dear", too_dear(job, bid)),
             Why::Unfit(lack) => ("unfit", lack.to_string()),
+            Why::AboveGoingPrice => ("too_dear", "the expected bill was too far above the going price".to_owned()),
             Why::NoRoom => ("no_room", "the worker's free slots went to jobs ahead in the queue".to_owned()),
         };
         let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());

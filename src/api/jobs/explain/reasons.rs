@@ -2,17 +2,16 @@
 //!
 //! Both take the reason from [`Reason::of`], so a list and an explanation cannot differ.
 
-use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use ciro_base::clock;
-use ciro_domain::JobId;
 use ciro_domain::matching::{Class, class};
 use ciro_domain::phase::Phase;
 use ciro_domain::{Job, State, Timestamp};
 
 use super::candidates::{Candidates, RankedWorker, live};
+use super::price_wait::{PriceWait, PriceWaits};
 use super::{ask_leader, bids, room};
 use crate::{Context, json_format};
 
@@ -24,7 +23,7 @@ pub(super) enum Reason {
     AwaitsJobs,
     AwaitsChain,
     AwaitsCheck,
-    PriceTooLow,
+    Price(PriceWait),
     WorkerSilent,
     WaitingForRetry,
     /// The job is offered to workers.
@@ -42,8 +41,8 @@ pub(super) enum Offer {
 }
 
 impl Reason {
-    /// `None` unless the job is pending. `is_too_low`: the last bids were all above the job's offer.
-    pub fn of(job: &Job, now: Timestamp, is_too_low: bool) -> Option<Self> {
+    /// `None` unless the job is pending. `price_wait` follows from its last bids.
+    pub fn of(job: &Job, now: Timestamp, price_wait: Option<PriceWait>) -> Option<Self> {
         let is_due = job.next_attempt_at <= now;
         Some(match job.phase(now) {
             Phase::Active | Phase::Ended(_) => return None,
@@ -51,7 +50,9 @@ impl Reason {
             Phase::AwaitsParents => Self::AwaitsJobs,
             Phase::AwaitsChain => Self::AwaitsChain,
             Phase::Delayed => Self::WaitingForRetry,
-            Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_too_low => Self::PriceTooLow,
+            Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && let Some(wait) = price_wait => {
+                Self::Price(wait)
+            }
             Phase::Disconnected if silent_worker(job, now).is_some() => Self::WorkerSilent,
             Phase::Disconnected if !is_due => Self::WaitingForRetry,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected => Self::Offered,
@@ -64,7 +65,8 @@ impl Reason {
             Self::AwaitsJobs => "awaits_jobs",
             Self::AwaitsChain => "awaits_chain",
             Self::AwaitsCheck => "awaits_check",
-            Self::PriceTooLow => "price_too_low",
+            Self::Price(PriceWait::TooLow) => "price_too_low",
+            Self::Price(PriceWait::ForCheaperWorker) => "awaits_cheaper_worker",
             Self::WorkerSilent => "worker_silent",
             Self::WaitingForRetry => "waiting_for_retry",
             Self::Offered => match offer()? {
@@ -82,7 +84,7 @@ impl Reason {
 pub struct Reasons<'a> {
     context: &'a Context,
     state: &'a State,
-    too_low: &'a BTreeSet<JobId>,
+    too_low: &'a PriceWaits,
     now: Timestamp,
     /// `None` until a job needs them.
     workers: Option<Vec<RankedWorker>>,
@@ -90,13 +92,13 @@ pub struct Reasons<'a> {
 }
 
 impl<'a> Reasons<'a> {
-    pub fn new(context: &'a Context, state: &'a State, too_low: &'a BTreeSet<JobId>) -> Self {
+    pub fn new(context: &'a Context, state: &'a State, too_low: &'a PriceWaits) -> Self {
         Self { context, state, too_low, now: clock::now().max(state.now()), workers: None, by_class: HashMap::new() }
     }
 
     /// `None` unless the job is pending.
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
-        Reason::of(job, self.now, self.too_low.contains(&job.id))?.code(|| self.of_class(job))
+        Reason::of(job, self.now, self.too_low.get(&job.id).copied())?.code(|| self.of_class(job))
     }
 
     fn of_class(&mut self, job: &Job) -> Option<Offer> {
@@ -112,9 +114,9 @@ impl<'a> Reasons<'a> {
     }
 }
 
-/// Whether the bids that this node has seen as leader were all above the job's offer.
-pub fn is_too_low(context: &Context, job: &Job, now: Timestamp) -> bool {
-    bids::heard(context, job).is_some_and(|round| bids::too_low(job, &round, now).is_some())
+/// How prices keep the job waiting, by the bids that this node has seen as leader.
+pub fn price_wait_of(context: &Context, job: &Job, now: Timestamp) -> Option<PriceWait> {
+    Some(bids::price_wait(job, &bids::heard(context, job)?, now)?.0)
 }
 
 /// Names the offline worker that the job waits for, if there is one.

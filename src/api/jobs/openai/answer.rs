@@ -29,7 +29,7 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 
 /// How long a request waits for a worker.
-pub(super) const QUEUE_LIMIT: Duration = Duration::from_secs(60);
+pub(super) const QUEUE_LIMIT: Duration = Duration::from_millis(ciro_domain::models::QUEUE_MS);
 /// How long a request waits on a node that hears no leader.
 const CUT_OFF_MS: u64 = 60_000;
 /// Most bytes that wait for the end of their event.

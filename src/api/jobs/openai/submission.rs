@@ -18,8 +18,9 @@ use crate::{Api, json_format};
 
 const TIMEOUT_SECS: u64 = 600;
 /// The fields that a client may set.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "max_price",
+    "max_price_factor",
     "metered",
     "timeout_secs",
     "priority",

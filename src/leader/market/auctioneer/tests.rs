@@ -107,7 +107,7 @@ fn answer(worker: u8, seq: u64, bids: Vec<(JobId, u128)>) -> BidMessage {
         job: job.0.to_vec().into(),
         attempt: 1,
         price: wire::price_to_bytes(Price(price)),
-        expected_ms: 0,
+        ..Default::default()
     };
     let mut bids =
         proto::Bids { term: 1, seq, room: 1, bids: bids.into_iter().map(bid).collect(), ..Default::default() };

@@ -18,8 +18,8 @@ const WORKER: WorkerId = PeerId([1; 32]);
 
 /// The jobs of a round that ends without a bid.
 fn unwanted(planner: &mut RoundPlanner, state: &State, response_rate: ResponseRate, now: Instant) -> Vec<JobId> {
-    let round = plan(planner, state, now);
-    planner.close(&round, vec![], &BTreeMap::new(), response_rate, now, &mut |_| {});
+    let mut round = plan(planner, state, now);
+    planner.close(&mut round, vec![], &BTreeMap::new(), response_rate, now, &mut |_| {});
     round.jobs.iter().map(|job| job.id).collect()
 }
 
@@ -73,7 +73,16 @@ fn more_jobs_than_one_round_checks_that_lack_workers_do_not_hide_others_behind_t
 }
 
 fn bid(job: JobId) -> Bid {
-    Bid { job, attempt: 1, worker: WORKER, price: Price(0), expected_ms: 0, load_permille: 0, rtt_us: None }
+    Bid {
+        job,
+        attempt: 1,
+        worker: WORKER,
+        price: Price(0),
+        hourly_part: Price(0),
+        expected_ms: 0,
+        load_permille: 0,
+        rtt_us: None,
+    }
 }
 
 #[test]
@@ -158,9 +167,9 @@ fn a_job_goes_back_to_the_worker_that_failed_it_if_the_others_do_not_take_it() {
     let is_bid_counted = |turn| {
         // Longer than the longest back-off.
         let now = start + Duration::from_secs(3) * turn;
-        let (round, mut counted) = (plan(&mut planner, &state, now), false);
+        let (mut round, mut counted) = (plan(&mut planner, &state, now), false);
         // The bid has no signature, so its worker is blamed if it wins.
-        planner.close(&round, vec![bid.clone()], &answers, ResponseRate::InTime, now, &mut |_| counted = true);
+        planner.close(&mut round, vec![bid.clone()], &answers, ResponseRate::InTime, now, &mut |_| counted = true);
         counted
     };
     assert_eq!([0, 1, 2, 3, 4].map(is_bid_counted), [false, false, false, false, true]);

@@ -26,11 +26,20 @@ fn winners(workers: &[(u32, u32)], expected_ms: &[u32]) -> Vec<Option<u8>> {
     for (job, &expected_ms) in jobs.iter().map(|job| job.id).zip(expected_ms) {
         for &worker in free_workers.keys() {
             let price = Price(1 + 100 * u128::from(worker.0[0]));
-            bids.push(Bid { job, attempt: 1, worker, price, expected_ms, load_permille: 0, rtt_us: None });
+            bids.push(Bid {
+                job,
+                attempt: 1,
+                worker,
+                price,
+                hourly_part: Price(0),
+                expected_ms,
+                load_permille: 0,
+                rtt_us: None,
+            });
         }
     }
     let (involved, asked, vetting) = (vec![], Recipients::default(), Default::default());
-    let round = Round { at: state.now(), jobs, free_workers, involved, asked, vetting };
+    let round = Round { at: state.now(), jobs, free_workers, involved, asked, vetting, groups: Default::default() };
     let wins = round.award(&bids);
     round.jobs.iter().map(|job| wins.iter().find(|win| win.job == job.id).map(|win| win.worker.0[0])).collect()
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use ciro_domain::job::Cause;
 use ciro_domain::restore::Sinks;
-use ciro_domain::{JobState, invariants};
+use ciro_domain::{JobState, State, invariants};
 
 use super::*;
+use crate::sim::rounds::SLOTS;
 use crate::sim::tests::number;
+use crate::sim_duties::Market;
 
 /// Sums over the batches of several seeds.
 #[derive(Debug, Default)]
@@ -25,24 +27,24 @@ impl Figures {
     /// Runs a batch to its end. No job may fail, and the budget holds for every single batch.
     fn add(&mut self, seed: u64, jobs: u32, cheat: Option<Cheat>) {
         let mut batch = Batch::new(seed, jobs, cheat);
-        while batch.state.has_unfinished_jobs() {
+        while batch.rounds.state.has_unfinished_jobs() {
             batch.step();
         }
         let (checks, own): (Vec<_>, Vec<_>) =
-            batch.state.jobs_after(None).partition(|job| job.spec.check_of().is_some());
+            batch.rounds.state.jobs_after(None).partition(|job| job.spec.check_of().is_some());
         let checks = checks.iter().filter(|check| check.state == JobState::Completed).count() as u64;
         assert_eq!(own.len(), jobs as usize);
         assert!(checks * 100 <= u64::from(jobs) * 15, "seed {seed}, {cheat:?}: {checks} checks");
         for job in own {
             assert_eq!(job.state, JobState::Completed, "seed {seed}, {cheat:?}: {job:?}");
             self.jobs += 1;
-            self.wrong += u64::from(**batch.state.output(job.id).unwrap() != *RIGHT);
+            self.wrong += u64::from(**batch.rounds.state.output(job.id).unwrap() != *RIGHT);
             self.by_strangers += u64::from(!job.has_trusted_worker());
             self.paid_to_cheats += u64::from(job.price() == Some(CHEAP_PRICE));
         }
         self.checks += checks;
         self.computed_by_cheats += batch.computed_by_cheats;
-        self.ms += batch.now;
+        self.ms += batch.rounds.now;
     }
 }
 
@@ -86,27 +88,27 @@ fn lots_hold_across_restores_and_cancels() {
     let mut backup = Vec::new();
     let mut cancelled = BTreeSet::new();
     let mut restored_with_checks = 0;
-    while batch.state.has_unfinished_jobs() {
+    while batch.rounds.state.has_unfinished_jobs() {
         batch.step();
-        if batch.now % 8_000 == 6_000 {
-            let held = batch.state.active_jobs_after(None).filter(|job| job.held_result().is_some());
+        if batch.rounds.now % 8_000 == 6_000 {
+            let held = batch.rounds.state.active_jobs_after(None).filter(|job| job.held_result().is_some());
             let jobs: Vec<JobId> = held.take(3).map(|job| job.id).collect();
-            batch.commit(jobs.iter().map(|&job| Command::Cancel { job, reason: String::new() }).collect());
+            batch.rounds.commit(jobs.iter().map(|&job| Command::Cancel { job, reason: String::new() }).collect());
             cancelled.extend(jobs);
-            backup = fixtures::bytes(&batch.state);
-        } else if batch.now.is_multiple_of(8_000) {
+            backup = fixtures::bytes(&batch.rounds.state);
+        } else if batch.rounds.now.is_multiple_of(8_000) {
             let old = State::read_from(&mut &backup[..]).unwrap();
-            batch.state = old.restored(&Sinks::new(), 0, Digest::default()).unwrap();
-            batch.market = Market::new(batch.state.applied_term());
-            invariants::check(&batch.state);
-            restored_with_checks += batch.state.lots().iter().filter(|(_, lot)| lot.is_closed()).count();
+            batch.rounds.state = old.restored(&Sinks::new(), 0, Digest::default()).unwrap();
+            batch.rounds.market = Market::new(batch.rounds.state.applied_term());
+            invariants::check(&batch.rounds.state);
+            restored_with_checks += batch.rounds.state.lots().iter().filter(|(_, lot)| lot.is_closed()).count();
         }
     }
     assert!(restored_with_checks > 0 && !cancelled.is_empty());
-    for job in batch.state.jobs_after(None).filter(|job| job.spec.check().is_some()) {
+    for job in batch.rounds.state.jobs_after(None).filter(|job| job.spec.check().is_some()) {
         let completions = job.history.iter().filter(|line| line.cause == Cause::Completed).count();
         let was_rejected = !job.spec.checking().unwrap().rejected.is_empty();
-        match batch.state.output(job.id) {
+        match batch.rounds.state.output(job.id) {
             Some(output) => assert!(**output == *RIGHT && completions == 1, "{job:?}"),
             None => assert!(cancelled.contains(&job.id) && was_rejected && job.price().is_none(), "{job:?}"),
         }

@@ -3,7 +3,7 @@
 use ciro_domain::access::AccessCommand;
 use ciro_domain::attempt_end::FAILURES;
 use ciro_domain::extension::WorkerExtension;
-use ciro_domain::feature_level::MARKET;
+use ciro_domain::feature_level::BILLS;
 use ciro_domain::run::Run;
 use ciro_domain::{Command, JobId, Price, checkpoints, metering, resources};
 use ciro_mesh::Identity;
@@ -40,7 +40,7 @@ impl World {
     pub(super) fn introduction(&self, worker: usize) -> Vec<Command> {
         let is_trusted = worker < TRUSTED || self.defect == Some(Defect::StrangersUnchecked);
         let trust = is_trusted.then_some(Command::Access(AccessCommand::TrustWorker(self.crew[worker].id)));
-        (2..=MARKET).map(|to| Command::RaiseLevel { to }).chain(trust).filter(|_| self.has_strangers()).collect()
+        (2..=BILLS).map(|to| Command::RaiseLevel { to }).chain(trust).filter(|_| self.has_strangers()).collect()
     }
 
     pub(super) fn act(&mut self, worker: usize, job: JobId) -> Act {
@@ -86,6 +86,9 @@ impl SimWorker {
         let features = WorkerExtension::Features(common.into_iter().chain(of_types).collect());
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Features(_)));
         self.capabilities.extensions = others.cloned().chain([features]).collect();
-        self.terms.values_mut().for_each(|terms| terms.rates.hourly.per_cpu = Price(300));
+        for terms in self.terms.values_mut() {
+            terms.rates.hourly.per_cpu = Price(300);
+            terms.rates.charge_time_used = self.id.0[0].is_multiple_of(2);
+        }
     }
 }

@@ -1,0 +1,52 @@
+//! What clients see of a job's bill besides its total: the share of each worker, and time that was paid but not used.
+
+use ciro_domain::bill::{Basis, Line};
+use ciro_domain::{Job, JobState, Price, State, WorkerId};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// Clients warn of a job that has paid for at least this many times its run time.
+const WARNING_FACTOR: u64 = 10;
+
+/// What a job owes to one worker.
+#[derive(Serialize, ToSchema)]
+#[schema(as = BillShare)]
+pub struct ShareBody {
+    worker_id: String,
+    owed: String,
+}
+
+impl ShareBody {
+    /// `None` without a bill, and for a job that can pay only one worker.
+    pub fn all(job: &Job) -> Option<Vec<Self>> {
+        if job.spec.redundancy == 1 && !job.spec.saves() {
+            return None;
+        }
+        Some(job.bill()?.shares().into_iter().map(Self::of).collect())
+    }
+
+    fn of((worker, amount): (WorkerId, Price)) -> Self {
+        Self { worker_id: worker.to_string(), owed: amount.to_string() }
+    }
+}
+
+/// The hourly parts of the bids that [`Job::price`] adds up. `None` if no bid has one.
+pub fn hourly_part(job: &Job) -> Option<Price> {
+    let runs = job.runs.iter().filter(|run| job.state != JobState::Completed || job.counts(run));
+    let sum: Price = runs.filter_map(|run| job.hourly_part(run)).map(|part| part.amount).sum();
+    (sum.0 > 0).then_some(sum)
+}
+
+/// The job's timeout, if the job has paid for all of it by the hour, and has used at most a tenth.
+pub fn paid_for_ms(state: &State, job: &Job) -> Option<u64> {
+    let bill = job.bill().filter(|bill| bill.basis == Basis::WholeBid)?;
+    let timeout_ms = job.spec.timeout_ms();
+    let is_short = job.outcome.as_ref()?.duration_ms.saturating_mul(WARNING_FACTOR) <= timeout_ms;
+    (is_short && bill.lines.iter().any(|line| is_mostly_rent(state, job, line))).then_some(timeout_ms)
+}
+
+/// Whether the worker's hourly prices explain at least half of the amount.
+fn is_mostly_rent(state: &State, job: &Job, line: &Line<'_>) -> bool {
+    let Some(worker) = state.worker(line.run.award.worker) else { return false };
+    line.amount.0 > 0 && worker.capabilities.rent(&job.spec).0 >= line.amount.0.div_ceil(2)
+}
