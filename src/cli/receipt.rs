@@ -5,7 +5,7 @@
 //! workers agree, and what is owed. The checks run in order, and the first that fails ends them.
 //!
 //! For the rest, the issuer must be trusted: that its log contains the job, what the client requested, times,
-//! durations, exit codes, and that no better bid was left out.
+//! durations, exit codes, the hourly part of a bid, and that no better bid was left out.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -41,13 +41,15 @@ These checks are made, in this order:
             ran it, or its lot has passed
   awards    each award follows from the recorded bids, its price is within the
             job's offer, and the winner signed its bid
-  payment   each worker whose result counts gets its bid, or the metered part
+  payment   each worker whose result counts gets its bid, less the part for
+            unused time if the job is metered or the bid has an hourly part
   input     the given input file has the digest in the receipt
   output    the given output file has the digest in the receipt
 
 Other claims depend on the issuing node, so require a node that you trust with --issuer: that the cluster's log \
 contains the job; who was trusted and what was checked; its times, exit codes, type and input; \
 that no bids are missing, and why better bids were rejected. \
+A worker signs only its whole bid, so the hourly part of a bid is the issuer's word too. \
 Transactions can be looked up on chain. Only the newest finished jobs have evidence of their awards; the output says \
 if it is missing.";
 
@@ -331,14 +333,19 @@ fn metered_payment(receipt: &Value) -> Result<String, String> {
         return saved_payment(receipt, attempts, award, timeout_secs);
     }
     let bid: Price = stated(award, "price")?;
-    let due = metering::charge(bid, used_ms, timeout_secs);
+    let hourly_part = hourly_part(receipt, award)?;
+    let due = match hourly_part {
+        Some(part) => hourly_amount(bid, part, used_ms, timeout_secs)?,
+        None => metering::charge(bid, used_ms, timeout_secs),
+    };
+    let note = hourly_part.map(|part| format!("; the issuer says that {part} of it are hourly")).unwrap_or_default();
     for run in runs(receipt).unwrap_or_default() {
         if run["duration_ms"].as_u64() < Some(used_ms) || run["owed"] != receipt["price"] {
             return Err("the bill contradicts the duration or the amount of the run".to_owned());
         }
     }
     match stated::<Price>(receipt, "price")? {
-        price if price == due => Ok(format!("{due} for {used_ms} ms, at a bid of {bid} for {timeout_secs} s")),
+        price if price == due => Ok(format!("{due} for {used_ms} ms, at a bid of {bid} for {timeout_secs} s{note}")),
         price => Err(format!("the worker is owed {due}, not {price}")),
     }
 }
@@ -379,8 +386,8 @@ fn payment(receipt: &Value) -> Result<String, String> {
     }
     let mut sum: u128 = 0;
     for run in runs(receipt)? {
-        let (owed, price): (Price, Price) = (stated(run, "owed")?, stated(&run["award"], "price")?);
-        let due = if run["counts"] == true { price } else { Price(0) };
+        let owed: Price = stated(run, "owed")?;
+        let due = if run["counts"] == true { due_for_result(receipt, run)? } else { Price(0) };
         if owed != due {
             return Err(format!("attempt {} is owed {due}, not {owed}", run["attempt"]));
         }
@@ -390,7 +397,44 @@ fn payment(receipt: &Value) -> Result<String, String> {
     if price.0 != sum {
         return Err(format!("the workers are owed {sum} in all, not {price}"));
     }
-    Ok(format!("{price} in total: each worker whose result counts gets the price of its bid"))
+    let rule = if receipt["timeout_secs"].is_null() {
+        "the price of its bid"
+    } else {
+        "the fixed part of its bid, and the hourly part for the time used; the issuer says which part is hourly"
+    };
+    Ok(format!("{price} in total: each worker whose result counts gets {rule}"))
+}
+
+/// What a job that is not metered owes for a result that counts.
+fn due_for_result(receipt: &Value, run: &Value) -> Result<Price, String> {
+    let bid: Price = stated(&run["award"], "price")?;
+    let Some(part) = hourly_part(receipt, &run["award"])? else { return Ok(bid) };
+    let used_ms: u64 = number(&run["used_ms"]).ok_or("it has no used_ms")?;
+    let timeout_secs: u32 = number(&receipt["timeout_secs"]).ok_or("it has no timeout_secs")?;
+    if run["duration_ms"].as_u64() < Some(used_ms) {
+        return Err(format!("attempt {} is paid for more time than it took", run["attempt"]));
+    }
+    hourly_amount(bid, part, used_ms, timeout_secs)
+}
+
+/// An earlier format must have none, because the programs that read it would calculate another amount.
+fn hourly_part(receipt: &Value, award: &Value) -> Result<Option<Price>, String> {
+    if award["hourly_part"].is_null() {
+        return Ok(None);
+    }
+    if number(&receipt["format"]) < Some(receipt::HOURLY_FORMAT) {
+        return Err(format!("an hourly part needs format {}", receipt::HOURLY_FORMAT));
+    }
+    stated(award, "hourly_part").map(Some)
+}
+
+/// The fixed part of a bid, and its hourly part for the time used.
+fn hourly_amount(bid: Price, hourly_part: Price, used_ms: u64, timeout_secs: u32) -> Result<Price, String> {
+    let fixed = bid.0.checked_sub(hourly_part.0).ok_or("the hourly part is above the bid")?;
+    if used_ms > u64::from(timeout_secs) * 1_000 {
+        return Err("the time used is longer than the timeout".to_owned());
+    }
+    Ok(Price(fixed + metering::charge(hourly_part, used_ms, timeout_secs).0))
 }
 
 fn file(receipt: &Value, name: &str, found: Digest) -> Result<String, String> {

@@ -1,5 +1,7 @@
 //! A valid receipt is accepted, and every forgery is detected.
 
+mod hourly;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
@@ -75,6 +77,11 @@ fn submit(redundancy: u8) -> Command {
 
 /// One round: every worker bids, one wins, and its signed bid is stored.
 fn award(state: &mut State) -> Win {
+    award_hourly(state, 0)
+}
+
+/// As [`award`], and the winner's bid has this hourly part, unless that is 0.
+fn award_hourly(state: &mut State, hourly_part: u128) -> Win {
     let job: &Job = state.job(JOB).unwrap();
     let bidders =
         state.workers().map(|worker| (worker.id, Bidder { worker, room: state.free_slots(worker) })).collect();
@@ -85,6 +92,7 @@ fn award(state: &mut State) -> Win {
             attempt: job.attempt + 1,
             worker: worker.id,
             price: Price(100 * n),
+            hourly_part: Price(0),
             expected_ms: 500,
             load_permille: 100,
             rtt_us: Some(20_000),
@@ -98,9 +106,14 @@ fn award(state: &mut State) -> Win {
     let head = Head { term: 1, seq: 2, room: 2, load_permille: 100, nonce: 7, count: 2 };
     let signature = signer.sign(&head.statement(&tree.root()));
     win.evidence.proof = Some(Box::new(Proof { head, place: 0, path: tree.path(0), signature }));
-    let Win { job, attempt, worker, price, evidence } = win.clone();
+    let Win { job, attempt, worker, price, evidence, .. } = win.clone();
     let evidence = PackedEvidence::of(evidence);
-    apply(state, vec![Command::Assign { job, attempt, worker, price, lease_ms: 30_000, evidence }]);
+    let lease_ms = 30_000;
+    let assign = match Price(hourly_part) {
+        Price(0) => Command::Assign { job, attempt, worker, price, lease_ms, evidence },
+        hourly_part => Command::AssignHourly { job, attempt, worker, price, lease_ms, evidence, hourly_part },
+    };
+    apply(state, vec![assign]);
     win
 }
 
