@@ -8,7 +8,8 @@ use ciro_domain::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 8] = ["price", "max_price", "owed", "paid", "amount", "cost", "start", "step"];
+const FIELDS: [&str; 10] =
+    ["price", "hourly_part", "max_price", "owed", "owed_per_job", "paid", "amount", "cost", "start", "step"];
 
 /// Set by the commands that show amounts, if they have a terminal.
 static CURRENCY: OnceLock<Currency> = OnceLock::new();

@@ -15,7 +15,7 @@ use super::pages::pages;
 use super::wait::is_final;
 
 /// The fields of a job that a bill reads, besides those in a list of jobs.
-pub(super) const FIELDS: [&str; 3] = ["owed", "check", "check_of"];
+pub(super) const FIELDS: [&str; 7] = ["owed", "check", "check_of", "shares", "runs", "save_every_secs", "worker_name"];
 
 #[derive(Serialize)]
 pub(super) struct Bill {
@@ -32,19 +32,22 @@ pub(super) struct Bill {
 
 impl Bill {
     pub async fn of(jobs: &[Value], client: &Client) -> Result<Self, Failure> {
-        let found = checks_of(jobs, client).await?;
-        let mut seen = HashSet::new();
-        let all = jobs.iter().chain(&found).filter(|job| seen.insert(job["id"].as_str()));
-        let (ended, unfinished): (Vec<&Value>, Vec<&Value>) = all.partition(|job| is_final(job));
+        let checks = checks_of(jobs, client).await?;
+        Ok(Self::sum(&distinct(jobs, &checks)))
+    }
+
+    /// `all` has each job and each check once.
+    pub fn sum(all: &[&Value]) -> Self {
+        let (ended, unfinished): (Vec<&Value>, Vec<&Value>) = all.iter().copied().partition(|job| is_final(job));
         let checks = ended.iter().copied().filter(|job| job["check_of"].is_string());
-        Ok(Self {
+        Self {
             jobs: ended.len() - checks.clone().count(),
             owed: ended.iter().copied().filter_map(owed).sum(),
             checks: checks.clone().count(),
             owed_for_checks: checks.filter_map(owed).sum(),
             unfinished_jobs: unfinished.len(),
             awarded: unfinished.iter().filter_map(|job| amount(&job["price"])).sum(),
-        })
+        }
     }
 
     /// One line for `stream`.
@@ -63,8 +66,14 @@ impl Bill {
     }
 }
 
+/// Each of the jobs and checks once.
+pub(super) fn distinct<'a>(jobs: &'a [Value], checks: &'a [Value]) -> Vec<&'a Value> {
+    let mut seen = HashSet::new();
+    jobs.iter().chain(checks).filter(|job| seen.insert(job["id"].as_str())).collect()
+}
+
 /// Checks have no tags, so they are found by the jobs that they checked.
-async fn checks_of(jobs: &[Value], client: &Client) -> Result<Vec<Value>, Failure> {
+pub(super) async fn checks_of(jobs: &[Value], client: &Client) -> Result<Vec<Value>, Failure> {
     let checked = jobs.iter().filter(|job| job["check"].is_object());
     let Some(since) = checked.clone().filter_map(|job| job["submitted_at"].as_str()).min() else { return Ok(vec![]) };
     let ids: HashSet<_> = checked.map(|job| job["id"].as_str()).collect();
@@ -79,6 +88,42 @@ fn owed(job: &Value) -> Option<Price> {
     amount(&job["owed"]).or_else(|| amount(&job["price"]).filter(|_| job["state"] == "completed"))
 }
 
-fn amount(value: &Value) -> Option<Price> {
+/// What a job owes, if it has a bill.
+pub(super) fn billed(job: &Value) -> Option<Price> {
+    owed(job).filter(|owed| owed.0 > 0 || job["state"] == "completed")
+}
+
+/// Prepares a job for a table, whose column `price` has the bid only until the job has ended.
+pub(super) fn show_owed_as_price(job: &mut Value) {
+    let has_price = job["price"].is_string();
+    if let Some(owed) = owed(job).filter(|owed| owed.0 > 0 || has_price) {
+        job["price"] = owed.to_string().into();
+    }
+}
+
+pub(super) fn amount(value: &Value) -> Option<Price> {
     value.as_str()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_table_has_the_bid_until_the_job_has_ended_and_then_what_it_owes() {
+        let jobs = [
+            (json!({"state": "running", "price": "3600", "owed": null}), json!("3600")),
+            (json!({"state": "completed", "price": "3600", "owed": "2"}), json!("2")),
+            (json!({"state": "cancelled", "price": "3600", "owed": "0"}), json!("0")),
+            (json!({"state": "failed", "price": null, "owed": "9"}), json!("9")),
+            (json!({"state": "failed", "price": null, "owed": "0"}), json!(null)),
+            (json!({"state": "completed", "price": "7"}), json!("7")),
+        ];
+        for (mut job, shown) in jobs {
+            show_owed_as_price(&mut job);
+            assert_eq!(job["price"], shown, "{job}");
+        }
+    }
 }

@@ -102,7 +102,9 @@ fn sentence(clause: &str) -> String {
 fn award(answer: &Value) -> Option<String> {
     let price = at(answer, "award.price").as_str().filter(|_| answer["runs"].is_null()).map(amounts::in_text)?;
     let bids = at(answer, "award.evidence.bids").as_u64().map(|bids| format!(", from {}", counted(bids, "bid")));
-    Some(format!("Its price is {price}{}.", bids.unwrap_or_default()))
+    let hourly_part = at(answer, "award.hourly_part").as_str().map(amounts::in_text);
+    let hourly = hourly_part.map(|part| format!(" Of that, {part} is charged only for the time used."));
+    Some(format!("Its price is {price}{}.{}", bids.unwrap_or_default(), hourly.unwrap_or_default()))
 }
 
 fn queue_position(answer: &Value) -> Option<String> {

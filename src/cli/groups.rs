@@ -13,8 +13,8 @@ use super::error::{Failure, Kind};
 use super::output::{self, say};
 use super::pages::pages_from;
 use super::submission_log::interrupted;
-use super::wait::{Limit, is_final, judge};
-use super::{Remote, submit};
+use super::wait::{Limit, is_final, judge, warn_of_unused_time};
+use super::{Remote, bill_by_worker, submit};
 
 /// How long an interrupted command may ask for the jobs that have ended.
 const LAST_LOOK: Duration = Duration::from_secs(2);
@@ -102,7 +102,8 @@ async fn filtered(
 
 /// The fields of a job that these commands use.
 fn summary(mut job: Value) -> Value {
-    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(["name", "error", "submitted_index", "output_stored"]);
+    let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms"];
+    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(others);
     fields.chain(bill::FIELDS).map(|field| (field, job[field].take())).collect()
 }
 
@@ -205,7 +206,7 @@ async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
     Ok(client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?.body)
 }
 
-pub async fn cost(client: &Client, jobs: &Selection, remote: &Remote) -> Result<(), Failure> {
+pub async fn cost(client: &Client, jobs: &Selection, by_worker: bool, remote: &Remote) -> Result<(), Failure> {
     let mut all = match jobs.group() {
         Some(group) => all_of(client, group, remote).await?,
         None => vec![],
@@ -213,8 +214,27 @@ pub async fn cost(client: &Client, jobs: &Selection, remote: &Remote) -> Result<
     for id in &jobs.ids {
         all.push(client.call(&fresh(&job_path(id))).await?.body);
     }
+    warn_of_unused_time(&all);
+    if by_worker {
+        return cost_by_worker(client, &all, remote).await;
+    }
     let bill = Bill::of(&all, client).await?;
     if remote.json { output::json(&json!(bill)) } else { output::line(&bill.sentence(&std::io::stdout())) }
+}
+
+async fn cost_by_worker(client: &Client, jobs: &[Value], remote: &Remote) -> Result<(), Failure> {
+    let checks = bill::checks_of(jobs, client).await?;
+    let all = bill::distinct(jobs, &checks);
+    let bill = Bill::sum(&all);
+    let rows: Vec<Value> = bill_by_worker::rows(&all, client).await?.iter().map(|row| json!(row)).collect();
+    if remote.json {
+        let mut shown = json!(bill);
+        shown["workers"] = rows.into();
+        return output::json(&shown);
+    }
+    output::list(&rows, bill_by_worker::COLUMNS)?;
+    say(&bill.sentence(&std::io::stderr()));
+    Ok(())
 }
 
 pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
@@ -236,6 +256,9 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
     };
     let (waited_for, failures) = split(answers);
     ended.extend(waited_for);
+    if !remote.json {
+        ended.iter_mut().for_each(bill::show_owed_as_price);
+    }
     let name = jobs.group().map(|_| ("name", "name"));
     // The jobs that have ended are shown even if others failed.
     match ended.as_slice() {

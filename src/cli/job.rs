@@ -13,7 +13,7 @@ use super::pages::{Listed, pages};
 use super::submission_log::until_interrupted;
 use super::wait::Limit;
 use super::{Remote, award, download, explain, idle, logs, output, output_dir, receipt, submit, watch};
-use super::{names, views};
+use super::{bill, names, views};
 
 /// The columns of a list of finished jobs.
 const ENDED_COLUMNS: &[(&str, &str)] = &[
@@ -64,7 +64,13 @@ pub enum Command {
     /// Run the completed jobs of a worker again on other workers, as new jobs
     Rerun(super::rerun::Args),
     /// Add up what jobs owe, including the checks of their results
-    Cost(Selection),
+    Cost {
+        #[command(flatten)]
+        jobs: Selection,
+        /// A row for each worker: its jobs, and what they owe in total and on average
+        #[arg(long)]
+        by_worker: bool,
+    },
     /// Count waiting and failed jobs by their reasons
     Summary(Filters),
     /// Wait until jobs have ended; exit code 5 unless all completed
@@ -159,7 +165,7 @@ impl Command {
             | Self::Logs(logs::Args { id, .. }) => (std::slice::from_mut(id), None),
             Self::Cancel(jobs)
             | Self::Retry(jobs)
-            | Self::Cost(jobs)
+            | Self::Cost { jobs, .. }
             | Self::Wait { jobs, .. }
             | Self::Result { jobs, .. } => (&mut jobs.ids, None),
             Self::List(ListArgs { filters, .. }) | Self::Summary(filters) => (&mut [], filters.worker.as_mut()),
@@ -183,7 +189,10 @@ impl Command {
 
     fn shows_amounts(&self) -> bool {
         use Command::{Cost, Explain, Get, List, Run, Submit, Summary, Wait};
-        matches!(self, Run(_) | Submit(_) | Get { .. } | List(_) | Cost(_) | Summary(_) | Wait { .. } | Explain { .. })
+        matches!(
+            self,
+            Run(_) | Submit(_) | Get { .. } | List(_) | Cost { .. } | Summary(_) | Wait { .. } | Explain { .. }
+        )
     }
 }
 
@@ -221,7 +230,7 @@ pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::RetryAll(args) => job_filters::change_all(&client, "/jobs/retry", &args, remote).await,
         Command::Summary(filters) => summary(&client, &filters, remote).await,
         Command::Rerun(args) => super::rerun::run(args, &client, remote).await,
-        Command::Cost(jobs) => groups::cost(&client, &jobs, remote).await,
+        Command::Cost { jobs, by_worker } => groups::cost(&client, &jobs, by_worker, remote).await,
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;
@@ -266,7 +275,10 @@ async fn summary(client: &Client, filters: &Filters, remote: &Remote) -> Result<
     output::thing(&shown)
 }
 
-fn show_list(jobs: &Listed, columns: &[(&str, &str)], remote: &Remote) -> Result<(), Failure> {
+fn show_list(mut jobs: Listed, columns: &[(&str, &str)], remote: &Remote) -> Result<(), Failure> {
+    if !remote.json {
+        jobs.items.iter_mut().for_each(bill::show_owed_as_price);
+    }
     if !remote.is_for_a_person() {
         return jobs.show("jobs", &[columns, &[("name", "name")]].concat(), remote);
     }
@@ -289,11 +301,11 @@ async fn types(client: &Client, remote: &Remote) -> Result<(), Failure> {
 async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Failure> {
     let call = args.filters.on(fresh("/jobs"));
     if args.oldest {
-        return show_list(&pages(client, &call.query("order", "oldest"), "jobs", args.limit).await?, COLUMNS, remote);
+        return show_list(pages(client, &call.query("order", "oldest"), "jobs", args.limit).await?, COLUMNS, remote);
     }
     if args.history {
         let limit = if args.all { usize::MAX } else { args.limit };
-        return show_list(&pages(client, &call.query("order", "ended"), "jobs", limit).await?, ENDED_COLUMNS, remote);
+        return show_list(pages(client, &call.query("order", "ended"), "jobs", limit).await?, ENDED_COLUMNS, remote);
     }
     let jobs = if args.all {
         let mut jobs = pages(client, &call, "jobs", usize::MAX).await?;
@@ -309,7 +321,7 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
             jobs => jobs?,
         }
     };
-    show_list(&jobs, COLUMNS, remote)
+    show_list(jobs, COLUMNS, remote)
 }
 
 /// Fills a list of the jobs in memory with archived ones, which only the list by id has.

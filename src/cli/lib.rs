@@ -12,6 +12,7 @@ mod award;
 mod backup;
 mod backup_file;
 mod bill;
+mod bill_by_worker;
 mod call;
 mod chain;
 mod client;

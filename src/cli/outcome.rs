@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::client::{Client, fresh, job_path};
 use super::error::{Failure, Kind};
 use super::submission_log::SubmissionLog;
-use super::{Remote, output, wait};
+use super::{Remote, bill, output, wait};
 
 /// Maximum size of an output that is shown with its job, in bytes.
 const SHOWN_MAX: usize = 4 << 10;
@@ -100,7 +100,8 @@ pub(super) async fn show_one(
 }
 
 fn summary(job: &Value) -> Value {
-    let known = SUMMARY.into_iter().filter(|name| !job[*name].is_null());
+    let owed = (job["owed"] != job["price"] && bill::billed(job).is_some()).then_some("owed");
+    let known = SUMMARY.into_iter().chain(owed).filter(|name| !job[*name].is_null());
     known.map(|name| (name, job[name].clone())).collect()
 }
 
@@ -128,10 +129,11 @@ pub(super) fn show_many(
     log: &SubmissionLog,
     remote: &Remote,
 ) -> Result<(), Failure> {
-    let rows: Vec<Value> = outcomes.iter().map(Outcome::row).collect();
+    let mut rows: Vec<Value> = outcomes.iter().map(Outcome::row).collect();
     if remote.json {
         output::json(&json!({ "jobs": rows }))?;
     } else {
+        rows.iter_mut().for_each(|row| bill::show_owed_as_price(&mut row["job"]));
         output::list(&rows, &columns(waited, &rows))?;
     }
     let failures: Vec<&Failure> = outcomes.iter().filter_map(|outcome| outcome.failure.as_ref()).collect();

@@ -90,8 +90,12 @@ pub struct JobArgs {
     /// The highest price to pay: such as 0.5STRK, or a whole number in the token's smallest unit
     #[arg(long, value_name = "AMOUNT")]
     max_price: Option<String>,
-    /// Pay for the time that the job uses, also if it is cancelled or fails. By default a completed job pays the
-    /// whole bid, which a worker with hourly prices calculates for the timeout
+    /// Wait for busy workers rather than pay more than N times the going price. By default 10, or 1.5 with the
+    /// policy of lowest cost
+    #[arg(long, value_name = "N|none", value_parser = crate::typed::price_factor)]
+    max_price_factor: Option<f64>,
+    /// Pay for the time that the job uses, also if it is cancelled or fails. By default only a completed job pays, and
+    /// some workers charge their hourly prices for the whole timeout
     #[arg(long)]
     metered: bool,
     /// The job fails if it is not complete by then: RFC 3339, or a duration from now such as 2h
@@ -191,6 +195,7 @@ impl JobArgs {
         set("type", self.kind.clone().map(Value::from));
         set("priority", self.priority.map(Value::from));
         set("max_price", self.max_price.clone().map(Value::from));
+        set("max_price_factor", self.max_price_factor.map(Value::from));
         set("metered", self.metered.then_some(Value::Bool(true)));
         set("save_every_secs", self.resume.save_every.map(Value::from));
         set("deadline", self.deadline.clone().map(Value::from));

@@ -1,4 +1,4 @@
-//! Values that people type: secrets, durations and times.
+//! Values that people type: secrets, price factors, durations and times.
 
 use std::io::{self, BufRead, Read, Stdin, Write};
 
@@ -8,6 +8,15 @@ use super::error::{Failure, Kind};
 
 /// Longest line that is read, in bytes.
 const LINE_MAX: u64 = 1_024;
+
+/// A price factor. `none` is 0, as in a submission. The node checks the range.
+pub fn price_factor(text: &str) -> Result<f64, String> {
+    if text == "none" {
+        return Ok(0.0);
+    }
+    let factor = text.parse().ok().filter(|factor: &f64| factor.is_finite());
+    factor.ok_or_else(|| "expected a number such as 1.5, or none".to_owned())
+}
 
 /// Reads a line without showing it on a terminal. `hint` says how else the secret can be given.
 pub fn secret(prompt: &str, hint: &str) -> Result<String, Failure> {

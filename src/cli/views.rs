@@ -9,12 +9,11 @@ use super::error::{Failure, printable};
 use super::output::{self, at, cell, counted, duration, milliseconds};
 use super::screen::{bold, short_ids, state};
 use super::terminal_text::indented;
+use super::{amounts, bill};
 
 fn text(item: &Value, path: &str) -> Option<String> {
     let value = at(item, path);
-    super::amounts::of_field(path, value)
-        .or_else(|| Some(cell(value)))
-        .filter(|text| !["", "-"].contains(&text.as_str()))
+    amounts::of_field(path, value).or_else(|| Some(cell(value))).filter(|text| !["", "-"].contains(&text.as_str()))
 }
 
 fn items(value: &Value) -> &[Value] {
@@ -74,7 +73,7 @@ pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
     let row = |job: &Value| {
         let failure = || last_words(&job["error"]).filter(|_| job["state"] == "failed");
         let why = job.get("reason").map(words).or_else(failure);
-        let price = text(job, "price").filter(|_| job["state"] == "completed");
+        let owed = bill::billed(job).map(|owed| amounts::show(owed, &std::io::stdout()));
         let worker = text(job, "worker_name").or(short_id(&job["worker_id"]));
         [
             short_id(&job["id"]),
@@ -83,11 +82,11 @@ pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
             why,
             text(job, "type"),
             age(&job["submitted_at"]),
-            price,
+            owed,
             worker,
         ]
     };
-    table(["id", "name", "state", "reason", "type", "age", "price", "worker"], jobs.iter().map(row))
+    table(["id", "name", "state", "reason", "type", "age", "owed", "worker"], jobs.iter().map(row))
 }
 
 /// `why` is the explanation of a job that waits.
@@ -122,6 +121,7 @@ pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
         ("Checkpoint", ago(&job["saved"]["saved_at"])),
         ("Check", text(job, "check.state")),
         ("Highest price", text(job, "max_price")),
+        ("Time paid for", job["used_ms"].as_u64().or(job["paid_for_ms"].as_u64()).map(milliseconds)),
         ("Owed", text(job, "owed")),
         ("Settlement", text(job, "settlement.state")),
         ("Callback", text(job, "callback.state")),

@@ -1,6 +1,7 @@
 //! Waits for a job to end, and turns its end into the result of the command.
 
 use std::convert::Infallible;
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -107,9 +108,24 @@ fn warn_of_unstored(jobs: &[Value]) {
     ));
 }
 
+/// Says once for each command that a job has paid for far more time than it used, and what helps.
+pub(super) fn warn_of_unused_time(jobs: &[Value]) {
+    static WARNING: Once = Once::new();
+    let Some((job, paid_ms)) = jobs.iter().find_map(|job| Some((job, job["paid_for_ms"].as_u64()?))) else { return };
+    WARNING.call_once(|| {
+        say(&format!(
+            "warning: job {} has paid for its whole timeout of {}, at least ten times its run time. To pay less, use \
+             --metered, a shorter --timeout, or workers with price.charge_time_used",
+            output::cell(&job["id"]),
+            output::duration(paid_ms / 1_000)
+        ));
+    });
+}
+
 /// Returns an error unless every job completed.
 pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     warn_of_unstored(jobs);
+    warn_of_unused_time(jobs);
     let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
     if unchecked > 0 {
         say(&format!(

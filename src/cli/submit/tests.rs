@@ -24,6 +24,14 @@ fn a_module_and_a_reference_exclude_each_other() {
 }
 
 #[test]
+fn a_price_factor_is_a_number_or_none() {
+    let parsed = |factor| line(&["--type", "sha256", "--max-price-factor", factor]);
+    assert_eq!(parsed("1.5").unwrap().spec(None).unwrap()["max_price_factor"], 1.5);
+    assert_eq!(parsed("none").unwrap().spec(None).unwrap()["max_price_factor"], 0.0);
+    assert!(["twice", "inf", "NaN"].into_iter().all(|factor| parsed(factor).is_err()));
+}
+
+#[test]
 fn an_input_on_the_command_line_wins_over_the_spec() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_str().unwrap();
