@@ -13,8 +13,8 @@ from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from . import _logs
 from ._ends import End, Ends
-from ._errors import ApiError, JobFailed
-from ._results import AsyncResult, Download
+from ._errors import ApiError, CiroError, JobFailed
+from ._results import AsyncResult, Download, warn_of_unused_time
 from ._submission import JobId, with_checkpoint
 from ._tasks import in_order
 from ._transport import Transport
@@ -123,6 +123,12 @@ class AsyncJob(JobId):
         if end is None or not end.done() or end.exception():
             return 0
         return end.result().log_index if end.result().state == "completed" else 0
+
+    async def _check_bill(self) -> None:
+        """Warns of unused time without reading the result. The job has completed, so an error here does not count."""
+        with contextlib.suppress(CiroError):
+            job = await self._transport.call("GET", f"/jobs/{self.id}", {"min_index": self._completed_at()}, patience=1)
+            warn_of_unused_time(self._transport, self.id, job)
 
     async def _failure(self, job: Any) -> JobFailed:
         error = job["error"] or {"code": job["state"], "detail": ""}
@@ -233,6 +239,8 @@ class AsyncJobs(JobList[AsyncJob]):
         """Waits until all have ended."""
         async for _ in self.as_completed():
             pass
+        if completed := max(filter(AsyncJob._completed_at, self._jobs), key=AsyncJob._completed_at, default=None):
+            await completed._check_bill()
 
     async def cancel(self) -> None:
         """Cancels those that have not ended."""

@@ -17,12 +17,13 @@ import tarfile
 import tempfile
 import uuid
 import warnings
+from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 from typing import IO, Any
 
 from ._errors import Unreachable, VerificationError
 from ._identity import has_signed
-from ._transport import BROKEN, Retries, Transport
+from ._transport import BROKEN, Retries, Transport, log
 
 
 class ResultFields:
@@ -137,6 +138,19 @@ class AsyncResult(ResultFields, Download):
             self._check(hashlib.sha256(self._inline).hexdigest())
         if answer.get("check_state") == "unchecked":
             warnings.warn("a result is not checked, because its batch is not repeatable: name a judge", stacklevel=1)
+        warn_of_unused_time(transport, job_id, answer)
+
+
+def warn_of_unused_time(transport: Transport, job_id: str, answer: Mapping[str, Any]) -> None:
+    """Says once for each client that a job has paid for far more time than it used. `answer` is a job or a result."""
+    if "paid_for_ms" in answer and not transport.has_warned_of_unused_time:
+        transport.has_warned_of_unused_time = True
+        log.warning(
+            "job %s has paid for its whole timeout of %d s, at least ten times its run time. To pay less, use "
+            "metered=True, a shorter timeout_secs, or workers with price.charge_time_used",
+            job_id,
+            answer["paid_for_ms"] // 1000,
+        )
 
 
 def _inherit_access(new: Path, old: Path) -> None:

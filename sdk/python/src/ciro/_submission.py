@@ -63,6 +63,7 @@ class JobOptions(TypedDict, total=False):
     disconnect_grace_secs: int
     deadline: datetime.datetime | str
     max_price: int | str
+    max_price_factor: float
     metered: bool
     price_escalation: Mapping[str, int | str]
     policy: str

@@ -53,6 +53,7 @@ class Transport:
         self._pools: dict[bool, aiohttp.ClientSession] = {}
         self._is_closed = self._has_answered = False
         self._session, self._session_index = "", -1
+        self.has_warned_of_unused_time = False
 
     async def close(self) -> None:
         self._is_closed = True

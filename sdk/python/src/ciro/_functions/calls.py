@@ -184,6 +184,8 @@ class AsyncCalls(Generic[R]):
         await asyncio.sleep(_EXPLAIN_SECS)
         if (first := await self.jobs[0].explain())["state"] == "pending":
             log.warning("job %s waits: %s", self.jobs[0].id, answers.printable(first["detail"]))
+            if first["reason"] == "price_too_low":
+                log.warning("workers with hourly prices bid for the whole timeout: a shorter timeout_secs lowers that")
 
     async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
         count, most = min(self._size, len(self) - first), self._options.get("max_result_bytes", _RESULT_BYTES)
