@@ -47,7 +47,7 @@ test("ticks, selection, focus and position stay while 50 jobs come each second",
 test("a job shows three bids and why two lost, and the next goes elsewhere when the winner is drained", async (story) => {
   const cluster = await Cluster.start(story, { workers: 0, settings: { "scheduler.window_ms": 2000 } });
   const [cheap, middle, dear] = await Promise.all([100, 200, 400].map((price) => cluster.addWorker({ price })));
-  const run = () => cluster.run("sha256", "", { policy: "lowest_cost" });
+  const run = () => cluster.run("sha256", "", { policy: "lowest_cost", max_price_factor: 0 });
   const job = await until("all three bid, and the cheapest wins", async () => {
     const { id, worker_id } = await run();
     const { offers } = (await cluster.call(`/jobs/${id}/explain`)).award.evidence;
@@ -120,4 +120,16 @@ test("amounts are read and shown in the cluster's token", async (story) => {
   await press(page, "Submit job");
   await sees(page, "0.138 STRK");
   assert.equal((await cluster.call("/jobs?state=all")).jobs[0].max_price, "500000000000000000");
+});
+
+test("a job shows the hourly part of its bid, and the list shows what it owes", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0 });
+  await cluster.addWorker({ price: 50, more: "[price]\nper_cpu_hour = 900\ncharge_time_used = true\n" });
+  const job = await cluster.run("sha256", "", { max_price_factor: 2.5 });
+  const page = await (await openBrowser(story, cluster))(undefined, `#/jobs/${job.id}`);
+  await sees(page, "900 of a bid of 950");
+  await sees(page, "2.5 × the going price");
+  await page.goto(page.url().replace(/#.*/, "#/jobs?tab=all"));
+  await page.getByRole("cell", { name: job.owed, exact: true }).waitFor();
+  assert.ok(Number(job.owed) < 60, job.owed);
 });

@@ -111,6 +111,7 @@ const REASONS = {
   no_worker_available: "no worker is available",
   in_auction: "waits for a free worker",
   price_too_low: "the price is too low",
+  awaits_cheaper_worker: "waits for a cheaper worker",
   awaits_jobs: "waits for other jobs",
   awaits_chain: "waits for its registration on chain",
   awaits_check: "its result waits for a check",

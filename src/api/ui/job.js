@@ -304,13 +304,18 @@ function details(job) {
     ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
     ["Owed", amount(job.owed)],
     ["Metered", job.metered && job.price && `${amount(job.price)} for the whole timeout`],
-    ["Time paid for", job.used_ms != null && duration(job.used_ms)],
+    ["Hourly part", job.hourly_part && `${amount(job.hourly_part)} of a bid of ${amount(job.price)}`],
+    ["Time paid for", duration(job.used_ms ?? job.paid_for_ms)],
     [
       "Bill",
       job.used_ms != null &&
         download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), fileName(job, "receipt.json")),
     ],
     ["Highest price", amount(job.max_price)],
+    [
+      "Price factor",
+      job.max_price_factor != null && (job.max_price_factor ? `${job.max_price_factor} × the going price` : "no limit"),
+    ],
     ["Submitted", `${time(job.submitted_at)}, by ${job.source}`],
     ["Deadline", time(job.deadline)],
     ["Ended", time(job.finished_at)],

@@ -81,7 +81,7 @@ export const JOB_COLUMNS = [
   { name: "Client", kind: "extra", cell: (job) => h("span.clip", {}, foreign(job.client ?? job.client_address)) },
   { name: "Worker", kind: "extra", cell: (job) => namedLink(job.worker_id, job.worker_name, "workers") },
   {
-    name: "Price",
+    name: "Owed",
     kind: "number.extra",
     cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed ?? job.price),
   },
