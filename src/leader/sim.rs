@@ -41,6 +41,7 @@ mod faults;
 mod invariants;
 mod log;
 mod node;
+mod outsiders;
 mod rounds;
 mod tests;
 mod workers;
