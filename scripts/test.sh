@@ -39,6 +39,7 @@ FUZZ_SECS=100
 OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the release with feature level 1
 LEVEL2=3571be68a3af25bfc11caae9ca3c6621cdaff7b9 # the release with feature level 2
 LEVEL3=034d0ce5dc1b461600ea204a08d235ef5157d495 # version 0.2.0
+LEVEL4=7936964166dcf9fdbc1a4de26c91ca185f7ada1d # version 0.3.0
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
@@ -168,6 +169,7 @@ step_upgrade() {
   older_build "$OLDEST" && export CIRO_TEST_LEVEL1_BUILD=$BUILD || return
   older_build "$LEVEL2" && export CIRO_TEST_LEVEL2_BUILD=$BUILD || return
   older_build "$LEVEL3" && export CIRO_TEST_LEVEL3_BUILD=$BUILD || return
+  older_build "$LEVEL4" && export CIRO_TEST_LEVEL4_BUILD=$BUILD || return
   tools=$(python_tools old-sdk aiohttp==3.13.2 "git+file://$ROOT@$LEVEL3#subdirectory=sdk/python") || return
   CIRO_TEST_OLD_PYTHON=$tools/python some_tests --test cluster -- --ignored upgrade::
 }

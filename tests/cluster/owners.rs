@@ -1,5 +1,6 @@
 //! The owner of a worker sees why it gets no jobs, and keeps control of the machine, without any token.
 
+mod bills;
 mod money;
 
 use std::fs;

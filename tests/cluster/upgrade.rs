@@ -76,6 +76,12 @@ async fn the_release_with_level_3_is_replaced_under_load_and_nothing_is_lost() {
     replace_release("CIRO_TEST_LEVEL3_BUILD", 3).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
+async fn the_release_with_level_4_is_replaced_under_load_and_nothing_is_lost() {
+    replace_release("CIRO_TEST_LEVEL4_BUILD", 4).await;
+}
+
 /// The documented upgrade, from the release whose directory is in `variable`. Nodes and workers keep their directories,
 /// command lines and configuration files. The level is raised while all workers are old.
 async fn replace_release(variable: &str, first_level: u32) {
