@@ -14,7 +14,7 @@ use ciro_domain::auction::{self, Bid, Bidder};
 use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{Job, JobId, Price, Timestamp, WorkerId};
 
-use super::going_price::{Group, Reference};
+use super::going_price::{Group, LeftOut, Reference};
 use super::likeness::Key;
 use super::price_memory::Terms;
 use super::round::Round;
@@ -22,14 +22,6 @@ use super::track_record::TrackRecord;
 
 /// Estimates that differ by less than this factor count as equal.
 const MARGIN: f64 = 1.25;
-
-/// The bids that were left out.
-#[derive(Default)]
-pub(crate) struct LeftOut {
-    pub counts: BTreeMap<JobId, usize>,
-    /// Those that are too far above the going price, by the jobs that wait because of that.
-    pub too_dear: BTreeMap<JobId, (GoingPrice, Vec<Bid>)>,
-}
 
 /// A bid with its expected bill for each of its group's run times.
 struct Appraised {

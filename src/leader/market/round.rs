@@ -15,9 +15,8 @@ use ciro_domain::unplaced::{UnplacedRound, lost};
 use ciro_domain::worker::Worker;
 use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 
-use super::expected_bills::LeftOut;
 use super::fanout::Recipients;
-use super::going_price::Groups;
+use super::going_price::{Groups, LeftOut};
 use super::pauses::Idle;
 use super::room::FreeWorker;
 use super::vetting::Vetting;
