@@ -14,6 +14,7 @@
 pub mod connection;
 mod need;
 mod payer;
+mod prepaid;
 mod rates;
 mod routes;
 pub mod socket;
@@ -29,6 +30,7 @@ use warp::http::{HeaderMap, HeaderValue, header};
 pub use connection::Connection;
 pub use need::{Need, Scope};
 pub use payer::Payer;
+pub use prepaid::Prepaid;
 pub use routes::routes;
 pub use transport::PlainHttp;
 
@@ -326,6 +328,7 @@ impl From<AccessError> for Problem {
             AccessError::UnknownInvitation => (Code::UnknownInvitation, None),
             AccessError::LastAdmin(_) | AccessError::NoAdminToken => (Code::NeedsAdminToken, None),
             AccessError::TokensFull { .. } | AccessError::ListFull { .. } => (Code::AccessListFull, None),
+            AccessError::CreditRefused(_) => (Code::InvalidField, None),
             AccessError::TokenExists(_) | AccessError::WorkerNotAdmitted(_) => (Code::Conflict, None),
         };
         let problem = Self::new(code, detail);

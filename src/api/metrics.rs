@@ -69,6 +69,7 @@ pub fn gauges(context: &Context) -> Gauges {
         jobs: job_counts(state),
         workers: worker_counts(state),
         unmatched_secs: state.unmatched_since().map_or(0, |since| clock::now().since(since) / 1_000),
+        balances: telemetry::balances::Gauges::of(state),
         checks: telemetry::checks::Gauges::of(state),
         jobs_submitted_total: state.submitted_total(),
         jobs_ended_total: FINAL.into_iter().map(|end| (end.as_str(), state.ended_total(end))).collect(),

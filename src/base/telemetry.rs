@@ -13,6 +13,7 @@
 
 pub mod alarms;
 mod backup;
+pub mod balances;
 mod chain;
 pub mod checks;
 mod counters;

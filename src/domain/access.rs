@@ -113,6 +113,18 @@ pub enum AccessCommand {
     },
     /// As [`Self::Create`], for a token whose jobs run only on trusted workers.
     CreateOnlyTrusted(Box<NewToken>),
+    /// This and the following command belong to [`super::ledger`].
+    CreatePrepaid {
+        new: Box<NewToken>,
+        only_trusted: bool,
+        terms: crate::ledger::PrepaidToken,
+    },
+    /// Adds to a client's balance, once for each `key`.
+    Credit {
+        client: Box<str>,
+        amount: crate::Price,
+        key: Digest,
+    },
 }
 
 /// A token to create. The secret itself never reaches the log.
@@ -171,6 +183,8 @@ pub enum AccessError {
     UnknownInvitation,
     #[error("the list is full: its limit is {limit}")]
     ListFull { limit: u64 },
+    #[error("{0}")]
+    CreditRefused(String),
 }
 
 impl AccessError {
@@ -189,6 +203,7 @@ impl AccessError {
             Self::WorkerNotAdmitted(_) => "worker_not_admitted",
             Self::UnknownInvitation => "unknown_invitation",
             Self::ListFull { .. } => "access_list_full",
+            Self::CreditRefused(_) => "credit_refused",
         }
     }
 }

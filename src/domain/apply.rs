@@ -25,6 +25,7 @@ mod feature_level;
 mod files;
 mod jobs;
 mod kafka;
+mod ledger;
 mod lots;
 mod membership;
 pub(super) mod retention;
@@ -39,13 +40,13 @@ use std::sync::Arc;
 use blake3::Hasher;
 use serde::Serialize;
 
-use super::access::TokenId;
+use super::access::{ClientId, TokenId};
 use super::attempt_end::End;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
 use super::encoding::encode;
 use super::extension::JobExtension;
-use super::feature_level::{ACCESS, EXTENSIONS, MARKET, needs};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, needs};
 use super::files::FileKey;
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
@@ -53,6 +54,7 @@ use super::job::{Cause, HISTORY_MAX, Job, JobState, Transition};
 use super::journal::Event;
 use super::kafka::Partition;
 use super::lots::{BatchId, LotId};
+use super::matching::Class;
 use super::state::{State, name_of};
 use super::time::Timestamp;
 use super::validate;
@@ -146,6 +148,9 @@ impl State {
         for id in &touched.accounts {
             absorb(&mut hash, &mut buffer, &(id, self.accounts.workers.get(id), self.accounts.dues.len()));
         }
+        if self.level >= BILLS {
+            self.absorb_ledger(touched, &mut hash, &mut buffer);
+        }
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
         }
@@ -182,6 +187,18 @@ impl State {
         for id in &touched.lots {
             absorb(hash, buffer, &(id, lots.lot(*id), lots.totals));
         }
+    }
+
+    fn absorb_ledger(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
+        let ledger = &self.ledger;
+        for client in &touched.balances {
+            absorb(hash, buffer, &(client, ledger.totals.get(client), ledger.credits.len()));
+        }
+        for class in &touched.shortages {
+            absorb(hash, buffer, &(class, ledger.shortages.get(class), ledger.shortages.len()));
+        }
+        touched.tokens.iter().for_each(|id| absorb(hash, buffer, &ledger.tokens.get(id)));
+        touched.lots.iter().for_each(|id| absorb(hash, buffer, &ledger.funds.get(id)));
     }
 
     /// Hashes the counters, tracked transactions and items to retry. Settlements are hashed one by one, when they
@@ -246,6 +263,8 @@ struct Touched {
     batches: BTreeSet<BatchId>,
     lots: BTreeSet<LotId>,
     accounts: BTreeSet<WorkerId>,
+    balances: BTreeSet<ClientId>,
+    shortages: BTreeSet<Class>,
 }
 
 impl Touched {
@@ -287,8 +306,10 @@ impl Applier<'_> {
                 self.assign(*job, *attempt, *worker, *price, *lease_ms, evidence.as_ref())
             }
             Command::AssignHourly { job, attempt, worker, price, lease_ms, evidence, hourly_part } => {
-                self.assign(*job, *attempt, *worker, *price, *lease_ms, evidence.as_ref())?;
-                self.change(*job, |job| job.record_hourly_part(*hourly_part))
+                match self.assign(*job, *attempt, *worker, *price, *lease_ms, evidence.as_ref())? {
+                    Applied::Unchanged => Ok(Applied::Unchanged),
+                    _ => self.change(*job, |job| job.record_hourly_part(*hourly_part)),
+                }
             }
             Command::Started { job, attempt, worker } => self.started(*job, *attempt, *worker),
             Command::Renew { job, attempt, lease_ms } => self.renew(*job, *attempt, *lease_ms),
@@ -399,6 +420,7 @@ impl Applier<'_> {
         self.release_files(id);
         self.note_output(id);
         self.book_end(id);
+        self.take_bill(id);
         self.create_callback(id);
         self.after_checked_end(id)?;
         Ok(reply)

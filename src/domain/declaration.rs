@@ -6,7 +6,7 @@ use super::access::AccessCommand;
 use super::chain::ChainCommand;
 use super::command::Command;
 use super::extension::Extension;
-use super::feature_level::{ACCESS, EXTENSIONS, FIRST, MARKET, Rule};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::membership::MembershipCommand;
@@ -183,14 +183,15 @@ fn access_level(command: &AccessCommand) -> u32 {
         InviteWorker { .. } | RedeemWorker { .. } => ACCESS,
         TrustWorker(_) | DistrustWorker(_) | BlockWorker(_) | PardonWorker(_) => MARKET,
         InviteTrusted { .. } | CreateOnlyTrusted(_) => MARKET,
+        CreatePrepaid { .. } | Credit { .. } => BILLS,
     }
 }
 
 fn access_audit(command: &AccessCommand) -> Audit<'_> {
     match command {
-        AccessCommand::Create(new) | AccessCommand::CreateOnlyTrusted(new) => {
-            ("token_create", format!("{} {}", new.id, new.name))
-        }
+        AccessCommand::Create(new)
+        | AccessCommand::CreateOnlyTrusted(new)
+        | AccessCommand::CreatePrepaid { new, .. } => ("token_create", format!("{} {}", new.id, new.name)),
         AccessCommand::Rotate { token, .. } => ("token_rotate", token.to_string()),
         AccessCommand::Revoke { token, .. } => ("token_revoke", token.to_string()),
         AccessCommand::Require { trial_ms: None } => ("access_require", String::new()),
@@ -208,6 +209,7 @@ fn access_audit(command: &AccessCommand) -> Audit<'_> {
         AccessCommand::DistrustWorker(worker) => ("worker_distrust", worker.to_string()),
         AccessCommand::BlockWorker(worker) => ("worker_block", worker.to_string()),
         AccessCommand::PardonWorker(worker) => ("worker_pardon", worker.to_string()),
+        AccessCommand::Credit { client, amount, .. } => ("balance_credit", format!("{amount} for {client}")),
         AccessCommand::InviteTrusted { id, .. } => ("worker_invite_trusted", id.to_string()),
     }
 }

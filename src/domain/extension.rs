@@ -22,6 +22,7 @@ use super::ids::{JobId, WorkerId};
 use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
+use crate::access::ClientId;
 use crate::checkpoints::Saving;
 use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
@@ -113,6 +114,8 @@ pub enum JobExtension {
     MaxPriceFactor(u32),
     HourlyParts(Box<[HourlyPart]>),
     Confirmed(Box<Confirmation>),
+    /// The job is paid from this client's [balance](super::ledger).
+    Prepaid(ClientId),
 }
 
 /// Who adds an extension to a job.
@@ -164,6 +167,7 @@ impl JobExtension {
             Self::Streamed => ("model", MARKET, Apply),
             Self::MaxPriceFactor(_) => ("max_price_factor", BILLS, Client),
             Self::HourlyParts(_) | Self::Confirmed(_) => ("metered", BILLS, Apply),
+            Self::Prepaid(_) => ("prepaid", BILLS, Node),
         }
     }
 
@@ -202,7 +206,7 @@ impl JobExtension {
             Self::ImageOptions(options) => options.entrypoint.as_ref().map_or(0, text),
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
-            Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) => 0,
+            Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
         }
     }
 }

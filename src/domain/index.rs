@@ -17,12 +17,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::lots::{LotEntries, LotIndex};
+use super::access::ClientId;
 use super::auction::PackedEvidence;
 use super::cow_map::{Map, Set};
 use super::extension::JobExtension;
 use super::fair_queueing::{ClientShares, Flow, Owner};
 use super::files::FileKey;
-use super::ids::{JobId, WorkerId};
+use super::ids::{JobId, Price, WorkerId};
 use super::job::{Job, JobSpec, JobState, Outcome, Source};
 use super::matching::Class;
 use super::queue_key::{PriorityKey, QueueHead, QueueKey};
@@ -78,6 +79,8 @@ pub(super) struct Index {
     /// Each parent with each child that follows it.
     pub(super) children: Set<(JobId, JobId)>,
     pub(super) lots: LotIndex,
+    /// What the prepaid jobs of each client have reserved, unless that is nothing.
+    pub(super) prepaid: Map<ClientId, Price>,
 }
 
 /// The index entries of one job.
@@ -108,6 +111,7 @@ pub(super) struct IndexEntries {
     parents: Vec<JobId>,
     awaited_outputs: Vec<JobId>,
     lot: Option<LotEntries>,
+    reservation: Option<(ClientId, Price)>,
 }
 
 impl IndexEntries {
@@ -138,6 +142,7 @@ impl IndexEntries {
             evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
             bytes: weight(job),
             lot: LotEntries::of(job),
+            reservation: job.reservation(),
             ballots: if awaits_result { ballots(job) } else { 0 },
             files: if is_final { vec![] } else { job.needed_files().collect() },
             parents: if job.follows_parents() { job.spec.parents().to_vec() } else { vec![] },
@@ -232,6 +237,7 @@ impl Index {
         self.deliver(was, is);
         self.link(was, is);
         self.lots.change(was.and_then(|f| f.lot), is.and_then(|f| f.lot));
+        self.reserve_money(was.and_then(|f| f.reservation), is.and_then(|f| f.reservation));
         recount(&mut self.held_files, was.map_or(&[], |f| &f.files), is.map_or(&[], |f| &f.files));
         recount(
             &mut self.awaited_outputs,
@@ -288,6 +294,16 @@ impl Index {
             && let (false, true) = self.enqueue(line, shares.pass(line.flow))
         {
             shares.count_class(line.flow, line.class, true);
+        }
+    }
+
+    fn reserve_money(&mut self, was: Option<(ClientId, Price)>, is: Option<(ClientId, Price)>) {
+        let Some((client, _)) = was.or(is).filter(|_| was != is) else { return };
+        let [was, is] = [was, is].map(|reservation| reservation.map_or(0, |(_, amount)| amount.0));
+        let before = self.prepaid.remove(&client).unwrap_or_default();
+        let sum = before.0.saturating_sub(was).saturating_add(is);
+        if sum > 0 {
+            self.prepaid.insert(client, Price(sum));
         }
     }
 

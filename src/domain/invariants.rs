@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test is the message")]
 
+mod ledger;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -46,6 +48,7 @@ pub fn check(state: &State) {
     check_kafka(state);
     check_callbacks(state);
     check_lots(state);
+    ledger::check(state);
 }
 
 /// Batches count their lots, a closed lot has a check under way, and every held file belongs to a held result.

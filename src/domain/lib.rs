@@ -47,6 +47,7 @@ pub mod job;
 pub mod journal;
 pub mod kafka;
 pub mod known_time;
+pub mod ledger;
 pub mod lots;
 pub mod matching;
 pub mod membership;

@@ -153,6 +153,7 @@ pub(super) fn batch_id(source: Source, spec: &JobSpec) -> BatchId {
     let mut bytes = Vec::new();
     // Writing to memory does not fail.
     let _ = encode((source, &spec.client_address, &spec.kind, image, spec.shared(), spec.check()), &mut bytes);
+    bytes.extend(spec.prepaid_by().into_iter().flat_map(|client| client.0));
     Digest::of(&bytes)
 }
 

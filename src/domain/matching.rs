@@ -227,6 +227,11 @@ pub fn class(spec: &JobSpec) -> Class {
     if batch.is_some() || spec.workers().is_some() {
         let _ = encode((u8::MAX, spec.workers(), batch), &mut bytes);
     }
+    // Jobs that one balance pays for, at about the same price, wait for money together.
+    if let Some(client) = spec.reserves_from() {
+        let sizes = (spec.timeout_secs.checked_ilog2(), spec.max_price.and_then(|most| most.0.checked_ilog2()));
+        let _ = encode((client, sizes, spec.redundancy), &mut bytes);
+    }
     let digest: [u8; 32] = blake3::hash(&bytes).into();
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

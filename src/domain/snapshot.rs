@@ -19,6 +19,7 @@
 mod access;
 mod accounts;
 mod files;
+mod ledger;
 mod section;
 mod stream;
 mod trust;
@@ -69,7 +70,7 @@ const FILES_VERSION: u32 = 13;
 /// The format since [`MARKET`]: more sections about files, trust, lots and accounts.
 const MARKET_VERSION: u32 = 14;
 
-/// The format since [`BILLS`], and the newest that this build reads: more extensions.
+/// The format since [`BILLS`], and the newest that this build reads: more extensions, and balances.
 pub const FORMAT: u32 = 15;
 
 #[derive(Debug, thiserror::Error)]
@@ -158,6 +159,9 @@ impl State {
             trust::write(self, &mut writer)?;
             accounts::write(&self.accounts, &mut writer)?;
         }
+        if self.format() >= FORMAT {
+            ledger::write(&self.ledger, &mut writer)?;
+        }
         writer.end()
     }
 
@@ -206,14 +210,14 @@ impl State {
         let ballots = reader.map(Section::Ballots, head.ballots, ballot_of)?;
         let letters = reader.map(Section::Letters, head.letters, |dead: QueuedDeadLetter| (dead.id, dead))?;
         let chain = read_chain(&mut reader, head.chain, head.chain_items, &jobs)?;
-        let notices =
-            reader.map(Section::Notices, head.notices, |notice: Arc<PendingCallback>| (notice.event, notice))?;
+        let notices = reader.map(Section::Notices, head.notices, |it: Arc<PendingCallback>| (it.event, it))?;
         let [last, dropped, removed, count] = head.archive;
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
+        let ledger = if layout >= FORMAT { ledger::read(&mut reader)? } else { Default::default() };
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
@@ -227,7 +231,6 @@ impl State {
         let mut shares = ClientShares::from_parts(head.virtual_now, head.awards, passes);
         let index = Index::build(jobs.iter().map(|(_, job)| job), head.now, head.level, &mut shares);
         check_shares(&shares, head.shares)?;
-        let callbacks = Callbacks::from_parts(notices);
         let state = Self {
             limits,
             level: head.level,
@@ -252,7 +255,7 @@ impl State {
             journal,
             kafka,
             chain,
-            callbacks,
+            callbacks: Callbacks::from_parts(notices),
             members: head.members,
             access,
             archive,
@@ -260,6 +263,7 @@ impl State {
             trust,
             lots,
             accounts,
+            ledger,
             fence: head.fence,
         };
         state.completed(layout)

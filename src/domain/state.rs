@@ -31,6 +31,7 @@ use super::index::{Index, state_index};
 use super::job::{Job, JobState, Source};
 use super::journal::{Event, JOURNAL_MAX, Journal, KEEP};
 use super::kafka::{Kafka, OutputTopic};
+use super::ledger::Ledger;
 use super::lots::Lots;
 use super::membership::Members;
 use super::reputation::{self, Rules, is_banned};
@@ -145,6 +146,7 @@ pub struct State {
     pub(super) trust: Trust,
     pub(super) lots: Lots,
     pub(super) accounts: Accounts,
+    pub(super) ledger: Ledger,
     /// Set by the last restore from a backup.
     pub(super) fence: AttemptFence,
     pub(super) shares: ClientShares,
@@ -190,6 +192,7 @@ impl State {
             trust: Trust::default(),
             lots: Lots::default(),
             accounts: Accounts::default(),
+            ledger: Ledger::default(),
             fence: AttemptFence::default(),
             shares: ClientShares::default(),
             index: Index::default(),

@@ -14,6 +14,7 @@ mod fixture;
 mod formats;
 mod golden;
 mod kafka;
+mod ledger;
 mod life_cycle;
 mod lost;
 mod market;

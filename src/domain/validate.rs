@@ -133,7 +133,9 @@ pub fn command(command: &Command) -> CheckResult {
 fn access(act: &AccessCommand) -> CheckResult {
     let accounts = |accounts: &Accounts| ensure(accounts.is_sound(), || "a list of accounts is not valid".to_owned());
     match act {
-        AccessCommand::Create(new) | AccessCommand::CreateOnlyTrusted(new) => {
+        AccessCommand::Create(new)
+        | AccessCommand::CreateOnlyTrusted(new)
+        | AccessCommand::CreatePrepaid { new, .. } => {
             ensure(is_name(&new.name) && is_name(&new.client), || {
                 format!("a name must have 1 to {NAME_BYTES} bytes, without control characters")
             })?;
@@ -145,6 +147,9 @@ fn access(act: &AccessCommand) -> CheckResult {
         AccessCommand::Require { trial_ms } => range("trial_ms", trial_ms.unwrap_or(1), 1, DELAY_MAX_MS),
         AccessCommand::InviteWorker { ttl_ms, .. } | AccessCommand::InviteTrusted { ttl_ms, .. } => {
             range("ttl_ms", *ttl_ms, 1, DELAY_MAX_MS)
+        }
+        AccessCommand::Credit { client, amount, .. } => {
+            ensure(is_name(client) && amount.0 > 0, || "a credit needs a client and an amount".to_owned())
         }
         AccessCommand::SetKafka(rights) => accounts(&rights.accounts),
         AccessCommand::Note { action, target } => {
@@ -257,6 +262,9 @@ pub(super) fn submit(submit: &Submit) -> CheckResult {
 
 fn spec(spec: &JobSpec) -> CheckResult {
     identifier("type", &spec.kind)?;
+    ensure(spec.prepaid_by().is_none() || (spec.max_price.is_some() && spec.settlement.is_none()), || {
+        "a prepaid job needs a max_price, and has no settlement".to_owned()
+    })?;
     range("priority", spec.priority.into(), 1, 10)?;
     range("timeout_secs", spec.timeout_secs.into(), 1, TIMEOUT_MAX_SECS.into())?;
     range("redundancy", spec.redundancy.into(), 1, REDUNDANCY_MAX.into())?;
@@ -327,7 +335,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => true,
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
-        JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) => true,
+        JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) | JobExtension::Prepaid(_) => true,
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,

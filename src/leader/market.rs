@@ -32,6 +32,7 @@ pub(super) mod planner;
 mod pool;
 mod price_memory;
 mod price_notes;
+mod purses;
 pub(super) mod redundancy;
 pub(super) mod responders;
 pub(super) mod room;
@@ -58,7 +59,7 @@ use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::auction::Win;
-use ciro_domain::{JobId, State};
+use ciro_domain::{Applied, JobId, State};
 use ciro_mesh::{KEEP_MAX, Topic, is_loopback};
 use fanout::TimeToAward;
 use pauses::{Idle, Linger};
@@ -318,7 +319,8 @@ impl Market {
         Box::pin(async move {
             let awarded = match term.record("market", commands).await {
                 Ok(replies) => {
-                    jobs.into_iter().zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|(job, _)| job).collect()
+                    let made = jobs.into_iter().zip(&replies).filter(|(_, it)| matches!(it, Ok(Applied::Job { .. })));
+                    made.map(|(job, _)| job).collect()
                 }
                 Err(error) => {
                     info!(%error, "awards not recorded; the jobs will be offered again");

@@ -10,7 +10,7 @@
 //! `leader` duties (leases, offline workers, stop orders, dispatch, publishing); `soft_state::Heartbeats`; the worker's
 //! bidder, signatures, running attempts and reserved resources. Odd seeds have graphics cards ([`cards`]), and half of the
 //! others have waiting slots. Seeds from a million on have trusted workers, [`cheats`], and checked and metered jobs
-//! ([`bills`]), [`combined`] with checkpoints, streams, parents and every code of failure; [`batch`] measures what those
+//! ([`bills`]), [`combined`] with checkpoints, streams, parents, [`prepaid`] balances and every code of failure; [`batch`] measures what those
 //! cheats gain, and [`outsiders`] what broken, slow and expensive workers cost a client.
 //!
 //! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
@@ -42,6 +42,7 @@ mod invariants;
 mod log;
 mod node;
 mod outsiders;
+mod prepaid;
 mod rounds;
 mod tests;
 mod workers;

@@ -366,7 +366,12 @@ fn from_base64(text: &str) -> Result<Vec<u8>, FieldError> {
         .ok_or_else(|| invalid("payload", "payload must be base64, such as `base64 -w0 FILE` prints".to_owned()))
 }
 
-pub(crate) fn price(field: &'static str, text: &str) -> Result<Price, FieldError> {
+/// Reads an amount in the token's smallest unit.
+///
+/// # Errors
+///
+/// The text is no such amount.
+pub fn price(field: &'static str, text: &str) -> Result<Price, FieldError> {
     let refused = || invalid(field, format!("{field} must be a decimal string of at most 38 digits"));
     if text.len() > 38 {
         return Err(refused());

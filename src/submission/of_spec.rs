@@ -112,6 +112,8 @@ impl Submission {
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
+            // The token that submits a job decides this.
+            E::Prepaid(_) => {}
             // Secrets are never shown, and their names alone are no field of a submission.
             E::SecretNames(_) | E::SecretsFile(_) => {}
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.

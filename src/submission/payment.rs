@@ -33,6 +33,12 @@ pub fn check(spec: &JobSpec, cluster: Option<Felt>, spend: bool, accounts: &Acco
     }
 }
 
+/// The error for a prepaid token that asks for work which no balance pays for.
+pub fn not_prepaid() -> FieldError {
+    let detail = "a prepaid token can retry only prepaid jobs".to_owned();
+    FieldError { fault: ErrorKind::MayNotSpend, field: "prepaid", detail, hint: Some("Submit it as a new job.") }
+}
+
 /// The account that is charged instead of the cluster's.
 fn charged(spec: &JobSpec, cluster: Option<Felt>) -> Option<&str> {
     let client = spec.client_address.as_deref()?;

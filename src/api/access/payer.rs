@@ -8,7 +8,7 @@ use ciro_domain::job::Source;
 use ciro_domain::{Job, JobSpec, State};
 use ciro_submission::{FieldError, payment};
 
-use super::Authorized;
+use super::{Authorized, Prepaid};
 use crate::Api;
 
 /// A caller whose token says whose money its jobs may spend.
@@ -17,6 +17,7 @@ pub struct Payer {
     token: Arc<Token>,
     /// The cluster's account on chain.
     cluster: Option<Felt>,
+    is_prepaid: bool,
 }
 
 impl Payer {
@@ -25,7 +26,8 @@ impl Payer {
         let token = caller.token.clone()?;
         let is_required = api.client().read(State::requires_tokens);
         let cluster = api.context.chain.as_ref().map(|chain| chain.options().account);
-        is_required.then_some(Self { token, cluster })
+        let is_prepaid = Prepaid::of(api, caller).is_some();
+        is_required.then_some(Self { token, cluster, is_prepaid })
     }
 
     /// # Errors
@@ -40,8 +42,12 @@ impl Payer {
     ///
     /// # Errors
     ///
-    /// The cluster pays for the job, and the caller may not spend its money.
+    /// The cluster pays for the job, and the caller may not spend its money. Or the caller's token is prepaid, and the job
+    /// is not.
     pub fn check_retry(&self, job: &Job) -> Result<(), FieldError> {
+        if self.is_prepaid && job.spec.prepaid_by().is_none() {
+            return Err(payment::not_prepaid());
+        }
         if job.source == Source::Chain {
             return Ok(());
         }

@@ -1,9 +1,10 @@
-//! `/access`, `/tokens`, `/audit`, `/admission` and `/trust`: who may do what, and who did what.
+//! `/access`, `/tokens`, `/audit`, `/admission`, `/trust` and `/balances`: who may do what, and who did what.
 //!
 //! This file has `/access`: the settings, and the caller's own rights. The other resources have a file each.
 
 mod admission;
 mod audit;
+mod balances;
 mod fields;
 mod tokens;
 mod trust;
@@ -25,7 +26,7 @@ use crate::{Api, json_format, respond};
 const BODY_MAX: usize = 8 << 10;
 
 pub fn routes() -> Vec<Route> {
-    [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes()].concat()
+    [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes(), balances::routes()].concat()
 }
 
 fn settings() -> Vec<Route> {

@@ -77,6 +77,8 @@ pub struct JobBody {
     shares: Option<Vec<ShareBody>>,
     /// Whether the job pays for the time used, also if it is cancelled or fails by itself.
     metered: bool,
+    /// Whether its client's balance pays for the job.
+    prepaid: bool,
     /// The time that the job pays for, once it has ended, if it is metered or has an `hourly_part`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -290,6 +292,7 @@ impl JobBody {
             paid_for_ms: bill::paid_for_ms(state, job),
             max_price_factor: job.spec.max_price_factor().map(json_format::fraction),
             metered: job.spec.is_metered(),
+            prepaid: job.spec.prepaid_by().is_some(),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),

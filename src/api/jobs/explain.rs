@@ -41,7 +41,7 @@ use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
 use reasons::Reason;
-pub use reasons::{Reasons, price_wait_of};
+pub use reasons::{Reasons, low_balance, price_wait_of};
 use relaxations::ChangeBody;
 
 use super::checks::{self, CheckBody};
@@ -61,8 +61,8 @@ pub struct Explanation {
     state: &'static str,
     attempt: u32,
     /// A stable code: awaits_jobs, awaits_chain, awaits_check, worker_silent, no_workers, waiting_for_retry,
-    /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, awaits_cheaper_worker, in_auction,
-    /// assigned, running, completed, failed, cancelled.
+    /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, awaits_cheaper_worker, balance_low,
+    /// in_auction, assigned, running, completed, failed, cancelled.
     reason: &'static str,
     /// The reason as text.
     detail: String,
@@ -167,6 +167,7 @@ struct JobView {
     copied: Option<u64>,
     /// See [`room::shortage`].
     shortage: Option<String>,
+    low_balance: Option<String>,
     check: Option<CheckBody>,
     /// See [`checks::awaited`] and [`checks::note`].
     awaited_check: Option<String>,
@@ -194,6 +195,7 @@ impl JobView {
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
             shortage: on_market.then(|| room::shortage(state, &job)).flatten(),
+            low_balance: low_balance(state, &job),
             check: CheckBody::of(state, &job),
             awaited_check: checks::awaited(state, &job),
             trust_note: checks::note(state, &job),
@@ -265,12 +267,13 @@ fn lacks_worker(phase: Phase) -> bool {
 fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRound>) -> Option<(&'static str, String)> {
     let (job, now) = (&glance.job, glance.now);
     let (price_wait, about_price) = heard.and_then(|round| bids::price_wait(job, round, now)).unzip();
-    let reason = Reason::of(job, now, price_wait)?;
+    let reason = Reason::of(job, now, price_wait, glance.low_balance.is_some())?;
     let (offer, about_offer) = reasons::offer(job, crowd, glance.shortage.clone());
     let detail = match reason {
         Reason::AwaitsJobs => glance.awaited.as_ref()?.detail.clone(),
         Reason::AwaitsChain => glance.chain.clone()?,
         Reason::AwaitsCheck => glance.awaited_check.clone()?,
+        Reason::BalanceLow => glance.low_balance.clone()?,
         Reason::Price(_) => about_price?,
         Reason::WorkerSilent => reasons::silent_worker(job, now)?,
         Reason::WaitingForRetry => {

@@ -57,6 +57,7 @@ pub(super) fn routes(refusals: &[Code]) -> Vec<Route> {
             .problems(&[
                 Code::ModelNotFound,
                 Code::ModelUnavailable,
+                Code::InsufficientQuota,
                 Code::ModelRefused,
                 Code::ModelFailed,
                 Code::InvalidHeader,

@@ -13,7 +13,7 @@ use super::admission::admit;
 use super::body::JobBody;
 use super::read::{read_job, read_result};
 use super::submit::{commit, created, note_change};
-use crate::access::{Need, Payer};
+use crate::access::{Need, Payer, Prepaid};
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
@@ -42,6 +42,7 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
     if caller.needs_trusted_workers(&api) {
         submit.spec.require_trusted();
     }
+    Prepaid::of(&api, caller).map_or(Ok(()), |prepaid| prepaid.mark(&mut submit.spec))?;
     Payer::of(&api, caller).map_or(Ok(()), |payer| payer.check(&submit.spec))?;
     note_change(&api, "job_rerun", old, caller).await?;
     let id = submit.id;

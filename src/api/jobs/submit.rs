@@ -16,7 +16,7 @@ use super::batch_body::{BatchBody, ItemBody};
 use super::body::JobBody;
 use super::read::{newest_source_of, read_job, unknown};
 use super::{children, secrets};
-use crate::access::{Authorized, Payer};
+use crate::access::{Authorized, Payer, Prepaid};
 use crate::problem::{Code, Problem};
 use crate::request::{Request, media_type};
 use crate::{Api, Limits, decode, respond};
@@ -29,12 +29,14 @@ pub(super) const CANCEL_REASON: &str = "cancelled by the client";
 pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source);
     let trace = ClientTrace::of(&request);
-    let submission_limits = api.limits().submission_limits;
+    let prepaid = Prepaid::of(&api, &request.caller);
+    let submission_limits = Prepaid::limits(prepaid, &api);
     let mut checked =
         parsed(&api, request.body, move |body| Ok(Submission::from_json(body)?.check(submission_limits)?)).await?;
     if request.caller.needs_trusted_workers(&api) {
         checked.spec.require_trusted();
     }
+    prepaid.map_or(Ok(()), |prepaid| prepaid.mark(&mut checked.spec))?;
     let id = key.as_deref().map_or_else(fresh_id, |key| id_of_key(&api, source, "api", key));
     check_level(&checked.spec, level_for(&api, [&checked]).await?)?;
     let conditions = Conditions::of(&api, &request.caller);
@@ -128,7 +130,8 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source);
     let trace = ClientTrace::of(&request);
     let lines = media_type(&request.headers).is_some_and(|name| name == "application/x-ndjson");
-    let bounds = Bounds::of(api.limits());
+    let prepaid = Prepaid::of(&api, &request.caller);
+    let bounds = Bounds { submission_limits: Prepaid::limits(prepaid, &api), ..Bounds::of(api.limits()) };
     let (shared, batch_key) = (api.clone(), key.clone());
     let first = request.integer("first_index").unwrap_or(0);
     let id = move |index: usize| match &batch_key {
@@ -146,7 +149,10 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
         items.iter_mut().flatten().for_each(|item| item.spec.require_trusted());
     }
     let level = level_for(&api, items.iter().flatten()).await?;
-    let stored = |checked: ValidSubmission| Ok(check_level(&checked.spec, level).map(|()| checked)?);
+    let stored = |mut checked: ValidSubmission| {
+        check_level(&checked.spec, level)?;
+        prepaid.map_or(Ok(()), |prepaid| prepaid.mark(&mut checked.spec)).map(|()| checked)
+    };
     let items: Vec<Item> = items.into_iter().map(|item| item.and_then(stored)).collect();
 
     let conditions = Conditions::of(&api, &request.caller);

@@ -42,6 +42,7 @@ pub struct Gauges {
     /// When the certificate of the API expires, in seconds since 1970.
     pub tls_expires_secs: u64,
     pub files: super::files::Gauges,
+    pub balances: super::balances::Gauges,
     pub checks: super::checks::Gauges,
     pub kafka: Kafka,
     pub chain: Chain,

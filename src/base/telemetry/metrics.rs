@@ -195,6 +195,7 @@ pub fn render_json(gauges: &Gauges) -> Json {
 fn all(gauges: &Gauges) -> Vec<Metric> {
     let mut metrics = node::measured(gauges);
     metrics.extend(super::files::metrics(&gauges.files));
+    metrics.extend(super::balances::metrics(&gauges.balances));
     metrics.extend(super::checks::metrics(&gauges.checks));
     metrics.extend(kafka::metrics(&gauges.kafka));
     metrics.extend(chain::metrics(&gauges.chain));

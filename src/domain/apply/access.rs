@@ -73,7 +73,7 @@ impl Applier<'_> {
         Ok(if changed { Applied::Access } else { Applied::Unchanged })
     }
 
-    fn change_access(&mut self, act: &AccessCommand) -> Result<bool, AccessError> {
+    pub(super) fn change_access(&mut self, act: &AccessCommand) -> Result<bool, AccessError> {
         let now = self.state.now;
         let policy = &mut self.state.access.policy;
         match act {
@@ -119,6 +119,10 @@ impl Applier<'_> {
                 tokens.retain(|id| self.state.access.tokens.contains(id));
                 return Ok(tokens.insert(new.id));
             }
+            AccessCommand::CreatePrepaid { new, only_trusted, terms } => {
+                return self.create_prepaid_token(new, *only_trusted, *terms);
+            }
+            AccessCommand::Credit { client, amount, key } => return self.credit(client, *amount, *key),
         }
         Ok(true)
     }

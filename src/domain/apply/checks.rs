@@ -48,9 +48,10 @@ impl Applier<'_> {
             return self.end_lot(id, LotEnd::Unchecked);
         }
         let size = batch.check.sample_size() as usize;
-        let spare = usize::try_from(batch.budget_left()).unwrap_or(usize::MAX);
+        let spare = usize::try_from(batch.budget_left().min(self.payable_results(id))).unwrap_or(usize::MAX);
         let sample = draw(self.state.held_in(id).collect(), seed, size, spare);
         self.reserve_checks(id, u32::try_from(sample.len().saturating_sub(size)).unwrap_or(0))?;
+        self.fund_sample(id, sample.len());
         self.seal_lot(id)?;
         self.change_lot(id, |lot| {
             lot.seed = seed;
@@ -183,7 +184,7 @@ impl Applier<'_> {
         self.seal_lot(id)?;
         let lot = Arc::clone(self.lot(id)?);
         self.state.lots.lots.remove(&id);
-        self.touched.lots.insert(id);
+        self.set_fund(id, None);
         self.change_batch(lot.batch, |batch| {
             batch.lots -= 1;
             batch.used = batch.used.saturating_sub(lot.reserved.into()) + u64::from(lot.checks);

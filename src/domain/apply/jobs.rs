@@ -171,6 +171,7 @@ impl Applier<'_> {
         }
     }
 
+    /// If the job's balance cannot pay for the award, that is noted, and the job is unchanged.
     pub(super) fn assign(
         &mut self,
         id: JobId,
@@ -201,6 +202,10 @@ impl Applier<'_> {
             .map_err(Rejection::Invalid)?;
         let known = self.state.workers.get(&worker).ok_or(Rejection::UnknownWorker(worker))?;
         self.check_available(known, job, evidence).map_err(|why| Rejection::NotAvailable { worker, why })?;
+        if let Some(needed) = self.unpayable(job, known, price) {
+            self.note_shortage(id, Some(needed));
+            return Ok(Applied::Unchanged);
+        }
         let is_redundant = job.spec.redundancy > 1;
         let (region, country) = (known.location.region.clone(), known.location.country.clone());
         let voting = is_redundant.then(|| Box::new(RunVote { region, country, ..RunVote::default() }));
@@ -210,6 +215,7 @@ impl Applier<'_> {
         let is_trusted = known.standing.is_trusted;
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
+        self.note_shortage(id, None);
         self.transition(id, Some(attempt), Cause::Awarded, |job| {
             job.attempt = attempt;
             // Most jobs never have a second run.

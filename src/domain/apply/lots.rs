@@ -95,6 +95,7 @@ impl Applier<'_> {
             lot.awards += 1;
             lot.active_at = now;
         });
+        self.fund_checks(job, id);
         if self.lot(id)?.awards >= lot_max {
             self.seal_lot(id)?;
         }

@@ -40,4 +40,10 @@ pub(super) enum Section {
     Currency = 36,
     Accounts = 37,
     Dues = 38,
+    Ledger = 39,
+    Balances = 40,
+    PrepaidTokens = 41,
+    Funds = 42,
+    Shortages = 43,
+    Credits = 44,
 }

@@ -109,6 +109,8 @@ fn access_kind(act: &AccessCommand) -> &'static str {
         AccessCommand::PardonWorker(_) => "access pardon_worker",
         AccessCommand::InviteTrusted { .. } => "access invite_trusted",
         AccessCommand::CreateOnlyTrusted(_) => "access create_only_trusted",
+        AccessCommand::CreatePrepaid { .. } => "access create_prepaid",
+        AccessCommand::Credit { .. } => "access credit",
     }
 }
 

@@ -71,6 +71,10 @@ fn kinds_of(job: &Job) -> impl Iterator<Item = &'static str> {
         ("redundant", spec.redundancy > 1),
         ("child", !spec.parents().is_empty()),
         ("container", spec.container().is_some()),
+        ("prepaid", spec.prepaid_by().is_some()),
+        ("prepaid check", spec.prepaid_by().is_some() && spec.check_of().is_some()),
+        ("prepaid and saving", spec.prepaid_by().is_some() && spec.saves()),
+        ("prepaid and redundant", spec.prepaid_by().is_some() && spec.redundancy > 1),
     ];
     kinds.into_iter().filter(|(_, is_of_kind)| *is_of_kind).map(|(kind, _)| kind)
 }
@@ -97,6 +101,11 @@ fn every_kind_of_job_meets_every_end() {
         "saving: budget_used",
         "redundant: no_quorum",
         "child: parent_failed",
+        "prepaid: rejected",
+        "prepaid: reopened",
+        "prepaid check: completed",
+        "prepaid and saving: budget_used",
+        "prepaid and redundant: completed",
     ];
     let missing: Vec<String> = common.chain(particular.map(str::to_owned)).filter(|it| !met.contains(it)).collect();
     assert_eq!(missing, [""; 0]);

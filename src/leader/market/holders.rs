@@ -144,10 +144,10 @@ mod tests {
         };
         let (now, mut bids) = (clock::instant(), [1, 2, 3].map(bid).to_vec());
         let holders = Holders([((data_of(&job)[0].0, 1.into()), now)].into());
-        let (involved, asked, vetting, groups) = Default::default();
+        let (involved, asked, vetting, groups, purses) = Default::default();
         let (free_workers, jobs) = ([1, 2, 3].map(free).into(), vec![Arc::new(job)]);
         holders.prefer(
-            &Round { at: state.now(), jobs, free_workers, involved, asked, vetting, groups },
+            &Round { at: state.now(), jobs, free_workers, involved, asked, vetting, groups, purses },
             &mut bids,
             now,
         );

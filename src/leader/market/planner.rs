@@ -33,6 +33,7 @@ use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::price_memory::PriceMemory;
 use super::price_notes;
+use super::purses::Purses;
 use super::redundancy::RedundancyGate;
 use super::room::FreeWorker;
 use super::round::{Round, kinds, runs_any};
@@ -81,9 +82,11 @@ pub(crate) struct PlannerInput<'a> {
 }
 
 impl PlannerInput<'_> {
-    /// Whether an award of the job is under way, or the job waits for a bid or for its offline worker.
+    /// Whether an award of the job is under way, or the job waits for a bid, for its offline worker or for money.
     fn is_taken(&self, state: &State, job: &Job) -> bool {
-        self.pending_awards.holds(state, job.id) || job.waits_for_worker(self.at, self.has_ended)
+        self.pending_awards.holds(state, job.id)
+            || job.waits_for_worker(self.at, self.has_ended)
+            || state.awaits_money(job, self.at)
     }
 }
 
@@ -183,7 +186,8 @@ impl RoundPlanner {
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
         let groups = self.groups(state, &jobs, &vetting, at);
-        let mut round = Round { at, jobs, free_workers, involved, asked, vetting, groups };
+        let purses = Purses::of(state, &jobs);
+        let mut round = Round { at, jobs, free_workers, involved, asked, vetting, groups, purses };
         self.tailor.tailor(&mut round, state, input.connected);
         round
     }
@@ -285,6 +289,9 @@ impl RoundPlanner {
         let (unfit, fitted, with_new_room) = (&mut self.unfit, &mut self.fitted, &self.with_new_room);
         let (mut checks_left, first_class, mut first_unchecked) = (CHECKS_MAX, self.first_class, None);
         let class_fits = |class, example: &Job| {
+            if state.awaits_money(example, at) {
+                return false;
+            }
             *has_large |= example.spec.needs_more_than_a_slot();
             classes.extend(state.job(example.id).map(|example| (class, example)));
             let suits = |free: &FreeWorker| free.suits(example, at) && awaited.accepts_for_class(example, &free.worker);

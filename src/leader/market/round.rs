@@ -18,6 +18,7 @@ use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
 use super::fanout::Recipients;
 use super::going_price::{Groups, LeftOut};
 use super::pauses::Idle;
+use super::purses::Purses;
 use super::room::FreeWorker;
 use super::vetting::Vetting;
 use super::waiting_slots;
@@ -42,6 +43,7 @@ pub(crate) struct Round {
     pub asked: Recipients,
     pub vetting: Vetting,
     pub groups: Groups,
+    pub purses: Purses,
 }
 
 /// The types of these jobs.
@@ -69,6 +71,7 @@ impl Round {
         });
         let waiting = waiting_slots::award(&self.jobs, &self.free_workers, bids, &wins);
         wins.extend(waiting);
+        self.purses.limit(&self.free_workers, &mut wins);
         if self.vetting.earned.limits_any() { self.earned_of(wins) } else { wins }
     }
 
@@ -97,7 +100,7 @@ impl Round {
     }
 
     /// Removes the bids that [vetting](super::vetting) refuses, and those of workers that have a free slot, but not the
-    /// rest of the room that the job needs.
+    /// rest of the room that the job needs, and those that [cannot be paid](super::purses).
     pub(super) fn drop_unusable_bids(&self, bids: &mut Vec<Bid>) {
         let jobs = self.jobs_by_id();
         bids.retain(|bid| {
@@ -106,6 +109,7 @@ impl Round {
                 (free.room == 0 || free.has_room_for(job, self.at)) && self.vetting.accepts(job, &free.worker)
             })
         });
+        self.purses.prefer_payable(&self.free_workers, bids);
     }
 
     /// Why the round need not be announced, if so. `awarding`: awards of earlier rounds are being committed.
@@ -404,6 +408,7 @@ mod tests {
                 asked: Recipients::default(),
                 vetting: Vetting::default(),
                 groups: Groups::default(),
+                purses: Purses::default(),
             };
             round.obstacle(awarding)
         };
@@ -452,6 +457,7 @@ mod tests {
             asked: Recipients::default(),
             vetting: Vetting::default(),
             groups: Groups::default(),
+            purses: Purses::default(),
         };
         let told = round.announced(vec![JobDetails::default(); 20], 9_000, |job| job.0[0] < 10);
         let named: Vec<u8> = round.jobs.iter().map(|job| job.id.0[0]).collect();

@@ -3,6 +3,7 @@
 //! Three honest workers run batches of 100 jobs that take about 2 s and may take an hour. They ask 1 for each millisecond,
 //! and charge the time used. *Outsiders* join them, with one key or with many. Real code: the [`Rounds`].
 
+mod balances;
 mod tests;
 
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! The node draws the secret. The answer shows it once, and the log gets only its digest.
 
 use ciro_domain::access::{AccessCommand, NewToken, Token, TokenId, TokenSecret};
-use ciro_domain::trust::Trust;
-use ciro_domain::{Command, Timestamp};
+use ciro_domain::ledger::PrepaidToken;
+use ciro_domain::{Command, State};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::http::StatusCode;
@@ -85,6 +85,12 @@ struct TokenRequest {
     /// All jobs of the token run only on trusted workers. Needs feature level 4.
     #[serde(default)]
     only_trusted: bool,
+    /// All jobs of the token are paid from its client's balance. Needs feature level 5.
+    #[serde(default)]
+    prepaid: bool,
+    /// With `prepaid`: the `max_price` of jobs that name none.
+    #[schema(pattern = "^[0-9]{1,38}$")]
+    max_price: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -99,6 +105,8 @@ struct TokenBody {
     accounts: Vec<String>,
     rate: Option<u32>,
     only_trusted: bool,
+    prepaid: bool,
+    max_price: Option<String>,
     #[schema(format = DateTime)]
     created_at: String,
     #[schema(format = DateTime)]
@@ -134,26 +142,28 @@ impl Default for Rotation {
 }
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {
-    // `apply` waits while the state is read, so the texts of up to 10 000 tokens are made afterwards.
-    let (tokens, trust, now): (Vec<_>, _, _) =
-        api.client().read(|state| (state.access().tokens().cloned().collect(), state.trust().clone(), state.now()));
-    respond::json(&TokenList { tokens: tokens.iter().map(|token| body(token, &trust, now)).collect() })
+    // `apply` waits while the state is read, so the texts of up to 10 000 tokens are made from a view.
+    let view = api.client().view();
+    respond::json(&TokenList { tokens: view.access().tokens().map(|token| body(token, &view)).collect() })
 }
 
-fn body(token: &Token, trust: &Trust, now: Timestamp) -> TokenBody {
+fn body(token: &Token, state: &State) -> TokenBody {
+    let prepaid = state.prepaid_token(token.id);
     TokenBody {
         id: token.id.to_string(),
         name: token.name.to_string(),
         state: match token.revoked_at {
             Some(_) => "revoked",
-            None if token.is_expired(now) => "expired",
+            None if token.is_expired(state.now()) => "expired",
             None => "valid",
         },
         rights: right_names(token.rights),
         client: token.client.to_string(),
         accounts: account_names(&token.accounts),
         rate: token.rate,
-        only_trusted: trust.is_required_for(token.id),
+        only_trusted: state.trust().is_required_for(token.id),
+        prepaid: prepaid.is_some(),
+        max_price: prepaid.and_then(|terms| terms.max_price).map(|price| price.to_string()),
         created_at: json_format::time(token.created_at),
         expires_at: token.expires_at.map(json_format::time),
     }
@@ -162,12 +172,25 @@ fn body(token: &Token, trust: &Trust, now: Timestamp) -> TokenBody {
 async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let secret = TokenSecret { id: TokenId(rand::random()), secret: rand::random() };
     let wanted: TokenRequest = decode::json(&request.body)?;
-    let create = if wanted.only_trusted { AccessCommand::CreateOnlyTrusted } else { AccessCommand::Create };
-    api.write(Command::Access(create(Box::new(wanted.check(&secret)?)))).await?;
+    api.write(Command::Access(wanted.command(&secret)?)).await?;
     respond::with_status(StatusCode::CREATED, &created(&api, &secret)?)
 }
 
 impl TokenRequest {
+    fn command(self, secret: &TokenSecret) -> Result<AccessCommand, Problem> {
+        let max_price = self.max_price.as_deref().map(|text| ciro_submission::price("max_price", text)).transpose()?;
+        let (is_prepaid, only_trusted) = (self.prepaid, self.only_trusted);
+        if max_price.is_some() && !is_prepaid {
+            return Err(Problem::new(Code::InvalidField, "max_price needs prepaid").field("max_price"));
+        }
+        let new = Box::new(self.check(secret)?);
+        Ok(match (is_prepaid, only_trusted) {
+            (true, _) => AccessCommand::CreatePrepaid { new, only_trusted, terms: PrepaidToken { max_price } },
+            (false, true) => AccessCommand::CreateOnlyTrusted(new),
+            (false, false) => AccessCommand::Create(new),
+        })
+    }
+
     fn check(self, secret: &TokenSecret) -> Result<NewToken, Problem> {
         let ttl_secs = match self.ttl_secs {
             Some(ttl) => within("ttl_secs", ttl, 0, TTL_MAX_SECS)?,
@@ -192,8 +215,7 @@ impl TokenRequest {
 
 /// The token as it is in the state now, with the secret that was just drawn.
 fn created(api: &Api, secret: &TokenSecret) -> Result<Created, Problem> {
-    let token =
-        api.client().read(|state| state.access().token(secret.id).map(|token| body(token, state.trust(), state.now())));
+    let token = api.client().read(|state| state.access().token(secret.id).map(|token| body(token, state)));
     let token = token.ok_or_else(|| Problem::new(Code::Conflict, "the token was removed meanwhile"))?;
     Ok(Created { secret: secret.to_string(), token })
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ciro_base::clock;
+use ciro_domain::ledger::{Balance, Shortage};
 use ciro_domain::matching::{Class, class};
 use ciro_domain::phase::Phase;
 use ciro_domain::{Job, State, Timestamp};
@@ -23,6 +24,7 @@ pub(super) enum Reason {
     AwaitsJobs,
     AwaitsChain,
     AwaitsCheck,
+    BalanceLow,
     Price(PriceWait),
     WorkerSilent,
     WaitingForRetry,
@@ -41,8 +43,8 @@ pub(super) enum Offer {
 }
 
 impl Reason {
-    /// `None` unless the job is pending. `price_wait` follows from its last bids.
-    pub fn of(job: &Job, now: Timestamp, price_wait: Option<PriceWait>) -> Option<Self> {
+    /// `None` unless the job is pending. `price_wait` follows from its last bids, and `is_short` from its balance.
+    pub fn of(job: &Job, now: Timestamp, price_wait: Option<PriceWait>, is_short: bool) -> Option<Self> {
         let is_due = job.next_attempt_at <= now;
         Some(match job.phase(now) {
             Phase::Active | Phase::Ended(_) => return None,
@@ -50,6 +52,7 @@ impl Reason {
             Phase::AwaitsParents => Self::AwaitsJobs,
             Phase::AwaitsChain => Self::AwaitsChain,
             Phase::Delayed => Self::WaitingForRetry,
+            Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_short => Self::BalanceLow,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && let Some(wait) = price_wait => {
                 Self::Price(wait)
             }
@@ -65,6 +68,7 @@ impl Reason {
             Self::AwaitsJobs => "awaits_jobs",
             Self::AwaitsChain => "awaits_chain",
             Self::AwaitsCheck => "awaits_check",
+            Self::BalanceLow => "balance_low",
             Self::Price(PriceWait::TooLow) => "price_too_low",
             Self::Price(PriceWait::ForCheaperWorker) => "awaits_cheaper_worker",
             Self::WorkerSilent => "worker_silent",
@@ -98,7 +102,8 @@ impl<'a> Reasons<'a> {
 
     /// `None` unless the job is pending.
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
-        Reason::of(job, self.now, self.too_low.get(&job.id).copied())?.code(|| self.of_class(job))
+        let is_short = self.state.shortage(job).is_some();
+        Reason::of(job, self.now, self.too_low.get(&job.id).copied(), is_short)?.code(|| self.of_class(job))
     }
 
     fn of_class(&mut self, job: &Job) -> Option<Offer> {
@@ -117,6 +122,12 @@ impl<'a> Reasons<'a> {
 /// How prices keep the job waiting, by the bids that this node has seen as leader.
 pub fn price_wait_of(context: &Context, job: &Job, now: Timestamp) -> Option<PriceWait> {
     Some(bids::price_wait(job, &bids::heard(context, job)?, now)?.0)
+}
+
+/// Gives the amounts if the job's balance cannot pay for it.
+pub fn low_balance(state: &State, job: &Job) -> Option<String> {
+    let (Shortage { needed, .. }, Balance { available, reserved, .. }) = state.shortage(job)?;
+    Some(format!("the job needs {needed} of the balance, which has {available} available and {reserved} reserved"))
 }
 
 /// Names the offline worker that the job waits for, if there is one.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_domain::command::Command;
+use ciro_domain::ledger::Balance;
 use ciro_domain::{Job, JobId, State};
 use hyper::body::Body;
 use tokio::sync::{mpsc, oneshot};
@@ -23,6 +24,7 @@ use warp::reply::{Reply, Response};
 use super::events::Events;
 use super::{commit, errors};
 use crate::Api;
+use crate::jobs::explain::low_balance;
 use crate::jobs::logs::reader::LogReader;
 use crate::jobs::{output, read};
 use crate::problem::{Code, Problem};
@@ -61,6 +63,13 @@ fn gone() -> Problem {
 
 fn running(job: &Job) -> Option<u32> {
     job.runs_in_force().next().map(|run| run.attempt)
+}
+
+/// Whether the balance could not pay for the job even if the client's running jobs cost nothing.
+fn is_unpayable(state: &State, job: &Job) -> bool {
+    let unspent = |balance: Balance| balance.credited.0.saturating_sub(balance.spent.0);
+    state.awaits_money(job, job.queued_at)
+        && state.shortage(job).is_some_and(|(it, balance)| it.needed.0 > unspent(balance))
 }
 
 /// Completes when the job has ended, or meets the condition.
@@ -163,8 +172,19 @@ impl Answer {
     /// `None` if the job has ended.
     async fn next_attempt(&mut self) -> Result<Option<u32>, Problem> {
         loop {
-            let awarded = timeout(QUEUE_LIMIT, until(&self.api, self.job, |job| running(job).is_some()));
-            if self.out.during(awarded).await?.is_err() {
+            let (api, id) = (self.api.clone(), self.job);
+            let is_decided = |state: &State| {
+                state
+                    .job(id)
+                    .is_none_or(|job| job.state.is_final() || running(job).is_some() || is_unpayable(state, job))
+            };
+            let is_late = self.out.during(timeout(QUEUE_LIMIT, api.client().wait_until(is_decided))).await?.is_err();
+            let about_money =
+                |state: &State| low_balance(state, state.job(id).filter(|job| is_late || is_unpayable(state, job))?);
+            if let Some(detail) = api.client().read(about_money) {
+                return Err(Problem::new(Code::InsufficientQuota, detail));
+            }
+            if is_late {
                 let detail = format!(
                     "no worker has taken the request within {} s: all are busy, or ask for more",
                     QUEUE_LIMIT.as_secs()

@@ -30,6 +30,7 @@ fn refusal(detail: &str) -> Option<(StatusCode, Value)> {
 
 pub(super) fn member(problem: &Problem) -> Value {
     let kind = match problem.code.status() {
+        _ if problem.code == Code::InsufficientQuota => "insufficient_quota",
         401 => "authentication_error",
         403 => "permission_error",
         429 => "rate_limit_error",
@@ -48,8 +49,9 @@ pub(crate) fn response(problem: Problem, request_id: &str) -> Response {
             body["error"] = own;
         }
     }
-    // The official clients repeat a request after any 5xx. This one has had its attempts, or may cost something.
-    if matches!(problem.code, Code::ModelFailed | Code::OutcomeUnknown) {
+    // The official clients repeat a request after any 5xx or 429. This one has had its attempts, may cost something, or
+    // needs money first.
+    if matches!(problem.code, Code::ModelFailed | Code::OutcomeUnknown | Code::InsufficientQuota) {
         response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
     }
     response.map(|_| body.to_string().into())

@@ -39,7 +39,16 @@ fn winners(workers: &[(u32, u32)], expected_ms: &[u32]) -> Vec<Option<u8>> {
         }
     }
     let (involved, asked, vetting) = (vec![], Recipients::default(), Default::default());
-    let round = Round { at: state.now(), jobs, free_workers, involved, asked, vetting, groups: Default::default() };
+    let round = Round {
+        at: state.now(),
+        jobs,
+        free_workers,
+        involved,
+        asked,
+        vetting,
+        groups: Default::default(),
+        purses: Default::default(),
+    };
     let wins = round.award(&bids);
     round.jobs.iter().map(|job| wins.iter().find(|win| win.job == job.id).map(|win| win.worker.0[0])).collect()
 }

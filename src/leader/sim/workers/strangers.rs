@@ -29,6 +29,7 @@ impl World {
         self.clients.add_checked(&mut self.rng);
         self.clients.meter_some();
         self.add_combined_jobs();
+        self.prepay_some();
         self.crew.iter_mut().for_each(SimWorker::sell_by_the_hour);
     }
 

@@ -1,0 +1,119 @@
+//! `/balance` and `/balances`: what clients have for their prepaid jobs, and credits by administrators.
+
+use ciro_base::clock;
+use ciro_domain::access::{AccessCommand, ClientId};
+use ciro_domain::job::Source;
+use ciro_domain::ledger::Balance;
+use ciro_domain::{Command, Digest};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use warp::reply::Response;
+
+use super::BODY_MAX;
+use super::fields::name;
+use crate::access::Need;
+use crate::params::{Kind, Param};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::{Header, Route};
+use crate::{Api, decode, respond};
+
+const IDEMPOTENCY_KEY: Header = Header {
+    name: "Idempotency-Key",
+    pattern: "^[!-~]{1,255}$",
+    about: "Names this credit. A repeated request with the same key adds nothing.",
+};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::get(Need::SeeJobs, "/balance", "Get the balance of a client", get)
+            .param(Param::new("client", Kind::Text(64), "By default the client of the caller's token."))
+            .fresh()
+            .answers::<BalanceBody>(200, "The balance; all amounts are 0 until the first credit")
+            .problems(&[Code::UnknownClient]),
+        Route::get(Need::SeeJobs, "/balances", "List the balances that the caller may see", list)
+            .fresh()
+            .answers::<BalanceList>(200, "Those that have had a credit, by client"),
+        Route::post(Need::AlwaysAdmin, "/balances/credit", "Add to the balance of a client", credit)
+            .header(IDEMPOTENCY_KEY)
+            .takes::<Credit>(true, BODY_MAX)
+            .answers::<BalanceBody>(200, "The new balance")
+            .write(),
+    ]
+}
+
+/// Amounts are in the payment token's smallest unit. `credited` is the sum of the other three.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Balance)]
+struct BalanceBody {
+    client: String,
+    available: String,
+    /// For the bids of running jobs, for held results, and for their checks.
+    reserved: String,
+    spent: String,
+    credited: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BalanceList {
+    balances: Vec<BalanceBody>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = BalanceCredit, example = json!({"client": "alice", "amount": "1000"}))]
+struct Credit {
+    /// The client of a token.
+    #[schema(min_length = 1, max_length = 64)]
+    client: String,
+    /// In the payment token's smallest unit.
+    #[schema(pattern = "^[1-9][0-9]{0,37}$")]
+    amount: String,
+}
+
+impl BalanceBody {
+    fn of(client: &str, balance: Balance) -> Self {
+        let Balance { available, reserved, spent, credited } = balance;
+        let [available, reserved, spent, credited] = [available, reserved, spent, credited].map(|it| it.to_string());
+        Self { client: client.to_owned(), available, reserved, spent, credited }
+    }
+}
+
+fn may_see(request: &Request, client: &str) -> bool {
+    request.caller.scope.lists(Source::Client(ClientId::of(client)))
+}
+
+async fn get(api: Api, request: Request) -> Result<Response, Problem> {
+    let own = request.caller.token.as_ref().map(|token| &*token.client);
+    let unknown = |detail: String| Problem::new(Code::UnknownClient, detail);
+    let client = request.text("client").or(own).ok_or_else(|| unknown("without a token, name a client".to_owned()))?;
+    let is_known = api.client().read(|state| state.access().client_name(ClientId::of(client)).is_some());
+    if !is_known || !may_see(&request, client) {
+        return Err(unknown(format!("the client {client:?} is not known")));
+    }
+    answer(&api, client)
+}
+
+fn answer(api: &Api, client: &str) -> Result<Response, Problem> {
+    respond::json(&BalanceBody::of(client, api.client().read(|state| state.balance(ClientId::of(client)))))
+}
+
+async fn list(api: Api, request: Request) -> Result<Response, Problem> {
+    let view = api.client().view();
+    let seen = view.balances().filter(|(client, _)| may_see(&request, client));
+    let mut balances: Vec<_> = seen.map(|(client, balance)| BalanceBody::of(client, balance)).collect();
+    balances.sort_by(|a, b| a.client.cmp(&b.client));
+    respond::json(&BalanceList { balances })
+}
+
+async fn credit(api: Api, request: Request) -> Result<Response, Problem> {
+    let wish: Credit = decode::json(&request.body)?;
+    let (client, amount) = (name("client", &wish.client)?, ciro_submission::price("amount", &wish.amount)?);
+    if amount.0 == 0 {
+        return Err(Problem::new(Code::InvalidField, "amount must be more than 0").field("amount"));
+    }
+    let key = request.idempotency_key()?.unwrap_or_else(|| clock::uuid().to_string());
+    let key = Digest::of(format!("{client}\0{key}").as_bytes());
+    api.write(Command::Access(AccessCommand::Credit { client: client.clone(), amount, key })).await?;
+    answer(&api, &client)
+}

@@ -1,0 +1,148 @@
+//! Credits balances, reserves money for awards and checks, and takes the bills of prepaid jobs: see [`crate::ledger`].
+
+use super::Applier;
+use crate::access::{AccessCommand, AccessError, ClientId, NewToken};
+use crate::ledger::{CREDITS_MAX, Fund, PrepaidToken, Shortage, Totals, cost_of_checks};
+use crate::lots::LotId;
+use crate::matching::class;
+use crate::{Digest, Job, JobId, Price, Worker};
+
+impl Applier<'_> {
+    pub(super) fn create_prepaid_token(
+        &mut self,
+        new: &NewToken,
+        only_trusted: bool,
+        terms: PrepaidToken,
+    ) -> Result<bool, AccessError> {
+        let create = if only_trusted { AccessCommand::CreateOnlyTrusted } else { AccessCommand::Create };
+        let is_new = self.change_access(&create(new.clone().into()))?;
+        let tokens = &mut self.state.ledger.tokens;
+        let forgotten: Vec<_> =
+            tokens.iter().map(|(id, _)| *id).filter(|id| !self.state.access.tokens.contains(id)).collect();
+        forgotten.iter().for_each(|id| _ = tokens.remove(id));
+        tokens.insert(new.id, terms);
+        self.touched.tokens.insert(new.id);
+        Ok(is_new)
+    }
+
+    pub(super) fn credit(&mut self, name: &str, amount: Price, key: Digest) -> Result<bool, AccessError> {
+        let (client, refused) = (ClientId::of(name), |why: String| Err(AccessError::CreditRefused(why)));
+        match self.state.ledger.credits.get(&key) {
+            Some((_, known)) if *known == amount => return Ok(false),
+            Some((_, known)) => return refused(format!("a credit of {known} has the same idempotency key")),
+            None => {}
+        }
+        if self.state.access.client_name(client).is_none() {
+            return refused(format!("no token belongs to the client {name:?}"));
+        }
+        let Some(credited) = self.state.balance(client).credited.0.checked_add(amount.0) else {
+            return refused("the client's credits would exceed the largest amount".to_owned());
+        };
+        self.change_totals(client, |totals| totals.credited = Price(credited));
+        let credits = &mut self.state.ledger.credits;
+        if credits.len() >= CREDITS_MAX
+            && let Some((&oldest, _)) = credits.iter().min_by_key(|(_, (at, _))| *at)
+        {
+            credits.remove(&oldest);
+        }
+        credits.insert(key, (self.state.now, amount));
+        Ok(true)
+    }
+
+    /// What an award needs of the job's balance, if that is more than is available.
+    pub(super) fn unpayable(&self, job: &Job, worker: &Worker, price: Price) -> Option<Price> {
+        let client = job.spec.reserves_from()?;
+        let batch = job.spec.checking().and_then(|checking| self.state.lots.batch(checking.batch));
+        let for_checks = batch.filter(|_| !worker.standing.is_trusted).map(|batch| {
+            let lot = batch.filling.get(&worker.id).copied();
+            let awards = lot.and_then(|id| self.state.lots.lot(id)).map_or(0, |lot| lot.awards);
+            let (was, is) = self.fund_for(lot, client, job, (awards + 1).min(batch.check.sample_size()));
+            Price(is.amount.0.saturating_sub(was.0))
+        });
+        let needed: Price = for_checks.into_iter().chain([job.added_by_award(price)]).sum();
+        (needed > self.state.balance(client).available).then_some(needed)
+    }
+
+    /// Notes whether an award of the job lacked money, so that every node can tell why like jobs wait.
+    pub(super) fn note_shortage(&mut self, id: JobId, needed: Option<Price>) {
+        if needed.is_none() && self.state.ledger.shortages.first().is_none() {
+            return;
+        }
+        let Some(job) = self.state.job(id).filter(|job| job.spec.reserves_from().is_some()) else { return };
+        let (class, at) = (class(&job.spec), self.state.now);
+        let shortages = &mut self.state.ledger.shortages;
+        if needed.is_some() && !shortages.contains(&class) {
+            let unused: Vec<_> =
+                shortages.iter().map(|(class, _)| *class).filter(|it| !self.state.index.knows(*it)).collect();
+            unused.iter().for_each(|class| _ = shortages.remove(class));
+        }
+        match needed {
+            Some(needed) => shortages.insert(class, Shortage { needed, at }),
+            None => shortages.remove(&class),
+        };
+        self.touched.shortages.insert(class);
+    }
+
+    /// Reserves the money for the checks of a job that has entered a lot.
+    pub(super) fn fund_checks(&mut self, id: JobId, lot: LotId) {
+        let Some((job, known)) = self.state.job(id).zip(self.state.lots.lot(lot)) else { return };
+        let Some((client, check)) = job.spec.prepaid_by().zip(job.spec.check()) else { return };
+        let (_, fund) = self.fund_for(Some(lot), client, job, known.awards.min(check.sample_size()));
+        self.set_fund(lot, Some(fund));
+    }
+
+    /// The amount of a lot's fund, and the fund that pays for a sample of this size once the lot has the job.
+    fn fund_for(&self, lot: Option<LotId>, client: ClientId, job: &Job, sample: u32) -> (Price, Fund) {
+        let was = lot.and_then(|id| self.state.ledger.funds.get(&id));
+        let per_check = was.map_or(job.most(), |fund| fund.per_check.max(job.most()));
+        let fund = Fund { client, per_check, amount: cost_of_checks(sample.into(), per_check) };
+        (was.map(|fund| fund.amount).unwrap_or_default(), fund)
+    }
+
+    /// How many results the balance lets a lot check beyond its sample.
+    pub(super) fn payable_results(&self, lot: LotId) -> u64 {
+        let Some(fund) = self.state.ledger.funds.get(&lot) else { return u64::MAX };
+        let results = self.state.balance(fund.client).available.0.checked_div(cost_of_checks(1, fund.per_check).0);
+        results.and_then(|results| results.try_into().ok()).unwrap_or(u64::MAX)
+    }
+
+    /// Sets the fund of a lot that closes to the sample that was drawn.
+    pub(super) fn fund_sample(&mut self, lot: LotId, sample: usize) {
+        if let Some(&fund) = self.state.ledger.funds.get(&lot) {
+            self.set_fund(lot, Some(Fund { amount: cost_of_checks(sample as u64, fund.per_check), ..fund }));
+        }
+    }
+
+    pub(super) fn set_fund(&mut self, lot: LotId, fund: Option<Fund>) {
+        if let Some(was) = self.state.ledger.funds.remove(&lot) {
+            self.change_totals(was.client, |totals| totals.for_checks.0 -= was.amount.0.min(totals.for_checks.0));
+        }
+        if let Some(fund) = fund {
+            self.state.ledger.funds.insert(lot, fund);
+            self.change_totals(fund.client, |it| it.for_checks = [it.for_checks, fund.amount].into_iter().sum());
+        }
+        self.touched.lots.insert(lot);
+    }
+
+    /// Takes the bill of a job that has ended from its balance. That of a check comes out of its lot's fund.
+    pub(super) fn take_bill(&mut self, id: JobId) {
+        let Some((job, client)) = self.state.job(id).and_then(|job| Some((job, job.spec.prepaid_by()?))) else {
+            return;
+        };
+        let bill = job.total_owed().unwrap_or_default();
+        let lot = job.spec.check_of().and_then(|of| Some((of.lot, *self.state.ledger.funds.get(&of.lot)?)));
+        if let Some((lot, fund)) = lot {
+            self.set_fund(lot, Some(Fund { amount: Price(fund.amount.0.saturating_sub(bill.0)), ..fund }));
+        }
+        self.change_totals(client, |totals| totals.spent = [totals.spent, bill].into_iter().sum());
+    }
+
+    fn change_totals(&mut self, client: ClientId, change: impl FnOnce(&mut Totals)) {
+        let mut totals = self.state.ledger.totals.get(&client).copied().unwrap_or_default();
+        change(&mut totals);
+        if totals.credited.0 > 0 {
+            self.state.ledger.totals.insert(client, totals);
+            self.touched.balances.insert(client);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The balances from which prepaid jobs are paid.
+//!
+//! An award reserves money, and the bill is taken when the job ends. A submission reserves nothing, so a batch runs as
+//! far as the money goes. What a job has reserved follows from its record ([`reservation`]), and is not stored.
+//!
+//! Invariants
+//!
+//! * For each client, credited = available + reserved + spent, and none of them is negative.
+//! * Only an award, and the close of a lot, make a reservation grow.
+//! * The [`Fund`] of a lot pays for all checks that the lot can still need, so no held result waits for money.
+
+mod queries;
+mod reservation;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::{ClientId, TokenId};
+use crate::cow_map::Map;
+use crate::lots::LotId;
+use crate::matching::Class;
+use crate::{Digest, Price, Timestamp};
+
+/// Credits whose keys are remembered, so that a repeated request adds nothing.
+pub const CREDITS_MAX: usize = 4_096;
+
+/// Jobs that cannot be paid are offered again after this time, because prices may have fallen.
+pub const SHORTAGE_MS: u64 = 10_000;
+
+/// A check that contradicts its result is repeated once.
+const CHECKS_PER_RESULT: u128 = 2;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ledger {
+    pub totals: Map<ClientId, Totals>,
+    pub tokens: Map<TokenId, PrepaidToken>,
+    pub funds: Map<LotId, Fund>,
+    /// The class of a prepaid job includes its client.
+    pub shortages: Map<Class, Shortage>,
+    /// The time and the amount of recent credits, by their keys.
+    pub credits: Map<Digest, (Timestamp, Price)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub credited: Price,
+    pub spent: Price,
+    /// The sum of the client's funds.
+    pub for_checks: Price,
+}
+
+/// The terms of a token whose jobs are paid from its client's balance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrepaidToken {
+    /// For jobs that name none.
+    pub max_price: Option<Price>,
+}
+
+/// The money that is reserved for the checks of one lot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fund {
+    pub client: ClientId,
+    /// The highest `max_price` in the lot, which is the most that one check can cost.
+    pub per_check: Price,
+    pub amount: Price,
+}
+
+/// An award was not made, because it needed more than was available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shortage {
+    pub needed: Price,
+    pub at: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Balance {
+    pub credited: Price,
+    pub available: Price,
+    pub reserved: Price,
+    pub spent: Price,
+}
+
+/// The most that the checks of this many results can cost.
+pub(crate) fn cost_of_checks(results: u64, per_check: Price) -> Price {
+    Price(per_check.0.saturating_mul(CHECKS_PER_RESULT * u128::from(results)))
+}

@@ -1,0 +1,41 @@
+//! What the state says about balances.
+
+use super::{Balance, PrepaidToken, SHORTAGE_MS, Shortage};
+use crate::access::{ClientId, TokenId};
+use crate::matching::class;
+use crate::{Job, Price, State, Timestamp};
+
+impl State {
+    pub fn balance(&self, client: ClientId) -> Balance {
+        let totals = self.ledger.totals.get(&client).copied().unwrap_or_default();
+        let for_runs = self.index.prepaid.get(&client).copied().unwrap_or_default();
+        let reserved: Price = [for_runs, totals.for_checks].into_iter().sum();
+        let available = Price(totals.credited.0.saturating_sub(totals.spent.0).saturating_sub(reserved.0));
+        Balance { credited: totals.credited, available, reserved, spent: totals.spent }
+    }
+
+    /// The balances of the clients that have had credit, as long as one of their tokens is remembered.
+    pub fn balances(&self) -> impl Iterator<Item = (&str, Balance)> {
+        self.ledger
+            .totals
+            .iter()
+            .filter_map(|(client, _)| Some((self.access.client_name(*client)?, self.balance(*client))))
+    }
+
+    pub fn prepaid_token(&self, token: TokenId) -> Option<PrepaidToken> {
+        self.ledger.tokens.get(&token).copied()
+    }
+
+    /// Set if the job's balance does not cover what the last award of a like job needed.
+    pub fn shortage(&self, job: &Job) -> Option<(Shortage, Balance)> {
+        self.ledger.shortages.first()?;
+        let client = job.spec.reserves_from().filter(|_| job.needs_run() && !job.has_reserved_next_run())?;
+        let (shortage, balance) = (*self.ledger.shortages.get(&class(&job.spec))?, self.balance(client));
+        (shortage.needed > balance.available).then_some((shortage, balance))
+    }
+
+    /// Whether the job need not be offered to workers at `now`, because it cannot be paid.
+    pub fn awaits_money(&self, job: &Job, now: Timestamp) -> bool {
+        self.shortage(job).is_some_and(|(shortage, _)| now.since(shortage.at) < SHORTAGE_MS)
+    }
+}

@@ -1,0 +1,91 @@
+//! Credits, and the money for the checks of a lot. The life cycle's histories check the sums for all kinds of jobs.
+
+use super::fixture::{complete, job, register, spec, submit, worker};
+use crate::access::{AccessCommand, ClientId, Right, TokenId};
+use crate::apply::Position;
+use crate::check::Check;
+use crate::command::Reply;
+use crate::extension::JobExtension;
+use crate::feature_level::BILLS;
+use crate::lots::LotCommand;
+use crate::{Applied, Command, Digest, JobId, JobState, LogEntry, Price, State, fixtures, invariants};
+
+const TRUSTED: u8 = 1;
+const STRANGER: u8 = 2;
+
+fn apply(state: &mut State, command: Command) -> Reply {
+    let position = Position { index: state.applied() + 1, term: 1 };
+    let reply = state.apply(position, &LogEntry { at: state.now(), commands: vec![command] }).remove(0);
+    invariants::check(state);
+    reply
+}
+
+fn cluster() -> State {
+    let access = [fixtures::create_token(TokenId([1; 8]), Right::Submit), AccessCommand::TrustWorker(worker(TRUSTED))];
+    let levels = (2..=BILLS).map(|to| Command::RaiseLevel { to });
+    let mut state = State::default();
+    for command in levels.chain(access.map(Command::Access)).chain([TRUSTED, STRANGER].map(|n| register(worker(n), 8)))
+    {
+        apply(&mut state, command).unwrap();
+    }
+    state
+}
+
+fn credit(state: &mut State, client: &str, amount: u128, key: u8) -> Reply {
+    let command = AccessCommand::Credit { client: client.into(), amount: Price(amount), key: Digest([key; 32]) };
+    apply(state, Command::Access(command))
+}
+
+/// Available, reserved and spent.
+fn amounts(state: &State) -> [u128; 3] {
+    let balance = state.balance(ClientId::of("alice"));
+    [balance.available.0, balance.reserved.0, balance.spent.0]
+}
+
+fn assign(state: &mut State, job: JobId, to: u8, price: u128) -> Applied {
+    let (worker, price) = (worker(to), Price(price));
+    apply(state, Command::Assign { job, attempt: 1, worker, price, lease_ms: 9_000, evidence: None }).unwrap()
+}
+
+fn run(state: &mut State, job: JobId, on: u8, price: u128, output: &[u8]) {
+    assert_ne!(assign(state, job, on, price), Applied::Unchanged);
+    apply(state, complete(job, 1, worker(on), output)).unwrap();
+}
+
+#[test]
+fn a_credit_counts_once_and_only_for_a_known_client() {
+    let mut state = cluster();
+    assert_eq!(credit(&mut state, "alice", 100, 1), Ok(Applied::Access));
+    assert_eq!(credit(&mut state, "alice", 100, 1), Ok(Applied::Unchanged));
+    for (client, amount, key) in [("alice", 7, 1), ("alic", 100, 2), ("alice", 0, 3), ("alice", u128::MAX, 4)] {
+        assert!(credit(&mut state, client, amount, key).is_err(), "{amount} for {client}");
+    }
+    assert_eq!(amounts(&super::fixture::reread(&state)), [100, 0, 0]);
+}
+
+#[test]
+fn a_lot_can_pay_for_a_check_and_its_repeat_when_nothing_else_is_left() {
+    let mut state = cluster();
+    let mut checked = spec(b"input");
+    checked.set_extension(JobExtension::Check(Check { budget_permille: 1_000, ..Check::default() }.into()));
+    checked.make_prepaid(ClientId::of("alice"), Some(Price(100)));
+    (1..=3).for_each(|n| drop(apply(&mut state, submit(job(n), checked.clone(), b"input")).unwrap()));
+    credit(&mut state, "alice", 309, 1).unwrap();
+    run(&mut state, job(1), TRUSTED, 100, b"right");
+
+    assert_eq!(assign(&mut state, job(2), STRANGER, 10), Applied::Unchanged);
+    assert_eq!(state.shortage(state.job(job(3)).unwrap()).unwrap().0.needed, Price(210));
+    credit(&mut state, "alice", 1, 2).unwrap();
+    run(&mut state, job(2), STRANGER, 10, b"right");
+    assert_eq!(amounts(&state), [0, 210, 100]);
+    assert_eq!(assign(&mut state, job(3), TRUSTED, 1), Applied::Unchanged);
+
+    apply(&mut state, Command::Lot(LotCommand::Close { lot: 1, seed: Digest::default() })).unwrap();
+    for (price, output) in [(100, &b"wrong"[..]), (60, b"right")] {
+        let check = state.lots().lot(1).unwrap().sample[0].check.unwrap();
+        assert_eq!(state.shortage(state.job(check).unwrap()), None);
+        run(&mut state, check, TRUSTED, price, output);
+    }
+    assert_eq!(state.job(job(2)).unwrap().state, JobState::Completed);
+    assert_eq!(amounts(&state), [40, 0, 270]);
+}

@@ -1,0 +1,39 @@
+//! A client whose jobs are paid from a balance that often runs out, in the seeds with strangers.
+
+use ciro_domain::access::{AccessCommand, ClientId, Right, TokenId};
+use ciro_domain::feature_level::BILLS;
+use ciro_domain::{Command, Digest, Price, fixtures};
+use rand::Rng as _;
+
+use super::world::{NODES, World};
+
+/// The client of [`fixtures::create_token`].
+pub(super) const PAYER: &str = "alice";
+
+/// The commands that add to the balance of [`PAYER`], once for each `number`.
+pub(super) fn credit(amount: u128, number: u64) -> Vec<Command> {
+    let (amount, key) = (Price(amount), Digest::of(&number.to_be_bytes()));
+    let token = fixtures::create_token(TokenId([9; 8]), Right::Submit);
+    [token, AccessCommand::Credit { client: PAYER.into(), amount, key }].map(Command::Access).into()
+}
+
+impl World {
+    /// Makes the jobs without an escrow prepaid, in half of the seeds.
+    pub(super) fn prepay_some(&mut self) {
+        if self.rng.random() {
+            return;
+        }
+        let unsettled = self.clients.wishes.iter_mut().filter(|wish| wish.submit.spec.settlement.is_none());
+        unsettled.for_each(|wish| wish.submit.spec.make_prepaid(ClientId::of(PAYER), Some(Price(100))));
+        self.after(1_000, "credit", Self::add_credit);
+    }
+
+    /// Two requests in a row often have the same key.
+    fn add_credit(&mut self) {
+        let node = self.rng.random_range(0..NODES);
+        if self.nodes[node].state.level() >= BILLS {
+            self.submit(node, None, credit(150, self.now / 2_000), |_, _| {});
+        }
+        self.after(1_000, "credit", Self::add_credit);
+    }
+}
