@@ -8,8 +8,21 @@ use ciro_domain::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 10] =
-    ["price", "hourly_part", "max_price", "owed", "owed_per_job", "paid", "amount", "cost", "start", "step"];
+const FIELDS: [&str; 13] = [
+    "price",
+    "hourly_part",
+    "max_price",
+    "owed",
+    "owed_per_job",
+    "paid",
+    "amount",
+    "cost",
+    "start",
+    "step",
+    "available",
+    "reserved",
+    "spent",
+];
 
 /// Set by the commands that show amounts, if they have a terminal.
 static CURRENCY: OnceLock<Currency> = OnceLock::new();
@@ -30,6 +43,11 @@ pub(super) fn in_text(text: &str) -> String {
         digits.parse().map_or_else(|_| word.to_owned(), |amount| show(amount, &std::io::stdout()) + rest)
     };
     text.split_inclusive(' ').map(word).collect()
+}
+
+/// The text of the reason for which a job waits. Only some reasons have no other numbers than amounts.
+pub(super) fn in_reason(reason: &str, text: &str) -> String {
+    if ["price_too_low", "balance_low"].contains(&reason) { in_text(text) } else { text.to_owned() }
 }
 
 /// The value at a dotted path for standard output, if it is an amount.

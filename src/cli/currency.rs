@@ -37,10 +37,15 @@ pub(super) async fn resolve(spec: &mut Map<String, Value>, client: &Client) -> R
             }
             continue;
         };
-        let units = amount.resolve(fetch(client).await?.as_ref());
-        *value = units.map_err(|problem| Failure::usage(format!("{field}: {problem}")))?.to_string().into();
+        *value = units(field, &amount, client).await?.into();
     }
     Ok(())
+}
+
+/// An amount in the token's smallest unit, as the API takes it. `name` is for errors.
+pub(super) async fn units(name: &str, amount: &Amount, client: &Client) -> Result<String, Failure> {
+    let units = amount.resolve(fetch(client).await?.as_ref());
+    Ok(units.map_err(|problem| Failure::usage(format!("{name}: {problem}")))?.to_string())
 }
 
 async fn fetch(client: &Client) -> Result<Option<Currency>, Failure> {

@@ -71,7 +71,7 @@ fn table(title: &str, items: &[Value], columns: &[(&str, &str)]) -> Result<(), F
 
 pub(super) fn reason(answer: &Value) -> String {
     let detail = sentence(&indented(answer["detail"].as_str().unwrap_or_default()));
-    if answer["reason"] == "price_too_low" { amounts::in_text(&detail) } else { detail }
+    amounts::in_reason(answer["reason"].as_str().unwrap_or_default(), &detail)
 }
 
 fn sentences(answer: &Value) -> Vec<String> {

@@ -11,6 +11,7 @@ mod audit;
 mod award;
 mod backup;
 mod backup_file;
+mod balance;
 mod bill;
 mod bill_by_worker;
 mod call;
@@ -273,6 +274,9 @@ enum Command {
     /// Tokens: who may use the API, and for what
     #[command(subcommand)]
     Token(token::Command),
+    /// The balances from which the jobs of prepaid tokens are paid
+    #[command(subcommand)]
+    Balance(balance::Command),
     /// Whether the API requires tokens, and what jobs from Kafka may do
     #[command(subcommand)]
     Access(access::Command),
@@ -368,6 +372,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::History(command) => block_on(history::run(command, &remote)),
         Command::Metrics(args) => block_on(series::run(&args, &remote)),
         Command::Token(command) => block_on(token::run(command, &remote)),
+        Command::Balance(command) => block_on(balance::run(command, &remote)),
         Command::Access(command) => block_on(access::run(command, &remote)),
         Command::Audit(args) => block_on(audit::run(&args, &remote)),
         Command::Login(args) => block_on(login::login(&args, &remote)),

@@ -1,6 +1,7 @@
 //! `token …`: create, list, rotate and revoke tokens.
 
 use ciro_base::text_input::parse_duration;
+use ciro_domain::currency::Amount;
 use serde_json::{Value, json};
 
 use super::client::{Call, Client, fresh, segment};
@@ -8,7 +9,7 @@ use super::error::{Failure, Kind};
 use super::members::{rows, seconds};
 use super::output::say;
 use super::suggested::Suggested;
-use super::{Remote, output};
+use super::{Remote, currency, output};
 
 const RIGHTS: &[&str] = &["metrics", "read", "operate", "admin", "submit", "spend"];
 
@@ -83,6 +84,12 @@ pub struct CreateArgs {
     /// All jobs of the token run only on trusted workers
     #[arg(long)]
     only_trusted: bool,
+    /// All jobs of the token are paid from its client's balance
+    #[arg(long)]
+    prepaid: bool,
+    /// With --prepaid: the highest price of jobs that name none, such as 0.5STRK
+    #[arg(long, value_name = "AMOUNT", requires = "prepaid")]
+    max_price: Option<Amount>,
 }
 
 /// Parses a duration to seconds. 0 stands for `never`.
@@ -104,9 +111,15 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
                 "name": args.name, "rights": args.can, "client": args.client, "accounts": args.charge,
                 "rate": args.rate, "ttl_secs": args.expires,
             });
-            // Nodes of earlier versions refuse the field.
+            // Nodes of earlier versions refuse these fields.
             if args.only_trusted {
                 body["only_trusted"] = true.into();
+            }
+            if args.prepaid {
+                body["prepaid"] = true.into();
+            }
+            if let Some(amount) = &args.max_price {
+                body["max_price"] = currency::units("--max-price", amount, &client).await?.into();
             }
             issue(&client, &Call::post("/tokens").body(body), remote).await
         }

@@ -86,7 +86,7 @@ pub(super) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infal
             && !STATES.contains(&reason)
             && said != detail
         {
-            let shown = if reason == "price_too_low" { super::amounts::in_text(detail) } else { detail.to_owned() };
+            let shown = super::amounts::in_reason(reason, detail);
             say(&format!("job {id} waits: {}", printable(&shown)));
             detail.clone_into(&mut said);
         }

@@ -19,6 +19,7 @@ mod harness;
 mod access;
 mod archive;
 mod backup;
+mod balances;
 mod callbacks;
 #[cfg(feature = "chain")]
 mod chain;
