@@ -16,6 +16,7 @@ import ciro
 
 # The fields of answers that the package reads, by schema.
 READ = {
+    "Balance": ["client", "available", "reserved", "spent"],
     "BatchAnswer": ["results", "applied_index"],
     "BatchItem": ["index", "status", "job", "id", "state", "problem"],
     "Checkpoint": ["sha256", "size"],

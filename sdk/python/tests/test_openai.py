@@ -14,7 +14,7 @@ import pytest
 from conftest import ROOT, running, until
 from model_server import MODEL, ModelServer
 
-from ciro import ApiError, JobFailed
+from ciro import ApiError, Balance, Client, JobFailed
 
 
 @pytest.fixture(scope="module")
@@ -220,3 +220,17 @@ def test_a_lost_worker_ends_its_stream_with_an_error_and_is_not_paid(client, dev
             list(stream)
     assert job.wait() != "completed" and (job.info()["attempt"], job.info()["owed"]) == (1, "0")
     devnet("resume")
+
+
+def test_an_empty_balance_is_a_used_up_quota(client, devnet):
+    name = os.urandom(4).hex()
+    with connect(devnet, "--client", name, "--prepaid", "--max-price", "50") as prepaid:
+        with pytest.raises(openai.RateLimitError) as refusal:
+            chat(prepaid, "hello")
+        assert (refusal.value.code, refusal.value.type) == ("insufficient_quota", "insufficient_quota")
+
+        devnet.administer("balance", "credit", name, "20")
+        assert chat(prepaid, "hello").choices
+        with Client(devnet.urls(), token=prepaid.api_key) as own:
+            balance = own.balance()
+        assert balance == Balance(client=name, available=13, reserved=0, spent=7)

@@ -1,5 +1,6 @@
 """A client for ciro-coordinator. `Client` blocks; `AsyncClient` is the same for asyncio."""
 
+from ._balance import Balance
 from ._blocking import Client, Job, Jobs, Result
 from ._client import AsyncClient
 from ._errors import ApiError, CiroError, JobFailed, RemoteError, SubmissionRefused, Unreachable, VerificationError
@@ -20,6 +21,7 @@ __all__ = [
     "AsyncJob",
     "AsyncJobs",
     "AsyncResult",
+    "Balance",
     "Call",
     "Calls",
     "CiroError",

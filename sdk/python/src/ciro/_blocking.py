@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from typing_extensions import Self, Unpack
 
+from ._balance import Balance
 from ._client import AsyncClient, naming_the_job
 from ._errors import CiroError, JobFailed
 from ._functions.function import P, R
@@ -110,6 +111,10 @@ class Client:
     def job(self, job_id: str) -> "Job":
         """A job that was submitted before, by any program."""
         return Job(self, self._twin.job(job_id))
+
+    def balance(self, client: str | None = None) -> Balance:
+        """What a client has for its prepaid jobs; by default the client of the token."""
+        return self._loop.run(self._twin.balance(client))
 
     def function(self, **options: Unpack[FunctionOptions]) -> "Callable[[Callable[P, R]], Function[P, R]]":
         """A decorator that gives a function the methods `remote`, `submit` and `map`."""

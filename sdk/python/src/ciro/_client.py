@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from typing_extensions import Self, Unpack
 
+from ._balance import Balance, read_balance
 from ._ends import Ends
 from ._errors import JobFailed, Unreachable
 from ._functions.function import AsyncFunction, P, R
@@ -51,6 +52,10 @@ class AsyncClient:
     def job(self, job_id: str) -> AsyncJob:
         """A job that was submitted before, by any program."""
         return AsyncJob(self._transport, self._ends, job_id)
+
+    async def balance(self, client: str | None = None) -> Balance:
+        """What a client has for its prepaid jobs; by default the client of the token."""
+        return await read_balance(self._transport, client)
 
     def function(self, **options: Unpack[FunctionOptions]) -> Callable[[Callable[P, R]], AsyncFunction[P, R]]:
         """A decorator that gives a function the methods `remote`, `submit` and `map`."""
