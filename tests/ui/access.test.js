@@ -125,3 +125,16 @@ test("the page works behind a path and a host name, in ten tabs, and without its
   const foreign = await fetch(`${cluster.nodes[0].url}/status`, { headers: { origin: "http://other.test" } });
   assert.equal(foreign.headers.get("access-control-allow-origin"), null);
 });
+
+test("a client with a prepaid token sees its balance, and that its jobs wait for more", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0, settings: settings() });
+  await cluster.addWorker({ price: 100 });
+  const { secret } = await cluster.call("/tokens", { name: "lab", rights: ["submit"], prepaid: true, max_price: "500" });
+  await cluster.call("/balances/credit", { client: "lab", amount: "130" });
+  await cluster.run("sha256", "", {}, { token: secret });
+  await cluster.submit("sha256", "", {}, { token: secret });
+  const page = await (await openBrowser(story, cluster))();
+  await logIn(page, secret);
+  await sees(page.getByRole("row", { name: "lab" }), /30\s*0\s*100/);
+  await follow(page, "1 job of type sha256: the balance is too low");
+});

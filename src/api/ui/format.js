@@ -112,6 +112,7 @@ const REASONS = {
   in_auction: "waits for a free worker",
   price_too_low: "the price is too low",
   awaits_cheaper_worker: "waits for a cheaper worker",
+  balance_low: "the balance is too low",
   awaits_jobs: "waits for other jobs",
   awaits_chain: "waits for its registration on chain",
   awaits_check: "its result waits for a check",
@@ -125,7 +126,7 @@ export const reason = (code) => REASONS[code] ?? words(code);
  * Whether jobs that wait for this reason need a person.
  * @param {string} code
  */
-export const isStuck = (code) => ["no_workers", "no_worker_fits", "price_too_low"].includes(code);
+export const isStuck = (code) => ["no_workers", "no_worker_fits", "price_too_low", "balance_low"].includes(code);
 
 /**
  * Rows as CSV. A spreadsheet would run a text that begins like a formula, so such a text gets a leading apostrophe.

@@ -139,10 +139,11 @@ function summary({ error, state, kept_by }, why, { progress, progress_message })
   const shown = ["completed", "cancelled"].includes(state) ? null : error;
   // The error follows in its own box.
   const detail = shown?.detail ? why.detail.replace(`: ${shown.detail} (${shown.code})`, "") : why.detail;
+  const isAboutAmounts = ["price_too_low", "balance_low"].includes(why.reason);
   return h(
     state === "failed" ? "section.card.alarm" : "section.card",
     {},
-    h("p.lead", {}, foreign(sentence(withShortIds(why.reason === "price_too_low" ? withAmounts(detail) : detail)))),
+    h("p.lead", {}, foreign(sentence(withShortIds(isAboutAmounts ? withAmounts(detail) : detail)))),
     state === "running" &&
       progress != null &&
       h("p", {}, h("progress", { value: progress, "aria-label": "Progress" }), " ", foreign(progress_message)),

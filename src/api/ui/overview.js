@@ -1,11 +1,12 @@
 // The overview: what needs a person, the numbers of jobs, the last day in charts, and the last failures.
 
+import { amount } from "./amounts.js";
 import { can, get, optional, orNull } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { ago, count, dated, duration, isStuck, reason, several, withShortIds } from "./format.js";
 import { JOB_COLUMNS, endedJobs, failureOf, groupAddress } from "./jobs.js";
-import { address, card, heading, link, note, state, table, tabs } from "./parts.js";
+import { address, card, foreign, heading, link, note, state, table, tabs } from "./parts.js";
 
 const SERIES =
   "jobs_completed_total,jobs_failed_total,jobs_pending,jobs_running,job_wait_p50_seconds,job_wait_p95_seconds,raft_term";
@@ -23,6 +24,14 @@ const PAGE_OF_COMPONENT = {
   database: "#/connections",
 };
 
+/** @type {Column<Api["Balance"]>[]} */
+const BALANCES = [
+  { name: "Client", cell: ({ client }) => link(address("jobs", { tab: "all", client }), foreign(client)) },
+  { name: "Available", kind: "number", cell: ({ available }) => amount(available) },
+  { name: "Reserved", kind: "number", cell: ({ reserved }) => amount(reserved) },
+  { name: "Spent", kind: "number", cell: ({ spent }) => amount(spent) },
+];
+
 /**
  * @param {Context} context
  * @returns {Page}
@@ -30,21 +39,24 @@ const PAGE_OF_COMPONENT = {
 export function overviewPage({ query }) {
   const range = Object.hasOwn(RANGES, query.range) ? query.range : "day";
   async function load() {
-    const [status, health, summary, failed] = await Promise.all([
+    const [status, health, summary, failed, prepaid] = await Promise.all([
       get("/status"),
       get("/health"),
       get("/jobs/summary"),
       endedJobs({ state: "failed" }, 10),
+      optional(get("/balances")),
     ]);
     const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, RANGES[range]) / POINTS));
     const from = new Date(Date.parse(status.started_at) + (status.uptime_secs - RANGES[range]) * 1000).toISOString();
     const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from }))) : null;
     const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
-    const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Price"].includes(name));
+    const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Owed"].includes(name));
+    const balances = orNull(prepaid)?.balances ?? [];
     return () => [
       heading("Overview"),
       tiles(can("read") ? status.jobs : summary.counts, can("read") ? status.workers : null),
       attention(health, summary),
+      balances.length > 0 && card("Balances", table(BALANCES, balances, { key: (balance) => balance.client })),
       series &&
         tabs(
           "Range of the charts",

@@ -22,7 +22,7 @@ import {
 } from "./parts.js";
 import { place, slots, trust, types } from "./workers.js";
 
-const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Price"].includes(name));
+const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Owed"].includes(name));
 
 /**
  * @param {Context} context
