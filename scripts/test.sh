@@ -269,7 +269,7 @@ demo_on() {
 tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' && env_survives_the_leader || return
-  for guide in jobs trust files workers earn kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
+  for guide in jobs trust budgets files workers earn kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
   as_documented docs/guides/pipelines.md Pipelines && tutorial_works && dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }
