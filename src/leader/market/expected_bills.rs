@@ -14,7 +14,7 @@ use ciro_domain::auction::{self, Bid, Bidder};
 use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{Job, JobId, Price, Timestamp, WorkerId};
 
-use super::going_price::{Group, LeftOut, Reference};
+use super::going_price::{Group, LeftOut, Reference, Seller};
 use super::likeness::Key;
 use super::price_memory::Terms;
 use super::round::Round;
@@ -86,12 +86,14 @@ fn keep_better(round: &Round, job: &Job, bids: &mut Vec<Appraised>, rooms: &mut 
 }
 
 impl Appraised {
-    /// Whether its bill is higher, by more than its price shows, although its worker is no faster.
+    /// Whether its bill can be higher, by more than its price shows, although it is never lower and its worker no faster.
     fn only_looks_better(&self, other: &Self) -> bool {
         let (price, others_price) = (self.bid.price.0 as f64, other.bid.price.0 as f64);
         let is_hidden =
             |(bill, others): (&f64, &f64)| *bill > MARGIN * others && bill * others_price > MARGIN * others * price;
-        self.slowness * MARGIN >= other.slowness && self.bills.iter().zip(&other.bills).all(is_hidden)
+        let both = || self.bills.iter().zip(&other.bills);
+        let is_never_lower = both().all(|(bill, others)| bill * MARGIN >= *others);
+        self.slowness * MARGIN >= other.slowness && is_never_lower && both().any(is_hidden)
     }
 }
 
@@ -113,15 +115,20 @@ impl<'a> Market<'a> {
         Appraised { bills: self.shares.iter().map(|share| terms.bill(share * slowness)).collect(), bid, slowness }
     }
 
-    /// The going price that a bid exceeds by more than the job's factor, and the bid's bill for the same run time. A
-    /// worker that sets one of the going prices exceeds none, or the job could wait for nobody.
+    /// The going price that a bid exceeds by more than the job's factor, and the bid's bill for the same run time. If
+    /// each worker that sets one of the going prices exceeds another, none of them does, or the job could wait for nobody.
     fn exceeded(&self, job: &Job, it: &Appraised) -> Option<(Reference, f64)> {
         let factor = f64::from(self.group.factor_permille(job, self.at)?) / 1_000.0;
-        if self.references.iter().any(|reference| reference.worker == it.bid.worker) {
-            return None;
-        }
-        let mut both = self.references.iter().copied().zip(it.bills.iter().copied());
-        both.find(|(reference, bill)| *bill > reference.bill * factor)
+        let is_above = |(reference, bill): &(Reference, f64)| *bill > reference.bill * factor;
+        let found = self.references.iter().copied().zip(it.bills.iter().copied()).find(is_above)?;
+        let is_within = |seller: &Seller| {
+            let bills = self.shares.iter().map(|share| seller.terms.bill(share * seller.slowness));
+            !self.references.iter().copied().zip(bills).any(|both| is_above(&both))
+        };
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.references.iter().map(|it| it.worker).partition(|id| *id == it.bid.worker);
+        let has_better = others.iter().filter_map(|id| self.group.sellers.get(id)).any(is_within);
+        (own.is_empty() || has_better).then_some(found)
     }
 
     /// `None` if no bid is too dear.

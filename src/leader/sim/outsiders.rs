@@ -31,10 +31,11 @@ struct Conduct {
     price_percent: u128,
     time_percent: u64,
     fails: bool,
+    charges_time_used: bool,
 }
 
 impl Conduct {
-    const HONEST: Self = Self { price_percent: 100, time_percent: 100, fails: false };
+    const HONEST: Self = Self { price_percent: 100, time_percent: 100, fails: false, charges_time_used: true };
     const BROKEN: Self = Self { time_percent: 0, fails: true, ..Self::HONEST };
     const BROKEN_LATE: Self = Self { time_percent: 2_000, ..Self::BROKEN };
     const SLEEPING: Self = Self { time_percent: 2_500, ..Self::HONEST };
@@ -178,7 +179,11 @@ impl Cluster {
 impl Hand {
     fn bidder(&self) -> Bidder<'_> {
         let price = self.conduct.per_hour();
-        Bidder { identity: &self.identity, price, hourly_part: price }
+        Bidder {
+            identity: &self.identity,
+            price,
+            hourly_part: if self.conduct.charges_time_used { price } else { Price(0) },
+        }
     }
 }
 

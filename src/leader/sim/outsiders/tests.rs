@@ -32,6 +32,13 @@ fn a_job_pays_for_its_time_and_not_for_its_timeout() {
 }
 
 #[test]
+fn a_bid_for_the_whole_timeout_loses_before_the_time_of_the_jobs_is_known() {
+    for price_percent in [95, 100] {
+        assert_eq!(beside(Conduct { price_percent, charges_time_used: false, ..Conduct::HONEST }).run(plain).won, 0);
+    }
+}
+
+#[test]
 fn a_hundred_times_the_price_wins_nothing_until_the_others_leave() {
     assert_eq!(beside(Conduct::EXPENSIVE).run(plain).won, 0);
 
