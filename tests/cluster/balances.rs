@@ -59,6 +59,7 @@ async fn a_batch_stops_at_the_end_of_the_money_and_a_new_leader_continues_after_
 async fn a_prepaid_token_gets_no_work_for_nothing_and_sees_no_other_balance() {
     let mut cluster = Cluster::start(1, 0).await;
     cluster.trusted(2, &config(10, "grep .")).await;
+    cluster.client.set_token(&cluster.create_token(0, "lab", "submit"));
     let free = cluster.run_batch("free", 1, json!({"max_price": "50"})).await.remove(0);
     cluster.submit_batch("failed", 1, json!({"payload": "", "retry": {"max_attempts": 1}})).await;
     let failed = cluster.until_ended("failed", secs(60)).await.remove(0);
@@ -70,8 +71,8 @@ async fn a_prepaid_token_gets_no_work_for_nothing_and_sees_no_other_balance() {
     cluster.use_prepaid_token(&[]);
     assert!(cluster.cli_fails(0, &["job", "submit", "--type", "work", "--payload", "x"]).contains("max_price"));
     assert!(cluster.cli_fails(0, &["job", "retry", failed["id"].as_str().unwrap()]).contains("prepaid"));
-    let path = format!("/jobs/{}/rerun", free["id"].as_str().unwrap());
-    assert_eq!(cluster.client.post(0, &path, "key", &json!({})).await.unwrap().body["prepaid"], true);
+    cluster.cli(0, &["job", "rerun", "--worker", free["worker_id"].as_str().unwrap()]);
+    assert_eq!(cluster.list("tag=rerun").await[0]["prepaid"], true);
     assert!(cluster.cli_fails(0, &["balance", "credit", "lab", "7"]).contains("admin"));
     assert!(cluster.cli_fails(0, &["balance", "show", "ops"]).contains("not known"));
     assert_eq!((cluster.read("/balances").await, cluster.amounts()), (json!({"balances": []}), [0; 3]));

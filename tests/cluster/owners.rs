@@ -195,7 +195,9 @@ async fn setup_proposes_the_prices_of_others_and_writes_nothing_after_a_wrong_an
     assert!(written.contains(home.path().join("data").to_str().unwrap()), "{written}");
     let id = cluster.strangers(1, &written).await.remove(0);
     assert_eq!(cluster.read(&format!("/workers/{id}")).await["name"], "Zoë's \"PC\"");
-    assert_eq!(cluster.run_batch("first", 1, json!({"type": "sha256", "timeout_secs": 60})).await[0]["owed"], "120");
+    let job = cluster.run_batch("first", 1, json!({"type": "sha256", "timeout_secs": 60})).await.remove(0);
+    assert_eq!((&job["price"], &job["hourly_part"]), (&json!("120"), &json!("120")));
+    assert_eq!(job["owed"], job["used_ms"].as_u64().unwrap().div_ceil(500).to_string());
     run(&mut cluster.as_owner(1, &["stop"]));
     cluster.workers[1].process.take().unwrap().wait(secs(30)).await;
 }

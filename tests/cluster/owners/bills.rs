@@ -30,7 +30,7 @@ async fn a_completed_job_pays_its_time_unless_the_worker_has_an_earlier_configur
     assert_eq!((amount(&job, "price"), amount(&job, "owed")), (3_600_050, 50 + used_ms));
     assert!(cluster.verified(&job).await.contains(&(50 + used_ms).to_string()));
     cluster.cli(0, &["job", "verify-award", job["id"].as_str().unwrap()]);
-    cluster.run_batch("public", 1, json!({"max_price_factor": 1, "policy": "lowest_cost"})).await;
+    cluster.run_batch("public", 1, json!({})).await;
     let status = cluster.until_status(1, "a going price", |it| it["market"]["going_prices"]["work"].is_string()).await;
     assert!(amount(&status["market"]["going_prices"], "work") < 100_000, "{status}");
 
@@ -51,7 +51,8 @@ async fn a_broken_worker_fails_no_metered_job_earns_nothing_and_learns_why() {
     assert_eq!(cluster.until_cause(0, "keeps_failing").await["takes_jobs"], true);
 
     cluster.client.set_token(&cluster.create_token(0, "another", "submit"));
-    let fields = json!({"metered": true, "exit_is_final": true, "requirements": {"workers": {"only": [broken]}}});
+    let fields =
+        json!({"metered": true, "retry": {"exit_is_final": true}, "requirements": {"workers": {"only": [broken]}}});
     cluster.submit_batch("final", 1, fields).await;
     let job = cluster.until_ended("final", secs(60)).await.remove(0);
     assert!(job["state"] == "failed" && job["attempt"] == 1 && amount(&job, "owed") > 0, "{job}");
