@@ -129,7 +129,12 @@ test("the page works behind a path and a host name, in ten tabs, and without its
 test("a client with a prepaid token sees its balance, and that its jobs wait for more", async (story) => {
   const cluster = await Cluster.start(story, { workers: 0, settings: settings() });
   await cluster.addWorker({ price: 100 });
-  const { secret } = await cluster.call("/tokens", { name: "lab", rights: ["submit"], prepaid: true, max_price: "500" });
+  const { secret } = await cluster.call("/tokens", {
+    name: "lab",
+    rights: ["submit"],
+    prepaid: true,
+    max_price: "500",
+  });
   await cluster.call("/balances/credit", { client: "lab", amount: "130" });
   await cluster.run("sha256", "", {}, { token: secret });
   await cluster.submit("sha256", "", {}, { token: secret });
