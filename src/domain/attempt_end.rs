@@ -175,9 +175,11 @@ fn is_repeated(job: &Job, run: &Run, error: &JobError, used_ms: u64, facts: &Fac
 }
 
 impl Job {
-    /// Whether a metered job still has its one repeat after an early failure. A new checkpoint gives it another.
+    /// Whether a metered job still has its one repeat after an early failure. A run that has saved more than
+    /// [`EARLY_MS`] of work gives it another. Any checkpoint would not do, because a failing run stores one too.
     pub fn may_repeat_early_failure(&self) -> bool {
-        let saved = self.spec.checkpoints().last().map_or(0, |checkpoint| checkpoint.attempt);
+        let worked = self.paid_runs().iter().rfind(|paid| paid.used_ms >= EARLY_MS.into());
+        let saved = worked.map_or(0, |paid| paid.run.attempt);
         let mut lines = self.history.iter().rev().take_while(|line| line.cause != Cause::Reopened);
         let was_repeated = lines.any(|line| line.cause == Cause::Failed && line.attempt >= saved);
         !was_repeated && !self.spec.is_streamed() && self.failures.saturating_add(1) < self.failures_max()

@@ -26,12 +26,14 @@ def saved(job):
 
 @pytest.mark.parametrize(("end", "code"), [("exit 3", "exit_code"), ("sleep 600", "timeout")])
 def test_a_failure_keeps_the_outputs_and_a_retry_continues(script, end, code):
-    job = script(f"echo step >>$OUT/steps; [ $(wc -l <$OUT/steps) = 2 ] || {end}", save_every="10m", timeout_secs=5)
+    text = f"echo step >>$OUT/steps; [ $(wc -l <$OUT/steps) = 3 ] || {end}"
+    job = script(text, save_every="10m", timeout_secs=5)
     with pytest.raises(JobFailed, match=code):
         job.result()
-    assert saved(job) == {"steps": "step\n"} and job.info()["attempt"] == 1
+    # Another worker has repeated the early failure once.
+    assert saved(job) == {"steps": "step\n" * 2} and job.info()["attempt"] == 2
     job.retry()
-    assert (job.result().extract("result") / "steps").read_text() == "step\nstep\n"
+    assert (job.result().extract("result") / "steps").read_text() == "step\n" * 3
 
 
 def test_what_a_program_saves_when_it_is_cancelled_starts_another_job(script):
@@ -64,9 +66,8 @@ def test_nothing_is_saved_of_a_job_that_was_killed_while_it_wrote(script):
 def test_the_command_line_fetches_a_checkpoint_and_continues_with_the_same_files(cli):
     Path("word").write_text("first\n")
     Path("job.sh").write_text('cat "$1/word" >>"$2/words"; grep -q second "$2/words"')
-    job = cli(
-        "job", "submit", "-t", "dir", "job.sh", "--attach", "word", "--trusted", "--save-every", "1h"
-    ).stdout.strip()
+    options = ["--attach", "word", "--trusted", "--save-every", "1h", "--max-attempts", "1"]
+    job = cli("job", "submit", "-t", "dir", "job.sh", *options).stdout.strip()
     cli("job", "wait", job, code=5)
     cli("job", "result", job, "--saved", "--output-dir", "now")
     assert Path("now/words").read_text() == "first\n"
