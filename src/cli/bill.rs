@@ -88,7 +88,7 @@ fn owed(job: &Value) -> Option<Price> {
     amount(&job["owed"]).or_else(|| amount(&job["price"]).filter(|_| job["state"] == "completed"))
 }
 
-/// What a job owes, if it has a bill.
+/// The amount that a job owes, if it has a bill.
 pub(super) fn billed(job: &Value) -> Option<Price> {
     owed(job).filter(|owed| owed.0 > 0 || job["state"] == "completed")
 }

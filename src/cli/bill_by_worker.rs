@@ -74,7 +74,7 @@ async fn paid_attempts(job: &Value, client: &Client) -> Result<Value, Failure> {
     }
 }
 
-/// What a job with a bill owes to each of its workers. Nodes of version 0.3.0 have no `shares`.
+/// The amount that a billed job owes to each of its workers. Nodes of version 0.3.0 have no `shares`.
 fn shares(job: &Value, paid_attempts: &Value) -> BTreeMap<String, Price> {
     let Some(lines) = [&job["shares"], paid_attempts, &job["runs"]].into_iter().find_map(Value::as_array) else {
         return job["worker_id"].as_str().map(str::to_owned).zip(billed(job)).into_iter().collect();

@@ -405,7 +405,7 @@ fn payment(receipt: &Value) -> Result<String, String> {
     Ok(format!("{price} in total: each worker whose result counts gets {rule}"))
 }
 
-/// What a job that is not metered owes for a result that counts.
+/// The amount that a job that is not metered owes for a result that counts.
 fn due_for_result(receipt: &Value, run: &Value) -> Result<Price, String> {
     let bid: Price = stated(&run["award"], "price")?;
     let Some(part) = hourly_part(receipt, &run["award"])? else { return Ok(bid) };

@@ -1,4 +1,4 @@
-//! What clients see of a job's bill besides its total: the share of each worker, and time that was paid but not used.
+//! The parts of a job's bill besides its total: the share of each worker, and time that was paid but not used.
 
 use ciro_domain::bill::{Basis, Line};
 use ciro_domain::{Job, JobState, Price, State, WorkerId};
@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 /// Clients warn of a job that has paid for at least this many times its run time.
 const WARNING_FACTOR: u64 = 10;
 
-/// What a job owes to one worker.
+/// The amount that a job owes to one worker.
 #[derive(Serialize, ToSchema)]
 #[schema(as = BillShare)]
 pub struct ShareBody {

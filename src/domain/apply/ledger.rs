@@ -49,7 +49,7 @@ impl Applier<'_> {
         Ok(true)
     }
 
-    /// What an award needs of the job's balance, if that is more than is available.
+    /// The amount that an award needs of the job's balance, if that is more than is available.
     pub(super) fn unpayable(&self, job: &Job, worker: &Worker, price: Price) -> Option<Price> {
         let client = job.spec.reserves_from()?;
         let batch = job.spec.checking().and_then(|checking| self.state.lots.batch(checking.batch));
