@@ -23,7 +23,7 @@ usage() {
   cat <<TEXT
 scripts/starknet.sh — one starknet-devnet $VERSION on this machine
 
-  scripts/starknet.sh fetch [--gently]    only build the node: 40 to 90 minutes of CPU time, once; not needed if
+  scripts/starknet.sh fetch [--gently]    only build the node: about 30 minutes of CPU time, once; not needed if
                                           starknet-devnet $VERSION is on the PATH
   scripts/starknet.sh program             print the path of the node's program
   scripts/starknet.sh start [OPTIONS] [MORE OF STARKNET-DEVNET'S OWN OPTIONS]
@@ -75,8 +75,9 @@ progress() {
 # Builds in a directory of its own, because 2.5 GB of files are not needed afterwards.
 build() {
   local began=$SECONDS status=0 pid
-  step "building starknet-devnet $VERSION into $HOME_DIR (40 to 90 minutes of CPU time, half of that on two cores, once)"
+  step "building starknet-devnet $VERSION into $HOME_DIR (about 30 minutes of CPU time, half of that on two cores, once)"
   : >"$BUILD_LOG"
+  profile >"$HOME_DIR.toml"
   (cd "$(cache_dir)" && exec setsid bash -c "$(declare -f with_niceness build_command); build_command \"\$@\"" _ \
     "$1" "$VERSION" "$HOME_DIR" "$TARGET") >>"$BUILD_LOG" 2>&1 </dev/null 8>&- &
   pid=$!
@@ -97,7 +98,18 @@ build_command() { # GENTLY VERSION ROOT TARGET
     command -v chrt >/dev/null 2>&1 && how+=(chrt -i 0)
   fi
   unset CARGO_BUILD_TARGET CARGO_ENCODED_RUSTFLAGS RUSTFLAGS
-  "${how[@]}" cargo install starknet-devnet --version "$2" --locked --root "$3" --target-dir "$4"
+  "${how[@]}" cargo install starknet-devnet --version "$2" --locked --root "$3" --target-dir "$4" --config "$3.toml"
+}
+
+# Most crates belong to a Cairo compiler and an Ethereum client, which the node does not run here. Optimising only
+# those that execute, hash and declare takes a third of the time.
+profile() {
+  printf '[profile.release]\nopt-level = 0\n[profile.release.package]\n'
+  printf '"%s".opt-level = 2\n' cairo-vm starknet-types-core lambdaworks-{math,crypto} num-{bigint,integer} \
+    starknet-rust-{crypto,curve} starknet-crypto crypto-bigint blake2 sha2 sha3 keccak serde_json hashbrown miniz_oxide \
+    flate2 libmimalloc-sys tikv-jemalloc-sys
+  printf '"%s".opt-level = 1\n' blockifier starknet_api starknet-devnet-{core,types} starknet-rust-core \
+    cairo-lang-{sierra,sierra-{ap-change,gas,to-casm,type-size},starknet-classes,casm,utils,eq-solver}@2.19.4
 }
 
 # Runs a command with this niceness, in a session of its own. The scheduler weighs sessions before the processes in
