@@ -10,12 +10,14 @@
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
 
-# Paths are seen from contracts/. The last two are for tests.
+# Paths are seen from contracts/. The last three are for tests.
 build_all() { # INTO
   build "$1" job_manager . --contract-path ciro_contracts::job_manager::JobManager \
+    && build "$1" vault . --contract-path ciro_contracts::vault::Vault \
     && build "$1" token . --contract-path ciro_contracts::token::Token \
     && build "$1" job_manager_v1 tests/job_manager_v1.cairo --single-file \
-    && build "$1" hostile_token tests/hostile_token.cairo --single-file
+    && build "$1" hostile_token tests/hostile_token.cairo --single-file \
+    && build "$1" picky_token tests/picky_token.cairo --single-file
 }
 
 build() { # INTO NAME PATH OPTIONS...

@@ -1,6 +1,7 @@
-// The contracts of ciro: the Job Manager, and a token to try it with.
+// The contracts of ciro: the Job Manager, the vault, and a token to try them with.
 mod interfaces;
 mod job_manager;
 mod records;
 mod slots;
 mod token;
+mod vault;

@@ -5,6 +5,7 @@
 
 import unittest
 
+from vault_world import VaultStory
 from world import OUR_ID, STEPS, UNIT, WORKER_ONE, Story, perform, share, spec, worker_id
 
 TOGETHER = 100
@@ -62,6 +63,24 @@ class Costs(Story):
 
     def settled(self, ident):
         return self.settle(ident, shares=[share(WORKER_ONE, 4 * UNIT)])
+
+
+class VaultCosts(VaultStory):
+    async def test_costs(self):
+        first = await self.client.does(self.token.approve(self.vault.address, 2**128), self.vault.deposit(0, 10 * UNIT))
+        many = await self.client.does(*(self.vault.deposit(client, 10 * UNIT) for client in range(1, TOGETHER + 1)))
+        alone, *ids = [keys[0] for receipt in (first, many) for _, keys, _ in receipt.events("Deposited")]
+        print(f"\n| vault | L2 gas alone | L2 gas, of 100 |\n|---|---|---|\n| `approve` and `deposit` | {first.l2_gas:,} | |")
+        one, all_ = await self.settles([(alone, UNIT)]), await self.settles([(deposit, UNIT) for deposit in ids])
+        print(f"| a charge | {one.l2_gas:,} | {all_.l2_gas // TOGETHER:,} |")
+        one = await self.settles([], [(WORKERS - 1, UNIT)])
+        all_ = await self.settles([], [(WORKERS + number, UNIT) for number in range(TOGETHER)])
+        print(f"| a payout to a new payee | {one.l2_gas:,} | {all_.l2_gas // TOGETHER:,} |")
+        notice = await self.client.does(self.vault.request_withdrawal(alone))
+        await self.gives_notice(alone)
+        print(f"| both steps of a withdrawal | {notice.l2_gas + (await self.withdraws(alone)).l2_gas:,} | |")
+        declared = await self.chain.client.get_transaction_receipt(self.chain.declarations["vault"])
+        print(f"| declaring the vault, once | {declared.execution_resources.l2_gas:,} | |")
 
 
 if __name__ == "__main__":
