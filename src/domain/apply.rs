@@ -31,6 +31,7 @@ mod membership;
 pub(super) mod retention;
 mod retry;
 mod trust;
+mod vault;
 mod votes;
 mod workers;
 
@@ -42,6 +43,7 @@ use serde::Serialize;
 
 use super::access::{ClientId, TokenId};
 use super::attempt_end::End;
+use super::chain::Felt;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
 use super::encoding::encode;
@@ -58,6 +60,7 @@ use super::matching::Class;
 use super::state::{State, name_of};
 use super::time::Timestamp;
 use super::validate;
+use super::vault::DepositKey;
 
 /// Maximum length of an error's detail and of a reason, in bytes. Longer text is cut at a character boundary.
 const DETAIL_MAX: usize = 4 << 10;
@@ -199,6 +202,12 @@ impl State {
         }
         touched.tokens.iter().for_each(|id| absorb(hash, buffer, &ledger.tokens.get(id)));
         touched.lots.iter().for_each(|id| absorb(hash, buffer, &ledger.funds.get(id)));
+        let vault = &ledger.vault;
+        if touched.vault {
+            absorb(hash, buffer, &(vault.head, vault.deposits.len(), vault.payees.len(), vault.shares.len()));
+        }
+        touched.deposits.iter().for_each(|key| absorb(hash, buffer, &(key, vault.deposits.get(key))));
+        touched.payees.iter().for_each(|address| absorb(hash, buffer, &(address, vault.payees.get(address))));
     }
 
     /// Hashes the counters, tracked transactions and items to retry. Settlements are hashed one by one, when they
@@ -265,6 +274,10 @@ struct Touched {
     accounts: BTreeSet<WorkerId>,
     balances: BTreeSet<ClientId>,
     shortages: BTreeSet<Class>,
+    /// The vault, except its deposits and payees.
+    vault: bool,
+    deposits: BTreeSet<DepositKey>,
+    payees: BTreeSet<Felt>,
 }
 
 impl Touched {
@@ -341,6 +354,7 @@ impl Applier<'_> {
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),
+            Command::Vault(command) => self.vault(command),
             Command::SetCurrency(currency) => self.set_currency(currency.as_ref()),
         }
     }

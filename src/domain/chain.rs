@@ -182,13 +182,18 @@ pub struct Transaction {
     pub nonce: u64,
     pub hash: Felt,
     pub epoch: u64,
-    /// Calls before those of the items: the check of the epoch.
+    /// Calls before those of the items: the check of the epoch, and the call of the vault.
     pub lead: Vec<Call>,
     pub items: Vec<JobStage>,
     pub bounds: Bounds,
 }
 
 impl Transaction {
+    /// Whether it sends totals to the [vault](crate::vault). Such a transaction has no items.
+    pub fn is_for_vault(&self) -> bool {
+        self.items.is_empty() && self.lead.len() > 1
+    }
+
     pub fn calls(&self) -> impl Iterator<Item = &Call> {
         self.lead.iter().chain(self.items.iter().flat_map(|item| &item.calls))
     }

@@ -195,6 +195,7 @@ pub enum Command {
         evidence: Option<PackedEvidence>,
         hourly_part: Price,
     },
+    Vault(crate::vault::VaultCommand),
 }
 
 impl From<FileCommand> for Command {

@@ -10,6 +10,7 @@ use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::membership::MembershipCommand;
+use crate::vault::VaultCommand;
 
 /// The part of the state that enters the hash after a command, besides the records that it changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
+            Self::Vault(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
             Self::Retain(_) => (FIRST, Part::Archive),
@@ -91,6 +93,10 @@ impl Command {
         Some(match self {
             Self::Access(command) => access_audit(command),
             Self::Chain(command) => return chain_audit(command),
+            Self::Vault(VaultCommand::Use(vault)) => {
+                ("vault_use", vault.map(|vault| vault.address.to_string()).unwrap_or_default())
+            }
+            Self::Vault(VaultCommand::PayNow) => ("vault_pay_now", String::new()),
             Self::UnregisterWorker { worker } => ("worker_remove", worker.to_string()),
             Self::Drain { worker } => ("worker_drain", worker.to_string()),
             Self::Resume { worker } => ("worker_resume", worker.to_string()),
@@ -129,6 +135,7 @@ impl Command {
             | Self::Lot(_)
             | Self::FailAfter { .. }
             | Self::SetCurrency(_)
+            | Self::Vault(VaultCommand::Read(_))
             | Self::Streamed { .. }
             | Self::AssignHourly { .. }
             | Self::File(_) => return None,
@@ -139,6 +146,7 @@ impl Command {
 fn chain_level(command: &ChainCommand) -> u32 {
     use ChainCommand::*;
     match command {
+        Prepare { transaction, .. } if transaction.is_for_vault() => BILLS,
         RaiseEpoch { .. } | Prepare { .. } | Skip { .. } | Landed { .. } | Lost { .. } | Close { .. } => FIRST,
         Abandon { .. } | Park { .. } | Retry { .. } | Drop { .. } | Reset { .. } => FIRST,
         EventsRead { .. } | Rewind { .. } | AcceptedL1 { .. } => FIRST,

@@ -23,6 +23,7 @@ use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
 use crate::access::ClientId;
+use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
@@ -116,6 +117,8 @@ pub enum JobExtension {
     Confirmed(Box<Confirmation>),
     /// The job is paid from this client's [balance](super::ledger).
     Prepaid(ClientId),
+    /// A deposit in the [vault](super::vault) pays for the job. The payout addresses of its workers at their awards.
+    Payees(Box<[(WorkerId, Felt)]>),
 }
 
 /// Who adds an extension to a job.
@@ -168,6 +171,7 @@ impl JobExtension {
             Self::MaxPriceFactor(_) => ("max_price_factor", BILLS, Client),
             Self::HourlyParts(_) | Self::Confirmed(_) => ("metered", BILLS, Apply),
             Self::Prepaid(_) => ("prepaid", BILLS, Node),
+            Self::Payees(_) => ("prepaid", BILLS, Apply),
         }
     }
 
@@ -207,6 +211,7 @@ impl JobExtension {
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
+            Self::Payees(_) => 0,
         }
     }
 }

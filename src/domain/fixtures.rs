@@ -11,6 +11,9 @@ use super::score::Policy;
 use super::state::{Limits, State};
 use super::time::Timestamp;
 use super::worker::{Capabilities, Location};
+use crate::Price;
+use crate::chain::Felt;
+use crate::vault::{Contents, Terms, VaultId};
 
 /// The input of [`spec`].
 pub const INPUT: &[u8] = b"in";
@@ -45,6 +48,25 @@ pub fn spec() -> JobSpec {
         settlement: None,
         extensions: Default::default(),
     }
+}
+
+/// An empty vault with a fee of 10 %, whose payees are paid from 100 on, every second.
+pub fn vault() -> Contents {
+    let terms = Terms {
+        token: Felt::from(7u64),
+        notice_secs: 1_000,
+        min_deposit: Price(1),
+        fee_bps: 1_000,
+        fee_recipient: payee(0),
+        min_payout: Price(100),
+        payout_interval_secs: 1,
+    };
+    Contents::empty(VaultId { chain_id: Felt::from(1u64), address: Felt::from(0xfau64) }, terms)
+}
+
+/// An address that can be paid.
+pub fn payee(number: u8) -> Felt {
+    Felt::short(format!("the account of owner {number}").as_bytes()).unwrap()
 }
 
 /// Creates a token with this right, for the client `alice`. No secret fits it.

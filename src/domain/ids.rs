@@ -29,6 +29,20 @@ pub struct Digest(pub [u8; 32]);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Price(pub u128);
 
+impl Price {
+    /// Stops at the highest amount.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self(self.0.saturating_add(other.0))
+    }
+
+    /// Stops at 0.
+    #[must_use]
+    pub fn minus(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
+}
+
 /// Sums stop at the highest amount.
 impl std::iter::Sum for Price {
     fn sum<I: Iterator<Item = Self>>(amounts: I) -> Self {

@@ -5,7 +5,8 @@
 //!
 //! Invariants
 //!
-//! * For each client, credited = available + reserved + spent, and none of them is negative.
+//! * For each client, credited = available + reserved + spent, and none of them is negative. With a
+//!   [vault](crate::vault), money can also leave: see [`Balance`].
 //! * Only an award, and the close of a lot, make a reservation grow.
 //! * The [`Fund`] of a lot pays for all checks that the lot can still need, so no held result waits for money.
 
@@ -18,6 +19,7 @@ use crate::access::{ClientId, TokenId};
 use crate::cow_map::Map;
 use crate::lots::LotId;
 use crate::matching::Class;
+use crate::vault::Vault;
 use crate::{Digest, Price, Timestamp};
 
 /// Credits whose keys are remembered, so that a repeated request adds nothing.
@@ -38,6 +40,7 @@ pub(crate) struct Ledger {
     pub shortages: Map<Class, Shortage>,
     /// The time and the amount of recent credits, by their keys.
     pub credits: Map<Digest, (Timestamp, Price)>,
+    pub vault: Vault,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +49,18 @@ pub(crate) struct Totals {
     pub spent: Price,
     /// The sum of the client's funds.
     pub for_checks: Price,
+    /// The rests of deposits that are under notice, and of those that are closed.
+    pub under_notice: Price,
+    pub withdrawn: Price,
+    /// The part of `spent` from between a restore and the first reading of the vault. The chain cannot have charged that.
+    pub since_restore: Price,
+}
+
+impl Totals {
+    /// The most that the client can be charged in all.
+    pub fn held(&self) -> Price {
+        self.credited.minus(self.withdrawn)
+    }
 }
 
 /// The terms of a token whose jobs are paid from its client's balance.
@@ -71,12 +86,19 @@ pub struct Shortage {
     pub at: Timestamp,
 }
 
+/// credited + missing = available + reserved + spent + withdrawing + withdrawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Balance {
+    /// All credits, or all deposits.
     pub credited: Price,
     pub available: Price,
     pub reserved: Price,
     pub spent: Price,
+    /// In deposits under notice, and not reserved.
+    pub withdrawing: Price,
+    pub withdrawn: Price,
+    /// Spent or reserved, although its deposit is gone.
+    pub missing: Price,
 }
 
 /// The most that the checks of this many results can cost.

@@ -71,6 +71,7 @@ pub mod time;
 pub mod trust;
 pub mod unplaced;
 pub mod validate;
+pub mod vault;
 pub mod waiting_slots;
 mod winning_price;
 pub mod worker;

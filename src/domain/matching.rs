@@ -13,6 +13,7 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
+use super::chain::Felt;
 use super::container::NO_IMAGE_GPUS;
 use super::encoding::encode;
 use super::job::JobSpec;
@@ -164,9 +165,11 @@ pub fn may_win(spec: &JobSpec, worker: &Worker, live: Option<CurrentLoad>) -> bo
 /// The requirement, and its wanted and offered values.
 fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(Requirement, &'static str, &'static str)> {
     let has = &worker.capabilities;
-    if spec.settlement.is_some() && !has.payout_address.is_some_and(|address| address.is_address()) {
+    // An escrow can wait for a proper address, and a payout from the vault cannot.
+    let is_usable = if spec.is_backed() { Felt::is_payable } else { Felt::is_address };
+    if spec.is_settled() && !has.payout_address.as_ref().is_some_and(is_usable) {
         Some((Requirement::PayoutAddress, "an account on chain to be paid to", "none"))
-    } else if spec.settlement.is_none() && has.has_feature(ONLY_SETTLED) {
+    } else if !spec.is_settled() && has.has_feature(ONLY_SETTLED) {
         Some((Requirement::Settlement, "a worker that takes unsettled jobs", "price.only_settled"))
     } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
         Some((Requirement::Metered, "prices by the hour", "none"))
@@ -190,7 +193,7 @@ pub fn class(spec: &JobSpec) -> Class {
         needs.max_network_latency_ms.into(),
         needs.max_worker_load_permille.into(),
         needs.min_reputation.into(),
-        spec.settlement.is_some().into(),
+        spec.is_settled().into(),
     ];
     // Hashed in one piece, which is faster: this runs for every submission.
     let mut bytes = Vec::with_capacity(128);

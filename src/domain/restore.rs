@@ -11,6 +11,7 @@
 //! * Log positions and terms: the state gets its own position, in a higher term.
 //! * The epoch on chain: a new leader claims one above the contract's before it prepares transactions.
 //! * Transactions and payments on chain: the contract recognizes repeated calls for a job.
+//! * The totals of the [vault](crate::vault): the new cluster reads them before it awards or sends anything.
 //!
 //! Runs that were in force when the backup was taken stay in force: the new cluster accepts their results.
 //!
@@ -69,6 +70,7 @@ impl State {
         let position = Position { index: self.applied.saturating_add(1), term };
         self.move_sinks(sinks)?;
         self.journal.passed.due = true;
+        self.ledger.vault.head.read = None;
         let highest = self.jobs.iter().map(|(_, job)| job.attempt).max().unwrap_or(0);
         // At least one step above every attempt in the backup.
         let floor = (highest / STEP).saturating_add(2).saturating_mul(STEP);

@@ -27,5 +27,6 @@ mod restore;
 mod shares;
 mod snapshots;
 mod strangers;
+mod vault;
 mod votes;
 mod waiting_slots;

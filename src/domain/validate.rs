@@ -28,6 +28,7 @@ use super::reputation::{Fact, Rules};
 use super::resources::Resources;
 use super::score::WEIGHT_MAX;
 use super::trust::NAMED_MAX;
+use super::vault::VaultCommand;
 use super::worker::{Capabilities, Location, REPUTATION_MAX, is_worker_name};
 
 /// Maximum length of a job type, framework, region, tag or error code.
@@ -90,6 +91,7 @@ pub fn command(command: &Command) -> CheckResult {
         }
         Command::ResetIntake { cluster } => name("cluster", cluster),
         Command::Chain(act) => self::chain(act),
+        Command::Vault(VaultCommand::Read(reading)) => reading.check(),
         Command::SetRules(rules) => self::rules(rules),
         Command::CalledBack { called: CallbackOutcome::GivenUp { code, .. }, .. } => name("code", code),
         Command::Member(act) => member(act),
@@ -106,6 +108,7 @@ pub fn command(command: &Command) -> CheckResult {
             })
         }
         Command::CalledBack { .. }
+        | Command::Vault(VaultCommand::Use(_) | VaultCommand::PayNow)
         | Command::Retain(_)
         | Command::ReplayLetter { .. }
         | Command::DropLetter { .. }
@@ -190,7 +193,9 @@ fn chain(act: &ChainCommand) -> CheckResult {
             let (calls, felts) = (transaction.calls().count(), felts(transaction.calls()));
             ensure(calls <= CALLS_MAX, || format!("{calls} calls, at most {CALLS_MAX}"))?;
             ensure(FELTS_MAX >= felts, || format!("{felts} felts of calldata, at most {FELTS_MAX}"))?;
-            ensure(!transaction.items.is_empty(), || "a transaction without items".to_owned())
+            ensure(!transaction.items.is_empty() || transaction.is_for_vault(), || {
+                "a transaction without items".to_owned()
+            })
         }
         ChainCommand::Landed { landed, .. } => {
             text("reverted", landed.reverted.as_deref().unwrap_or_default(), TEXT_MAX)?;
@@ -336,6 +341,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
         JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) | JobExtension::Prepaid(_) => true,
+        JobExtension::Payees(_) => true,
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,

@@ -133,7 +133,7 @@ impl Files {
         let Some(known) = self.0.client.read(|state| state.job(job).cloned()) else { return Ok(()) };
         let key = known.output_key(result.output_sha256);
         let is_for_judge = known.lot().is_some() && known.spec.check().is_some_and(|check| check.judge.is_some());
-        let needs_copy = known.spec.settlement.is_some() || is_for_judge;
+        let needs_copy = known.spec.is_settled() || is_for_judge;
         let (code, detail) = match self.store_output(result, key, &mut tries.is_fetched).await {
             Ok(()) => return Ok(()),
             Err(Failure::Attempt(code, detail)) => (code, detail),

@@ -113,7 +113,7 @@ impl Submission {
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             // The token that submits a job decides this.
-            E::Prepaid(_) => {}
+            E::Prepaid(_) | E::Payees(_) => {}
             // Secrets are never shown, and their names alone are no field of a submission.
             E::SecretNames(_) | E::SecretsFile(_) => {}
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.

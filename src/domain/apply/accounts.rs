@@ -29,14 +29,18 @@ impl Applier<'_> {
 
     pub(super) fn book_end(&mut self, id: JobId) {
         let shares = self.shares_of(id);
-        let is_settled = self.state.job(id).is_some_and(|job| job.spec.settlement.is_some());
+        let Some(spec) = self.state.job(id).map(|job| &job.spec) else { return };
+        let (is_settled, is_backed) = (spec.is_settled(), spec.is_backed());
         for &(worker, amount) in &shares {
             self.change_account(worker, |account| {
                 add(if is_settled { &mut account.owed } else { &mut account.unsettled }, amount)
             });
+            if is_backed {
+                self.owe_from_vault(id, worker, amount);
+            }
         }
         let dues = &mut self.state.accounts.dues;
-        if is_settled && !shares.is_empty() {
+        if is_settled && !is_backed && !shares.is_empty() {
             dues.insert(id, shares.into());
         }
         // Payments that an operator has dropped never land. Their amounts stay owed.
@@ -48,12 +52,16 @@ impl Applier<'_> {
     /// Does nothing if the payment is booked already.
     pub(super) fn book_payment(&mut self, id: JobId, transaction: Felt) {
         for &(worker, amount) in self.state.accounts.dues.remove(&id).unwrap_or_default().iter() {
-            self.change_account(worker, |account| {
-                subtract(&mut account.owed, amount);
-                add(&mut account.paid, amount);
-                account.last_payment = Some(transaction);
-            });
+            self.book_paid(worker, amount, Some(transaction));
         }
+    }
+
+    pub(super) fn book_paid(&mut self, worker: WorkerId, amount: Price, transaction: Option<Felt>) {
+        self.change_account(worker, |account| {
+            subtract(&mut account.owed, amount);
+            add(&mut account.paid, amount);
+            account.last_payment = transaction.or(account.last_payment);
+        });
     }
 
     /// Takes back a payment that the chain has lost. That of a job which has left memory stays booked.

@@ -63,7 +63,8 @@ impl Applier<'_> {
 
     pub(super) fn insert_job(&mut self, submit: &Submit) {
         let id = submit.id;
-        let job = self.new_job(submit);
+        let mut job = self.new_job(submit);
+        job.spec.set_backed(self.state.vault().id().is_some());
         let entries = IndexEntries::of(&job, self.state.now, self.state.level);
         self.state.index.change(None, Some(&entries), &mut self.state.shares);
         self.state.jobs.insert(id, Arc::new(job));
@@ -212,7 +213,7 @@ impl Applier<'_> {
         let evidence = evidence.cloned();
         let lease_until = now.after_ms(lease_ms);
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
-        let is_trusted = known.standing.is_trusted;
+        let (is_trusted, address) = (known.standing.is_trusted, known.capabilities.payout_address);
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
         self.note_shortage(id, None);
@@ -222,6 +223,7 @@ impl Applier<'_> {
             job.runs.reserve_exact(1);
             job.runs.push(Run { attempt, award, voting });
             job.spec.change_checking(|checking| checking.lot = lot);
+            job.record_payee(worker, address);
             if is_trusted {
                 job.set_trusted(attempt, true);
             }

@@ -27,6 +27,9 @@ impl Applier<'_> {
 
     pub(super) fn credit(&mut self, name: &str, amount: Price, key: Digest) -> Result<bool, AccessError> {
         let (client, refused) = (ClientId::of(name), |why: String| Err(AccessError::CreditRefused(why)));
+        if self.state.vault().id().or(self.state.vault().wanted()).is_some() {
+            return refused("the cluster has a vault, so make a deposit for the client instead".to_owned());
+        }
         match self.state.ledger.credits.get(&key) {
             Some((_, known)) if *known == amount => return Ok(false),
             Some((_, known)) => return refused(format!("a credit of {known} has the same idempotency key")),
@@ -60,7 +63,7 @@ impl Applier<'_> {
             Price(is.amount.0.saturating_sub(was.0))
         });
         let needed: Price = for_checks.into_iter().chain([job.added_by_award(price)]).sum();
-        (needed > self.state.balance(client).available).then_some(needed)
+        (needed > self.state.spendable(client)).then_some(needed)
     }
 
     /// Notes whether an award of the job lacked money, so that every node can tell why like jobs wait.
@@ -119,7 +122,7 @@ impl Applier<'_> {
         }
         if let Some(fund) = fund {
             self.state.ledger.funds.insert(lot, fund);
-            self.change_totals(fund.client, |it| it.for_checks = [it.for_checks, fund.amount].into_iter().sum());
+            self.change_totals(fund.client, |it| it.for_checks = it.for_checks.plus(fund.amount));
         }
         self.touched.lots.insert(lot);
     }
@@ -134,13 +137,19 @@ impl Applier<'_> {
         if let Some((lot, fund)) = lot {
             self.set_fund(lot, Some(Fund { amount: Price(fund.amount.0.saturating_sub(bill.0)), ..fund }));
         }
-        self.change_totals(client, |totals| totals.spent = [totals.spent, bill].into_iter().sum());
+        let is_unread = self.state.vault().id().is_some() && self.state.vault().read().is_none();
+        self.change_totals(client, |totals| {
+            totals.spent = totals.spent.plus(bill);
+            if is_unread {
+                totals.since_restore = totals.since_restore.plus(bill);
+            }
+        });
     }
 
-    fn change_totals(&mut self, client: ClientId, change: impl FnOnce(&mut Totals)) {
+    pub(super) fn change_totals(&mut self, client: ClientId, change: impl FnOnce(&mut Totals)) {
         let mut totals = self.state.ledger.totals.get(&client).copied().unwrap_or_default();
         change(&mut totals);
-        if totals.credited.0 > 0 {
+        if totals != Totals::default() || self.state.ledger.totals.contains(&client) {
             self.state.ledger.totals.insert(client, totals);
             self.touched.balances.insert(client);
         }

@@ -48,6 +48,8 @@ impl Applier<'_> {
         let payload = if keeps_payload(job) { usize::try_from(job.spec.input.size).unwrap_or(usize::MAX) } else { 0 };
         let (source, mut spec) = (job.source, job.spec.clone());
         spec.change_saving(|saving| *saving = saving.restarted());
+        let is_backed = self.state.vault().id().is_some();
+        spec.set_backed(is_backed);
         self.check_files(source, &spec)?;
         self.room_for(source, &spec, payload.saturating_add(text_bytes(&spec)))?;
         self.room_for_client(source, &spec)?;
@@ -56,6 +58,7 @@ impl Applier<'_> {
             job.failures = 0;
             job.clear_round();
             job.spec.change_saving(|saving| *saving = saving.restarted());
+            job.spec.set_backed(is_backed);
             job.finished_at = None;
             job.queued_at = now;
             job.next_attempt_at = now;

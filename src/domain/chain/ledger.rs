@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Block, Confirmation, Felt, FinishedTransaction, ParkedStage, RECENT_MAX, Settlement, SettlementTarget,
-    StageToRetry, TRACKED_MAX, TrackedNonce, U256,
+    StageToRetry, TRACKED_MAX, TrackedNonce, Transaction, U256,
 };
 use crate::cow_map::Map;
 use crate::ids::{JobId, WorkerId};
@@ -130,6 +130,20 @@ impl ChainState {
     /// Tracked nonces whose transaction is not known to have landed.
     pub fn pending(&self) -> impl Iterator<Item = (u64, &Arc<TrackedNonce>)> {
         self.tracked().filter(|(_, tracked_nonce)| tracked_nonce.landed.is_none())
+    }
+
+    fn tracked_for_vault(&self) -> impl Iterator<Item = &Arc<TrackedNonce>> {
+        self.tracked.values().filter(|tracked_nonce| tracked_nonce.newest().is_some_and(Transaction::is_for_vault))
+    }
+
+    /// For each tracked transaction of the vault, the number of its block; `None` if it is in no closed block.
+    pub fn vault_blocks(&self) -> impl Iterator<Item = Option<u64>> {
+        self.tracked_for_vault().map(|tracked_nonce| Some(tracked_nonce.landed.as_ref()?.block?.number))
+    }
+
+    pub(crate) fn last_vault_transaction(&self) -> Option<Felt> {
+        let last = self.tracked_for_vault().last()?;
+        last.landed.as_ref().map(|landed| landed.hash).or(last.newest().map(|sent| sent.hash))
     }
 
     pub fn tracked_nonce(&self, nonce: u64) -> Option<&Arc<TrackedNonce>> {

@@ -1,6 +1,6 @@
 //! What the state says about balances.
 
-use super::{Balance, PrepaidToken, SHORTAGE_MS, Shortage};
+use super::{Balance, PrepaidToken, SHORTAGE_MS, Shortage, Totals};
 use crate::access::{ClientId, TokenId};
 use crate::matching::class;
 use crate::{Job, Price, State, Timestamp};
@@ -10,11 +10,20 @@ impl State {
         let totals = self.ledger.totals.get(&client).copied().unwrap_or_default();
         let for_runs = self.index.prepaid.get(&client).copied().unwrap_or_default();
         let reserved: Price = [for_runs, totals.for_checks].into_iter().sum();
-        let available = Price(totals.credited.0.saturating_sub(totals.spent.0).saturating_sub(reserved.0));
-        Balance { credited: totals.credited, available, reserved, spent: totals.spent }
+        let used = totals.spent.plus(reserved);
+        let unused = totals.held().minus(used);
+        let withdrawing = unused.min(totals.under_notice);
+        let Totals { credited, spent, withdrawn, .. } = totals;
+        let (available, missing) = (unused.minus(withdrawing), used.minus(totals.held()));
+        Balance { credited, available, reserved, spent, withdrawing, withdrawn, missing }
     }
 
-    /// The balances of the clients that have had credit, as long as one of their tokens is remembered.
+    /// What further awards can reserve: nothing during a [standstill](crate::vault::Standstill).
+    pub fn spendable(&self, client: ClientId) -> Price {
+        if self.vault().standstill(self.now).is_some() { Price(0) } else { self.balance(client).available }
+    }
+
+    /// The balances of the clients that have had credit or a deposit, as long as one of their tokens is remembered.
     pub fn balances(&self) -> impl Iterator<Item = (&str, Balance)> {
         self.ledger
             .totals
@@ -30,8 +39,8 @@ impl State {
     pub fn shortage(&self, job: &Job) -> Option<(Shortage, Balance)> {
         self.ledger.shortages.first()?;
         let client = job.spec.reserves_from().filter(|_| job.needs_run() && !job.has_reserved_next_run())?;
-        let (shortage, balance) = (*self.ledger.shortages.get(&class(&job.spec))?, self.balance(client));
-        (shortage.needed > balance.available).then_some((shortage, balance))
+        let shortage = *self.ledger.shortages.get(&class(&job.spec))?;
+        (shortage.needed > self.spendable(client)).then(|| (shortage, self.balance(client)))
     }
 
     /// Whether the job need not be offered to workers at `now`, because it cannot be paid.

@@ -46,4 +46,7 @@ pub(super) enum Section {
     Funds = 42,
     Shortages = 43,
     Credits = 44,
+    Deposits = 45,
+    VaultPayees = 46,
+    VaultShares = 47,
 }

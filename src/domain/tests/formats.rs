@@ -84,6 +84,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Lot(_) => "lot",
         Command::FailAfter { .. } => "fail_after",
         Command::Streamed { .. } => "streamed",
+        Command::Vault(_) => "vault",
         Command::SetCurrency(_) => "set_currency",
     }
 }

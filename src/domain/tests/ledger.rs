@@ -13,14 +13,14 @@ use crate::{Applied, Command, Digest, JobId, JobState, LogEntry, Price, State, f
 const TRUSTED: u8 = 1;
 const STRANGER: u8 = 2;
 
-fn apply(state: &mut State, command: Command) -> Reply {
+pub(super) fn apply(state: &mut State, command: Command) -> Reply {
     let position = Position { index: state.applied() + 1, term: 1 };
     let reply = state.apply(position, &LogEntry { at: state.now(), commands: vec![command] }).remove(0);
     invariants::check(state);
     reply
 }
 
-fn cluster() -> State {
+pub(super) fn cluster() -> State {
     let access = [fixtures::create_token(TokenId([1; 8]), Right::Submit), AccessCommand::TrustWorker(worker(TRUSTED))];
     let levels = (2..=BILLS).map(|to| Command::RaiseLevel { to });
     let mut state = State::default();
@@ -31,23 +31,23 @@ fn cluster() -> State {
     state
 }
 
-fn credit(state: &mut State, client: &str, amount: u128, key: u8) -> Reply {
+pub(super) fn credit(state: &mut State, client: &str, amount: u128, key: u8) -> Reply {
     let command = AccessCommand::Credit { client: client.into(), amount: Price(amount), key: Digest([key; 32]) };
     apply(state, Command::Access(command))
 }
 
 /// Available, reserved and spent.
-fn amounts(state: &State) -> [u128; 3] {
+pub(super) fn amounts(state: &State) -> [u128; 3] {
     let balance = state.balance(ClientId::of("alice"));
     [balance.available.0, balance.reserved.0, balance.spent.0]
 }
 
-fn assign(state: &mut State, job: JobId, to: u8, price: u128) -> Applied {
+pub(super) fn assign(state: &mut State, job: JobId, to: u8, price: u128) -> Applied {
     let (worker, price) = (worker(to), Price(price));
     apply(state, Command::Assign { job, attempt: 1, worker, price, lease_ms: 9_000, evidence: None }).unwrap()
 }
 
-fn run(state: &mut State, job: JobId, on: u8, price: u128, output: &[u8]) {
+pub(super) fn run(state: &mut State, job: JobId, on: u8, price: u128, output: &[u8]) {
     assert_ne!(assign(state, job, on, price), Applied::Unchanged);
     apply(state, complete(job, 1, worker(on), output)).unwrap();
 }

@@ -26,7 +26,7 @@ impl Purses {
     pub(super) fn of(state: &State, jobs: &[Arc<Job>]) -> Self {
         let prepaid = |job: &Arc<Job>| Some((job.id, (Arc::clone(job), job.spec.reserves_from()?)));
         let jobs: BTreeMap<_, _> = jobs.iter().filter_map(prepaid).collect();
-        let available = jobs.values().map(|(_, client)| (*client, state.balance(*client).available)).collect();
+        let available = jobs.values().map(|(_, client)| (*client, state.spendable(*client))).collect();
         Self { jobs, available }
     }
 

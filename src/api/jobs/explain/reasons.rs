@@ -127,6 +127,9 @@ pub fn price_wait_of(context: &Context, job: &Job, now: Timestamp) -> Option<Pri
 /// Gives the amounts if the job's balance cannot pay for it.
 pub fn low_balance(state: &State, job: &Job) -> Option<String> {
     let (Shortage { needed, .. }, Balance { available, reserved, .. }) = state.shortage(job)?;
+    if let Some(why) = state.vault().standstill(state.now()) {
+        return Some(format!("no balance can be used now, because {why}"));
+    }
     Some(format!("the job needs {needed} of the balance, which has {available} available and {reserved} reserved"))
 }
 

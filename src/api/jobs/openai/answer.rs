@@ -67,7 +67,7 @@ fn running(job: &Job) -> Option<u32> {
 
 /// Whether the balance could not pay for the job even if the client's running jobs cost nothing.
 fn is_unpayable(state: &State, job: &Job) -> bool {
-    let unspent = |balance: Balance| balance.credited.0.saturating_sub(balance.spent.0);
+    let unspent = |balance: Balance| balance.available.plus(balance.reserved).0;
     state.awaits_money(job, job.queued_at)
         && state.shortage(job).is_some_and(|(it, balance)| it.needed.0 > unspent(balance))
 }

@@ -53,6 +53,10 @@ impl Applier<'_> {
 
     /// Counts a landed transaction and its fee.
     fn count_outcome(&mut self, transaction: &Transaction, landed: &Landed) {
+        if transaction.is_for_vault() {
+            let head = &mut self.state.ledger.vault.head;
+            (head.gas, self.touched.vault) = (head.gas.saturating_add(landed.fee), true);
+        }
         let hour = self.state.now.0 / 3_600_000;
         let counters = &mut self.state.chain.counters;
         let before = if counters.spent.0 == hour { counters.spent.1 } else { 0 };

@@ -1,0 +1,87 @@
+//! Commands on the [vault](crate::vault): the choice of one, readings, and rounds.
+
+mod deposits;
+mod payees;
+
+use super::Applier;
+use crate::command::{Applied, Rejection, Reply};
+use crate::vault::{Head, Reading, Vault, VaultCommand, VaultId};
+use crate::{JobId, Price};
+
+use deposits::Assign;
+
+impl Applier<'_> {
+    pub(super) fn vault(&mut self, command: &VaultCommand) -> Reply {
+        self.touched.vault = true;
+        match command {
+            VaultCommand::Use(wanted) => self.use_vault(*wanted),
+            VaultCommand::Read(reading) => self.take_reading(reading),
+            VaultCommand::PayNow => self.pay_now(),
+        }
+    }
+
+    fn use_vault(&mut self, wanted: Option<VaultId>) -> Reply {
+        let head = &mut self.state.ledger.vault.head;
+        let is_new = std::mem::replace(&mut head.wanted, wanted) != wanted;
+        if head.id == wanted || self.state.has_reservations() {
+            return Ok(if is_new { Applied::ChainUpdated } else { Applied::Unchanged });
+        }
+        self.state.ledger.totals = Default::default();
+        self.state.ledger.vault = Vault { head: Head { id: wanted, wanted, ..Head::default() }, ..Vault::default() };
+        let prepaid = self.state.active_jobs_after(None).filter(|job| job.spec.prepaid_by().is_some());
+        for id in prepaid.map(|job| job.id).collect::<Vec<JobId>>() {
+            self.change(id, |job| job.spec.set_backed(wanted.is_some()))?;
+        }
+        Ok(Applied::ChainUpdated)
+    }
+
+    fn take_reading(&mut self, reading: &Reading) -> Reply {
+        if self.state.vault().id() != Some(reading.vault) {
+            return Err(Rejection::NotPlanned("the cluster uses another vault".to_owned()));
+        }
+        self.note_deposits(reading);
+        self.note_payments(&reading.payees);
+        if !reading.is_complete {
+            return Ok(Applied::ChainUpdated);
+        }
+        let (now, head) = (self.state.now, &mut self.state.ledger.vault.head);
+        (head.terms, head.read) = (reading.terms, Some((now, reading.block)));
+        self.adopt_payments();
+        self.update_clients(Assign::AtNotice);
+        self.cancel_jobs_beyond_notice(reading.time);
+        if now.since(self.state.vault().head.round_at) >= reading.terms.interval_ms() {
+            self.begin_round(false);
+        }
+        self.book_payouts();
+        self.note_waiting();
+        Ok(Applied::ChainUpdated)
+    }
+
+    fn pay_now(&mut self) -> Reply {
+        if self.state.vault().read().is_none() {
+            return Err(Rejection::NotPlanned("the cluster has no vault, or has not read it yet".to_owned()));
+        }
+        let unassigned = self.state.vault_figures().unwrap_or_default().unassigned;
+        self.add_earning(self.state.vault().head.terms.fee_recipient, unassigned);
+        self.begin_round(true);
+        self.note_waiting();
+        Ok(Applied::ChainUpdated)
+    }
+
+    fn begin_round(&mut self, pays_everybody: bool) {
+        self.state.ledger.vault.head.round_at = self.state.now;
+        self.forget_smallest_payees();
+        let has_new_payouts = self.make_payouts_due(pays_everybody);
+        let vault = self.state.vault();
+        let lacks_charges = vault.payees.iter().map(|(_, payee)| payee.due).sum::<Price>() > vault.assigned();
+        self.update_clients(if has_new_payouts || lacks_charges { Assign::Always } else { Assign::IfUrgent });
+    }
+
+    fn note_waiting(&mut self) {
+        let vault = &mut self.state.ledger.vault;
+        let has_charges = vault.deposits.iter().any(|(_, deposit)| deposit.spent > deposit.on_chain.charged);
+        vault.head.uncharged_since = has_charges.then(|| vault.head.uncharged_since.unwrap_or(self.state.now));
+        vault.head.unpaid_since =
+            vault.payees.iter().filter(|(_, it)| it.due > it.paid).map(|(_, it)| it.due_since).min();
+    }
+}
