@@ -10,6 +10,7 @@ mod read;
 mod receipts;
 mod send;
 mod transport;
+mod vault;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! The Starknet client. What is sent and when is decided in `leader`.
 //!
-//! A [`Handle`] is a node's access to the Job Manager contract. It checks the chain at intervals, on leader and
+//! A [`Handle`] is a node's access to the Job Manager and the [`vault`]. It checks the chain at intervals, on leader and
 //! followers alike, and provides the result as a [`View`]. The leader's duties use it to sign, send and look up
 //! transactions, and to read the contract and its events. The encoding of calls ([`calls`]) and the calculation of fees
 //! ([`fees`]) are pure.
@@ -35,6 +35,8 @@ mod options;
 mod selectors;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+#[cfg_attr(not(feature = "chain"), allow(dead_code, reason = "without a client nothing is asked"))]
+pub mod vault;
 
 #[cfg(feature = "chain")]
 mod client;
@@ -49,7 +51,7 @@ pub use decode::{Details, JobStatus, Reference, Spec};
 pub use error::{Error, EstimateError, RejectedTransaction, RejectionKind, SendError};
 pub use events::{Event, EventKind};
 pub use fees::Estimate;
-pub use options::{ContractVersion, Options, Password, Rpc, Signer, Timing};
+pub use options::{ContractVersion, Options, Password, Rpc, Signer, Timing, VaultOptions};
 
 #[cfg(feature = "chain")]
 pub use client::{deploy, keys};

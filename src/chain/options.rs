@@ -77,6 +77,14 @@ impl Default for Timing {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VaultOptions {
+    pub address: Felt,
+    /// `None`: the vault's minimum deposit.
+    pub min_payout: Option<Price>,
+    pub payout_interval_secs: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// At least one, in the order of preference.
@@ -118,5 +126,6 @@ pub struct Options {
     pub watch_blocks: u64,
     /// The first block whose events are read; `None`: the newest one when reading begins.
     pub follow_from: Option<u64>,
+    pub vault: Option<VaultOptions>,
     pub timing: Timing,
 }

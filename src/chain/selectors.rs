@@ -63,6 +63,14 @@ names! {
     DECIMALS "decimals" [0x004c_4fb1_ab06_8f60, 0x39d5_780c_68dd_0fa2, 0xf874_2cce_b342_6d19, 0x6677_78ca_7f35_18a9];
     ALLOWANCE "allowance" [0x01e8_88a1_026b_19c8, 0xc0b5_7c72_d63e_d173, 0x7106_aa10_0341_05b9, 0x80ba_117b_d0c2_9fe1];
     IS_VALID_SIGNATURE "is_valid_signature" [0x0284_2086_2938_116c, 0xb3bb_dbed_ee07_451c, 0xcc54_d4e9_412d_bef7, 0x1142_ad19_80a3_0941];
+    SETTLE "settle" [0x0148_2408_7101_65f4, 0x9db4_f7b4_2242_8870, 0xc37d_86b0_624c_d661, 0xb387_e24a_a64f_0249];
+    DEPOSIT "deposit" [0x00c7_3f68_1176_fc7b, 0x3f96_9398_6fd7_b145, 0x81e8_d540_519e_2740, 0x0e88_b871_3932_be01];
+    REQUEST_WITHDRAWAL "request_withdrawal" [0x01b7_4955_ee4d_7f3a, 0x45cd_d902_103e_d7fe, 0xa2e6_2dac_d9cd_5f07, 0xff25_3e14_e2af_1951];
+    WITHDRAW "withdraw" [0x0155_11cc_3694_f643, 0x7990_8437_d6d6_4458, 0xdc76_d024_8205_2bfb, 0x8a5b_33a7_2c05_4c77];
+    GET_SUMMARY "get_summary" [0x021d_02c7_802b_c15b, 0x448f_48fd_03e6_f464, 0xa0df_da66_f7bc_7139, 0xfc26_20c6_6085_9742];
+    GET_DEPOSITS "get_deposits" [0x0116_4471_8cdb_02de, 0x7715_9779_653d_edcf, 0xa2dc_4b10_ce47_0d2c, 0xcd88_8088_08e2_6d10];
+    GET_DEPOSITS_OF "get_deposits_of" [0x03f0_72ac_6008_3be9, 0x55c3_182d_d5aa_2829, 0x822e_5852_ea34_ada3, 0x4daf_bce9_a10c_ba48];
+    GET_PAYEES "get_payees" [0x00bd_1b13_6410_767a, 0x18b8_ab95_28df_2aa3, 0xc999_e8b3_1247_9fdc, 0xedf2_d759_24cb_d3e9];
     JOB_SUBMITTED "JobSubmitted" [0x006d_5553_5e1d_8608, 0x2976_7849_1890_3388, 0xf9bc_d278_baa5_451b, 0x4437_8853_c34d_33c9];
     JOB_ASSIGNED "JobAssigned" [0x023e_a1fe_d453_a335, 0x4760_3d9e_1004_1dd1, 0xaf0e_955e_b05c_4a16, 0x99de_df1d_736d_25e9];
     JOB_COMPLETED "JobCompleted" [0x00a8_b95e_3ec1_505e, 0x0c71_fdd2_b86b_a776, 0x955c_24ec_f948_7b65, 0xac4e_d449_1836_43b7];

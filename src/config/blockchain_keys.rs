@@ -146,6 +146,29 @@ pub(super) const MIN_CONTRACT_JOB_PAYMENT: Key = word(
      less are left to their clients. Empty: the contract's own minimum.",
 );
 
+pub(super) const VAULT_ADDRESS: Key = word(
+    "blockchain.vault_address",
+    rule::felt,
+    EMPTY,
+    "Address of the vault whose deposits pay for prepaid jobs. It ends all credit. Empty: balances are only budgets.",
+);
+
+pub(super) const MIN_PAYOUT: Key = word(
+    "blockchain.min_payout",
+    rule::amount,
+    EMPTY,
+    "The vault pays an address once it is owed this amount, and weekly from a tenth of it. Empty: the vault's minimum \
+     deposit.",
+);
+
+pub(super) const PAYOUT_INTERVAL_SECS: Key = integer(
+    "blockchain.payout_interval_secs",
+    1,
+    86_400,
+    600,
+    "How often the vault pays those who are owed enough. At most a tenth of its notice period is used.",
+);
+
 pub(super) const BATCH_CALLS: Key =
     integer("blockchain.batch_calls", 1, 500, 250, "Maximum number of calls in one transaction.");
 

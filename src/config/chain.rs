@@ -43,6 +43,11 @@ pub struct Blockchain {
     pub accept_contract_jobs: bool,
     #[serde(deserialize_with = "optional")]
     pub min_contract_job_payment: Option<Amount>,
+    #[serde(deserialize_with = "optional")]
+    pub vault_address: Option<Felt>,
+    #[serde(deserialize_with = "optional")]
+    pub min_payout: Option<Amount>,
+    pub payout_interval_secs: u64,
     pub batch_calls: usize,
     pub batch_wait_ms: u64,
     #[serde(deserialize_with = "optional")]
@@ -109,11 +114,12 @@ impl Blockchain {
         self.payment(self.default_max_price.as_ref()).map(Price)
     }
 
-    fn payments(&self) -> [(&'static str, Option<&Amount>); 3] {
+    fn payments(&self) -> [(&'static str, Option<&Amount>); 4] {
         [
             ("blockchain.default_max_price", self.default_max_price.as_ref()),
             ("blockchain.max_escrow", self.max_escrow.as_ref()),
             ("blockchain.min_contract_job_payment", self.min_contract_job_payment.as_ref()),
+            ("blockchain.min_payout", self.min_payout.as_ref()),
         ]
     }
 

@@ -316,6 +316,11 @@ impl Config {
             replace_after: Duration::from_secs(told.replace_after_secs),
             watch_blocks: told.watch_blocks,
             follow_from: told.follow_from_block,
+            vault: told.vault_address.map(|address| chain::VaultOptions {
+                address,
+                min_payout: told.payment(told.min_payout.as_ref()).map(ciro_domain::Price),
+                payout_interval_secs: told.payout_interval_secs,
+            }),
             timing: chain::Timing {
                 idle: Duration::from_secs(told.idle_poll_secs),
                 request: Duration::from_millis(told.request_timeout_ms),

@@ -1,4 +1,4 @@
-//! Deploys the contract to a chain: account, classes, token, Job Manager, allowance.
+//! Deploys the contracts to a chain: account, classes, token, Job Manager, allowance, vault.
 //!
 //! Every step first checks whether it was done before, and addresses follow from what is deployed. So after a failure,
 //! the same command continues where it stopped.
@@ -24,6 +24,7 @@ use crate::{Error, EstimateError, Handle, SendError, calls, fees, selectors};
 /// Class hashes of the artifacts, by name.
 const CLASSES: &str = include_str!("../../../contracts/artifacts/classes.json");
 const JOB_MANAGER: &str = include_str!("../../../contracts/artifacts/job_manager.sierra.json");
+const VAULT: &str = include_str!("../../../contracts/artifacts/vault.sierra.json");
 const TOKEN: &str = include_str!("../../../contracts/artifacts/token.sierra.json");
 
 /// The contract that deploys other contracts. It has the same address on public networks and on development nodes.
@@ -55,6 +56,15 @@ pub struct Plan {
     pub salt: Felt,
     /// Class and salt from which to deploy the account, if it does not exist. They must result in its address.
     pub account: Option<(Felt, Felt)>,
+}
+
+/// The settings of a vault, which cannot be changed later.
+#[derive(Clone, Copy, Debug)]
+pub struct VaultPlan {
+    pub token: Felt,
+    pub notice_secs: u64,
+    pub min_deposit: u128,
+    pub salt: Felt,
 }
 
 /// One step: done now, or found done.
@@ -116,6 +126,53 @@ pub async fn deploy(handle: &Handle, plan: &Plan, tell: &mut (dyn FnMut(&Step) +
     Ok(Deployed { chain_id, account, class_hash: class.hash, contract: step.at, token, block })
 }
 
+/// Describes the configured Job Manager, as if it had been deployed now.
+///
+/// # Errors
+///
+/// [`Error::Unfit`]: it is not this project's contract. [`Error::Down`] and the like.
+pub async fn existing(handle: &Handle) -> Result<Deployed, Error> {
+    let (account, contract) = (handle.options().account, handle.options().contract);
+    let (class_hash, token) = (handle.class_hash(contract).await?, handle.settings().await?.token);
+    Ok(Deployed { chain_id: handle.chain_id().unwrap_or_default(), account, class_hash, contract, token, block: None })
+}
+
+/// Deploys a vault whose admin and coordinator is the account, unless it exists. Returns its address.
+///
+/// # Errors
+///
+/// Like [`deploy`].
+pub async fn deploy_vault(
+    handle: &Handle,
+    plan: VaultPlan,
+    tell: &mut (dyn FnMut(&Step) + Send),
+) -> Result<Felt, Error> {
+    let class = Class::of("vault", VAULT)?;
+    tell(&declare(handle, &class).await?);
+    let arguments = [handle.options().account, plan.token, plan.notice_secs.into(), plan.min_deposit.into()];
+    let (step, _) = instance(handle, "vault", &class, plan.salt, &arguments).await?;
+    tell(&step);
+    Ok(step.at)
+}
+
+pub(super) fn vault_class() -> Result<Felt, Error> {
+    Ok(Class::hashes("vault")?.0)
+}
+
+/// Gives another account a thousandth of a new development token, unless it has some.
+///
+/// # Errors
+///
+/// Like [`deploy`].
+pub async fn share_token(handle: &Handle, token: Felt, with: Felt) -> Result<Step, Error> {
+    let mut step = Step { what: "tokens for", at: with, transaction: None };
+    if handle.balance(token, with).await? == U256::default() {
+        let share = U256 { high: 0, low: SUPPLY / 1_000 };
+        step.transaction = Some(invoke(handle, vec![calls::transfer(token, with, share)]).await?);
+    }
+    Ok(step)
+}
+
 /// Name, symbol, decimals, supply and owner.
 fn token_arguments(account: Felt) -> [Felt; 6] {
     let short = |text: &[u8]| Felt::short(text).unwrap_or_default();
@@ -132,14 +189,17 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// `name`, with underscores for spaces, is the name of the artifact.
-    pub(super) fn of(name: &'static str, sierra: &str) -> Result<Self, Error> {
-        let damaged = |why: String| Error::Unfit(format!("the contract class of the {name} is damaged: {why}"));
-        let classes: Value = serde_json::from_str(CLASSES).map_err(|error| damaged(error.to_string()))?;
+    /// The class hash and the compiled one. `name`, with underscores for spaces, is the name of the artifact.
+    fn hashes(name: &str) -> Result<(Felt, Felt), Error> {
+        let classes: Value = serde_json::from_str(CLASSES).map_err(|error| damaged(name, &error.to_string()))?;
         let said = &classes[name.replace(' ', "_")];
         let felt = |key: &str| said[key].as_str().and_then(|text| text.parse().ok());
-        let hashes: Option<(Felt, Felt)> = felt("class_hash").zip(felt("compiled_class_hash"));
-        let (hash, compiled) = hashes.ok_or_else(|| damaged("it has no hashes".to_owned()))?;
+        felt("class_hash").zip(felt("compiled_class_hash")).ok_or_else(|| damaged(name, "it has no hashes"))
+    }
+
+    pub(super) fn of(name: &'static str, sierra: &str) -> Result<Self, Error> {
+        let damaged = |why: String| damaged(name, &why);
+        let (hash, compiled) = Self::hashes(name)?;
         let class: SierraClass = serde_json::from_str(sierra).map_err(|error| damaged(error.to_string()))?;
         let sierra = class.flatten().map_err(|error| damaged(error.to_string()))?;
         let found = from_starknet(sierra.class_hash());
@@ -150,10 +210,18 @@ impl Class {
     }
 }
 
+fn damaged(name: &str, why: &str) -> Error {
+    Error::Unfit(format!("the contract class of the {name} is damaged: {why}"))
+}
+
 /// Declares a class on chain.
 pub(super) async fn declare(handle: &Handle, class: &Class) -> Result<Step, Error> {
     let step = |transaction| Step {
-        what: if class.what == "token" { "token class" } else { "job manager class" },
+        what: match class.what {
+            "token" => "token class",
+            "vault" => "vault class",
+            _ => "job manager class",
+        },
         at: class.hash,
         transaction,
     };
@@ -222,8 +290,12 @@ async fn allow(handle: &Handle, token: Felt, contract: Felt, amount: U256) -> Re
     Ok(Step { what, at: token, transaction: Some(hash) })
 }
 
-/// Deploys the account, unless it exists.
-async fn deploy_account(handle: &Handle, from: Option<(Felt, Felt)>) -> Result<Option<Step>, Error> {
+/// Deploys the account, unless it exists. `from` is its class and its salt.
+///
+/// # Errors
+///
+/// [`Error::Unfit`]: they do not give the account's address. Otherwise like [`deploy`].
+pub async fn deploy_account(handle: &Handle, from: Option<(Felt, Felt)>) -> Result<Option<Step>, Error> {
     let missing = match handle.nonce().await {
         Ok(_) => return Ok(None),
         Err(Error::Unfit(missing)) => missing,
@@ -254,7 +326,11 @@ async fn deploy_account(handle: &Handle, from: Option<(Felt, Felt)>) -> Result<O
 }
 
 /// Sends calls with the next nonce, and waits until the transaction is accepted.
-pub(super) async fn invoke(handle: &Handle, calls: Vec<Call>) -> Result<Felt, Error> {
+///
+/// # Errors
+///
+/// [`Error::Refused`]: the calls revert, or the fee cannot be paid. [`Error::Down`] and the like.
+pub async fn invoke(handle: &Handle, calls: Vec<Call>) -> Result<Felt, Error> {
     let nonce = handle.nonce().await?;
     let estimate = handle.estimate(nonce, &calls, &[]).await.map_err(|error| match error {
         EstimateError::Failed(error) => error,
@@ -322,7 +398,7 @@ mod tests {
 
     #[test]
     fn the_artifacts_have_the_listed_hashes() {
-        for (name, sierra) in [("job manager", JOB_MANAGER), ("token", TOKEN)] {
+        for (name, sierra) in [("job manager", JOB_MANAGER), ("token", TOKEN), ("vault", VAULT)] {
             assert!(Class::of(name, sierra).is_ok(), "{name}");
         }
         assert!(matches!(Class::of("token", JOB_MANAGER), Err(Error::Unfit(_))));

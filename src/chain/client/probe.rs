@@ -175,7 +175,7 @@ impl Probe {
     }
 
     async fn class(&mut self) -> Result<Class, Error> {
-        let hash = self.handle.class_hash().await?;
+        let hash = self.handle.class_hash(self.handle.options().contract).await?;
         if let Some(class) = self.class.filter(|class| class.hash == hash) {
             return Ok(class);
         }
@@ -294,8 +294,7 @@ impl Handle {
     /// # Errors
     ///
     /// [`Error::Unfit`]: the contract does not exist.
-    async fn class_hash(&self) -> Result<Felt, Error> {
-        let contract = self.options().contract;
+    pub(super) async fn class_hash(&self, contract: Felt) -> Result<Felt, Error> {
         let asked = self.provider().get_class_hash_at(super::NOW, to_starknet(contract)).await;
         let missing = || Error::Unfit(format!("there is no contract at {contract}"));
         asked.map(from_starknet).map_err(|error| super::read::unless_missing(error, missing))

@@ -3,7 +3,7 @@
 use ciro_domain::WorkerId;
 use ciro_domain::chain::{Felt, U256};
 use ciro_domain::currency::Currency;
-use starknet_core::types::{FunctionCall, StarknetError};
+use starknet_core::types::{BlockId, FunctionCall, StarknetError};
 use starknet_providers::{Provider as _, ProviderError};
 
 use super::NOW;
@@ -139,7 +139,11 @@ impl Handle {
     }
 
     /// The symbol and decimals of a token. `None` if it has none that amounts can be written with.
-    pub(super) async fn currency(&self, token: Felt) -> Result<Option<Currency>, Error> {
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Down`] and the like.
+    pub async fn currency(&self, token: Felt) -> Result<Option<Currency>, Error> {
         let symbol = self.ask_at(token, selectors::SYMBOL, &[], |felts| felts.symbol()).await;
         let decimals = self.ask_at(token, selectors::DECIMALS, &[], |felts| felts.number()?.try_into().ok()).await;
         match (symbol, decimals) {
@@ -227,19 +231,34 @@ impl Handle {
         calldata: &[Felt],
         read: impl FnOnce(&mut Reader<'_>) -> Option<T>,
     ) -> Result<T, Error> {
-        let felts = self.call(at, name, calldata).await.map_err(|refusal| refusal.into_error(at))?;
+        self.ask_in(NOW, at, name, calldata, read).await
+    }
+
+    pub(super) async fn ask_in<T>(
+        &self,
+        block: BlockId,
+        at: Felt,
+        name: Name,
+        calldata: &[Felt],
+        read: impl FnOnce(&mut Reader<'_>) -> Option<T>,
+    ) -> Result<T, Error> {
+        let felts = self.call_in(block, at, name, calldata).await.map_err(|refusal| refusal.into_error(at))?;
         let mut reader = Reader(&felts);
         let value = read(&mut reader).ok_or_else(|| odd(name))?;
         reader.end(value).ok_or_else(|| odd(name))
     }
 
     async fn call(&self, at: Felt, name: Name, calldata: &[Felt]) -> Result<Vec<Felt>, Refusal> {
+        self.call_in(NOW, at, name, calldata).await
+    }
+
+    async fn call_in(&self, block: BlockId, at: Felt, name: Name, calldata: &[Felt]) -> Result<Vec<Felt>, Refusal> {
         let call = FunctionCall {
             contract_address: to_starknet(at),
             entry_point_selector: to_starknet(name.felt()),
             calldata: calldata.iter().copied().map(to_starknet).collect(),
         };
-        let answer = self.provider().call(call, NOW).await.map_err(Refusal::of)?;
+        let answer = self.provider().call(call, block).await.map_err(Refusal::of)?;
         Ok(all_from_starknet(&answer))
     }
 }

@@ -40,6 +40,7 @@ pub fn options(endpoints: &[&Endpoint]) -> Options {
         replace_after: Duration::from_secs(60),
         watch_blocks: 10,
         follow_from: None,
+        vault: None,
         timing: Timing {
             probe: Duration::from_millis(50),
             idle: Duration::from_millis(50),
