@@ -48,6 +48,8 @@ mod sim_duties;
 #[cfg(test)]
 #[path = "tests/test_leader.rs"]
 mod test_leader;
+#[cfg(feature = "chain")]
+mod vault;
 mod worker_rpc;
 
 use std::future::Future;
@@ -162,6 +164,8 @@ impl LeaderTerm {
         tasks.spawn_until_stopped("settle", settle::run(term.clone()));
         #[cfg(feature = "chain")]
         tasks.spawn_until_stopped("chain_events", chain_events::run(term.clone()));
+        #[cfg(feature = "chain")]
+        tasks.spawn_until_stopped("vault", vault::run(term.clone()));
         tasks.spawn_until_stopped("callbacks", callbacks::run(term.clone()));
         tasks.spawn_until_stopped("history", history::run(term.clone()));
         drive(&tasks, &term, job_ends::JobEnds::of(&term));

@@ -24,7 +24,7 @@
 //!    [`nonce_decision`]). A landed transaction that a reorganisation removed is pending again. If the log no longer
 //!    has its calls, its stages are planned again ([`vanished`]).
 //! 2. Send what is due, in the order of nonces ([`sender`]).
-//! 3. Choose the items of the next transaction ([`plan`], [`stage_calls`]).
+//! 3. Choose the items of the next transaction ([`plan`], [`stage_calls`]). The vault comes first ([`vault_totals`]).
 //! 4. Check its clients' limits ([`charge_check`]), and estimate its cost. If a call reverts, its item is parked and
 //!    the others continue ([`bisect`], [`dead_letters`]).
 //! 5. Log the transaction. The next turn sends it.
@@ -61,6 +61,7 @@ mod stage_calls;
 #[cfg(test)]
 mod tests;
 mod vanished;
+mod vault_totals;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -88,6 +89,7 @@ use self::payout_check::Payouts;
 use self::plan::{Plan, TransactionLimits};
 use self::send_history::SendHistory;
 use self::stage_calls::SettlementContext;
+use self::vault_totals::VaultAttempts;
 
 /// Most felts of calldata in a transaction. The network accepts 5 000.
 const FELTS: usize = 4_400;
@@ -149,6 +151,7 @@ struct Settler<E> {
     /// Tokens for escrow. `None`: unknown, or the contract takes no token.
     funds: Option<EscrowBudget>,
     payouts: Payouts,
+    vault: VaultAttempts,
     skipped: Skipped,
     polled: u32,
 }
@@ -236,6 +239,7 @@ impl<E: Environment> Settler<E> {
             parking: ParkingState::default(),
             funds: None,
             payouts: Payouts::default(),
+            vault: VaultAttempts::default(),
             skipped: Skipped::default(),
             polled: 0,
         }
@@ -263,6 +267,9 @@ impl<E: Environment> Settler<E> {
             return Ok(pause);
         }
         refreshed?;
+        if let Some(pause) = self.prepare_totals(context).await? {
+            return Ok(pause);
+        }
         self.unpark().await?;
         if !plan.parked.is_empty() {
             let parked = self.park(&plan).await?;

@@ -45,6 +45,7 @@ mod outsiders;
 mod prepaid;
 mod rounds;
 mod tests;
+mod vault;
 mod workers;
 mod world;
 

@@ -58,8 +58,7 @@ impl<E: Environment> Settler<E> {
         let needs_estimate = plan.is_retry
             || plan.charged
             || !self.gas_estimates.is_some_and(|estimates| estimates.are_fresh(self.env.now()));
-        let full = pending >= IN_FLIGHT || self.read_chain(ChainState::is_tracking_full);
-        if full || (pending > 0 && (needs_estimate || !self.send_history.all_accepted())) {
+        if self.is_pipeline_full(pending) || (pending > 0 && (needs_estimate || !self.send_history.all_accepted())) {
             return Ok(Pause::Fixed(POLL));
         }
         if let Some(pause) = self.not_due(&plan, pending) {
@@ -88,6 +87,10 @@ impl<E: Environment> Settler<E> {
         self.prepare(plan, context, nonce, bounds).await
     }
 
+    pub(super) fn is_pipeline_full(&self, pending: usize) -> bool {
+        pending >= IN_FLIGHT || self.read_chain(ChainState::is_tracking_full)
+    }
+
     /// How long to wait for more calls. If a client waits for its job's registration, only [`GATHER`].
     fn not_due(&self, plan: &Plan, pending: usize) -> Option<Pause> {
         let wait = self.options.batch_wait;
@@ -98,7 +101,7 @@ impl<E: Environment> Settler<E> {
     }
 
     /// `None`: the chain's nonce is a tracked one, so the chain is asked again later.
-    async fn next_nonce(&mut self, pending: usize) -> Result<Option<u64>, Error> {
+    pub(super) async fn next_nonce(&mut self, pending: usize) -> Result<Option<u64>, Error> {
         let planned = self.read_chain(|chain| chain.next_nonce());
         if pending > 0 {
             return Ok(planned);
@@ -244,7 +247,7 @@ impl<E: Environment> Settler<E> {
     ) -> Result<Pause, Error> {
         let (calls, items) = (plan.calls(), plan.items.len());
         let escrow = plan.items.iter().map(|item| context.escrow(item)).fold(0, u128::saturating_add);
-        let hash = self.log(context, nonce, plan.items, bounds, plan.through).await?;
+        let hash = self.log(context, nonce, (None, plan.items), bounds, plan.through).await?;
         info!(nonce, transaction = %hash, calls, items, "prepared");
         self.reserve(escrow, &bounds);
         self.alarms.note(AlarmKind::TransactionRefused, None);
@@ -253,17 +256,17 @@ impl<E: Environment> Settler<E> {
         Ok(Pause::None)
     }
 
-    /// Logs a transaction, and returns its hash.
-    async fn log(
+    /// Logs a transaction with a call of the vault or with items, and returns its hash.
+    pub(super) async fn log(
         &mut self,
         context: SettlementContext,
         nonce: u64,
-        items: Vec<JobStage>,
+        (for_vault, items): (Option<Call>, Vec<JobStage>),
         bounds: Bounds,
         through: u64,
     ) -> Result<Felt, Error> {
         let epoch = self.read_chain(|chain| chain.epoch());
-        let (hash, lead) = (Felt::ZERO, self.leading_calls(context, epoch));
+        let (hash, lead) = (Felt::ZERO, self.leading_calls(context, epoch).into_iter().chain(for_vault).collect());
         let transaction = self.env.with_hash(Transaction { nonce, hash, epoch, lead, items, bounds })?;
         let hash = transaction.hash;
         let prepare = ChainCommand::Prepare { transaction: Box::new(transaction), through };
@@ -290,7 +293,8 @@ impl<E: Environment> Settler<E> {
                 return Ok(());
             }
         };
-        let hash = self.log(self.context(), nonce, newest.items.clone(), bounds, 0).await?;
+        let for_vault = newest.lead.last().filter(|_| newest.is_for_vault()).cloned();
+        let hash = self.log(self.context(), nonce, (for_vault, newest.items.clone()), bounds, 0).await?;
         warn!(nonce, transaction = %hash, tries = tracked_nonce.tries.len() + 1, "prepared again with higher fees");
         Ok(())
     }
@@ -356,6 +360,7 @@ impl<E: Environment> Settler<E> {
         if !unsent
             || !self.epoch.is_raised
             || !has_room
+            || self.due_totals_exist()
             || !self.gas_estimates.is_some_and(|estimates| estimates.are_fresh(self.env.now()))
         {
             return Ok(());

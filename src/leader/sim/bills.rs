@@ -22,6 +22,7 @@ struct Bill {
     /// Without the workers that are owed nothing, except that of the main run.
     shares: Vec<(WorkerId, Price)>,
     is_settled: bool,
+    is_backed: bool,
     has_result: bool,
 }
 
@@ -38,6 +39,7 @@ impl Bills {
                     .filter(|(worker, amount)| amount.0 > 0 || Some(*worker) == main)
                     .collect(),
                 is_settled: job.spec.settlement.is_some(),
+                is_backed: job.spec.is_backed(),
                 has_result: job.outcome.is_some(),
             };
             if let Some(known) = self.0.insert(job.id, bill.clone()) {
@@ -82,13 +84,14 @@ impl Bills {
             for (worker, amount) in &bill.shares {
                 shares.extend([worker_felt(*worker), amount.0.into(), Felt::ZERO]);
                 let stage = usize::from(bill.is_settled) + usize::from(calls.contains_key(job));
-                totals.entry(*worker).or_default()[stage] += amount.0;
+                totals.entry(*worker).or_default()[if bill.is_backed { 2 } else { stage }] += amount.0;
             }
             assert!(
                 calls.get(job).is_none_or(|call| call.calldata.ends_with(&shares)),
                 "job {job} paid another amount"
             );
         }
+        super::vault::check(state, &contract.vault());
         for (worker, total) in totals {
             let account = state.account(worker);
             assert_eq!([account.unsettled.0, account.owed.0, account.paid.0], total, "the account of {worker}");

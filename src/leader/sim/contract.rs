@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_domain::JobId;
 use ciro_domain::chain::{Block, Confirmation, Felt, JobStage, Landed, Stage, Transaction};
 
+use super::vault::ClientCall;
 use super::world::{World, note};
 use crate::sim_duties::settle::{ChainSnapshot, Sent, asserted};
 
@@ -24,6 +25,9 @@ pub(super) struct Contract {
     mempool: BTreeMap<u64, Transaction>,
     open: Vec<Done>,
     blocks: Vec<(Block, Vec<Done>)>,
+    /// Calls of the vault by its client: those for the next block, and those of each closed block.
+    pub client_calls: Vec<ClientCall>,
+    closed_client_calls: Vec<Vec<ClientCall>>,
     /// The highest number of blocks so far.
     highest: u64,
     epoch: u64,
@@ -85,6 +89,7 @@ impl Contract {
         let number = self.blocks.len() as u64 + 1;
         let hash = Felt::from(number * 1_000 + self.forks);
         self.blocks.push((Block { number, hash }, std::mem::take(&mut self.open)));
+        self.closed_client_calls.push(std::mem::take(&mut self.client_calls));
         self.highest = self.highest.max(number);
     }
 
@@ -97,6 +102,7 @@ impl Contract {
     fn reorg(&mut self, comes_again: bool) {
         let Some((_, lost)) = self.blocks.pop() else { return };
         self.forks += 1;
+        self.client_calls.extend(self.closed_client_calls.pop().filter(|_| comes_again).unwrap_or_default());
         let open = std::mem::take(&mut self.open);
         for done in lost.into_iter().chain(open).filter(|_| comes_again) {
             self.mempool.insert(done.transaction.nonce, done.transaction);
@@ -126,6 +132,12 @@ impl Contract {
 
     pub fn succeeded(&self) -> impl Iterator<Item = &JobStage> {
         self.done().filter(|done| done.reverted.is_none()).flat_map(|done| &done.transaction.items)
+    }
+
+    /// For each closed block, the calls of the vault's client, and the transactions that succeeded.
+    pub fn closed_blocks(&self) -> impl Iterator<Item = (&Vec<ClientCall>, Vec<&Transaction>)> {
+        let succeeded = self.blocks.iter().map(|(_, done)| done.iter().filter(|it| it.reverted.is_none()));
+        self.closed_client_calls.iter().zip(succeeded.map(|done| done.map(|it| &it.transaction).collect()))
     }
 
     /// Settled stages by job and journal entry, and how often each succeeded.

@@ -393,6 +393,7 @@ impl World {
             && fed
             && told
             && idle
+            && state.vault_figures().is_none_or(|figures| figures.owed.0 == 0)
             && state.active_jobs_after(None).next().is_none()
             && self.unsettled().is_none()
     }

@@ -18,14 +18,15 @@ pub(super) fn credit(amount: u128, number: u64) -> Vec<Command> {
 }
 
 impl World {
-    /// Makes the jobs without an escrow prepaid, in half of the seeds.
+    /// Makes the jobs without an escrow prepaid, in half of the seeds. In half of those, deposits pay for them.
     pub(super) fn prepay_some(&mut self) {
         if self.rng.random() {
             return;
         }
         let unsettled = self.clients.wishes.iter_mut().filter(|wish| wish.submit.spec.settlement.is_none());
         unsettled.for_each(|wish| wish.submit.spec.make_prepaid(ClientId::of(PAYER), Some(Price(100))));
-        self.after(1_000, "credit", Self::add_credit);
+        let top_up = if self.rng.random() { Self::add_credit } else { Self::use_deposits };
+        self.after(1_000, "top-up", top_up);
     }
 
     /// Two requests in a row often have the same key.

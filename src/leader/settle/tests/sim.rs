@@ -11,14 +11,14 @@ use ciro_base::telemetry::alarms::{AlarmKind, Alarms};
 use ciro_chain::testing::endpoint;
 use ciro_chain::{
     ContractVersion, Error, Estimate, EstimateError, Options, RejectedTransaction, RejectionKind, SendError,
-    State as Connection, Token, View, calls,
+    State as Connection, Token, VaultOptions, View, calls,
 };
 use ciro_consensus as consensus;
 use ciro_domain::chain::{
     Block, Bounds, Call, ChainCommand, Felt, JobStage, Landed, SettlementTarget, Transaction, U256,
 };
 use ciro_domain::command::Reply;
-use ciro_domain::{Digest, JobId, State, Timestamp};
+use ciro_domain::{Digest, JobId, State, Timestamp, fixtures};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt as _;
 use parking_lot::Mutex;
@@ -77,6 +77,11 @@ impl Default for Settlement {
             replace_after: Duration::from_secs(100_000),
             // Few, so that histories also reach the end of a transaction's watch.
             watch_blocks: 3,
+            vault: Some(VaultOptions {
+                address: fixtures::vault().vault.address,
+                min_payout: None,
+                payout_interval_secs: 1,
+            }),
             ..endpoint::options(&[])
         };
         let env =
@@ -220,7 +225,8 @@ impl Environment for Simulated {
         let Transaction { nonce, epoch, items, .. } = &transaction;
         let seqs: Vec<u64> = items.iter().map(|item| item.seq).collect();
         let calls: usize = items.iter().map(|item| item.calls.len()).sum();
-        let hash = calls::cut(Digest::of(format!("{nonce} {epoch} {seqs:?} {calls}").as_bytes()));
+        let totals = transaction.lead.get(1);
+        let hash = calls::cut(Digest::of(format!("{nonce} {epoch} {seqs:?} {calls} {totals:?}").as_bytes()));
         Ok(Transaction { hash, ..transaction })
     }
 
