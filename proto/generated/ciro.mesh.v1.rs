@@ -328,6 +328,20 @@ pub struct Earnings {
     /// the hash of a transaction
     #[prost(string, tag = "6")]
     pub last_payment: ::prost::alloc::string::String,
+    /// absent if the vault owes the worker's payout address nothing
+    #[prost(message, optional, tag = "7")]
+    pub next_payout: ::core::option::Option<NextPayout>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NextPayout {
+    /// to all workers with this payout address, after the fee
+    #[prost(bytes = "bytes", tag = "1")]
+    pub owed: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub min_payout: ::prost::bytes::Bytes,
+    /// absent until a tenth of min_payout is owed
+    #[prost(uint64, optional, tag = "3")]
+    pub in_secs: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReputationChange {

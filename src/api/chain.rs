@@ -17,6 +17,8 @@ mod summary;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transactions;
+mod vault;
+mod warnings;
 
 pub use self::summary::Summary;
 
@@ -33,6 +35,7 @@ pub fn routes() -> Vec<Route> {
     routes.extend(events::routes());
     routes.extend(dead_letters::routes());
     routes.extend(admin::routes());
+    routes.extend(vault::routes());
     routes
 }
 

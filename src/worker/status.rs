@@ -68,6 +68,15 @@ pub struct Earnings {
     pub paid: Price,
     pub unsettled: Price,
     pub last_payment: Option<Felt>,
+    pub next_payout: Option<NextPayout>,
+}
+
+/// See [`proto::NextPayout`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct NextPayout {
+    pub owed: Price,
+    pub min_payout: Price,
+    pub in_secs: Option<u64>,
 }
 
 /// Counts since the worker's start.
@@ -105,7 +114,12 @@ impl Earnings {
     pub(super) fn of(told: &proto::Earnings) -> Self {
         let [held, owed, parked, paid, unsettled] =
             [&told.held, &told.owed, &told.parked, &told.paid, &told.unsettled].map(|bytes| amount(bytes));
-        Self { held, owed, parked, paid, unsettled, last_payment: told.last_payment.parse().ok() }
+        let next_payout = told.next_payout.as_ref().map(|next| NextPayout {
+            owed: amount(&next.owed),
+            min_payout: amount(&next.min_payout),
+            in_secs: next.in_secs,
+        });
+        Self { held, owed, parked, paid, unsettled, last_payment: told.last_payment.parse().ok(), next_payout }
     }
 }
 

@@ -93,6 +93,11 @@ fn earnings(state: &State, worker: WorkerId) -> proto::Earnings {
         paid: wire::price_to_bytes(account.paid),
         unsettled: wire::price_to_bytes(account.unsettled),
         last_payment: account.last_payment.map(|hash| hash.to_string()).unwrap_or_default(),
+        next_payout: state.next_payout(worker).map(|next| proto::NextPayout {
+            owed: wire::price_to_bytes(next.owed),
+            min_payout: wire::price_to_bytes(next.min_payout),
+            in_secs: next.at.map(|at| at.since(clock::now()).div_ceil(1_000)),
+        }),
     }
 }
 

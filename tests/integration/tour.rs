@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 20] = [
+const REFUSED: [(&str, &str); 21] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
@@ -23,6 +23,7 @@ const REFUSED: [(&str, &str); 20] = [
     ("GET /history/stats", "no_history"),
     ("GET /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("POST /blockchain/dead-letter-queue/{id}/retry", "unknown_dead_letter"),
+    ("POST /blockchain/pay-now", "conflict"),
     ("POST /blockchain/reset", "operation_not_available"),
     ("POST /cluster/transfer-leadership", "conflict"),
     ("POST /history/rewind", "no_history"),

@@ -7,6 +7,7 @@ use ciro_domain::Command;
 use ciro_domain::access::Right;
 use ciro_domain::chain::{ChainCommand, Felt, SettlementTarget};
 use ciro_domain::journal::Sink;
+use ciro_domain::vault::{VaultCommand, VaultId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -14,7 +15,7 @@ use warp::reply::Response;
 use super::alarms::shown;
 use super::disabled;
 use super::status::TargetBody;
-use super::summary::Summary;
+use super::summary::{LocalView, Summary};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
@@ -57,6 +58,9 @@ pub struct Reset {
     job_manager_address: String,
     #[schema(pattern = "^0x[0-9a-fA-F]{1,64}$")]
     account_address: String,
+    /// Also accepts this vault, or none with `0x0`. All balances are given up, and all that the earlier vault owes.
+    #[schema(pattern = "^0x[0-9a-fA-F]{1,64}$")]
+    vault_address: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -81,10 +85,32 @@ struct Forgotten {
 async fn reset(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Reset = decode::json(&request.body)?;
     let target = wish.check()?;
-    may_reset(&Summary::of(&api.context), &target)?;
+    let summary = Summary::of(&api.context);
+    may_reset(&summary, &target)?;
+    let has_new_vault = match &wish.vault_address {
+        Some(address) => api.write(Command::Vault(VaultCommand::Use(vault(&api, &summary, address).await?))).await?.1,
+        None => false,
+    };
     let TargetBody { chain_id, job_manager_address, account_address } = TargetBody::of(&target);
     let (applied_index, changed) = api.write(Command::Chain(ChainCommand::Reset { target })).await?;
+    let changed = changed || has_new_vault;
     respond::json(&WasReset { chain_id, job_manager_address, account_address, changed, applied_index })
+}
+
+/// The vault of this node's configuration, if it has this address, and is a vault.
+#[cfg_attr(not(feature = "chain"), allow(unused_variables, reason = "without a client nothing is asked"))]
+async fn vault(api: &Api, summary: &Summary, address: &str) -> Result<Option<VaultId>, Problem> {
+    let conflict = |detail: String| Problem::new(Code::Conflict, detail).field("vault_address");
+    let configured = summary.own.as_ref().and_then(LocalView::vault);
+    let known = configured.map(|vault| vault.address).unwrap_or_default();
+    if address.parse() != Ok(known) {
+        return Err(conflict(format!("this node is configured for the vault {known}")));
+    }
+    #[cfg(feature = "chain")]
+    if let Some(chain) = api.context.chain.as_ref().filter(|_| configured.is_some()) {
+        chain.check_vault(known).await.map_err(|error| conflict(error.to_string()))?;
+    }
+    Ok(configured)
 }
 
 impl Reset {

@@ -10,7 +10,7 @@ use ciro_domain::sink_backlog::NEAR_PERCENT;
 use ciro_domain::state::LIMITS;
 
 use super::summary::Summary;
-use super::{amount, chain_name};
+use super::{amount, chain_name, vault};
 use crate::json_format;
 
 pub type Alarm = SystemAlarm<Summary>;
@@ -35,6 +35,10 @@ impl Monitored for Summary {
         ("parked_near_bound", parked_near_bound),
         ("journal_near_bound", journal_near_bound),
         ("events_lost", events_lost),
+        ("other_vault", vault::other_vault),
+        ("vault_standstill", vault::standstill),
+        ("vault_shortfall", vault::shortfall),
+        ("payouts_stuck", vault::stuck),
     ];
 
     fn duties(&self) -> &[DutyAlarm] {

@@ -27,6 +27,7 @@ impl Summary {
             unsettled: self.unsettled,
             epoch: self.epoch,
             cursor: self.cursor,
+            vault: self.vault.used.map(|_| self.vault.figures),
             alarms: alarms::gauges(self),
         }
     }

@@ -13,7 +13,8 @@ use warp::reply::Response;
 use super::alarms::Alarm;
 use super::contract_jobs::ContractJobs;
 use super::summary::{LocalView, Summary};
-use super::{amount, chain_name};
+use super::vault::VaultBody;
+use super::{amount, chain_name, warnings};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
@@ -46,6 +47,10 @@ pub struct BlockchainStatus {
     block_hash: Option<String>,
     job_manager_address: Option<String>,
     contract: ContractBody,
+    /// The vault in this node's configuration.
+    vault_address: Option<String>,
+    /// The vault that the cluster uses.
+    vault: Option<VaultBody>,
     account_address: Option<String>,
     /// The account's balance of the fee token, in the smallest unit.
     balance: Option<String>,
@@ -87,6 +92,8 @@ pub struct BlockchainStatus {
     events_next_block: Option<u64>,
     /// Problems that need an operator.
     alarms: Vec<Alarm>,
+    /// Advice, such as that gas costs more than the jobs.
+    warnings: Vec<String>,
     /// Why this node's connection is down or paused.
     last_error: Option<String>,
     /// When this node last got an answer from the chain.
@@ -250,6 +257,8 @@ pub fn status_of(summary: &Summary, state: &State) -> BlockchainStatus {
         block_hash: block.map(|block| block.hash.to_string()),
         job_manager_address: own.map(|own| own.options.contract.to_string()),
         contract: view.and_then(|view| view.contract.as_ref()).map(ContractBody::of).unwrap_or_default(),
+        vault_address: own.and_then(|own| own.options.vault).map(|vault| vault.address.to_string()),
+        vault: VaultBody::of(&summary.vault),
         account_address: own.map(|own| own.options.account.to_string()),
         balance: account.map(|account| amount(account.balance)),
         nonce: account.and_then(|account| account.nonce),
@@ -277,6 +286,7 @@ pub fn status_of(summary: &Summary, state: &State) -> BlockchainStatus {
         unsettled_limit: LIMITS.journal_max as u64,
         events_next_block: summary.next_block,
         alarms: summary.alarms(),
+        warnings: warnings::of(summary, state),
         last_error: view.and_then(|view| view.last_error.clone()),
         as_of: view.and_then(|view| view.as_of).map(json_format::time),
         applied_index: summary.applied_index,

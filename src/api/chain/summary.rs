@@ -12,9 +12,16 @@ use ciro_chain as chain;
 use ciro_domain::chain::{ESCROW_LOW, ParkedStage, SettlementTarget, Totals};
 use ciro_domain::journal::Sink;
 use ciro_domain::sink_backlog::Backlog;
-use ciro_domain::{JobState, State, Timestamp};
+use ciro_domain::vault::{Figures, Standstill, Terms, VaultId};
+use ciro_domain::{JobState, Price, State, Timestamp};
 
 use crate::Context;
+
+/// A charge or a payout that waits for this long is stuck. Fees are raised several times before that.
+const STUCK_MS: u64 = 15 * 60_000;
+
+/// Clients that an alarm names.
+const NAMED_MAX: usize = 5;
 
 /// This node's configuration for the chain, and its view of it.
 #[derive(Clone, Debug)]
@@ -29,12 +36,51 @@ impl LocalView {
         let chain_id = self.view.chain_id?;
         Some(SettlementTarget { chain_id, contract: self.options.contract, account: self.options.account })
     }
+
+    pub fn vault(&self) -> Option<VaultId> {
+        Some(VaultId { chain_id: self.view.chain_id?, address: self.options.vault?.address })
+    }
 }
 
 /// Whether a parked registration continues once the account is funded. The job must not have failed meanwhile.
 fn awaits_funds(state: &State, parked: &ParkedStage) -> bool {
     let job = || state.job(parked.item.job);
     &*parked.code == ESCROW_LOW && job().is_none_or(|job| !matches!(job.state, JobState::Failed | JobState::Cancelled))
+}
+
+/// The replicated state of the vault.
+#[derive(Clone, Debug, Default)]
+pub struct VaultSummary {
+    pub used: Option<VaultId>,
+    pub wanted: Option<VaultId>,
+    pub figures: Figures,
+    pub terms: Option<Terms>,
+    pub standstill: Option<Standstill>,
+    pub read_at: Option<Timestamp>,
+    pub waiting_since: Option<Timestamp>,
+    pub is_stuck: bool,
+    pub gas: u128,
+    /// Clients that have spent more than their deposits hold.
+    pub debtors: Vec<(String, Price)>,
+}
+
+impl VaultSummary {
+    pub fn of(state: &State, now: Timestamp) -> Self {
+        let (vault, figures) = (state.vault(), state.vault_figures().unwrap_or_default());
+        let debtors = state.balances().filter(|(_, balance)| balance.missing.0 > 0).take(NAMED_MAX);
+        Self {
+            used: vault.id(),
+            wanted: vault.wanted(),
+            figures,
+            terms: vault.terms().copied(),
+            standstill: vault.standstill(now),
+            read_at: vault.read().map(|(at, _)| at),
+            waiting_since: vault.waiting_since(),
+            is_stuck: vault.waiting_since().is_some_and(|since| now.since(since) >= STUCK_MS),
+            gas: vault.gas(),
+            debtors: debtors.map(|(client, balance)| (client.to_owned(), balance.missing)).collect(),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -67,6 +113,7 @@ pub struct Summary {
     pub lost: u64,
     /// The next block whose events are read.
     pub next_block: Option<u64>,
+    pub vault: VaultSummary,
     pub applied_index: u64,
 }
 
@@ -100,6 +147,7 @@ impl Summary {
             kept: state.kept_for(Sink::Chain),
             lost: cursor.map_or(0, |cursor| journal.count_between(cursor, dropped)),
             next_block: ledger.next_block(),
+            vault: VaultSummary::of(state, now.max(state.now())),
             applied_index: state.applied(),
         }
     }

@@ -128,6 +128,7 @@ fn options() -> Options {
         replace_after: Duration::from_secs(60),
         watch_blocks: 10,
         follow_from: None,
+        vault: None,
         timing: Timing::default(),
     }
 }

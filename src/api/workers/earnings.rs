@@ -44,6 +44,18 @@ struct Totals {
     paid: String,
     /// For jobs without settlement, which the cluster does not pay.
     unsettled: String,
+    /// Null if the vault owes the worker's payout address nothing.
+    next_payout: Option<NextPayout>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct NextPayout {
+    /// To all workers with this payout address, after the fee.
+    owed: String,
+    min_payout: String,
+    /// Null until a tenth of `min_payout` is owed.
+    #[schema(format = DateTime)]
+    at: Option<String>,
 }
 
 fn totals(state: &State, worker: WorkerId) -> Totals {
@@ -54,6 +66,11 @@ fn totals(state: &State, worker: WorkerId) -> Totals {
         parked: state.parked_amount(worker).to_string(),
         paid: account.paid.to_string(),
         unsettled: account.unsettled.to_string(),
+        next_payout: state.next_payout(worker).map(|next| NextPayout {
+            owed: next.owed.to_string(),
+            min_payout: next.min_payout.to_string(),
+            at: next.at.map(json_format::time),
+        }),
     }
 }
 

@@ -133,6 +133,8 @@ pub enum AlarmKind {
     TransactionRefused,
     /// A transaction is not included in a block, whatever it pays.
     TransactionLate,
+    /// The vault cannot be used, or refuses charges or payouts.
+    Vault,
     /// There is no room for more parked stages.
     ParkedFull,
     /// Events were dropped before they were delivered.

@@ -26,6 +26,13 @@ pub(super) fn metrics(chain: &Chain) -> Vec<Metric> {
         gauge("ciro_chain_epoch", "Epoch of the leader in the contract", as_f64(chain.epoch)),
         alarms::metric("ciro_chain_alarm", &chain.alarms),
     ];
+    metrics.extend(chain.vault.iter().flat_map(|vault| {
+        [
+            gauge("ciro_vault_unspent", "What the deposits hold beyond all spending", wide(vault.unspent.0)),
+            gauge("ciro_vault_owed", "What the vault owes to workers and the operator", wide(vault.owed.0)),
+            gauge("ciro_vault_missing", "The part of that which the deposits cannot pay", wide(vault.missing.0)),
+        ]
+    }));
     let connected = chain.connected.map(|connected| as_f64(u64::from(connected)));
     let known = [
         ("ciro_chain_connected", "1 while this node is connected to the chain", connected),

@@ -35,7 +35,7 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
     let may_be_repeated =
         job.spec.is_metered() && state.follows(Rule::RepeatEarlyFailures) && job.may_repeat_early_failure();
     proto::Payment {
-        settled: job.spec.settlement.is_some(),
+        settled: job.spec.is_settled(),
         metered: job.spec.is_metered(),
         free_failure_ms: if may_be_repeated { EARLY_MS } else { 0 },
         client: client.unwrap_or_default().to_owned(),

@@ -4,7 +4,8 @@ use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, ClientId};
 use ciro_domain::job::Source;
 use ciro_domain::ledger::Balance;
-use ciro_domain::{Command, Digest};
+use ciro_domain::vault::Vault;
+use ciro_domain::{Command, Digest, State};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -12,6 +13,7 @@ use warp::reply::Response;
 use super::BODY_MAX;
 use super::fields::name;
 use crate::access::Need;
+use crate::chain::chain_name;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
@@ -29,11 +31,11 @@ pub fn routes() -> Vec<Route> {
         Route::get(Need::SeeJobs, "/balance", "Get the balance of a client", get)
             .param(Param::new("client", Kind::Text(64), "By default the client of the caller's token."))
             .fresh()
-            .answers::<BalanceBody>(200, "The balance; all amounts are 0 until the first credit")
+            .answers::<BalanceBody>(200, "The balance; all amounts are 0 until the first credit or deposit")
             .problems(&[Code::UnknownClient]),
         Route::get(Need::SeeJobs, "/balances", "List the balances that the caller may see", list)
             .fresh()
-            .answers::<BalanceList>(200, "Those that have had a credit, by client"),
+            .answers::<BalanceList>(200, "Those that have had a credit or a deposit, by client"),
         Route::post(Need::AlwaysAdmin, "/balances/credit", "Add to the balance of a client", credit)
             .header(IDEMPOTENCY_KEY)
             .takes::<Credit>(true, BODY_MAX)
@@ -42,7 +44,8 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Amounts are in the payment token's smallest unit. `credited` is the sum of the other three.
+/// Amounts are in the payment token's smallest unit. credited + missing = available + reserved + spent + withdrawing +
+/// withdrawn.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Balance)]
 struct BalanceBody {
@@ -51,7 +54,38 @@ struct BalanceBody {
     /// For the bids of running jobs, for held results, and for their checks.
     reserved: String,
     spent: String,
+    /// All credits, or with a vault all deposits.
     credited: String,
+    /// In deposits under notice, which pay for no new jobs.
+    withdrawing: String,
+    withdrawn: String,
+    /// Spent or reserved, although its deposit is gone.
+    missing: String,
+    /// Where to deposit. Null if the balance is only a budget.
+    vault: Option<BalanceVault>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BalanceVault {
+    address: String,
+    chain_id: String,
+    token: String,
+    min_deposit: String,
+    /// The time between the request of a withdrawal and the withdrawal.
+    notice_secs: u64,
+}
+
+impl BalanceVault {
+    fn of(vault: &Vault) -> Option<Self> {
+        let (id, terms) = vault.id().filter(|id| vault.wanted() == Some(*id)).zip(vault.terms())?;
+        Some(Self {
+            address: id.address.to_string(),
+            chain_id: chain_name(id.chain_id),
+            token: terms.token.to_string(),
+            min_deposit: terms.min_deposit.to_string(),
+            notice_secs: terms.notice_secs,
+        })
+    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -72,10 +106,13 @@ struct Credit {
 }
 
 impl BalanceBody {
-    fn of(client: &str, balance: Balance) -> Self {
-        let Balance { available, reserved, spent, credited } = balance;
-        let [available, reserved, spent, credited] = [available, reserved, spent, credited].map(|it| it.to_string());
-        Self { client: client.to_owned(), available, reserved, spent, credited }
+    fn of(state: &State, client: &str) -> Self {
+        let Balance { available, reserved, spent, credited, withdrawing, withdrawn, missing } =
+            state.balance(ClientId::of(client));
+        let [available, reserved, spent, credited, withdrawing, withdrawn, missing] =
+            [available, reserved, spent, credited, withdrawing, withdrawn, missing].map(|it| it.to_string());
+        let (client, vault) = (client.to_owned(), BalanceVault::of(state.vault()));
+        Self { client, available, reserved, spent, credited, withdrawing, withdrawn, missing, vault }
     }
 }
 
@@ -95,13 +132,13 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 }
 
 fn answer(api: &Api, client: &str) -> Result<Response, Problem> {
-    respond::json(&BalanceBody::of(client, api.client().read(|state| state.balance(ClientId::of(client)))))
+    respond::json(&api.client().read(|state| BalanceBody::of(state, client)))
 }
 
 async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let view = api.client().view();
     let seen = view.balances().filter(|(client, _)| may_see(&request, client));
-    let mut balances: Vec<_> = seen.map(|(client, balance)| BalanceBody::of(client, balance)).collect();
+    let mut balances: Vec<_> = seen.map(|(client, _)| BalanceBody::of(&view, client)).collect();
     balances.sort_by(|a, b| a.client.cmp(&b.client));
     respond::json(&BalanceList { balances })
 }
