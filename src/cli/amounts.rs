@@ -8,7 +8,7 @@ use ciro_domain::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 13] = [
+const FIELDS: [&str; 20] = [
     "price",
     "hourly_part",
     "max_price",
@@ -22,6 +22,13 @@ const FIELDS: [&str; 13] = [
     "available",
     "reserved",
     "spent",
+    "withdrawing",
+    "min_deposit",
+    "min_payout",
+    "unspent",
+    "due",
+    "unassigned",
+    "missing",
 ];
 
 /// Set by the commands that show amounts, if they have a terminal.

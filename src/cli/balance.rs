@@ -4,10 +4,11 @@ use ciro_base::clock;
 use ciro_domain::currency::Amount;
 use serde_json::json;
 
+use super::chain::args::{Deposit, Withdraw};
 use super::client::{Call, Client, fresh};
 use super::error::Failure;
 use super::members::rows;
-use super::{Remote, currency, output};
+use super::{Remote, chain, currency, output};
 
 const COLUMNS: &[(&str, &str)] =
     &[("client", "client"), ("available", "available"), ("reserved", "reserved"), ("spent", "spent")];
@@ -32,12 +33,27 @@ pub enum Command {
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
     },
+    /// Put money into the cluster's vault. Without --keystore, print the calls for a wallet
+    Deposit(Box<Deposit>),
+    /// Get the rest of a deposit back: once to give notice, and again after the notice period
+    Withdraw(Box<Withdraw>),
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let nodes = remote.client()?;
-    currency::use_for_display(&nodes).await;
+    if !matches!(command, Command::Withdraw(_)) {
+        currency::use_for_display(&nodes).await;
+    }
     match command {
+        #[cfg(feature = "chain")]
+        Command::Deposit(args) => match chain::deposits::deposit(&args, &nodes).await? {
+            Some(client) => show(&nodes, &fresh("/balance").query("client", client), remote).await,
+            None => Ok(()),
+        },
+        #[cfg(feature = "chain")]
+        Command::Withdraw(args) => chain::deposits::withdraw(&args, remote).await,
+        #[cfg(not(feature = "chain"))]
+        Command::Deposit(_) | Command::Withdraw(_) => Err(chain::absent()),
         Command::Show { client: None } => show(&nodes, &fresh("/balance"), remote).await,
         Command::Show { client: Some(client) } => {
             show(&nodes, &fresh("/balance").query("client", client), remote).await
@@ -53,5 +69,14 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 
 async fn show(nodes: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
     let balance = nodes.call(call).await?.body;
-    if remote.json { output::json(&balance) } else { output::list(&[balance], COLUMNS) }
+    if remote.json {
+        return output::json(&balance);
+    }
+    let is_shown = |(_, field): &(&str, &str)| balance[field].as_str().is_some_and(|amount| amount != "0");
+    let rare = [("withdrawing", "withdrawing"), ("missing", "missing")].into_iter().filter(is_shown);
+    output::list(std::slice::from_ref(&balance), &COLUMNS.iter().copied().chain(rare).collect::<Vec<_>>())?;
+    if let Some(vault) = balance["vault"]["address"].as_str() {
+        output::say(&format!("vault {vault}: keep this address to withdraw without the cluster"));
+    }
+    Ok(())
 }

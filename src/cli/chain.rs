@@ -3,9 +3,11 @@
 
 #[cfg(feature = "chain")]
 mod account;
-mod args;
+pub(super) mod args;
 #[cfg(feature = "chain")]
 mod deploy;
+#[cfg(feature = "chain")]
+pub(super) mod deposits;
 #[cfg(feature = "chain")]
 mod session;
 mod show;
@@ -20,7 +22,7 @@ use super::{Remote, idle};
 pub enum Command {
     #[command(flatten)]
     Show(show::Command),
-    /// Deploy the contract, skipping steps that are already done, and print the configuration for the nodes
+    /// Deploy the contracts, skipping steps that are already done, and print the configuration for the nodes
     #[command(args(idle(&["node", "patience"])))]
     Deploy(Box<args::Deploy>),
     /// The account from which the nodes send transactions, and its key
@@ -41,6 +43,6 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 }
 
 #[cfg(not(feature = "chain"))]
-fn absent() -> Failure {
+pub(super) fn absent() -> Failure {
     Failure::usage("this build has no blockchain support").hint("build with the feature chain, which is on by default")
 }

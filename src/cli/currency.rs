@@ -48,7 +48,7 @@ pub(super) async fn units(name: &str, amount: &Amount, client: &Client) -> Resul
     Ok(units.map_err(|problem| Failure::usage(format!("{name}: {problem}")))?.to_string())
 }
 
-async fn fetch(client: &Client) -> Result<Option<Currency>, Failure> {
+pub(super) async fn fetch(client: &Client) -> Result<Option<Currency>, Failure> {
     let status = client.call(&Call::get("/status")).await?.body;
     let decimals = status["currency"]["decimals"].as_u64().and_then(|decimals| decimals.try_into().ok());
     Ok(status["currency"]["symbol"]

@@ -46,7 +46,14 @@ pub(super) async fn status(
 ) -> Result<(), Failure> {
     let mut status = client.call(&Call::get(path)).await?.body;
     remote.beside(&mut status, client, |node| connection(client, node, path, columns), columns).await?;
-    if remote.json { output::json(&status) } else { show_with_lists(status, lists) }
+    if remote.json {
+        return output::json(&status);
+    }
+    let warnings = status.as_object_mut().and_then(|fields| fields.remove("warnings")).unwrap_or_default();
+    show_with_lists(status, lists)?;
+    let texts = warnings.as_array().into_iter().flatten();
+    texts.for_each(|text| output::say(&format!("warning: {}", output::cell(text))));
+    Ok(())
 }
 
 async fn connection(client: &Client, node: usize, path: &str, columns: &[(&str, &str)]) -> Value {

@@ -114,6 +114,7 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     restore_files::write(&backup, file.path(), &directory).await?;
     let (included, lacking) = backup.files_included_and_lacking();
     create_store(data, identity.id(), &members, &state, (&backup, file.path())).await?;
+    let may_be_billed_again = state.active_jobs_after(None).filter(|job| job.spec.is_backed()).count();
     let told = json!({
         "node_id": identity.id().to_string(),
         "data_dir": data,
@@ -122,9 +123,16 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
         "term": state.applied_term(),
         "state_hash": hex::encode(state.hash().0),
         "jobs": header.jobs,
+        "jobs_billed_again": may_be_billed_again,
         "members": members,
         "files": {"restored": included, "lacking": lacking},
     });
+    if may_be_billed_again > 0 {
+        say(&format!(
+            "warning: deposits pay for {may_be_billed_again} unfinished jobs. Those that the old cluster has finished since \
+             may be billed again"
+        ));
+    }
     if lacking.files > 0 {
         say(&format!(
             "warning: the backup lacks the bytes of {}. Before the nodes start, copy the directory `files` of an old node \

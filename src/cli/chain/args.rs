@@ -1,9 +1,10 @@
-//! The arguments of `blockchain deploy` and `blockchain account`.
+//! The arguments of `blockchain deploy`, `blockchain account`, `balance deposit` and `balance withdraw`.
 
 use std::path::PathBuf;
 
 use ciro_config::Environment;
 use ciro_domain::chain::Felt;
+use ciro_domain::currency::Amount;
 
 use crate::node_config::assignment;
 use crate::suggested::environment;
@@ -75,6 +76,23 @@ pub struct Deploy {
     /// Salt of the contract's address; with another one, another contract is deployed
     #[arg(long, value_name = "NUMBER", default_value = "0x0")]
     pub salt: Felt,
+    /// Send a thousandth of the new development token to this account, so that it can be a client
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "token")]
+    pub share_with: Option<Felt>,
+    /// Also deploy a vault for the deposits of clients
+    #[arg(help_heading = "The vault", long)]
+    pub vault: bool,
+    /// Deploy only the vault, for the token of this Job Manager. By default that of a configuration with
+    /// blockchain.enabled
+    #[arg(help_heading = "The vault", long, value_name = "ADDRESS", requires = "vault", conflicts_with = "token")]
+    pub job_manager: Option<Felt>,
+    /// Time between the request of a withdrawal and the withdrawal. The cluster must charge the deposit in this time
+    #[arg(help_heading = "The vault", long, value_name = "SECONDS", default_value_t = 259_200, requires = "vault",
+        value_parser = clap::value_parser!(u64).range(60..=31_536_000))]
+    pub notice_secs: u64,
+    /// Smallest deposit, such as 5STRK; by default five tokens. It should be worth the gas of many charges
+    #[arg(help_heading = "The vault", long, value_name = "AMOUNT", requires = "vault")]
+    pub min_deposit: Option<Amount>,
     #[command(flatten)]
     pub origin: Origin,
 }
@@ -115,4 +133,53 @@ pub struct Show {
     /// Do not connect to a Starknet node
     #[arg(long)]
     pub offline: bool,
+}
+
+/// The account of a depositor.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Wallet {
+    /// URL of a Starknet JSON-RPC endpoint
+    #[arg(help_heading = "Your account", long, value_name = "URL", env = "CIRO_RPC_URL", hide_env_values = true)]
+    pub rpc_url: Option<String>,
+    /// File with the account's encrypted key, as made by `blockchain account new` or `import`
+    #[arg(help_heading = "Your account", long, value_name = "PATH")]
+    pub keystore: Option<String>,
+    /// File with the keystore's password in its first line. By default the password is taken from
+    /// CIRO_KEYSTORE_PASSWORD or asked for
+    #[arg(help_heading = "Your account", long, value_name = "PATH", requires = "keystore")]
+    pub password_file: Option<String>,
+    /// Address of the account; by default the one that `blockchain account new` has printed for the keystore
+    #[arg(help_heading = "Your account", long, value_name = "ADDRESS")]
+    pub account: Option<Felt>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "The cluster's operator can charge the whole deposit, so deposit what you are willing to risk.")]
+pub struct Deposit {
+    /// Such as 10STRK, or a whole number in the token's smallest unit
+    pub amount: Amount,
+    /// The client whose jobs the deposit pays for; by default that of your token
+    #[arg(long, value_name = "NAME")]
+    pub client: Option<String>,
+    #[command(flatten)]
+    pub wallet: Wallet,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Without --keystore, the calls are printed for the wallet of --account. During the notice period, \
+    the command exits with 4."
+)]
+pub struct Withdraw {
+    /// The client for which you have deposited; by default that of your token
+    #[arg(long, value_name = "NAME")]
+    pub client: Option<String>,
+    /// Address of the vault. With it, the command needs no node of the cluster
+    #[arg(long, value_name = "ADDRESS", requires = "client")]
+    pub vault: Option<Felt>,
+    /// Take at most this much now, for a token that refuses large transfers
+    #[arg(long, value_name = "AMOUNT")]
+    pub at_most: Option<Amount>,
+    #[command(flatten)]
+    pub wallet: Wallet,
 }

@@ -1,6 +1,7 @@
-//! `blockchain deploy`: deploys the contract, and prints the configuration that belongs to it.
+//! `blockchain deploy`: deploys the contracts, and prints the configuration that belongs to them.
 
-use ciro_chain::deploy::{Deployed, Plan, Step, deploy};
+use ciro_chain::Handle;
+use ciro_chain::deploy::{self, Deployed, Plan, Step, VaultPlan, deploy};
 use ciro_chain::keys::ACCOUNT_CLASS;
 use ciro_domain::chain::{Felt, U256};
 use serde_json::{Value, json};
@@ -11,11 +12,58 @@ use crate::error::Failure;
 use crate::output::say;
 use crate::{Remote, output};
 
+/// The default of `--min-deposit`, in whole tokens.
+const MIN_DEPOSIT_TOKENS: u128 = 5;
+
+type Tell<'a> = &'a mut (dyn FnMut(&Step) + Send);
+
 pub async fn run(args: args::Deploy, remote: &Remote) -> Result<(), Failure> {
-    let session = Session::new(&args.chain)?;
-    if session.config.blockchain.account_address.is_none() {
+    let mut session = Session::new(&args.chain)?;
+    let told = &session.config.blockchain;
+    if told.account_address.is_none() {
         return Err(Failure::usage("the account is missing").hint("set --account or --config"));
     }
+    let configured = told.job_manager_address.filter(|_| args.vault && told.enabled && args.token.is_none());
+    let existing = args.job_manager.or(configured);
+    let plan = existing.is_none().then(|| plan(&args)).transpose()?;
+    session.options.contract = existing.unwrap_or(session.options.contract);
+    let handle = session.signing()?;
+    let mut steps = vec![];
+    let mut tell = |step: &Step| {
+        steps.push(about(step));
+        if !remote.json {
+            let done = step.transaction.map_or_else(|| "was there".to_owned(), |hash| format!("transaction {hash}"));
+            say(&format!("{}: {} ({done})", step.what, step.at));
+        }
+    };
+    let deployed = match plan {
+        Some(plan) => deploy(&handle, &plan, &mut tell).await,
+        None => deploy::existing(&handle).await,
+    };
+    let deployed = deployed.map_err(|error| failed(&error))?;
+    if let Some(with) = args.share_with {
+        tell(&deploy::share_token(&handle, deployed.token, with).await.map_err(|error| failed(&error))?);
+    }
+    let vault = if args.vault { Some(vault(&handle, &args, deployed.token, &mut tell).await?) } else { None };
+    if remote.json {
+        return output::json(&whole(&deployed, vault, steps));
+    }
+    output::bytes(section(&deployed, vault).as_bytes())
+}
+
+async fn vault(handle: &Handle, args: &args::Deploy, token: Felt, tell: Tell<'_>) -> Result<Felt, Failure> {
+    let currency = handle.currency(token).await.map_err(|error| failed(&error))?;
+    let usual = currency.as_ref().and_then(|it| 10_u128.checked_pow(it.decimals())?.checked_mul(MIN_DEPOSIT_TOKENS));
+    let min_deposit = match &args.min_deposit {
+        Some(amount) => amount.resolve(currency.as_ref()).map(|amount| amount.0),
+        None => usual.ok_or_else(|| "set it, because the token's decimals are not known".to_owned()),
+    };
+    let min_deposit = min_deposit.map_err(|why| Failure::usage(format!("--min-deposit: {why}")))?.max(1);
+    let plan = VaultPlan { token, notice_secs: args.notice_secs, min_deposit, salt: args.salt };
+    deploy::deploy_vault(handle, plan, tell).await.map_err(|error| failed(&error))
+}
+
+fn plan(args: &args::Deploy) -> Result<Plan, Failure> {
     if let Some(recipient) = args.fee_recipient.filter(|recipient| args.fee_bps > 0 && !recipient.is_payable()) {
         let failure =
             Failure::usage(format!("--fee-recipient {recipient} is no account on Starknet: fees would be lost"));
@@ -28,7 +76,7 @@ pub async fn run(args: args::Deploy, remote: &Remote) -> Result<(), Failure> {
     }
     let class = args.origin.account_class.or_else(|| ACCOUNT_CLASS.parse().ok()).unwrap_or_default();
     let anything = U256 { high: u128::MAX, low: u128::MAX };
-    let plan = Plan {
+    Ok(Plan {
         token: args.token,
         fee_recipient: args.fee_recipient,
         fee_bps: args.fee_bps,
@@ -36,33 +84,20 @@ pub async fn run(args: args::Deploy, remote: &Remote) -> Result<(), Failure> {
         allowance: args.allowance.map_or(anything, |low| U256 { high: 0, low }),
         salt: args.salt,
         account: Some((class, args.origin.account_salt)),
-    };
-    let handle = session.signing()?;
-    let mut steps = vec![];
-    let mut tell = |step: &Step| {
-        steps.push(about(step));
-        if !remote.json {
-            let done = step.transaction.map_or_else(|| "was there".to_owned(), |hash| format!("transaction {hash}"));
-            say(&format!("{}: {} ({done})", step.what, step.at));
-        }
-    };
-    let deployed = deploy(&handle, &plan, &mut tell).await.map_err(|error| failed(&error))?;
-    if remote.json {
-        return output::json(&whole(&deployed, steps));
-    }
-    output::bytes(section(&deployed).as_bytes())
+    })
 }
 
 fn about(step: &Step) -> Value {
     json!({ "what": step.what, "at": step.at, "transaction_hash": step.transaction })
 }
 
-fn whole(deployed: &Deployed, steps: Vec<Value>) -> Value {
+fn whole(deployed: &Deployed, vault: Option<Felt>, steps: Vec<Value>) -> Value {
     json!({
         "chain_id": chain_name(deployed.chain_id),
         "account_address": deployed.account,
         "class_hash": deployed.class_hash,
         "job_manager_address": deployed.contract,
+        "vault_address": vault,
         "token_address": deployed.token,
         "follow_from_block": deployed.block,
         "steps": steps,
@@ -70,10 +105,11 @@ fn whole(deployed: &Deployed, steps: Vec<Value>) -> Value {
 }
 
 /// The configuration that all nodes have in common. The other keys of the section depend on the node.
-fn section(deployed: &Deployed) -> String {
+fn section(deployed: &Deployed, vault: Option<Felt>) -> String {
+    let vault = vault.map(|vault| format!("vault_address = \"{vault}\"\n")).unwrap_or_default();
     let block = deployed.block.map(|block| format!("follow_from_block = \"{block}\"\n")).unwrap_or_default();
     format!(
-        "[blockchain]\nchain_id = \"{}\"\njob_manager_address = \"{}\"\naccount_address = \"{}\"\n{block}",
+        "[blockchain]\nchain_id = \"{}\"\njob_manager_address = \"{}\"\naccount_address = \"{}\"\n{block}{vault}",
         chain_name(deployed.chain_id),
         deployed.contract,
         deployed.account,
@@ -105,12 +141,13 @@ mod tests {
         };
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("c.toml");
-        std::fs::write(&file, section(&deployed)).unwrap();
+        std::fs::write(&file, section(&deployed, Some(Felt::from(7u64)))).unwrap();
         let (config, _) = Config::load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
         let told = config.blockchain;
         assert_eq!((told.chain_id, told.job_manager_address), (Some(deployed.chain_id), Some(deployed.contract)));
         assert_eq!((told.account_address, told.follow_from_block), (Some(deployed.account), Some(6)));
+        assert_eq!(told.vault_address, Some(Felt::from(7u64)));
         assert_eq!(chain_name(Felt::from(1u64)), "0x1");
-        assert_eq!(whole(&deployed, vec![])["chain_id"], "SN_SEPOLIA");
+        assert_eq!(whole(&deployed, None, vec![])["chain_id"], "SN_SEPOLIA");
     }
 }

@@ -49,6 +49,17 @@ impl Session {
         Handle::for_one_use(options, &self.tasks).map_err(|error| failed(&error))
     }
 
+    /// A client with the keystore's key. Without `account`, it is the one that `blockchain account new` has printed.
+    pub fn signing_for(&self, account: Option<Felt>) -> Result<Handle, Failure> {
+        let (file, password) = (self.config.blockchain.keystore.clone(), self.password(false)?);
+        let class = keys::ACCOUNT_CLASS.parse().unwrap_or_default();
+        let of_key = || keys::open(&file, &password).map(|key| keys::account_address(key.public(), class, Felt::ZERO));
+        let account = account.map_or_else(of_key, Ok).map_err(|error| failed(&error))?;
+        let signer = Signer::Keystore { file, password: Some(Password::Given(Secret::new(password))) };
+        Handle::for_one_use(Options { account, signer, ..self.options.clone() }, &self.tasks)
+            .map_err(|error| failed(&error))
+    }
+
     /// A client without a key, which can only read. `account` is its account.
     pub fn watching(&self, account: Felt) -> Result<Handle, Failure> {
         let options = Options { account, signer: Signer::None, ..self.options.clone() };

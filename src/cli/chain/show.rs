@@ -1,4 +1,4 @@
-//! `blockchain status|transactions|metrics|job|events|dlq|reset|forget`: commands that ask the nodes about the chain.
+//! `blockchain status|transactions|metrics|job|events|dlq|pay-now|reset|forget`: commands that ask the nodes about the chain.
 
 use serde_json::{Value, json};
 
@@ -90,7 +90,9 @@ pub enum Command {
     /// Parked stages: steps of jobs that cannot be settled now
     #[command(subcommand)]
     Dlq(Letters),
-    /// Accept the contract, account and chain of a node's configuration, in place of those used so far
+    /// Pay everything that the vault owes, also small amounts
+    PayNow,
+    /// Accept the contracts, account and chain of a node's configuration, in place of those used so far
     Reset {
         /// Make the change. Without this option, the change is only shown
         #[arg(long)]
@@ -143,7 +145,9 @@ pub enum Letters {
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
-    if !remote.json && matches!(command, Command::Job { .. } | Command::Events { .. }) {
+    if !remote.json
+        && matches!(command, Command::Job { .. } | Command::Events { .. } | Command::Status | Command::PayNow)
+    {
         crate::currency::use_for_display(&client).await;
     }
     match command {
@@ -153,6 +157,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Job { id } => job(&client, &id, remote).await,
         Command::Events { from, to } => events(&client, from, to, remote).await,
         Command::Dlq(letters) => dlq(letters, &client, remote).await,
+        Command::PayNow => show(&client, &Call::post("/blockchain/pay-now").idempotent(), remote).await,
         Command::Reset { yes } => reset(&client, yes, remote).await,
         Command::Forget => show(&client, &Call::delete("/blockchain/cursor"), remote).await,
     }
@@ -229,7 +234,7 @@ async fn dlq(command: Letters, client: &Client, remote: &Remote) -> Result<(), F
 async fn reset(client: &Client, yes: bool, remote: &Remote) -> Result<(), Failure> {
     let status = client.call(&Call::get("/blockchain/status")).await?.body;
     let part = |key: &str| status[key].clone();
-    let target = json!({
+    let mut target = json!({
         "chain_id": part("chain_id"), "job_manager_address": part("job_manager_address"),
         "account_address": part("account_address"),
     });
@@ -237,8 +242,15 @@ async fn reset(client: &Client, yes: bool, remote: &Remote) -> Result<(), Failur
         let failure = Failure::usage("the node is not connected to a chain, so there is nothing to accept");
         return Err(failure.hint("choose a connected node with --node URL; see `blockchain status`"));
     }
+    let is_other_vault = !part("vault").is_null() && status["vault"]["address"] != part("vault_address");
+    if is_other_vault {
+        target["vault_address"] = status["vault_address"].as_str().unwrap_or("0x0").into();
+    }
     if !yes {
-        let plan = json!({ "recorded": part("recorded"), "accept": target });
+        let mut plan = json!({ "recorded": part("recorded"), "accept": target });
+        if is_other_vault {
+            plan["give_up"] = part("vault");
+        }
         if remote.json { output::json(&plan) } else { output::thing(&plan) }?;
         return Err(Failure::usage("nothing was changed").hint(
             "to accept the change, repeat the command with --yes; stages with transactions in flight are then planned \

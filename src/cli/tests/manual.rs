@@ -65,6 +65,7 @@ fn headings_apply_only_to_their_own_options() {
                 "Reaching the chain" => {
                     &["rpc_url", "account", "keystore", "password_file", "config", "environment", "set"]
                 }
+                "The vault" => &["vault", "job_manager", "notice_secs", "min_deposit"],
                 "Simulation" => &["simulate", "simulate_seed", "simulate_price_spread", "simulate_dishonest"],
                 other => panic!("{other} is not known to this test"),
             };

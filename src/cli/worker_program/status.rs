@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_worker::status::{Earnings, JobCounts, Market, Status};
+use ciro_worker::status::{Earnings, JobCounts, Market, NextPayout, Status};
 
 use crate::error::printable;
 use crate::output::duration;
@@ -80,7 +80,7 @@ fn reputation(status: &Status) -> Option<String> {
 }
 
 fn earnings(status: &Status) -> Vec<String> {
-    let Some(Earnings { held, owed, parked, paid, unsettled, last_payment }) = status.earnings else {
+    let Some(Earnings { held, owed, parked, paid, unsettled, last_payment, next_payout }) = status.earnings else {
         return vec!["no coordinator reports them now".to_owned()];
     };
     let [paid, owed, held] = [paid, owed, held].map(|amount| status.market.show(amount));
@@ -95,8 +95,20 @@ fn earnings(status: &Status) -> Vec<String> {
             .filter(|(amount, _)| amount.0 > 0)
             .map(|(amount, what)| format!("{} {what}", status.market.show(*amount))),
     );
+    lines.extend(next_payout.map(|next| payout(status, next)));
     lines.extend(last_payment.map(|hash| format!("last payment {hash}")));
     lines
+}
+
+fn payout(status: &Status, NextPayout { owed, min_payout, in_secs }: NextPayout) -> String {
+    let least = status.market.show(min_payout);
+    let when = match in_secs {
+        Some(0) => "is being paid".to_owned(),
+        Some(secs) if owed >= min_payout => format!("is paid in {}", duration(secs)),
+        Some(secs) => format!("is paid at {least}, or else in {}", duration(secs)),
+        None => format!("is paid at {least}, or weekly from a tenth of that"),
+    };
+    format!("{} for your address, after the fee, {when}", status.market.show(owed))
 }
 
 fn counts(jobs: &JobCounts) -> Vec<String> {
