@@ -44,6 +44,11 @@ mod PickyToken {
     }
 
     #[external(v0)]
+    fn approve(ref self: ContractState, spender: ContractAddress, amount: u256) -> bool {
+        true
+    }
+
+    #[external(v0)]
     fn allowance(self: @ContractState, owner: ContractAddress, spender: ContractAddress) -> u256 {
         integer::BoundedInt::max()
     }

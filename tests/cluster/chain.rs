@@ -23,3 +23,4 @@ mod restore;
 mod reverted_calls;
 mod strangers;
 mod submission_only;
+mod vault;

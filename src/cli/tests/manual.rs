@@ -66,6 +66,7 @@ fn headings_apply_only_to_their_own_options() {
                     &["rpc_url", "account", "keystore", "password_file", "config", "environment", "set"]
                 }
                 "The vault" => &["vault", "job_manager", "notice_secs", "min_deposit"],
+                "Your account" => &["rpc_url", "keystore", "password_file", "account"],
                 "Simulation" => &["simulate", "simulate_seed", "simulate_price_spread", "simulate_dishonest"],
                 other => panic!("{other} is not known to this test"),
             };

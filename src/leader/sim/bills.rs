@@ -91,7 +91,8 @@ impl Bills {
                 "job {job} paid another amount"
             );
         }
-        super::vault::check(state, &contract.vault());
+        let backed = self.0.values().filter(|bill| bill.is_backed);
+        super::vault::check(state, &contract.vault(), backed.flat_map(|bill| bill.shares.iter().copied()));
         for (worker, total) in totals {
             let account = state.account(worker);
             assert_eq!([account.unsettled.0, account.owed.0, account.paid.0], total, "the account of {worker}");

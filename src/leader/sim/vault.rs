@@ -7,7 +7,7 @@ use ciro_domain::access::{ClientId, Right, TokenId};
 use ciro_domain::chain::Felt;
 use ciro_domain::feature_level::BILLS;
 use ciro_domain::vault::{Contents, VaultCommand};
-use ciro_domain::{Command, Price, State, fixtures};
+use ciro_domain::{Command, Price, State, WorkerId, fixtures};
 
 use super::contract::Contract;
 use super::faults::QUIET;
@@ -79,10 +79,9 @@ impl World {
 }
 
 /// Checks that the deposits were charged exactly the bills, and that each payee and the operator got their parts.
-pub(super) fn check(state: &State, vault: &Contents) {
+pub(super) fn check(state: &State, vault: &Contents, shares: impl Iterator<Item = (WorkerId, Price)>) {
     let mut expected = BTreeMap::<Felt, Price>::new();
-    let bills = state.jobs_after(None).filter(|job| job.spec.is_backed()).filter_map(|job| job.bill());
-    for (worker, amount) in bills.flat_map(|bill| bill.shares()) {
+    for (worker, amount) in shares {
         let fee = Price(amount.0 / 10);
         for (payee, part) in
             [(state.payout_address(worker).unwrap(), amount.minus(fee)), (vault.terms.fee_recipient, fee)]

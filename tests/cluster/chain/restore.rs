@@ -22,7 +22,9 @@ async fn settled(cluster: &Cluster, fixture: &Fixture<'_>, jobs: &Jobs) {
 }
 
 /// Replaces all nodes by new ones that were restored from a backup. `more`: further arguments of `cluster restore`.
-async fn replaced(cluster: &mut Cluster, file: &str, more: &[&str]) {
+/// Returns its warnings.
+pub async fn replaced(cluster: &mut Cluster, file: &str, more: &[&str]) -> String {
+    let mut warnings = String::new();
     (0..3).for_each(|node| cluster.kill(node));
     (0..2).for_each(|worker| cluster.kill_worker(worker));
     cluster.replace_nodes();
@@ -30,9 +32,11 @@ async fn replaced(cluster: &mut Cluster, file: &str, more: &[&str]) {
         let (code, _, why) = cluster.cli_on_stopped(node, &[&["cluster", "restore", file], more].concat());
         assert_eq!(code, Some(0), "{why}");
         cluster.launch(node);
+        warnings = why;
     }
     cluster.all_ready().await;
     (0..2).for_each(|worker| cluster.launch_worker(worker));
+    warnings
 }
 
 /// The escrow, and the balances of workers, fee recipient and coordinator.
