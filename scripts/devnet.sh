@@ -27,7 +27,7 @@ scripts/devnet.sh — a ciro network on this machine
                                           build and start a new network of N nodes (3) and M workers (N), with
                                           a Kafka broker without storage (embedded), Apache Kafka, or none;
                                           --chain: jobs are settled on a local Starknet node, which is
-                                          built at first use (20 to 45 minutes);
+                                          built at first use (about 15 minutes);
                                           --secure: the API requires tokens from the first moment on, as in
                                           production. The file admin.token has one for everything;
                                           --postgres: the end of every job is written to a PostgreSQL;

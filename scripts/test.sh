@@ -252,6 +252,7 @@ step_chain() {
   scenarios --ignored chain:: || status=1
   contracts/test.sh || status=1
   client_on_a_node || status=1
+  debug_programs && PATH=$CIRO_BIN_DIR:$PATH examples/paid/run.sh "$ROOT/run/paid" || status=1
   need_tools kcat
   debug_network demo && demo_on 'up 3 --kafka apache --chain' tried_on_chain || status=1
   return "$status"
@@ -310,7 +311,10 @@ dashboards_work() {
     scripts/postgres.sh psql --dir "$CIRO_DEVNET_DIR/postgres" -v ON_ERROR_STOP=1 -o /dev/null
 }
 
-tried_on_chain() { as_documented docs/guides/settlement.md 'Try it' && as_documented docs/guides/earn.md 'Try it'; }
+tried_on_chain() {
+  as_documented docs/guides/settlement.md 'Try it' && as_documented docs/guides/deposits.md 'Try it' &&
+    as_documented docs/guides/earn.md 'Try it'
+}
 
 # commands_under PAGE HEADING: what stands there in blocks marked sh, up to the next heading.
 commands_under() {
@@ -482,13 +486,13 @@ install_schemathesis() { python_tools schemathesis "schemathesis==$SCHEMATHESIS_
 
 has_node() { scripts/starknet.sh status --json | jq -e .installed >/dev/null; }
 
-# A Starknet node takes 40 to 90 minutes of CPU time to build, once a machine: only --all does. It is
+# A Starknet node takes about 30 minutes of CPU time to build, once a machine: only --all does. It is
 # begun with the first step and gets the time that the steps leave over.
 build_node_meanwhile() {
   [ "$ALL" = yes ] || return 0
   case " $* " in *' chain '*) ;; *) return 0 ;; esac
   has_node && return
-  say "building a Starknet node in the background: 40 to 90 minutes of CPU time, once; its log is $LOG.node"
+  say "building a Starknet node in the background: about 30 minutes of CPU time, once; its log is $LOG.node"
   scripts/starknet.sh fetch --gently >"$LOG.node" 2>&1 </dev/null &
   # shellcheck disable=SC2064 # this very process
   trap "kill $! 2>/dev/null" EXIT

@@ -2,8 +2,8 @@
 # A Starknet node for the development network, and its part of the demo. Part of devnet.sh.
 #
 # scripts/starknet.sh runs the node, a starknet-devnet. Its chain is saved in the run directory, so it can be killed and
-# started again. A new account, which the node funds and whose key is in a keystore, deploys a token and the Job
-# Manager. The node ends with the network.
+# started again. A new account, which the node funds and whose key is in a keystore, deploys a token, the Job
+# Manager and a vault. A second account, for a client, gets some of both tokens. The node ends with the network.
 
 CHAIN_SECS=120                            # until all jobs of the demo must be settled
 WORKER_PRICE=1000000000000000000          # asked by worker 1; each further one asks a tenth more
@@ -23,26 +23,27 @@ chain_rpc() { # METHOD PARAMS: the result, as JSON
 start_chain() {
   step "a Starknet node, with our contract on it"
   CHAIN_URL=$("$ROOT/scripts/starknet.sh" start --dir "$RUN/chain" --dump --lite-mode 9>&-) || die 'starknet-devnet did not start, see above'
-  local account
-  account=$(chain_account) || exit 1
-  chain_rpc devnet_mint "{\"address\":\"$account\",\"amount\":$CHAIN_FUNDS,\"unit\":\"FRI\"}" >/dev/null || die "$CHAIN_URL refused to fund $account"
+  local account client
+  (umask 077 && od -An -tx1 -N24 /dev/urandom | tr -d ' \n' >"$RUN/chain.password") || die "cannot write to $RUN"
+  account=$(chain_account chain) && client=$(chain_account client) || exit 1
   "$(bin ciro-coordinator)" --json blockchain deploy --rpc-url "$CHAIN_URL" --account "$account" \
     --keystore "$RUN/chain.keystore" --password-file "$RUN/chain.password" --min-payment "$WORKER_PRICE" \
-    --fee-bps "$CHAIN_FEE_BPS" >"$RUN/chain.deployed" 2>>"$RUN/setup.log" \
+    --fee-bps "$CHAIN_FEE_BPS" --share-with "$client" --vault >"$RUN/chain.deployed" 2>>"$RUN/setup.log" \
     || { tail_of_log "$RUN/setup.log"; die 'the contract could not be deployed, see above'; }
   jq -c --arg url "$CHAIN_URL" '{rpc_url: $url, chain_id, contract: .job_manager_address, token: .token_address,
-    account: .account_address, block: .follow_from_block}' "$RUN/chain.deployed" >"$RUN/chain.json" \
+    vault: .vault_address, account: .account_address, block: .follow_from_block}' "$RUN/chain.deployed" >"$RUN/chain.json" \
     || die "the output of the deployment is not valid: see $RUN/chain.deployed"
-  say "chain: $(chain_part chain_id) at $CHAIN_URL, Job Manager $(chain_part contract), token $(chain_part token)"
+  say "chain: $(chain_part chain_id) at $CHAIN_URL, Job Manager $(chain_part contract), vault $(chain_part vault), token $(chain_part token)"
 }
 
-# Creates a key, and prints the address of its account. `blockchain deploy` also deploys the account.
-chain_account() (
-  umask 077
-  od -An -tx1 -N24 /dev/urandom | tr -d ' \n' >"$RUN/chain.password" || die "cannot write to $RUN"
-  "$(bin ciro-coordinator)" --json blockchain account new --keystore "$RUN/chain.keystore" --password-file "$RUN/chain.password" \
-    2>>"$RUN/setup.log" | jq -er .account_address || { tail_of_log "$RUN/setup.log"; die 'the account could not be created, see above'; }
-)
+# Creates a key in NAME.keystore, funds its account, and prints the address. Its first use deploys the account.
+chain_account() { # NAME
+  local account
+  account=$("$(bin ciro-coordinator)" --json blockchain account new --keystore "$RUN/$1.keystore" --password-file "$RUN/chain.password" \
+    2>>"$RUN/setup.log" | jq -er .account_address) || { tail_of_log "$RUN/setup.log"; die 'the account could not be created, see above'; }
+  chain_rpc devnet_mint "{\"address\":\"$account\",\"amount\":$CHAIN_FUNDS,\"unit\":\"FRI\"}" >/dev/null || die "$CHAIN_URL refused to fund $account"
+  printf '%s' "$account"
+}
 
 stop_chain() { [ ! -e "$RUN/chain/pid" ] || "$ROOT/scripts/starknet.sh" stop --dir "$RUN/chain" 9>&- >/dev/null; }
 
@@ -52,7 +53,8 @@ chain_settings() {
   printf 'CIRO__BLOCKCHAIN__%s\n' ENABLED=true RPC_URL="$(chain_part rpc_url)" CHAIN_ID="$(chain_part chain_id)" \
     JOB_MANAGER_ADDRESS="$(chain_part contract)" ACCOUNT_ADDRESS="$(chain_part account)" FOLLOW_FROM_BLOCK="$(chain_part block)" \
     KEYSTORE="$RUN/chain.keystore" KEYSTORE_PASSWORD_FILE="$RUN/chain.password" \
-    DEFAULT_MAX_PRICE="$DEFAULT_MAX_PRICE" SETTLEMENT=settle_later IDLE_POLL_SECS=1
+    DEFAULT_MAX_PRICE="$DEFAULT_MAX_PRICE" SETTLEMENT=settle_later IDLE_POLL_SECS=1 \
+    VAULT_ADDRESS="$(chain_part vault)" PAYOUT_INTERVAL_SECS=2
 }
 
 # The settings of worker N: price and payout address. The address has no key, because receiving tokens needs none.
@@ -72,7 +74,7 @@ restart_chain() {
 chain_json() {
   has_chain || { printf null; return; }
   jq -c --arg state "$(state_of "$RUN/chain")" --argjson pid "$(pid_of "$RUN/chain/pid" || printf null)" \
-    '{rpc_url, contract, token, chain_id, account, state: $state, pid: $pid}' "$RUN/chain.json"
+    '{rpc_url, contract, vault, token, chain_id, account, state: $state, pid: $pid}' "$RUN/chain.json"
 }
 
 what_next_chain() { # COMMAND LINE
