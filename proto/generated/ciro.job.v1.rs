@@ -75,6 +75,28 @@ pub struct Capabilities {
     /// job types that post to a fixed URL
     #[prost(string, repeated, tag = "22")]
     pub http_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// in the order of `models`; feature level 5
+    #[prost(message, repeated, tag = "23")]
+    pub model_terms: ::prost::alloc::vec::Vec<ModelTerms>,
+    /// the server has /v1/responses
+    #[prost(bool, tag = "24")]
+    pub has_responses: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelTerms {
+    /// in tokens; 0: unknown
+    #[prost(uint32, tag = "1")]
+    pub context_length: u32,
+    #[prost(message, optional, tag = "2")]
+    pub prices: ::core::option::Option<TokenPrices>,
+}
+/// Amounts for a million tokens.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenPrices {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub input: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub output: ::prost::bytes::Bytes,
 }
 /// Amounts for one hour of what a job reserves.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -124,6 +124,19 @@ pub struct Job {
     /// 0: any price; feature level 5
     #[prost(double, optional, tag = "40")]
     pub max_price_factor: ::core::option::Option<f64>,
+    /// feature level 5
+    #[prost(message, optional, tag = "41")]
+    pub model_limits: ::core::option::Option<ModelLimits>,
+}
+/// The most tokens that a request to a model pays for, and how long its client waits for a worker.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelLimits {
+    #[prost(uint32, optional, tag = "1")]
+    pub input_tokens: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "2")]
+    pub output_tokens: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "3")]
+    pub queue_secs: ::core::option::Option<u32>,
 }
 /// The checkpoint of an earlier job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -89,6 +89,9 @@ pub struct OpenJob {
     /// absent from coordinators of version 0.2.0 and earlier
     #[prost(message, optional, tag = "17")]
     pub payment: ::core::option::Option<Payment>,
+    /// absent from coordinators of version 0.3.0 and earlier
+    #[prost(string, tag = "18")]
+    pub model: ::prost::alloc::string::String,
 }
 /// How a job pays.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -105,6 +108,17 @@ pub struct Payment {
     /// a metered job may not pay for a failure before this time
     #[prost(uint32, tag = "4")]
     pub free_failure_ms: u32,
+    /// of a request to a model, from feature level 5 on
+    #[prost(message, optional, tag = "5")]
+    pub token_limits: ::core::option::Option<TokenLimits>,
+}
+/// The most tokens that a request pays for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenLimits {
+    #[prost(uint32, tag = "1")]
+    pub input: u32,
+    #[prost(uint32, tag = "2")]
+    pub output: u32,
 }
 /// Worker to coordinators: the answer to one announcement, also when it is empty. A worker does not answer if it is
 /// not asked, runs none of the announced types, or has neither a free slot nor an offer of waiting slots.

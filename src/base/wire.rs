@@ -19,7 +19,7 @@ pub use files::{
 };
 pub use mesh::{
     GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, ping, reach,
-    refused, signed_bids, signed_result,
+    refused, signed_bids, signed_result, token_limits,
 };
 pub use resources::{
     container_from_proto, container_to_proto, image_options_from_proto, resources_from_proto, resources_to_proto,

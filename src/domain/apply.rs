@@ -28,6 +28,7 @@ mod kafka;
 mod ledger;
 mod lots;
 mod membership;
+mod models;
 pub(super) mod retention;
 mod retry;
 mod trust;
@@ -351,6 +352,7 @@ impl Applier<'_> {
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
             Command::NotReady { job, attempt, worker } => self.end_attempt(*job, *attempt, *worker, End::Returned),
             Command::Streamed { job, attempt } => self.note_streamed(*job, *attempt),
+            Command::Model(command) => self.model(command),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),

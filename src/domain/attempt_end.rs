@@ -265,13 +265,22 @@ pub(crate) fn metered_ms(job: &Job, reported_ms: u64, now: Timestamp) -> Option<
 
 /// The time that a job pays for if a cancel or its deadline ends it. A run is free if its worker has not started it, or
 /// is offline. `result_ms` is the time of a result whose output is still being copied. `term` is that of the log entry,
-/// or `None` below [`Rule::KnownTime`](crate::feature_level::Rule::KnownTime).
-pub(crate) fn interrupted_ms(job: &Job, result_ms: Option<u64>, now: Timestamp, term: Option<u64>) -> Option<u64> {
+/// or `None` below [`Rule::KnownTime`](crate::feature_level::Rule::KnownTime). `is_cut` says that the cluster ends the
+/// job's stream, and not its client.
+pub(crate) fn interrupted_ms(
+    job: &Job,
+    result_ms: Option<u64>,
+    now: Timestamp,
+    term: Option<u64>,
+    is_cut: bool,
+) -> Option<u64> {
     let run = job.runs_in_force().next().filter(|_| job.lot().is_none())?;
     let since_start_ms = now.since(run.award.started_at?);
     let ran_ms = result_ms.unwrap_or_else(|| term.map_or(since_start_ms, |term| job.known_ms(run, now, term)));
     match closed_stream_ms(job) {
-        Some(whole_ms) if job.hourly_part(run).is_some() => Some(ran_ms.min(since_start_ms).min(whole_ms)),
+        Some(whole_ms) if is_cut || job.hourly_part(run).is_some() || job.token_prices(run.attempt).is_some() => {
+            Some(ran_ms.min(since_start_ms).min(whole_ms))
+        }
         Some(whole_ms) => Some(whole_ms),
         None => metered_ms(job, ran_ms, now),
     }

@@ -26,10 +26,13 @@ pub enum Basis {
     /// one as in a metered job.
     SavedTime,
     /// The client or the timeout has ended a [stream](crate::models) that is not metered. It pays for this time, which
-    /// is the whole timeout unless the bid has an hourly part.
+    /// is the whole timeout unless the bid has an hourly part or the cluster has cut the stream. With prices for
+    /// tokens, it pays for those that were delivered instead.
     ClosedStream(u64),
     /// As [`Self::WholeBid`], but a bid's [hourly part](crate::hourly) is paid only for the time of its result.
     HourlyParts,
+    /// As [`Self::WholeBid`], but a run with prices for [tokens](crate::tokens) is paid for those that it has used.
+    Tokens,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +60,7 @@ impl Job {
     pub fn bill(&self) -> Option<Bill<'_>> {
         let basis = self.basis()?;
         let lines: Vec<Line<'_>> = match basis {
-            Basis::WholeBid | Basis::HourlyParts => {
+            Basis::WholeBid | Basis::HourlyParts | Basis::Tokens => {
                 self.runs.iter().filter(|run| self.counts(run)).map(|run| self.result_line(run)).collect()
             }
             Basis::TimeUsed(ms) => self.runs.iter().map(|run| self.line(run, None, ms)).collect(),
@@ -84,7 +87,11 @@ impl Job {
             }
             Some(&ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
             Some(&ms) => Some(Basis::ClosedStream(ms)),
-            None => is_completed.then_some(Basis::WholeBid),
+            None if !is_completed => None,
+            None if self.runs.iter().any(|run| self.counts(run) && self.token_prices(run.attempt).is_some()) => {
+                Some(Basis::Tokens)
+            }
+            None => Some(Basis::WholeBid),
         }
     }
 
@@ -92,12 +99,14 @@ impl Job {
     fn line<'a>(&self, run: &'a Run, hourly_part: Option<Price>, used_ms: u64) -> Line<'a> {
         let by_time = hourly_part.unwrap_or(run.award.price);
         let fixed = run.award.price.0.saturating_sub(by_time.0);
-        let amount = Price(fixed + charge(by_time, used_ms, self.spec.timeout_secs).0);
+        let for_time = Price(fixed + charge(by_time, used_ms, self.spec.timeout_secs).0);
+        let amount = self.amount_for_tokens(run).unwrap_or(for_time);
         Line { run, used_ms: Some(used_ms), hourly_part, amount }
     }
 
     fn result_line<'a>(&self, run: &'a Run) -> Line<'a> {
-        let whole = Line { run, used_ms: None, hourly_part: None, amount: run.award.price };
+        let amount = self.amount_for_tokens(run).unwrap_or(run.award.price);
+        let whole = Line { run, used_ms: None, hourly_part: None, amount };
         self.hourly_part(run).map_or(whole, |part| self.line(run, Some(part.amount), part.used_ms))
     }
 
@@ -165,7 +174,7 @@ impl Bill<'_> {
     pub fn shares(&self) -> Vec<(WorkerId, Price)> {
         match self.basis {
             Basis::SavedTime => by_worker(self.lines.iter().copied()).into_iter().collect(),
-            Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) | Basis::HourlyParts => {
+            Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) | Basis::HourlyParts | Basis::Tokens => {
                 self.lines.iter().map(|line| (line.run.award.worker, line.amount)).collect()
             }
         }

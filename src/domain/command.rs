@@ -196,6 +196,7 @@ pub enum Command {
         hourly_part: Price,
     },
     Vault(crate::vault::VaultCommand),
+    Model(crate::models::ModelCommand),
 }
 
 impl From<FileCommand> for Command {

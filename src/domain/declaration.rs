@@ -72,7 +72,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
-            Self::Vault(_) => (BILLS, Part::Records),
+            Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
             Self::Retain(_) => (FIRST, Part::Archive),
@@ -138,6 +138,7 @@ impl Command {
             | Self::Vault(VaultCommand::Read(_))
             | Self::Streamed { .. }
             | Self::AssignHourly { .. }
+            | Self::Model(_)
             | Self::File(_) => return None,
         })
     }
@@ -172,6 +173,7 @@ fn file_level(command: &FileCommand) -> u32 {
         Put { .. } | Renew { .. } | Downloaded(_) | Remove(_) | Expire { .. } => EXTENSIONS,
         AcceptOutput { .. } | SetQuotas(_) => EXTENSIONS,
         Evict { .. } | ForgetOutput(_) | Save { .. } => MARKET,
+        Delivered(_) => BILLS,
     }
 }
 

@@ -27,7 +27,8 @@ use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
-use crate::models::{ModelRequest, Models};
+use crate::models::{ModelDetails, ModelLimits, ModelPath, ModelRequest, Models};
+use crate::tokens::RunTokens;
 
 /// The memory for a parent with its index entry, or for an output with its digest.
 const PARENT_BYTES: usize = 64;
@@ -119,6 +120,11 @@ pub enum JobExtension {
     Prepaid(ClientId),
     /// A deposit in the [vault](super::vault) pays for the job. The payout addresses of its workers at their awards.
     Payees(Box<[(WorkerId, Felt)]>),
+    ModelLimits(ModelLimits),
+    /// See [`super::tokens`].
+    Tokens(Box<[RunTokens]>),
+    /// The workers that are rated if another one answers the request to a model.
+    Suspects(Box<[WorkerId]>),
 }
 
 /// Who adds an extension to a job.
@@ -160,6 +166,7 @@ impl JobExtension {
             Self::SaveEverySecs(_) => ("save_every_secs", MARKET, Client),
             Self::ResumeFrom(_) => ("resume_from", MARKET, Client),
             Self::Shared(_) => ("shared", MARKET, Client),
+            Self::Model(request) if request.path == ModelPath::Responses => ("model_path", BILLS, Client),
             Self::Model(_) => ("model", MARKET, Client),
             Self::Checking(_) | Self::CheckOf(_) => ("check", MARKET, Apply),
             Self::TrustedRuns(_) => ("requirements.workers", MARKET, Apply),
@@ -172,6 +179,8 @@ impl JobExtension {
             Self::HourlyParts(_) | Self::Confirmed(_) => ("metered", BILLS, Apply),
             Self::Prepaid(_) => ("prepaid", BILLS, Node),
             Self::Payees(_) => ("prepaid", BILLS, Apply),
+            Self::ModelLimits(_) => ("model_limits", BILLS, Client),
+            Self::Tokens(_) | Self::Suspects(_) => ("model", BILLS, Apply),
         }
     }
 
@@ -211,7 +220,7 @@ impl JobExtension {
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
-            Self::Payees(_) => 0,
+            Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
         }
     }
 }
@@ -236,6 +245,7 @@ pub enum WorkerExtension {
     /// Only shown to other owners: the bids decide.
     HourlyPrices(HourlyPrices),
     Models(Models),
+    ModelDetails(ModelDetails),
 }
 
 impl Extension for WorkerExtension {
@@ -243,6 +253,7 @@ impl Extension for WorkerExtension {
         match self {
             Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
             Self::Name(_) | Self::HourlyPrices(_) | Self::Models(_) => MARKET,
+            Self::ModelDetails(_) => BILLS,
         }
     }
 }

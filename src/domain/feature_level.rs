@@ -51,13 +51,16 @@ pub enum Rule {
     CompareBills,
     /// The leader gives a client's jobs to other workers than one that keeps failing them.
     AvoidFailingWorkers,
+    /// Requests to [models](super::models) have their [tokens](super::tokens) counted, and rate a worker only if another
+    /// one answers.
+    WholeAnswers,
 }
 
 impl Rule {
     pub fn level(self) -> u32 {
         match self {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
-            Self::CompareBills | Self::AvoidFailingWorkers => BILLS,
+            Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
         }
     }
 }

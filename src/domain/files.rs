@@ -194,6 +194,8 @@ pub enum FileCommand {
         save: Box<crate::checkpoints::Save>,
         copies: Copies,
     },
+    /// An output was the answer to a request below `/v1`. Its client cannot ask for it there again, so it is spare at once.
+    Delivered(FileKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -7,7 +7,8 @@
 //!
 //! * The hourly part is at most the bid.
 //! * It is recorded only if it changes the [bill](crate::bill). It does not for a job with checkpoints, whose whole bid
-//!   is charged by time, nor for another metered job if the bid has no fixed part.
+//!   is charged by time, nor for another metered job if the bid has no fixed part, nor for a run that is paid by its
+//!   [tokens](crate::tokens).
 
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +43,8 @@ impl Job {
     /// Records the hourly part of the newest run, and forgets those of runs that have ended.
     pub(crate) fn record_hourly_part(&mut self, amount: Price) {
         let Some(Run { attempt, award, .. }) = self.runs.last() else { return };
-        if amount.0 == 0 || (self.spec.is_metered() && self.spec.part_by_time(award.price, amount) == award.price) {
+        let is_all_by_time = self.spec.is_metered() && self.spec.part_by_time(award.price, amount) == award.price;
+        if amount.0 == 0 || is_all_by_time || self.token_prices(*attempt).is_some() {
             return;
         }
         let new = HourlyPart { attempt: *attempt, amount, used_ms: 0 };

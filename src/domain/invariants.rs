@@ -153,8 +153,8 @@ fn check_runs(state: &State, job: &Job) {
         assert!(waits || job.tally() == Tally::Open, "{} could be decided", job.id);
         assert_eq!(kept, job.undecided().count());
     }
-    let agreeing =
-        job.runs.iter().filter(|run| job.owed(run) == Some(run.award.price) || job.hourly_part(run).is_some());
+    let is_paid_by_use = |run: &Run| job.hourly_part(run).is_some() || job.token_prices(run.attempt).is_some();
+    let agreeing = job.runs.iter().filter(|run| job.owed(run) == Some(run.award.price) || is_paid_by_use(run));
     if let Some(outcome) = job.outcome.as_ref().filter(|_| job.spec.redundancy > 1) {
         let same = |run: &&Run| run.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
         let needed =

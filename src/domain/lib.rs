@@ -68,6 +68,7 @@ pub mod sink_backlog;
 pub mod snapshot;
 pub mod state;
 pub mod time;
+pub mod tokens;
 pub mod trust;
 pub mod unplaced;
 pub mod validate;

@@ -18,6 +18,7 @@ use super::container::NO_IMAGE_GPUS;
 use super::encoding::encode;
 use super::job::JobSpec;
 use super::metering;
+use super::models::ModelPath;
 use super::reputation::FLOOR;
 use super::resources::{Resources, nominal_mb};
 use super::worker::Worker;
@@ -224,6 +225,7 @@ pub fn class(spec: &JobSpec) -> Class {
     }
     if let Some(request) = spec.model() {
         bytes.extend(format!("\n{}\n", request.name).bytes());
+        bytes.extend((request.path == ModelPath::Responses).then_some(b'r'));
     }
     // The batch is included because it decides which strangers get a lot. Writing to memory does not fail.
     let batch = spec.checking().map(|checking| (checking.batch, checking.needs_trusted));
@@ -234,6 +236,8 @@ pub fn class(spec: &JobSpec) -> Class {
     if let Some(client) = spec.reserves_from() {
         let sizes = (spec.timeout_secs.checked_ilog2(), spec.max_price.and_then(|most| most.0.checked_ilog2()));
         let _ = encode((client, sizes, spec.redundancy), &mut bytes);
+        let tokens = spec.model_limits().map(|it| it.tokens.input.saturating_add(it.tokens.output));
+        bytes.extend(tokens.and_then(u32::checked_ilog2).into_iter().flat_map(u32::to_be_bytes));
     }
     let digest: [u8; 32] = blake3::hash(&bytes).into();
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))

@@ -41,6 +41,18 @@ impl HourlyPrices {
         let rents = parts.map(|(rate, amount, unit)| share(rate, u128::from(amount) * u128::from(secs), unit * 3_600));
         rents.into_iter().map(Price).sum()
     }
+
+    /// The prices of one request to a model's server, which uses all GPUs and shares them among its slots.
+    #[must_use]
+    pub fn of_request(self, worker: &Capabilities) -> Self {
+        let per_gpu = share(self.per_gpu, worker.gpu_count.max(1).into(), worker.max_parallel_jobs.max(1).into());
+        Self { per_gpu: Price(per_gpu), ..self }
+    }
+
+    /// The rent of a request, at the prices of [`Self::of_request`].
+    pub fn rent_of_request(&self, reserved: Option<Resources>, secs: u32) -> Price {
+        self.rent(reserved.map(|it| Resources { gpus: 1, ..it }), true, secs)
+    }
 }
 
 /// `rate * amount / unit`, rounded up. An overflow gives the highest price, so it never makes a job cheap.
@@ -71,7 +83,13 @@ impl Capabilities {
     /// What the worker's declared hourly prices come to for the whole timeout of a job.
     pub fn rent(&self, spec: &JobSpec) -> Price {
         let needs_gpu = spec.requirements.min_gpu_memory_mb > 0;
-        self.hourly_prices().map(|it| it.rent(spec.resources(), needs_gpu, spec.timeout_secs)).unwrap_or_default()
+        match self.hourly_prices() {
+            None => Price(0),
+            Some(it) if spec.model().is_some() => {
+                it.of_request(self).rent_of_request(spec.resources(), spec.timeout_secs)
+            }
+            Some(it) => it.rent(spec.resources(), needs_gpu, spec.timeout_secs),
+        }
     }
 
     pub fn hourly_prices(&self) -> Option<HourlyPrices> {

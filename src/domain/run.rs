@@ -136,9 +136,9 @@ impl Job {
 
     /// Drops the runs and votes of the current round.
     pub(super) fn clear_round(&mut self) {
+        use JobExtension::{ExtraRuns, Streamed, Suspects};
         self.runs = Vec::new();
-        self.spec
-            .remove_extensions(|extension| matches!(extension, JobExtension::ExtraRuns(_) | JobExtension::Streamed));
+        self.spec.remove_extensions(|extension| matches!(extension, ExtraRuns(_) | Streamed | Suspects(_)));
     }
 
     fn trusted_runs(&self) -> &[u32] {

@@ -123,6 +123,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::NotReady { .. }
         | Command::File(_)
         | Command::Streamed { .. }
+        | Command::Model(_)
         | Command::Child(_)
         | Command::Lot(_)
         | Command::SetCurrency(_)
@@ -341,7 +342,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
         JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) | JobExtension::Prepaid(_) => true,
-        JobExtension::Payees(_) => true,
+        JobExtension::Payees(_) | JobExtension::Tokens(_) | JobExtension::Suspects(_) => true,
+        JobExtension::ModelLimits(limits) => (1..=crate::models::QUEUE_MAX_SECS).contains(&limits.queue_secs),
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
@@ -390,6 +392,9 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
         WorkerExtension::Name(name) => ensure(is_worker_name(name), || "the name is not valid".to_owned()),
         WorkerExtension::HourlyPrices(_) => Ok(()),
         WorkerExtension::Models(models) => ensure(models.are_valid(), || "the models are not valid".to_owned()),
+        WorkerExtension::ModelDetails(it) => {
+            range("models", it.terms.len() as u64, 0, crate::models::MODELS_MAX as u64)
+        }
         WorkerExtension::Features(features) => list("features", features),
         WorkerExtension::WaitingSlots(slots) => range("waiting_slots", (*slots).into(), 1, PARALLEL_MAX.into()),
         WorkerExtension::AcceptedInputs(all) => {

@@ -10,7 +10,7 @@ use ciro_domain::check::CLAIMED;
 use ciro_domain::container::full_image_name;
 use ciro_domain::models;
 
-use super::extensions::MODEL_RULE;
+use super::model::MODEL_RULE;
 use super::{CheckDto, FieldError, Submission, invalid};
 
 /// In the order of their precedence. Each message begins with the field that the error names.
@@ -32,6 +32,7 @@ pub const RULES: &[Rule] = &[
     JUDGE_ARGS.excludes(JUDGE_TYPE, "check.args must not be given with check.type"),
     MODEL.needs(TYPE_MODEL, MODEL_RULE),
     MODEL_PATH.needs(MODEL, MODEL_RULE),
+    MODEL_LIMITS.needs(MODEL, "model_limits needs a model"),
     METERED
         .excludes(REDUNDANCY, "metered cannot be combined with redundancy")
         .hint("To protect a metered job against wrong results, use trusted workers or check."),
@@ -70,6 +71,7 @@ const JUDGE_TYPE: Term = term("`check.type`", |job| job.check.as_ref().is_some_a
 const MAX_PRICE: Term = term("`max_price`", |job| job.max_price.is_some());
 const METERED: Term = term("`metered`", |job| job.metered == Some(true));
 const MODEL: Term = term("`model`", |job| job.model.is_some());
+const MODEL_LIMITS: Term = term("`model_limits`", |job| job.model_limits.is_some());
 const MODEL_PATH: Term = term("`model_path`", |job| job.model_path.is_some());
 const NO_OUTPUTS: Term = term("`outputs: false`", |job| job.outputs == Some(false));
 const NOT_METERED: Term = term("`metered: false`", |job| job.metered == Some(false));
@@ -188,6 +190,7 @@ mod tests {
             (json!({"check": {"type": "judge", "args": ["judge"]}, "model": "a"}), "check.args"),
             (json!({"model": "a", "metered": true, "redundancy": 2}), "model"),
             (json!({"model_path": "/v1/embeddings"}), "model"),
+            (json!({"model_limits": {}}), "model_limits"),
             (json!({"metered": true, "redundancy": 2, "check": true}), "metered"),
             (json!({"input_of": "#0", "payload": "", "input": {}}), "input_of"),
             (json!({"input_of": "#0", "input": {}}), "input_of"),

@@ -3,7 +3,6 @@
 use ciro_domain::JobSpec;
 use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
 use ciro_domain::extension::{Extension, JobExtension};
-use ciro_domain::models::{self, ModelPath, ModelRequest};
 use ciro_domain::price_limit::FACTORS_PERMILLE;
 
 use super::json_format::fraction;
@@ -14,8 +13,6 @@ pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator c
 
 /// Maximum length of a job's name in bytes, which is that of a file's name on Linux.
 pub const JOB_NAME_MAX: usize = 255;
-
-pub(super) const MODEL_RULE: &str = "model must have 1 to 256 bytes, and needs the type model";
 
 pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldError> {
     let grace = submission.disconnect_grace_secs.map(|secs| {
@@ -35,19 +32,12 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let simple = [name, grace, attachments, env, secrets, metered, exit, factor].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
-    saving.into_iter().map(Ok).chain(simple).chain(others.chain(model(submission)?).map(Ok)).collect()
-}
-
-fn model(submission: &Submission) -> Result<Option<JobExtension>, FieldError> {
-    let Some(name) = submission.model.clone() else { return Ok(None) };
-    if !models::is_name(&name) {
-        return Err(invalid("model", MODEL_RULE.to_owned()));
-    }
-    let path = submission.model_path.as_deref().map_or(Some(ModelPath::Chat), ModelPath::parse);
-    let unknown = || {
-        invalid("model_path", format!("model_path must be one of {}", ModelPath::ALL.map(ModelPath::as_str).join(", ")))
-    };
-    Ok(Some(JobExtension::Model(ModelRequest { name, path: path.ok_or_else(unknown)? }.into())))
+    saving
+        .into_iter()
+        .map(Ok)
+        .chain(simple)
+        .chain(others.chain(super::model::extensions(submission)?).map(Ok))
+        .collect()
 }
 
 fn price_factor(factor: f64) -> Result<JobExtension, FieldError> {

@@ -17,6 +17,7 @@ mod files;
 mod fingerprint;
 mod input;
 pub mod json_format;
+mod model;
 mod of_spec;
 mod parents;
 pub mod payment;
@@ -197,9 +198,11 @@ pub struct Submission {
     /// For the type `model`: the model that the payload asks for. Needs feature level 4.
     #[schema(min_length = 1, max_length = 256)]
     pub model: Option<String>,
-    /// Where the model's server gets the payload. By default /v1/chat/completions.
-    #[schema(pattern = "^/v1/(chat/completions|completions|embeddings)$")]
+    /// Where the model's server gets the payload. By default /v1/chat/completions. /v1/responses needs feature level 5.
+    #[schema(pattern = "^/v1/(chat/completions|completions|embeddings|responses)$")]
     pub model_path: Option<String>,
+    #[serde(default, deserialize_with = "decode::object")]
+    pub model_limits: Option<model::ModelLimitsDto>,
 }
 
 /// An error in a field.

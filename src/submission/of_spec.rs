@@ -112,6 +112,7 @@ impl Submission {
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
+            E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),
             // The token that submits a job decides this.
             E::Prepaid(_) | E::Payees(_) => {}
             // Secrets are never shown, and their names alone are no field of a submission.
@@ -119,7 +120,7 @@ impl Submission {
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.
             E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
             E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
-            E::HourlyParts(_) | E::Confirmed(_) => {}
+            E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) => {}
         }
     }
 

@@ -9,11 +9,12 @@ use serde_json::{Map, Number, Value};
 use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
-const NUMBERS: [(&str, &[&str]); 9] = [
+const NUMBERS: [(&str, &[&str]); 10] = [
     ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs", "max_price_factor"]),
     ("input", &["size"]),
     ("check", &["max_wrong", "budget", "hold_secs"]),
     ("files", &["size"]),
+    ("model_limits", &["input_tokens", "output_tokens", "queue_secs"]),
     ("price_escalation", &["every_secs"]),
     (
         "requirements",

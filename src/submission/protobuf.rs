@@ -55,6 +55,11 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         metered: job.metered,
         model: job.model,
         model_path: job.model_path,
+        model_limits: job.model_limits.map(|limits| super::model::ModelLimitsDto {
+            input_tokens: int(limits.input_tokens),
+            output_tokens: int(limits.output_tokens),
+            queue_secs: int(limits.queue_secs),
+        }),
         save_every_secs: int(job.save_every_secs),
         resume_from: job
             .resume_from

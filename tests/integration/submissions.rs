@@ -54,6 +54,7 @@ async fn job_with_many_options(node: &Node) -> Value {
         "max_price": "50", "price_escalation": {"start": "10", "step": "5"}, "client_address": "0xabc",
         "policy": "lowest_cost", "weights": {"time": 3}, "disconnect_grace_secs": 0, "env": {"EMPTY": ""},
         "retry": {"multiplier": 1.5, "exit_is_final": true}, "max_price_factor": 2.5,
+        "model_limits": {"input_tokens": 900, "output_tokens": 0, "queue_secs": 5},
         "requirements": {"min_gpu_memory_gb": 23.5, "workers": {"trusted": true}},
         "image": "python", "args": ["train"], "workdir": "/app", "entrypoint": "", "image_defaults": true,
         "resources": {"cpus": 0.5, "gpus": 0}, "after": [first], "allow_failed_parents": true,

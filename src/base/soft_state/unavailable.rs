@@ -13,10 +13,12 @@ const BYTES_MAX: usize = 4 << 10;
 const DETAIL_MAX: usize = 320;
 
 const IMAGE_GPUS: &str = "image:gpu";
+const MODEL: &str = "model:";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnavailableType {
-    /// A job type, `image:gpu` for images with GPUs, or `image:` and a digest of one image's name, which may be private.
+    /// A job type, `model:` and a model, `image:gpu` for images with GPUs, or `image:` and a digest of one image's name,
+    /// which may be private.
     pub kind: String,
     /// Whether the worker has paused the type, after failures or for its owner. Otherwise its server is not ready.
     pub paused: bool,
@@ -28,6 +30,14 @@ fn image_kind(name: &str) -> String {
 }
 
 impl UnavailableType {
+    pub fn kind_of_model(name: &str) -> String {
+        format!("{MODEL}{name}")
+    }
+
+    pub fn is_of_model(&self, name: &str) -> bool {
+        self.kind.strip_prefix(MODEL) == Some(name)
+    }
+
     pub fn of_image_gpus(detail: String) -> Self {
         Self { kind: IMAGE_GPUS.to_owned(), paused: false, detail }
     }
@@ -47,7 +57,9 @@ impl UnavailableType {
 
     pub fn covers(&self, spec: &JobSpec) -> bool {
         let gpus = spec.resources().map_or(0, |reserved| reserved.gpus);
-        self.kind == spec.kind || spec.container().is_some_and(|it| self.covers_image(&it.image, gpus))
+        self.kind == spec.kind
+            || spec.model().is_some_and(|it| self.is_of_model(&it.name))
+            || spec.container().is_some_and(|it| self.covers_image(&it.image, gpus))
     }
 
     /// A stable code for programs.

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::job::Requirements;
 use ciro_domain::metering::HourlyPrices;
+use ciro_domain::models::{ModelDetails, ModelTerms, Models};
+use ciro_domain::tokens::TokenPrices;
 use ciro_domain::worker::{Capabilities, Location, Tee};
 use ciro_domain::{Digest, JobId, Price};
 
@@ -97,6 +99,8 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         waiting_slots: from.waiting_slots(),
         models: from.models().names.clone(),
         http_types: from.models().types.clone(),
+        model_terms: from.model_details().iter().flat_map(|it| &it.terms).map(model_terms_to_proto).collect(),
+        has_responses: from.model_details().is_some_and(|it| it.has_responses),
         name: from.name().unwrap_or_default().to_owned(),
         hourly_prices: from.hourly_prices().map(hourly_to_proto),
     }
@@ -144,7 +148,10 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
     let waiting = (from.waiting_slots > 0).then_some(WorkerExtension::WaitingSlots(from.waiting_slots));
     let name = (!from.name.is_empty()).then_some(WorkerExtension::Name(from.name));
     let hourly = from.hourly_prices.as_ref().and_then(hourly_from_proto).map(WorkerExtension::HourlyPrices);
-    let models = ciro_domain::models::Models { names: from.models, types: from.http_types }.into_extension();
+    let terms = from.model_terms.iter().take(from.models.len()).map(model_terms_from_proto).collect::<Option<_>>();
+    let terms = terms.ok_or("a price for tokens is too large")?;
+    let details = ModelDetails { has_responses: from.has_responses, terms }.into_extension();
+    let models = Models { names: from.models, types: from.http_types }.into_extension();
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -161,11 +168,25 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly, models]
+        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly, models, details]
             .into_iter()
             .flatten()
             .collect(),
     })
+}
+
+fn model_terms_to_proto(from: &ModelTerms) -> proto::ModelTerms {
+    let prices =
+        from.prices.map(|it| proto::TokenPrices { input: price_to_bytes(it.input), output: price_to_bytes(it.output) });
+    proto::ModelTerms { context_length: from.context_length, prices }
+}
+
+fn model_terms_from_proto(from: &proto::ModelTerms) -> Option<ModelTerms> {
+    let prices = match &from.prices {
+        Some(it) => Some(TokenPrices { input: price_from_bytes(&it.input)?, output: price_from_bytes(&it.output)? }),
+        None => None,
+    };
+    Some(ModelTerms { context_length: from.context_length, prices })
 }
 
 fn sane_list(list: &[String]) -> bool {

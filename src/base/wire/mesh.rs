@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ciro_domain::attempt_end::EARLY_MS;
 use ciro_domain::feature_level::Rule;
 use ciro_domain::job::Source;
+use ciro_domain::tokens::Tokens;
 use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId, bid_proof};
 use prost::Message;
 
@@ -34,12 +35,18 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
     let client = if let Source::Client(client) = job.source { state.access().client_name(client) } else { None };
     let may_be_repeated =
         job.spec.is_metered() && state.follows(Rule::RepeatEarlyFailures) && job.may_repeat_early_failure();
+    let limits = job.spec.model().filter(|_| state.follows(Rule::WholeAnswers)).map(|_| job.spec.token_limits());
     proto::Payment {
+        token_limits: limits.map(|it| proto::TokenLimits { input: it.input, output: it.output }),
         settled: job.spec.is_settled(),
         metered: job.spec.is_metered(),
         free_failure_ms: if may_be_repeated { EARLY_MS } else { 0 },
         client: client.unwrap_or_default().to_owned(),
     }
+}
+
+pub fn token_limits(payment: &proto::Payment) -> Option<Tokens> {
+    payment.token_limits.map(|it| Tokens { input: it.input, output: it.output })
 }
 
 /// The part of an answer that applies to all of its bids.

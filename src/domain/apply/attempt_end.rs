@@ -7,6 +7,7 @@ use crate::command::{Fail, Rejection, Reply};
 use crate::feature_level::Rule;
 use crate::job::{Cause, JobError};
 use crate::matching::{fits, may_win};
+use crate::models::is_suspicious;
 use crate::reputation::is_banned;
 use crate::run::Vote;
 use crate::state::state_without_load;
@@ -58,11 +59,15 @@ impl Applier<'_> {
         let fact = if spec.container().is_some() { kind.rating_in_container } else { kind.rating };
         let is_counted = spec.container().is_none() || fail.code != crate::container::IMAGE_UNAVAILABLE;
         let fact = fact.filter(|_| !spec.is_judge());
+        let is_suspect = spec.model().is_some() && self.state.follows(Rule::WholeAnswers) && is_suspicious(fail);
         self.reconnect_run(fail.job, fail.attempt)?;
+        if is_suspect {
+            self.change(fail.job, |job| job.add_suspect(fail.worker))?;
+        }
         if is_counted {
             self.change_worker(fail.worker, |worker| worker.failed = worker.failed.saturating_add(1));
         }
-        if let Some(fact) = fact {
+        if let Some(fact) = fact.filter(|_| !is_suspect) {
             self.rate(fail.worker, fail.job, fact);
         }
         Ok(())
@@ -106,11 +111,15 @@ impl Applier<'_> {
 
     /// Ends a job by a cancel or its deadline.
     pub(super) fn interrupt(&mut self, id: JobId, state: JobState, cause: Cause, error: JobError) -> Reply {
+        self.record_interrupted_time(id, false)?;
+        self.finish(id, None, state, cause, |job| job.error = Some(error.into()))
+    }
+
+    pub(super) fn record_interrupted_time(&mut self, id: JobId, is_cut: bool) -> Result<(), Rejection> {
         let job = self.job(id)?;
         let result = job.runs.first().and_then(|run| self.state.files.produced_by(id, run.attempt));
         let term = self.state.follows(Rule::KnownTime).then_some(self.position.term);
-        self.record_paid_time(id, interrupted_ms(job, result.map(|it| it.duration_ms), self.state.now, term))?;
-        self.finish(id, None, state, cause, |job| job.error = Some(error.into()))
+        self.record_paid_time(id, interrupted_ms(job, result.map(|it| it.duration_ms), self.state.now, term, is_cut))
     }
 
     fn record_paid_time(&mut self, id: JobId, used_ms: Option<u64>) -> Result<(), Rejection> {

@@ -7,11 +7,13 @@
 //! fails most of its jobs is at fault if another worker completes the job, unless that one mostly fails, too.
 //! A machine with a full disk fails dozens of jobs before the first is completed elsewhere. So from feature level 3 on,
 //! this rating ends when the worker wins no more jobs: it is not banned for one fault.
+//!
+//! For a request to a [model](crate::models), only the suspects are at fault: another server may have a larger context.
 
 use std::collections::BTreeSet;
 
 use super::Applier;
-use crate::feature_level::EXTENSIONS;
+use crate::feature_level::{EXTENSIONS, Rule};
 use crate::ids::WorkerId;
 use crate::job::{Cause, Job};
 use crate::reputation::FLOOR;
@@ -19,6 +21,9 @@ use crate::reputation::FLOOR;
 impl Applier<'_> {
     /// Workers that are at fault for having failed a job that `worker` completed.
     pub(super) fn workers_at_fault(&self, job: &Job, worker: WorkerId) -> BTreeSet<WorkerId> {
+        if job.spec.model().is_some() && self.state.follows(Rule::WholeAnswers) {
+            return job.suspects().iter().copied().filter(|other| *other != worker).collect();
+        }
         let mut blamed = job.given_up_by();
         if !self.mostly_fails(worker) {
             let is_at_fault = |other: &WorkerId| self.mostly_fails(*other) && !self.is_spared(*other);

@@ -24,6 +24,7 @@ impl Applier<'_> {
                 let file = self.known_file(key)?;
                 self.set_file(key, Some(File { is_spare: true, ..file }));
             }
+            FileCommand::Delivered(key) => self.set_file(key, Some(self.state.spare_at_once(self.known_file(key)?))),
             FileCommand::Remove(key) if self.state.holds_file(&key) => {
                 return Err(FileError::InUse(key.sha256).into());
             }

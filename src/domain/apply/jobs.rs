@@ -10,7 +10,6 @@ use crate::attempt_end::End;
 use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
 use crate::command::{Applied, Complete, Rejection, Reply, Submit};
-use crate::extension::JobExtension;
 use crate::fair_queueing::{Owner, share};
 use crate::feature_level::{EXTENSIONS, Rule};
 use crate::files::RATE_MIN;
@@ -214,6 +213,7 @@ impl Applier<'_> {
         let lease_until = now.after_ms(lease_ms);
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
         let (is_trusted, address) = (known.standing.is_trusted, known.capabilities.payout_address);
+        let token_prices = known.capabilities.token_prices(&job.spec);
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
         self.note_shortage(id, None);
@@ -224,6 +224,9 @@ impl Applier<'_> {
             job.runs.push(Run { attempt, award, voting });
             job.spec.change_checking(|checking| checking.lot = lot);
             job.record_payee(worker, address);
+            if token_prices.is_some() {
+                job.change_tokens(attempt, |it| it.prices = token_prices);
+            }
             if is_trusted {
                 job.set_trusted(attempt, true);
             }
@@ -268,16 +271,6 @@ impl Applier<'_> {
             start(job, attempt, now);
             job.state = job.state_of_runs();
         })
-    }
-
-    /// Binds a [streamed](crate::models) job to the attempt that its client reads.
-    pub(super) fn note_streamed(&mut self, id: JobId, attempt: u32) -> Reply {
-        let (job, run) = self.current_run(id, attempt, None)?;
-        if job.spec.redundancy > 1 || job.spec.check().is_some() || job.spec.saves() {
-            return Err(Rejection::Invalid(format!("job {id} cannot be streamed")));
-        }
-        self.started(id, attempt, run.award.worker)?;
-        self.change(id, |job| job.spec.set_extension(JobExtension::Streamed))
     }
 
     /// Extends a lease. It is never shortened: a renewal that was delayed must not undo a later one.

@@ -166,6 +166,9 @@ impl Capabilities {
         if let Some(request) = spec.model().filter(|request| !self.models().names.contains(&request.name)) {
             return vec![(Requirement::Model, request.name.clone(), self.models().names.join(", "))];
         }
+        if let Some(request) = spec.model().filter(|request| !self.serves_path(request.path)) {
+            return vec![(Requirement::Model, format!("a server with {}", request.path.as_str()), String::new())];
+        }
         let none = AcceptedInputs::default();
         let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
         let image = spec.container().map(|container| container.image.as_str());

@@ -22,9 +22,18 @@ impl State {
 
     /// Whether the file is removed early if room is needed, unless a job holds it.
     pub fn is_spare(&self, file: &File) -> bool {
-        let safe_ms = OUTPUT_SAFE_MS.min(self.files.quotas.keep_ms / 4);
-        let is_young_output = file.kind == Kind::Output && self.now < file.used_at.after_ms(safe_ms);
+        let is_young_output = file.kind == Kind::Output && self.now < file.used_at.after_ms(self.output_safe_ms());
         file.is_spare && !(is_young_output && self.level >= MARKET)
+    }
+
+    /// An output as if it were old enough to be spare. A file that is also an upload stays as it is.
+    pub(crate) fn spare_at_once(&self, file: File) -> File {
+        let used_at = file.used_at.min(Timestamp(self.now.0.saturating_sub(self.output_safe_ms())));
+        if file.kind == Kind::Output { File { is_spare: true, used_at, ..file } } else { file }
+    }
+
+    fn output_safe_ms(&self) -> u64 {
+        OUTPUT_SAFE_MS.min(self.files.quotas.keep_ms / 4)
     }
 
     /// The files that may be evicted, oldest first.

@@ -85,6 +85,7 @@ fn kind(command: &Command) -> &'static str {
         Command::FailAfter { .. } => "fail_after",
         Command::Streamed { .. } => "streamed",
         Command::Vault(_) => "vault",
+        Command::Model(_) => "model",
         Command::SetCurrency(_) => "set_currency",
     }
 }

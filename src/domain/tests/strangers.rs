@@ -3,6 +3,7 @@
 mod checkpoints;
 mod lots;
 mod metering;
+mod models;
 mod standing;
 mod votes;
 

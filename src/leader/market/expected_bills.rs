@@ -109,8 +109,8 @@ impl<'a> Market<'a> {
     }
 
     fn appraise(&self, round: &Round, record: &TrackRecord, job: &Job, bid: Bid) -> Appraised {
-        let terms = Terms::of(&job.spec, bid.price, bid.hourly_part);
         let free = round.free_workers.get(&bid.worker);
+        let terms = Terms::of(&job.spec, free.map(|free| &*free.worker), bid.price, bid.hourly_part);
         let slowness = free.map_or(1.0, |free| record.speeds.slowness(self.group.like, &free.worker, round.at));
         Appraised { bills: self.shares.iter().map(|share| terms.bill(share * slowness)).collect(), bid, slowness }
     }

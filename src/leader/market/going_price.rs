@@ -16,7 +16,7 @@ use ciro_domain::auction::Bid;
 use ciro_domain::matching::{Class, class};
 use ciro_domain::score::Policy;
 use ciro_domain::unplaced::GoingPrice;
-use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId, models};
+use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
 
 use super::fleet::Fleet;
 use super::likeness::{Key, Likeness, key};
@@ -107,7 +107,11 @@ impl Survey<'_> {
             let (class, like) = (class(&job.spec), Likeness::of(job));
             let runs = (!job.runs.is_empty()).then_some(job.id);
             let ceiling = job.ceiling(self.at).map(|price| price.0);
-            let key = key((class, like.batch, job.spec.timeout_secs, bytes_of(&job.spec).ilog2(), ceiling, runs));
+            let tokens = job.spec.model().map(|_| job.spec.token_limits());
+            let tokens = tokens
+                .map(|it| (it.input.checked_ilog2(), it.output.checked_ilog2(), job.error.is_some().then_some(job.id)));
+            let key =
+                key((class, like.batch, job.spec.timeout_secs, bytes_of(&job.spec).ilog2(), ceiling, runs, tokens));
             groups.of_job.insert(job.id, key);
             groups.by_key.entry(key).or_insert_with(|| self.group(key, class, like, job));
         }
@@ -154,7 +158,7 @@ impl Group {
         let is_paused = streaks.paused(work).is_some_and(|paused| paused.contains(&worker.id));
         let is_failing = is_paused && (streaks.is_broken(work, worker.id) || !worker.is_proven());
         let is_affordable = self.example.ceiling(at).is_none_or(|most| terms.price <= most.0 as f64);
-        if terms.price <= 0.0 || !is_affordable || is_failing {
+        if terms.price <= 0.0 || !is_affordable || is_failing || self.example.was_refused_by(worker.id, at) {
             self.sellers.remove(&worker.id);
             return;
         }
@@ -201,7 +205,7 @@ impl Group {
     /// enough for two runs.
     pub fn waits_until(&self, job: &Job, worker: WorkerId) -> Option<Timestamp> {
         let is_request = job.spec.model().is_some() || self.sellers.get(&worker).is_some_and(|it| it.serves_model);
-        let for_queue = is_request.then(|| job.queued_at.after_ms(models::QUEUE_MS / 2));
+        let for_queue = is_request.then(|| job.queued_at.after_ms(job.spec.queue_ms() / 2));
         let for_deadline = job.spec.deadline.map(|deadline| {
             let runs_ms = 2 * whole(self.typical_ms.unwrap_or(0.0));
             Timestamp(deadline.0.saturating_sub(runs_ms.max(deadline.since(job.queued_at) / 2)))

@@ -15,7 +15,7 @@ pub(super) type Key = u64;
 
 #[derive(Clone, Copy)]
 pub(super) struct Likeness {
-    /// The client and the type.
+    /// The client, the type and the model.
     pub work: Key,
     /// Those, and the image.
     pub program: Key,
@@ -25,9 +25,10 @@ pub(super) struct Likeness {
 
 impl Likeness {
     pub fn of(job: &Job) -> Self {
+        let kind = (&job.spec.kind, job.spec.model().map(|request| &request.name));
         let work = match job.source {
-            Source::Client(client) => key((client.0, &job.spec.kind)),
-            Source::Api | Source::Kafka | Source::Chain => key((&job.spec.client_address, &job.spec.kind)),
+            Source::Client(client) => key((client.0, kind)),
+            Source::Api | Source::Kafka | Source::Chain => key((&job.spec.client_address, kind)),
         };
         let program = key((work, job.spec.container().map(|container| &container.image)));
         Self { work, program, batch: key((program, job.spec.tags.first())) }

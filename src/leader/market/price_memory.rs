@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::tokens::Tokens;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};
 
 use super::likeness::{Key, bound, key};
@@ -17,23 +18,37 @@ const DECLINED_TIMES: u32 = 3;
 /// An input up to this size is taken to cost nothing.
 const SMALL_BYTES: u64 = 1 << 20;
 
+/// The length of an answer for which bids with prices for tokens are compared with others.
+const TYPICAL_OUTPUT_TOKENS: u32 = 256;
+
 /// A bid, as its job would pay it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub price: f64,
     /// The part of the price that is charged for the time used.
     pub by_time: f64,
+    /// The part of the price that is for tokens which the request will probably not use.
+    unused: f64,
 }
 
 impl Terms {
-    pub fn of(spec: &JobSpec, price: Price, hourly_part: Price) -> Self {
-        Self { price: price.0 as f64, by_time: spec.part_by_time(price, hourly_part).0 as f64 }
+    pub fn of(spec: &JobSpec, worker: Option<&Worker>, price: Price, hourly_part: Price) -> Self {
+        let Some(prices) = worker.and_then(|worker| worker.capabilities.token_prices(spec)) else {
+            return Self {
+                price: price.0 as f64,
+                by_time: spec.part_by_time(price, hourly_part).0 as f64,
+                unused: 0.0,
+            };
+        };
+        let limits = spec.token_limits();
+        let likely = Tokens { input: spec.estimated_input_tokens(), output: limits.output.min(TYPICAL_OUTPUT_TOKENS) };
+        Self { price: price.0 as f64, by_time: 0.0, unused: price.minus(prices.charge(price, limits, likely)).0 as f64 }
     }
 
     /// The bill for a run that takes this share of its timeout. A share above 1 counts in full, since a worker that is so
     /// slow delivers nothing.
     pub fn bill(self, share: f64) -> f64 {
-        self.price - self.by_time + self.by_time * share
+        self.price - self.unused - self.by_time + self.by_time * share
     }
 }
 
@@ -62,6 +77,9 @@ pub(super) struct PriceMemory {
 
 impl PriceMemory {
     pub fn note_bid(&mut self, spec: &JobSpec, worker: &Worker, (price, hourly_part): (Price, Price), at: Timestamp) {
+        if worker.capabilities.token_prices(spec).is_some() {
+            return;
+        }
         self.bids.insert((key(&spec.kind), worker.id), LastBid::of(spec, worker, price, hourly_part, at));
         bound(&mut self.bids, |bid| bid.at);
     }
@@ -83,6 +101,9 @@ impl PriceMemory {
         let declined = self.declined.get(&(group, worker.id));
         if declined.is_some_and(|it| it.times >= DECLINED_TIMES && it.at.since(it.since) >= DECLINED_MS) {
             return None;
+        }
+        if let Some(prices) = worker.capabilities.token_prices(&job.spec) {
+            return Some(Terms::of(&job.spec, Some(worker), prices.cost(job.spec.token_limits()), Price(0)));
         }
         let last = self.bids.get(&(key(&job.spec.kind), worker.id)).copied();
         Some(last.or_else(|| LastBid::held(state, &job.spec.kind, worker))?.scaled_to(&job.spec, worker))
@@ -114,7 +135,7 @@ impl LastBid {
             _ if spec.is_metered() => price,
             _ => 0.0,
         };
-        Terms { price, by_time }
+        Terms { price, by_time, unused: 0.0 }
     }
 }
 

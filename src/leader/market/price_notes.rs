@@ -51,7 +51,13 @@ pub(super) fn note(
                 Some(bid) => {
                     memory.note_bid(&job.spec, worker, (bid.price, bid.hourly_part), round.at);
                     memory.note_answer(*key, worker.id, true, round.at);
-                    group.add(worker, Terms::of(&job.spec, bid.price, bid.hourly_part), true, record, round.at);
+                    group.add(
+                        worker,
+                        Terms::of(&job.spec, Some(worker), bid.price, bid.hourly_part),
+                        true,
+                        record,
+                        round.at,
+                    );
                 }
                 None if was_offered
                     && (answer.bids.len() < FULL_ANSWER || highest.contains_key(&(*key, worker.id))) =>

@@ -99,14 +99,16 @@ impl Round {
         self.jobs.iter().map(|job| (job.id, job)).collect()
     }
 
-    /// Removes the bids that [vetting](super::vetting) refuses, and those of workers that have a free slot, but not the
-    /// rest of the room that the job needs, and those that [cannot be paid](super::purses).
+    /// Removes the bids that [vetting](super::vetting) refuses, those of workers that have a free slot, but not the
+    /// rest of the room that the job needs, those of servers that have refused the request, and those that [cannot be paid](super::purses).
     pub(super) fn drop_unusable_bids(&self, bids: &mut Vec<Bid>) {
         let jobs = self.jobs_by_id();
         bids.retain(|bid| {
             let both = jobs.get(&bid.job).zip(self.free_workers.get(&bid.worker));
             both.is_none_or(|(job, free)| {
-                (free.room == 0 || free.has_room_for(job, self.at)) && self.vetting.accepts(job, &free.worker)
+                (free.room == 0 || free.has_room_for(job, self.at))
+                    && self.vetting.accepts(job, &free.worker)
+                    && !job.was_refused_by(bid.worker, self.at)
             })
         });
         self.purses.prefer_payable(&self.free_workers, bids);
@@ -296,6 +298,7 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
             .sum(),
         resources: wire::resources_to_proto(&job.spec),
         image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
+        model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
     }
 }
 

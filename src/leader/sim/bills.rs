@@ -68,6 +68,7 @@ impl Bills {
             Basis::WholeBid => "whole bid",
             Basis::TimeUsed(_) => "time used",
             Basis::HourlyParts => "hourly parts",
+            Basis::Tokens => "tokens",
             Basis::SavedTime => "saved time",
             Basis::ClosedStream(_) => "closed stream",
         })

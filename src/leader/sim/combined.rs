@@ -1,14 +1,16 @@
-//! Jobs that save checkpoints, are streamed, or wait for others, among the checked and metered jobs of the seeds with
+//! Jobs that save checkpoints, are streamed, ask a model, or wait for others, among the checked and metered jobs of the seeds with
 //! strangers.
 //!
 //! Modelled: the bytes of checkpoints, the client that reads a stream, and the leader's scan for children.
 
 use ciro_domain::checkpoints::Save;
 use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
-use ciro_domain::extension::JobExtension;
+use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
+use ciro_domain::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
 use ciro_domain::run::Run;
-use ciro_domain::{Command, Digest, Job, JobSpec};
+use ciro_domain::tokens::{Delivered, TokenPrices, Usage};
+use ciro_domain::{Command, Digest, Job, JobSpec, Price};
 use rand::Rng as _;
 
 use super::world::{NODES, World};
@@ -16,16 +18,42 @@ use super::world::{NODES, World};
 /// The tag of the jobs whose clients read the output while it is produced.
 const STREAMED: &str = "streamed";
 
+const MODEL: &str = "tiny";
+
+fn request() -> JobExtension {
+    JobExtension::Model(ModelRequest { name: MODEL.to_owned(), path: ModelPath::Chat }.into())
+}
+
+/// What a worker declares about its model.
+pub(super) fn models(has_prices: bool) -> [WorkerExtension; 2] {
+    let prices = has_prices.then_some(TokenPrices { input: Price(3_000), output: Price(9_000) });
+    let details = ModelDetails { has_responses: false, terms: vec![ModelTerms { context_length: 0, prices }] };
+    [
+        WorkerExtension::Models(Models { names: vec![MODEL.to_owned()], types: vec![] }),
+        WorkerExtension::ModelDetails(details),
+    ]
+}
+
 impl World {
+    /// The commands for a report. One answer in two claims far more tokens than its limits.
+    pub(super) fn with_usage(&self, node: usize, report: Command) -> Vec<Command> {
+        let Command::Complete(result) = &report else { return vec![report] };
+        let is_answer = self.nodes[node].state.job(result.job).is_some_and(|job| job.spec.model().is_some());
+        let output = if result.job.0[0].is_multiple_of(2) { 700 } else { u32::MAX };
+        is_answer.then(|| Usage { input: Some(output), output }.command(result)).into_iter().chain([report]).collect()
+    }
+
     pub(super) fn add_combined_jobs(&mut self) {
-        for n in 400..412 {
+        for n in 400..416 {
             let earlier = &self.clients.wishes[self.rng.random_range(0..self.clients.wishes.len())];
             let parent = earlier.submit.id;
             let [has_parent, allows_failure, is_metered] = self.rng.random::<[bool; 3]>();
             let spec = self.clients.add_one(&mut self.rng, n);
             match n % 3 {
                 0 => spec.extensions = [JobExtension::SaveEverySecs(1), JobExtension::Metered].into(),
-                1 => spec.tags = vec![STREAMED.to_owned()],
+                1 if n % 2 == 0 => spec.tags = vec![STREAMED.to_owned()],
+                1 => spec.set_extension(request()),
+                _ if n % 4 == 0 => spec.set_extension(request()),
                 _ if allows_failure => spec.set_extension(JobExtension::AllowsFailedParents),
                 _ => {}
             }
@@ -52,10 +80,17 @@ impl World {
     }
 
     fn next_save_or_stream(&self, job: &Job, run: &Run) -> Option<Command> {
+        let used_ms = self.wall().since(run.award.assigned_at);
+        if job.spec.model().is_some() && job.spec.parents().is_empty() {
+            let delivered = Delivered { bytes: used_ms, tokens: u32::try_from(used_ms / 10).unwrap_or(u32::MAX) };
+            return Some(Command::Model(match used_ms % 7 {
+                0 => ModelCommand::Cut { job: job.id, reason: "its node stops".to_owned() },
+                _ => ModelCommand::Delivered { job: job.id, attempt: run.attempt, delivered },
+            }));
+        }
         if job.spec.tags == [STREAMED] && !job.spec.is_streamed() {
             return Some(Command::Streamed { job: job.id, attempt: run.attempt });
         }
-        let used_ms = self.wall().since(run.award.assigned_at);
         let number = u32::try_from(used_ms / 1_000 + 1).unwrap();
         let file = FileRef { sha256: Digest::of(format!("{} {} {number}", job.id, run.attempt).as_bytes()), size: 1 };
         let save = Save { job: job.id, attempt: run.attempt, worker: run.award.worker, number, file, used_ms };

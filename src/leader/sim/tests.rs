@@ -48,7 +48,10 @@ fn more_seeds_with_cheats() {
     println!("of the held results, {delivered} were delivered and {rejected} rejected");
     println!("{metered} metered jobs were settled without a result");
     assert!(delivered > 0 && rejected > 0 && metered > 0);
-    assert_eq!(Vec::from_iter(bases), ["closed stream", "hourly parts", "saved time", "time used", "whole bid"]);
+    assert_eq!(
+        Vec::from_iter(bases),
+        ["closed stream", "hourly parts", "saved time", "time used", "tokens", "whole bid"]
+    );
 }
 
 #[test]

@@ -369,7 +369,7 @@ impl World {
             }
             let node = self.rng.random_range(0..NODES);
             let report = self.mistaken(node, report);
-            self.submit(node, None, vec![report], move |world, outcome| {
+            self.submit(node, None, self.with_usage(node, report), move |world, outcome| {
                 world.crew[worker].sending.remove(&key);
                 // Any reply from the log is final.
                 if let Outcome::Done(_) = outcome {

@@ -55,6 +55,7 @@ class JobOptions(TypedDict, total=False):
     entrypoint: str
     model: str
     model_path: str
+    model_limits: Mapping[str, int]
     resources: Mapping[str, float | str]
     requirements: Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
     priority: int

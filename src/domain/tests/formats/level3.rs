@@ -21,6 +21,7 @@ pub(super) fn file_kind(act: &FileCommand) -> &'static str {
         FileCommand::Put { .. } => "file put",
         FileCommand::Renew { .. } => "file renew",
         FileCommand::Downloaded(_) => "file downloaded",
+        FileCommand::Delivered(_) => "file delivered",
         FileCommand::Remove(_) => "file remove",
         FileCommand::Expire { .. } => "file expire",
         FileCommand::AcceptOutput { .. } => "file accept_output",

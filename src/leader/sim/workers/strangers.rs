@@ -12,6 +12,7 @@ use rand::seq::IteratorRandom as _;
 
 use super::SimWorker;
 use crate::sim::cheats::{Act, Cheat};
+use crate::sim::combined;
 use crate::sim::faults::Defect;
 use crate::sim::world::{World, note};
 
@@ -86,7 +87,8 @@ impl SimWorker {
         let of_types = self.terms.keys().map(|kind| checkpoints::feature_of(kind));
         let features = WorkerExtension::Features(common.into_iter().chain(of_types).collect());
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Features(_)));
-        self.capabilities.extensions = others.cloned().chain([features]).collect();
+        let models = combined::models(self.id.0[1].is_multiple_of(2));
+        self.capabilities.extensions = others.cloned().chain([features]).chain(models).collect();
         for terms in self.terms.values_mut() {
             terms.rates.hourly.per_cpu = Price(300);
             terms.rates.charge_time_used = self.id.0[0].is_multiple_of(2);
