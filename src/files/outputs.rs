@@ -1,7 +1,8 @@
 //! The leader copies each large output from its worker, before the job completes.
 //!
 //! The size in a report is only the worker's word, so a job that is paid on chain never completes without the copy.
-//! Nor is a result held without it if a judge may have to read it.
+//! Nor is a result held without it if a judge may have to read it. The answer of a model must at least be fetched, and
+//! be [whole](ciro_base::model::answer).
 //! Another job completes without it if its output is above the limit for a file, or the cluster cannot store it
 //! now. Then [`super::unstored`] copies it later. A leader whose own disk is the cause first tries to hand over.
 
@@ -10,7 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_base::model::answer;
+use ciro_blobs::blob_store::{self, BLOCK};
 use ciro_domain::command::{Complete, Fail};
+use ciro_domain::feature_level::Rule;
 use ciro_domain::files::{FileCommand, FileError, FileKey, FileRef, Kind};
 use ciro_domain::{Command, JobId, Rejection, State, WorkerId};
 use ciro_mesh::{fetch, transfer_time};
@@ -49,6 +53,7 @@ fn run_of(result: &Complete) -> Run {
 #[derive(Default)]
 struct Tries {
     is_fetched: bool,
+    is_whole_answer: bool,
     failing_since: Option<Instant>,
 }
 
@@ -133,8 +138,16 @@ impl Files {
         let Some(known) = self.0.client.read(|state| state.job(job).cloned()) else { return Ok(()) };
         let key = known.output_key(result.output_sha256);
         let is_for_judge = known.lot().is_some() && known.spec.check().is_some_and(|check| check.judge.is_some());
-        let needs_copy = known.spec.is_settled() || is_for_judge;
-        let (code, detail) = match self.store_output(result, key, &mut tries.is_fetched).await {
+        let is_unchecked = known.spec.model().is_some() && !tries.is_whole_answer;
+        let needs_copy = known.spec.is_settled() || is_for_judge || is_unchecked;
+        let step = match is_unchecked {
+            true => self.check_answer(result, tries).await,
+            false => self.store_output(result, key, &mut tries.is_fetched).await,
+        };
+        let (code, detail) = match step {
+            Ok(()) if is_unchecked && tries.is_whole_answer => {
+                return Box::pin(self.settle_output(result, tries)).await;
+            }
             Ok(()) => return Ok(()),
             Err(Failure::Attempt(code, detail)) => (code, detail),
             Err(Failure::Store(error)) if self.may_pass(&error, tries) => return Err(error),
@@ -153,6 +166,33 @@ impl Files {
         tracing::info!(%job, attempt, %worker, code, detail, "an output could not be copied");
         let fail = Fail { job, attempt, worker, code: code.to_owned(), detail, retryable: code != TOO_LARGE };
         self.commit(Command::Fail(Box::new(fail))).await
+    }
+
+    /// Commits the usage of a model's answer, or the failure of its attempt. That needs no room in the cluster's store.
+    async fn check_answer(&self, result: &Complete, tries: &mut Tries) -> Result<(), Failure> {
+        let file = FileRef { sha256: result.output_sha256, size: result.kept_size };
+        if file.size > answer::ANSWER_MAX as u64 {
+            return Err(Failure::Attempt(
+                TOO_LARGE,
+                format!("an answer may have at most {} bytes", answer::ANSWER_MAX),
+            ));
+        }
+        self.fetch_once(result, &mut tries.is_fetched).await?;
+        let mut reader = answer::Reader::default();
+        for (offset, length) in blob_store::parts(0..file.size, BLOCK) {
+            let part = self.read_own(file.sha256, offset, length).await.map_err(|_| Error::DiskFailed(THIS_NODE))?;
+            reader.push(&part, |_, _| {});
+        }
+        let finish = self.0.tasks.spawn_blocking(move || reader.finish());
+        match finish.await.unwrap_or(Err(answer::Flaw::Malformed("the answer cannot be read"))) {
+            Err(flaw) => return Ok(self.commit(flaw.command(result)).await?),
+            Ok(usage) if self.0.client.read(|state| state.follows(Rule::WholeAnswers)) => {
+                self.commit(usage.command(result)).await?;
+            }
+            Ok(_) => {}
+        }
+        tries.is_whole_answer = true;
+        Ok(())
     }
 
     /// Whether it is too early to do without the copy.
@@ -174,12 +214,18 @@ impl Files {
             return Ok(self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await?);
         }
         self.0.client.read(|state| state.room_for_file(key, file.size)).map_err(Error::from)?;
+        self.fetch_once(result, is_fetched).await?;
+        Ok(self.store(file, |copies| FileCommand::AcceptOutput { job, attempt, copies: Some(copies) }).await?)
+    }
+
+    async fn fetch_once(&self, result: &Complete, is_fetched: &mut bool) -> Result<(), Failure> {
+        let file = FileRef { sha256: result.output_sha256, size: result.kept_size };
         if !(*is_fetched && self.0.disk.confirm(file)) {
-            let on_room = || _ = self.0.without_room.lock().remove(&(job, attempt));
+            let on_room = || _ = self.0.without_room.lock().remove(&(result.job, result.attempt));
             self.fetch_output(result.worker, file, on_room, || self.is_in_grace(result)).await?;
             *is_fetched = true;
         }
-        Ok(self.store(file, |copies| FileCommand::AcceptOutput { job, attempt, copies: Some(copies) }).await?)
+        Ok(())
     }
 
     /// Downloads an output to this node's disk. `on_room` is called when there is room for it.

@@ -9,6 +9,7 @@
 //! While the cluster is closed, only admitted workers register and hand in results ([`admission`]).
 
 mod admission;
+mod answers;
 mod precheck;
 mod standing;
 
@@ -200,11 +201,15 @@ async fn take_reports(
         Command::FailAfter { fail, .. } if client.read(State::level) < MARKET => Command::Fail(fail),
         report => report,
     });
-    let committed = submit(client, open.collect(), COMMIT_LIMIT.saturating_sub(begun.elapsed())).await;
+    let open: Vec<Vec<Command>> = open.map(|report| answers::checked(client, report)).collect();
+    let counts: Vec<usize> = open.iter().map(Vec::len).collect();
+    let committed =
+        submit(client, open.into_iter().flatten().collect(), COMMIT_LIMIT.saturating_sub(begun.elapsed())).await;
     if !committed.error.is_empty() {
         return committed;
     }
-    let mut committed = committed.items.into_iter();
+    let mut replies = committed.items.into_iter();
+    let mut committed = counts.into_iter().filter_map(|count| replies.nth(count - 1));
     let items = answers.iter().filter_map(|answer| answer.as_ref().map(item).or_else(|| committed.next()));
     proto::WorkerReply { items: items.collect(), ..Default::default() }
 }

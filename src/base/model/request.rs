@@ -1,0 +1,164 @@
+//! What a request to a model asks for: how many tokens at most, and which URLs its server would download.
+
+use ciro_domain::models::ModelPath;
+use ciro_domain::tokens::{IMAGE_TOKENS, OUTPUT_TOKENS, TEMPLATE_TOKENS, Tokens};
+
+use super::json::{self, Value};
+
+/// The keys with which servers limit an answer.
+pub const LIMIT_KEYS: [&str; 4] = ["max_tokens", "max_completion_tokens", "max_output_tokens", "n_predict"];
+
+/// Most URLs that are collected.
+pub const URLS_MAX: usize = 256;
+
+/// Below these keys are a client's own data, which no server downloads.
+const OWN_KEYS: [&str; 5] = ["parameters", "arguments", "schema", "json_schema", "metadata"];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The highest of the limits for one answer.
+    pub max_tokens: Option<u32>,
+    pub is_stream: bool,
+    pub wants_usage: bool,
+    /// At most one more than [`URLS_MAX`].
+    pub urls: Vec<String>,
+    /// A key that refers to something which the server has stored.
+    pub stored_state: Option<&'static str>,
+    /// Without the bytes of images.
+    bytes: usize,
+    images: u32,
+    choices: u32,
+    /// The texts in `prompt`, and its lists, of which all but the outer one are prompts of token ids.
+    prompt_texts: u32,
+    prompt_lists: u32,
+}
+
+impl Demand {
+    /// `None` if the body is no JSON.
+    pub fn of(body: &[u8]) -> Option<Self> {
+        let mut demand = Self { bytes: body.len(), ..Self::default() };
+        json::walk(body, &mut |keys, value| demand.note(keys, value)).then_some(demand)
+    }
+
+    /// The number of answers.
+    pub fn answers(&self) -> u32 {
+        self.choices.max(1).saturating_mul(self.prompt_texts.max(self.prompt_lists.saturating_sub(1)).max(1))
+    }
+
+    /// The most tokens that the request can use.
+    pub fn limits(&self, path: ModelPath) -> Tokens {
+        let allowance = self.images.saturating_mul(IMAGE_TOKENS).saturating_add(TEMPLATE_TOKENS);
+        let each = if path == ModelPath::Embeddings { 0 } else { self.max_tokens.unwrap_or(OUTPUT_TOKENS) };
+        let input = u32::try_from(self.bytes).unwrap_or(u32::MAX).saturating_add(allowance);
+        Tokens { input, output: each.saturating_mul(self.answers()) }
+    }
+
+    fn note(&mut self, keys: &[String], value: Value<'_>) {
+        match (keys, value) {
+            (_, Value::Null | Value::Flag(false)) => {}
+            ([key], value) => self.note_field(key, value),
+            ([outer, key], Value::Flag(true)) if outer == "stream_options" => {
+                self.wants_usage |= key == "include_usage"
+            }
+            ([outer, key], Value::Text("item_reference")) if outer == "input" && key == "type" => {
+                self.stored_state = Some("item_reference");
+            }
+            (_, Value::Text(text)) if !keys.iter().any(|key| OWN_KEYS.contains(&key.as_str())) => {
+                self.note_text(keys, text)
+            }
+            _ => {}
+        }
+    }
+
+    fn note_field(&mut self, key: &str, value: Value<'_>) {
+        // Some servers take a number in quotes.
+        let number = match value {
+            Value::Number(number) => number,
+            Value::Text(text) => text.trim().parse().unwrap_or(0),
+            _ => 0,
+        };
+        match (key, value) {
+            _ if LIMIT_KEYS.contains(&key) => self.max_tokens = self.max_tokens.max((number > 0).then_some(number)),
+            ("n" | "n_cmpl" | "best_of", _) => self.choices = self.choices.max(number),
+            ("prompt", Value::Text(_)) => self.prompt_texts += 1,
+            ("prompt", Value::List) => self.prompt_lists += 1,
+            ("stream", Value::Flag(true)) => self.is_stream = true,
+            _ => {
+                let stored = ["previous_response_id", "conversation", "background"].into_iter().find(|it| *it == key);
+                self.stored_state = self.stored_state.or(stored);
+            }
+        }
+    }
+
+    /// Some servers read keys without regard to case.
+    fn note_text(&mut self, keys: &[String], text: &str) {
+        let (first, key) = json::ends(keys);
+        let (key, is_inline) = (key.to_ascii_lowercase(), text.starts_with("data:"));
+        if matches!(first, "messages" | "input") && key.ends_with("url") && keys.iter().any(|key| key == "image_url") {
+            self.images += 1;
+            self.bytes -= if is_inline { text.len().min(self.bytes) } else { 0 };
+        }
+        let is_url = (key.ends_with("url") || key.ends_with("data")) && !is_inline && text.contains(':');
+        if is_url && self.urls.len() <= URLS_MAX {
+            self.urls.push(text.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn demand(body: &serde_json::Value) -> Demand {
+        Demand::of(body.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn the_output_limit_is_the_highest_one_times_the_answers() {
+        let cases = [
+            (json!({}), OUTPUT_TOKENS),
+            (json!({"max_tokens": 10, "n": 3}), 30),
+            (json!({"max_tokens": 1, "n_predict": 500, "max_completion_tokens": null}), 500),
+            (json!({"max_tokens": -1, "n": "2"}), 2 * OUTPUT_TOKENS),
+            (json!({"max_output_tokens": 7.0, "prompt": ["a", "b"]}), 14),
+            (json!({"max_tokens": 7, "prompt": [[1, 2], [3], [4]]}), 21),
+            (json!({"max_tokens": 7, "prompt": [1, 2, 3]}), 7),
+            (json!({"max_tokens": u64::MAX, "n": 9}), u32::MAX),
+        ];
+        for (body, output) in cases {
+            assert_eq!(demand(&body).limits(ModelPath::Completions).output, output, "{body}");
+            assert_eq!(demand(&body).limits(ModelPath::Embeddings).output, 0);
+        }
+    }
+
+    #[test]
+    fn an_image_counts_by_its_allowance_and_not_by_its_bytes() {
+        let with = |url: &str| json!({"messages": [{"content": [{"type": "image_url", "image_url": {"url": url}}]}]});
+        let rest = u32::try_from(with("").to_string().len()).unwrap();
+        let limits = demand(&with(&format!("data:image/png;base64,{}", "A".repeat(99_999)))).limits(ModelPath::Chat);
+        assert_eq!(limits.input, rest + IMAGE_TOKENS + TEMPLATE_TOKENS);
+    }
+
+    #[test]
+    fn only_urls_that_a_server_may_download_are_collected() {
+        let content = json!([
+            {"text": "http://a"}, {"image_url": {"URL": "http://b"}}, {"input_audio": {"data": "file:c"}},
+            {"image_url": "data:image/png;base64,AA"}, {"input_audio": {"data": "AAAA"}},
+        ]);
+        let tools = json!([{"server_url": "http://d"}, {"function": {"parameters": {"default": {"url": "http://e"}}}}]);
+        assert_eq!(
+            demand(&json!({"messages": [{"content": content}], "tools": tools})).urls,
+            ["http://b", "file:c", "http://d"]
+        );
+    }
+
+    #[test]
+    fn stored_state_is_named() {
+        let of = |body| demand(&body).stored_state;
+        assert_eq!(of(json!({"previous_response_id": null, "background": false, "store": true})), None);
+        assert_eq!(of(json!({"previous_response_id": "resp_1"})), Some("previous_response_id"));
+        assert_eq!(of(json!({"input": [{"type": "item_reference", "id": "1"}]})), Some("item_reference"));
+    }
+}
