@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::UnavailableType;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::{Announcement, CoordinatorReply, Register, SharedKey};
 use ciro_base::{clock, wire};
@@ -278,9 +279,10 @@ impl Agent {
         self.pool.release(done.key);
         self.heartbeat_timer.changed(clock::instant());
         if let Some(failure) = &done.failure {
-            self.on_failure(done.key, done.kind, failure);
+            self.on_failure(done.key, done.kind, done.model.as_deref(), failure);
         } else if let Some(took) = done.took {
-            self.own_faults.completed(&done.kind);
+            self.own_faults
+                .completed(done.model.as_deref().map(UnavailableType::kind_of_model).as_ref().unwrap_or(&done.kind));
             // The run times of other clients' images say nothing about the next one.
             if self.settings.terms.get(&done.kind).is_some_and(|terms| !terms.images.is_empty()) {
                 return;

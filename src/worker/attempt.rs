@@ -57,6 +57,7 @@ pub(super) struct AttemptRunner {
 pub(super) struct Done {
     pub key: Key,
     pub kind: String,
+    pub model: Option<String>,
     /// The run time of a completed attempt.
     pub took: Option<Duration>,
     pub failure: Option<Failure>,
@@ -81,7 +82,15 @@ impl AttemptRunner {
         } else {
             info!(%job, attempt, "given back before it had a slot");
             self.outbox.put(not_run(key, wire::NOT_READY)).await;
-            Done { key, kind: work.kind, took: None, failure: None, worked: Duration::ZERO, is_billed: None }
+            Done {
+                key,
+                kind: work.kind,
+                model: None,
+                took: None,
+                failure: None,
+                worked: Duration::ZERO,
+                is_billed: None,
+            }
         };
         // Fails only if the agent has ended, at the end of the process.
         let _ = self.done.send(done).await;
@@ -90,7 +99,8 @@ impl AttemptRunner {
     async fn run_in(&self, slot: Slot<'_>, work: Attempt, stop: oneshot::Receiver<Cause>, is_short: bool) -> Done {
         let started = clock::instant();
         let (key, kind, log) = (work.key, work.kind.clone(), work.log.clone());
-        let is_metered = work.extras.is_metered;
+        let (is_metered, model) =
+            (work.extras.is_metered, work.extras.model.as_ref().map(|request| request.name.clone()));
         let is_result = self.executor.takes_result_from_stdout(&work);
         let ended = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
         let ended = self.output_policy.store_output(ended).await;
@@ -100,7 +110,9 @@ impl AttemptRunner {
             key,
             kind,
             worked: took,
-            is_billed: is_billed(&ended, is_metered),
+            // A stream pays for what its client has read, as a metered job pays for its time.
+            is_billed: is_billed(&ended, is_metered || (model.is_some() && log.was_read())),
+            model,
             took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. }).then_some(took),
             failure: match &ended {
                 AttemptResult::Failed(failure) => Some(failure.clone()),

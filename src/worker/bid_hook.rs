@@ -69,6 +69,7 @@ struct Candidate<'a> {
     settled: bool,
     metered: bool,
     image: Option<&'a str>,
+    model: Option<&'a str>,
     resources: Option<Reserved<'a>>,
 }
 
@@ -191,6 +192,7 @@ fn question<'a>(bids: &Bids, asked: &[Bid], jobs: &BTreeMap<&[u8], &'a OpenJob>)
             settled: job.payment.as_ref().is_some_and(|payment| payment.settled),
             metered: job.payment.as_ref().is_some_and(|payment| payment.metered),
             image: unless_empty(&job.image),
+            model: unless_empty(&job.model),
             resources: job.resources.as_ref().map(|it| Reserved {
                 cpus: f64::from(u32::try_from(it.millicpus).unwrap_or(u32::MAX)) / 1_000.0,
                 ram_mb: it.ram_mb,
@@ -266,6 +268,7 @@ mod tests {
             r#type: "nlp".to_owned(),
             max_price: wire::price_to_bytes(Price(50)),
             client: "0xabc".to_owned(),
+            model: "tiny".to_owned(),
             ..OpenJob::default()
         };
         Announcement { window_ms: 20_000, jobs: (1..=3).map(job).collect(), ..Announcement::default() }
@@ -317,6 +320,7 @@ mod tests {
         assert_eq!((&asked["room"], &first["id"], &first["type"]), (&4.into(), &id(1).into(), &"nlp".into()));
         assert_eq!((&first["price"], &first["max_price"]), (&"10".into(), &"50".into()));
         assert_eq!((&first["client_address"], &first["expected_ms"]), (&"0xabc".into(), &7.into()));
+        assert_eq!(first["model"], "tiny");
     }
 
     #[tokio::test]

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
-use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
+use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob, Payment};
 use ciro_domain::container::is_image_allowed;
 use ciro_domain::resources::nominal_mb;
 use ciro_domain::worker::Capabilities;
@@ -86,8 +86,7 @@ pub struct WorkerCapacity<'a> {
     /// Most bytes of the stored files of one job.
     pub stored_max: u64,
     pub pool: &'a ResourcePool,
-
-    /// The images that it cannot run now.
+    /// The images and models that it cannot run now.
     pub unavailable: &'a [UnavailableType],
     pub room: u32,
     pub load_permille: u32,
@@ -192,13 +191,34 @@ pub(super) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<P
     };
     check_runnable(job, terms, capacity)?;
     let expected_ms = capacity.expected_ms.get(&job.r#type).copied();
-    let price = terms.rates.price(terms.price, job, expected_ms, capacity.load_permille).ok_or(Skip::RefusedClient)?;
     let unknown = Default::default();
     let payment = job.payment.as_ref().unwrap_or(&unknown);
+    let price = match cost_of_tokens(job, payment, terms, capacity.capabilities)? {
+        Some(cost) => terms.rates.price_of_tokens(cost, job, capacity.load_permille),
+        None => terms.rates.price(terms.price, job, expected_ms, capacity.load_permille),
+    };
+    let price = price.ok_or(Skip::RefusedClient)?;
     require(payment.settled || !terms.rates.only_settled, Skip::NotSettled)?;
     require(!payment.metered || price.0 == 0 || terms.rates.rent(job).0 > 0, Skip::Metered)?;
     require(!capacity.unpaid_clients.contains(&payment.client), Skip::UnpaidClient)?;
     Ok(price)
+}
+
+/// The cost of the most tokens that a request may use. `None` if it is not paid by its tokens.
+fn cost_of_tokens(
+    job: &OpenJob,
+    payment: &Payment,
+    terms: &JobTypeTerms,
+    own: &Capabilities,
+) -> Result<Option<Price>, Skip> {
+    let has_prices = own.model_details().is_some_and(|details| details.terms.iter().any(|it| it.prices.is_some()));
+    if !has_prices || !terms.rates.is_of_server {
+        return Ok(None);
+    } else if payment.metered {
+        return require(terms.rates.rent(job).0 > 0, Skip::Metered).map(|()| None);
+    }
+    let both = own.model_terms(&job.model).prices.zip(wire::token_limits(payment));
+    both.map(|(prices, limits)| Some(prices.cost(limits))).ok_or(Skip::NoTokenPrices)
 }
 
 fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity<'_>) -> Result<(), Skip> {
@@ -209,7 +229,8 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
     )?;
     let gpus = job.resources.as_ref().map_or(0, |asked| asked.gpus);
     require(!capacity.unavailable.iter().any(|it| it.covers_image(&job.image, gpus)), Skip::Unavailable)?;
-
+    require(job.model.is_empty() || capacity.capabilities.models().names.contains(&job.model), Skip::Requirements)?;
+    require(!capacity.unavailable.iter().any(|it| it.is_of_model(&job.model)), Skip::Unavailable)?;
     require(job.timeout_secs <= terms.max_run_secs, Skip::Timeout)?;
     require(capacity.secs_left.is_none_or(|left| u64::from(job.timeout_secs) <= left), Skip::PastHours)?;
     require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;

@@ -36,7 +36,7 @@ mod workspace;
 pub use container::{ContainerType, Engine, EngineSettings, Images};
 pub(crate) use extras::allow_running;
 pub use extras::{ClientVariables, Extras};
-pub use http::Server;
+pub use http::{ModelRules, Offer, Served, Server};
 pub use output::OutputPolicy;
 pub use process::Program;
 pub use saver::{Destination, Packed};
@@ -305,16 +305,17 @@ impl Executor {
         container.engine.why_no_gpus().map(UnavailableType::of_image_gpus).into_iter().chain(images).collect()
     }
 
-    pub fn models(&self) -> ciro_domain::models::Models {
-        let mut models = ciro_domain::models::Models::default();
+    /// What the server of the type `model` offers, and the job types that post to a fixed URL.
+    pub fn models(&self) -> (Served, Vec<String>) {
+        let (mut served, mut types) = (Served::default(), Vec::new());
         for (kind, config) in &self.job_type_configs {
             let Action::Http(server) = &config.action else { continue };
-            match server.models() {
-                Some(names) => models.names = names,
-                None => models.types.push(kind.clone()),
+            match server.served() {
+                Some(own) => served = own,
+                None => types.push(kind.clone()),
             }
         }
-        models
+        (served, types)
     }
 
     /// All such types share their engine and their images.

@@ -25,6 +25,11 @@ impl FailurePauses {
         let mut pauses = self.0.iter().filter(|(paused, _)| paused.as_deref().is_none_or(|paused| paused == kind));
         pauses.find(|(_, (until, _))| now < *until).map(|(_, (_, reason))| reason.as_str())
     }
+
+    /// As [`Self::reason`], without a pause of all types.
+    pub fn own_reason(&self, kind: &str, now: Instant) -> Option<&str> {
+        self.0.get(&Some(kind.to_owned())).filter(|(until, _)| now < *until).map(|(_, reason)| reason.as_str())
+    }
 }
 
 #[cfg(test)]

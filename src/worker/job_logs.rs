@@ -182,6 +182,9 @@ impl JobLogs {
                 running => running.cloned(),
             }
         };
+        if let Some(log) = running.as_ref().filter(|_| stream != Stream::Stderr) {
+            log.was_read.store(true, std::sync::atomic::Ordering::Relaxed);
+        }
         let read = move |logs: &Self| {
             running.iter().for_each(|log| logs.write(key, log, log.is_result.get() == Some(&true)));
             let _locked = running.as_deref().map(AttemptLog::lock_files);

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_domain::currency::Currency;
 use ciro_domain::matching::ONLY_SETTLED;
 use ciro_domain::metering::{self, HourlyPrices};
+use ciro_domain::tokens::TokenPrices;
+use ciro_domain::{Price, models};
 
 use super::bidder::JobTypeTerms;
 use super::config::{Amount, File, Prices};
@@ -15,6 +17,9 @@ pub struct PriceList {
     common: Prices,
     /// For each job type, the prices per job, per second and per GB of input.
     types: BTreeMap<String, [Amount; 3]>,
+    /// By the keys of `server.prices`, those of a million tokens in and out.
+    models: BTreeMap<String, [Amount; 2]>,
+    has_server: bool,
 }
 
 impl PriceList {
@@ -27,7 +32,10 @@ impl PriceList {
             let per_gb = job.price_per_gb.as_ref().unwrap_or(&common.per_gb);
             types.insert(kind.clone(), [per_job, per_second, per_gb].map(Amount::clone));
         }
-        Self { common, types }
+        let server = file.jobs.values().find_map(|job| job.server.as_ref());
+        let prices = server.iter().flat_map(|server| &server.prices);
+        let models = prices.map(|(name, it)| (name.clone(), [it.input.clone(), it.output.clone()])).collect();
+        Self { common, types, models, has_server: server.is_some() }
     }
 
     /// Whether any price is written in tokens.
@@ -43,7 +51,7 @@ impl PriceList {
     /// Writes the prices into the terms of each job type, and returns the hourly ones. A price with a
     /// [problem](Self::problem) becomes the highest one, so it never makes a job cheap.
     pub fn apply(&self, currency: Option<&Currency>, terms: &mut BTreeMap<String, JobTypeTerms>) -> HourlyPrices {
-        let units = |amount: &Amount| amount.0.resolve(currency).unwrap_or(ciro_domain::Price(u128::MAX));
+        let units = |amount: &Amount| units(amount, currency);
         let [per_gpu, per_cpu, per_memory_gb] = self.hourly().map(units);
         let hourly = HourlyPrices { per_gpu, per_cpu, per_memory_gb };
         for (kind, amounts) in &self.types {
@@ -53,6 +61,14 @@ impl PriceList {
             terms.rates.hourly = hourly;
         }
         hourly
+    }
+
+    pub fn token_prices(&self, currency: Option<&Currency>) -> BTreeMap<String, TokenPrices> {
+        let of = |[input, output]: &[Amount; 2]| TokenPrices {
+            input: units(input, currency),
+            output: units(output, currency),
+        };
+        self.models.iter().map(|(name, amounts)| (name.clone(), of(amounts))).collect()
     }
 
     /// The features by which the leader knows which payments this worker accepts.
@@ -78,7 +94,13 @@ impl PriceList {
     pub fn describe(&self) -> String {
         let hourly = self.hourly().into_iter().zip(["per GPU hour", "per CPU hour", "per GB hour of memory"]);
         let of_types = self.types.values().flat_map(|it| it.iter().zip(["per job", "per second", "per GB of input"]));
-        let all = hourly.chain(of_types).chain([(&self.common.least, "at least")]).filter(|(it, _)| !it.0.is_zero());
+        let of_models =
+            self.models.values().flat_map(|it| it.iter().zip(["per million tokens in", "per million tokens out"]));
+        let all = hourly
+            .chain(of_types)
+            .chain(of_models)
+            .chain([(&self.common.least, "at least")])
+            .filter(|(it, _)| !it.0.is_zero());
         let texts: BTreeSet<String> = all.map(|(amount, unit)| format!("{} {unit}", amount.0)).collect();
         if texts.is_empty() { "none".to_owned() } else { Vec::from_iter(texts).join(", ") }
     }
@@ -86,7 +108,8 @@ impl PriceList {
     fn free_types(&self) -> Vec<&str> {
         let of_every_job = [&self.common.least, &self.common.per_cpu_hour];
         let free = self.types.iter().filter(|(_, amounts)| are_zero(amounts.iter().chain(of_every_job)));
-        free.map(|(kind, _)| kind.as_str()).collect()
+        let is_server_paid = self.has_server && (!self.models.is_empty() || self.sells_gpus());
+        free.map(|(kind, _)| kind.as_str()).filter(|kind| !(is_server_paid && *kind == models::TYPE)).collect()
     }
 
     fn hourly(&self) -> [&Amount; 3] {
@@ -94,8 +117,17 @@ impl PriceList {
     }
 
     fn all(&self) -> impl Iterator<Item = &Amount> {
-        self.types.values().flatten().chain(self.hourly()).chain([&self.common.least])
+        self.types
+            .values()
+            .flatten()
+            .chain(self.models.values().flatten())
+            .chain(self.hourly())
+            .chain([&self.common.least])
     }
+}
+
+fn units(amount: &Amount, currency: Option<&Currency>) -> Price {
+    amount.0.resolve(currency).unwrap_or(Price(u128::MAX))
 }
 
 fn are_zero<'a>(amounts: impl IntoIterator<Item = &'a Amount>) -> bool {

@@ -18,6 +18,8 @@ const GB: u128 = 1_000_000_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     pub hourly: HourlyPrices,
+    /// The jobs are requests to a model's server, so each has its share of the GPUs.
+    pub is_of_server: bool,
     /// Per second of the expected run time.
     pub per_second: Price,
     /// Per GB (10^9 bytes) of input.
@@ -37,7 +39,7 @@ pub struct Rates {
 impl Rates {
     /// The price of `job`, given the recent average run time of its type. `None` if its client is refused.
     pub fn price(&self, base: Price, job: &OpenJob, expected_ms: Option<u32>, load_permille: u32) -> Option<Price> {
-        if !job.client.is_empty() && self.refused_clients.contains(&job.client) {
+        if self.refuses(job) {
             return None;
         }
         let longest_ms = u64::from(job.timeout_secs).saturating_mul(1_000);
@@ -46,6 +48,15 @@ impl Rates {
         let size = share(self.per_gb, u128::from(job.input_size) + u128::from(job.attachments_size), GB);
         let idle = base.0.saturating_add(time).saturating_add(size).saturating_add(self.rent(job).0);
         Some(self.under_load(Price(idle), load_permille).max(self.least))
+    }
+
+    /// The price of a request whose most tokens cost `limits`. It replaces all other prices.
+    pub fn price_of_tokens(&self, limits: Price, job: &OpenJob, load_permille: u32) -> Option<Price> {
+        (!self.refuses(job)).then(|| self.under_load(limits, load_permille))
+    }
+
+    fn refuses(&self, job: &OpenJob) -> bool {
+        !job.client.is_empty() && self.refused_clients.contains(&job.client)
     }
 
     /// The part of `price` that is charged for the time used: the rent, as far as the rest covers the minimum.
@@ -64,7 +75,10 @@ impl Rates {
         let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
         let reserved =
             job.resources.as_ref().map(|it| Resources { millicpus: it.millicpus, ram_mb: it.ram_mb, gpus: it.gpus });
-        self.hourly.rent(reserved, needs_gpu, job.timeout_secs)
+        match self.is_of_server {
+            true => self.hourly.rent_of_request(reserved, job.timeout_secs),
+            false => self.hourly.rent(reserved, needs_gpu, job.timeout_secs),
+        }
     }
 }
 

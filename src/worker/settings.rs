@@ -31,6 +31,7 @@ use super::config::{self, Builtin, Layered, LogFormat};
 use super::executor::{Action, JobTypeConfig, Sandbox};
 use super::gpu::Gpus;
 use super::price_list::PriceList;
+use super::pricing::Rates;
 use super::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::wasm::module_cache::ModuleCache;
 use super::{gpu, machine, wasm};
@@ -58,6 +59,8 @@ pub struct Settings {
     pub gpus: Gpus,
     pub location: Location,
     pub terms: BTreeMap<String, JobTypeTerms>,
+    /// By the keys of `server.prices`.
+    pub token_prices: BTreeMap<String, ciro_domain::tokens::TokenPrices>,
     pub price_list: PriceList,
     pub owner: owner::OwnerSettings,
     pub job_type_configs: BTreeMap<String, JobTypeConfig>,
@@ -118,6 +121,7 @@ impl Settings {
             gpus,
             location: location(layered)?,
             terms,
+            token_prices: BTreeMap::new(),
             price_list,
             owner: owner::check(layered)?,
             job_type_configs,
@@ -304,7 +308,7 @@ fn jobs(layered: &Layered) -> Result<Jobs, config::Error> {
         let job_type_config = job_type_config(layered, kind, job, &sandbox, engine.as_ref())?;
         let max_run_secs = job.max_run_secs.unwrap_or(file.limits.max_run_secs);
         range(layered, &format!("jobs.{kind}.max_run_secs"), max_run_secs.into(), 1..=TIMEOUT_MAX_SECS.into())?;
-        let rates = terms::rates(layered, &refused_clients)?;
+        let rates = Rates { is_of_server: job.server.is_some(), ..terms::rates(layered, &refused_clients)? };
         let (max_input_bytes, loads_input) = (job_type_config.max_input_bytes, job_type_config.action.loads_input());
         let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| sandbox.modules.clone());
         let images = job_type_config.action.images().to_vec();

@@ -14,6 +14,7 @@ pub(super) enum Skip {
     NotSettled,
     NoPayoutAddress,
     Metered,
+    NoTokenPrices,
     RefusedClient,
     UnpaidClient,
     BidHook,
@@ -61,6 +62,9 @@ impl Skip {
             Self::NotSettled => ("not_settled", "are not paid on chain (price.only_settled)"),
             Self::NoPayoutAddress => ("no_payout_address", "are paid on chain, and need worker.payout_address"),
             Self::Metered => ("metered", "are metered, and need prices by the hour"),
+            Self::NoTokenPrices => {
+                ("no_token_prices", "cannot pay for tokens before their cluster has feature level 5")
+            }
             Self::RefusedClient => ("refused_client", "are from a client in limits.refused_clients"),
             Self::UnpaidClient => ("unpaid_client", "are from a client above limits.max_unpaid_percent"),
             Self::BidHook => ("bid_hook", "the [bidding] command has not accepted"),

@@ -69,12 +69,12 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         max_output_bytes: 100_000,
         max_stored_output_bytes: 0,
     };
-    let terms =
-        JobTypeTerms { price: Price(7), max_input_bytes: 100_000, max_run_secs: 100, ..JobTypeTerms::default() };
+    let terms = JobTypeTerms { price: Price(7), max_input_bytes: 100_000, max_run_secs: 100, ..Default::default() };
     Settings {
         data_dir: directory.path().to_owned(),
         network: "worker-test".to_owned(),
         warnings: vec![],
+        token_prices: Default::default(),
         hosts: vec![],
         coordinators: coordinators.iter().map(|coordinator| (coordinator.id(), coordinator.address())).collect(),
         capabilities: Capabilities {

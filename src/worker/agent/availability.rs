@@ -5,23 +5,38 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ciro_base::clock;
+use ciro_base::model::refusal::Refusal;
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire::proto::mesh::v1::Pause;
 use ciro_domain::container::NO_IMAGE_GPUS;
 use ciro_domain::extension::WorkerExtension;
+use ciro_domain::models::{ModelDetails, ModelTerms, Models};
 use tracing::warn;
 
 use super::{Agent, Parts};
 use crate::bidder::JobTypeTerms;
-use crate::executor::{Failure, FailureScope};
+use crate::executor::{Failure, FailureScope, Offer};
 use crate::failure_pause::FAILURE_PAUSE;
 use crate::own_faults::Verdict;
 use crate::running_attempts::Key;
 
+/// The longest pause that a server can ask for with `Retry-After`.
+const ASKED_PAUSE_MAX_SECS: u32 = 60;
+
 impl Agent {
-    /// Pauses the jobs that would fail in the same way.
-    pub(super) fn on_failure(&mut self, key: Key, kind: String, failure: &Failure) {
-        let verdict = self.own_faults.failed(key, &kind, failure);
+    /// Pauses the jobs that would fail in the same way. One model's failures do not pause the others.
+    pub(super) fn on_failure(&mut self, key: Key, kind: String, model: Option<&str>, failure: &Failure) {
+        let of_model = model.map(UnavailableType::kind_of_model);
+        let refusal = model.and_then(|_| Refusal::parse(&failure.detail));
+        if let Some(secs) = refusal.as_ref().and_then(|refusal| refusal.retry_after_secs) {
+            let length = Duration::from_secs(secs.min(ASKED_PAUSE_MAX_SECS).into());
+            self.pause(of_model.clone(), length, "the server has answered with Retry-After".to_owned());
+        }
+        let is_of_request =
+            refusal.is_some_and(|it| it.status < 500) || (model.is_some() && failure.code == "input_refused");
+        let verdict = (!is_of_request)
+            .then(|| self.own_faults.failed(key, of_model.as_ref().unwrap_or(&kind), failure))
+            .flatten();
         let reason = || format!("a job could not be run ({})", failure.code);
         match (failure.scope, verdict) {
             (FailureScope::Worker, _) => self.pause(None, FAILURE_PAUSE, reason()),
@@ -105,8 +120,18 @@ impl Agent {
             let not_ready = || self.parts.attempt_runner.executor.why_not_ready(kind).map(|why| (false, why));
             paused.or_else(not_ready).map(|(paused, detail)| UnavailableType { kind: kind.clone(), paused, detail })
         };
-        let of_images = self.parts.attempt_runner.executor.unavailable_for_images();
-        self.settings.terms.keys().filter_map(unavailable).chain(of_images).collect()
+        self.settings.terms.keys().filter_map(unavailable).chain(self.unavailable_within_types()).collect()
+    }
+
+    /// The images and models that cannot be run although their type can.
+    pub(super) fn unavailable_within_types(&self) -> Vec<UnavailableType> {
+        let paused = |name: &String| {
+            let kind = UnavailableType::kind_of_model(name);
+            let detail = self.failure_pauses.own_reason(&kind, clock::instant())?.to_owned();
+            Some(UnavailableType { kind, paused: true, detail })
+        };
+        let models = self.settings.capabilities.models().names.iter().filter_map(paused);
+        models.chain(self.parts.attempt_runner.executor.unavailable_for_images()).collect()
     }
 
     /// Tells the leader whether images get GPUs here, so that it sets none aside for a job that this worker skips.
@@ -125,12 +150,22 @@ impl Agent {
         self.parts.register.send_replace(super::register(&self.settings));
     }
 
-    /// Registers again when the server lists other models.
+    /// Registers again when the server lists other models, or their prices have changed.
     pub(super) fn declare_models(&mut self) {
-        let (models, declared) = (self.parts.attempt_runner.executor.models(), &mut self.settings.capabilities);
-        if models != *declared.models() {
-            let others = declared.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Models(_))).cloned();
-            declared.extensions = others.chain(models.into_extension()).collect();
+        let (served, types) = self.parts.attempt_runner.executor.models();
+        let terms_of = |offer: &Offer| ModelTerms {
+            context_length: offer.context_length,
+            prices: offer.priced_as.as_ref().and_then(|name| self.settings.token_prices.get(name)).copied(),
+        };
+        let details =
+            ModelDetails { has_responses: served.has_responses, terms: served.offers.iter().map(terms_of).collect() };
+        let models = Models { names: served.offers.into_iter().map(|offer| offer.name).collect(), types };
+        let declared = &mut self.settings.capabilities;
+        if models != *declared.models() || details != declared.model_details().cloned().unwrap_or_default() {
+            let is_other =
+                |it: &&WorkerExtension| !matches!(it, WorkerExtension::Models(_) | WorkerExtension::ModelDetails(_));
+            let others = declared.extensions.iter().filter(is_other).cloned();
+            declared.extensions = others.chain(models.into_extension()).chain(details.into_extension()).collect();
             self.parts.register.send_replace(super::register(&self.settings));
         }
     }

@@ -48,6 +48,7 @@ impl Agent {
         if self.settings.price_list.needs_currency() {
             self.settings.set_prices(currency.as_ref());
             self.parts.monitor.gate.lock().has_prices = self.settings.price_list.problem(currency.as_ref()).is_none();
+            self.declare_models();
             self.parts.register.send_replace(register(&self.settings));
             self.changed();
         }
@@ -79,8 +80,7 @@ impl Agent {
             },
             secs_left: secs_left.filter(|_| !owner.run_past_hours),
             unpaid_clients: &owner.unpaid_limit.map(|limit| self.unpaid.refused(limit, now)).unwrap_or_default(),
-            unavailable: &self.parts.attempt_runner.executor.unavailable_for_images(),
-
+            unavailable: &self.unavailable_within_types(),
             turn: rand::random(),
         };
         // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.

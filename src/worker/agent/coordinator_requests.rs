@@ -145,6 +145,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         image_options: assignment.container.as_ref().map(wire::image_options_from_proto).unwrap_or_default(),
 
         container: assignment.container.map_or(Some(None), |from| wire::container_from_proto(from).map(Some))?,
+        token_limits: assignment.payment.as_ref().and_then(wire::token_limits),
         is_metered: assignment.payment.is_some_and(|payment| payment.metered),
         ..Extras::default()
     };

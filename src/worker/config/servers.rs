@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::prices::Amount;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ModelServer {
@@ -17,6 +19,26 @@ pub struct ModelServer {
     /// Sent with every request. The values may be secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
+    /// Public names, each with the server's name of its model.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub names: BTreeMap<String, String>,
+    /// By any name of a model, or `*` for all others. If there are any, a model without one is not offered.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub prices: BTreeMap<String, ModelPrices>,
+    /// Whether a request may make the server download from private addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_private_urls: bool,
+    /// Whether the server's `/health` is left alone, because it costs time or money.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_health: bool,
+}
+
+/// The prices of a million tokens.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ModelPrices {
+    pub input: Amount,
+    pub output: Amount,
 }
 
 fn one() -> u32 {

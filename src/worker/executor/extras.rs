@@ -49,6 +49,7 @@ pub struct Extras {
     pub share: Arc<Share>,
     pub is_metered: bool,
     pub model: Option<ciro_domain::models::ModelRequest>,
+    pub token_limits: Option<ciro_domain::tokens::Tokens>,
     pub shared: Vec<Attachment>,
     /// By their names, once they were fetched.
     pub shared_trees: Vec<(String, Arc<SharedTree>)>,

@@ -6,21 +6,32 @@
 //! The status decides whether another attempt may succeed. 408, 425, 429 and 5xx are problems of the server, 403 and
 //! 404 may be; most other errors are caused by the job. If the server refuses the operator's credentials, the worker
 //! pauses, because every job would fail. While the server loads or restarts, jobs are returned ([`readiness`]).
+//!
+//! The answer of a [model](models) must be whole, and an error that its server reports is not repeated here.
+//!
+//! No connection is used twice. A server may close an idle one at any moment, and a request that meets that moment
+//! cannot be told from one that has crashed the server.
 
+mod catalogue;
 mod models;
 mod readiness;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ciro_base::model::answer;
+use ciro_base::model::refusal::{BODY_MAX, Refusal};
 use ciro_base::{egress, wire};
 use parking_lot::Mutex;
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Client, Response, StatusCode, Url};
+use reqwest::header::{CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use reqwest::{Client, Response, Url};
 use tokio::sync::oneshot;
 
+pub use self::catalogue::{ModelRules, Offer};
+pub use self::models::Served;
 use self::readiness::Readiness;
 use super::process::asked_to_stop;
 use super::{Attempt, AttemptResult, Failure};
@@ -32,8 +43,8 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// The code of a failure before the request was sent.
 const UNREACHABLE: &str = "http_unreachable";
 
-/// Most bytes of an error response that are reported.
-const REFUSAL_MAX: usize = 2 * 1024;
+/// Bytes of a malformed answer that its error shows.
+const EXCERPT_MAX: usize = 100;
 
 /// The HTTP server for jobs of one type.
 #[derive(Clone, Debug)]
@@ -42,7 +53,7 @@ pub struct Server {
     url: Url,
     headers: HeaderMap,
     ready_url: Option<Url>,
-    catalogue: Option<Arc<models::Catalogue>>,
+    models: Option<Arc<models::ModelServer>>,
     readiness: Arc<Mutex<Readiness>>,
 }
 
@@ -60,6 +71,8 @@ impl Server {
             .connect_timeout(CONNECT_LIMIT)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
+            .pool_max_idle_per_host(0)
+            .default_headers([(CONNECTION, HeaderValue::from_static("close"))].into_iter().collect())
             .user_agent(concat!("ciro-worker/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| ("url", format!("cannot create an HTTP client: {error}")))?;
@@ -77,7 +90,7 @@ impl Server {
             .parse()
             .map_err(|_| ("content_type", format!("{content_type:?} is not a valid header value")))?;
         all.insert(CONTENT_TYPE, kind);
-        Ok(Self { client, url, headers: all, ready_url: None, catalogue: None, readiness: Arc::default() })
+        Ok(Self { client, url, headers: all, ready_url: None, models: None, readiness: Arc::default() })
     }
 
     /// # Errors
@@ -114,13 +127,14 @@ pub(super) async fn run(
 
 async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, Failure> {
     let (job, attempt) = work.key;
+    let (url, body) = server.request_for(work).await?;
     let request = server
         .client
-        .post(server.url_for(work)?)
+        .post(url)
         .headers(server.headers.clone())
         .header("X-Ciro-Job-Id", job.to_string())
         .header("X-Ciro-Attempt", attempt)
-        .body(work.input.clone());
+        .body(body);
     let request = work.trace.iter().fold(request, |request, parent| request.header("traceparent", parent.to_string()));
     let response = match request.send().await {
         Ok(response) => response,
@@ -129,9 +143,11 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     let status = response.status();
     if !status.is_success() {
         let is_held = server.hold_if_asked(&response, attempt);
-        let failure = refused(status, response).await;
+        let failure = refused(response, server.models.is_some()).await;
         return Err(match status.as_u16() {
             _ if is_held => Failure::retryable(wire::NOT_READY, failure.detail),
+            401 if server.models.is_some() => server.doubt_key(failure),
+            500 if server.models.is_some() => server.unless_restarting(failure, attempt).await,
             502..=504 => server.unless_restarting(failure, attempt).await,
             _ => failure,
         });
@@ -141,10 +157,25 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     if response.content_length().is_some_and(|length| length > output_max) {
         return Err(too_large());
     }
-    match read(response, limit, &work.log).await {
-        Ok(body) => body.ok_or_else(too_large),
+    let whole = match read(response, limit, &work.log).await {
+        Ok(None) => return Err(too_large()),
+        Ok(Some(body)) if server.models.is_some() => whole_answer(body),
+        Ok(Some(body)) => Ok(body),
+        Err(failure) => Err(failure),
+    };
+    match whole {
+        Ok(body) => Ok(body),
         Err(failure) => Err(server.unless_restarting(failure, attempt).await),
     }
+}
+
+fn whole_answer(body: Bytes) -> Result<Bytes, Failure> {
+    let Err(flaw) = answer::judge(&body) else { return Ok(body) };
+    let (code, mut detail, retryable) = flaw.failure();
+    if matches!(flaw, answer::Flaw::Malformed(_)) && !body.is_empty() {
+        detail += &format!("; it begins with {:?}", String::from_utf8_lossy(&body[..body.len().min(EXCERPT_MAX)]));
+    }
+    Err(Failure { retryable, ..Failure::permanent(code, detail) })
 }
 
 /// Reads the body, and copies it to the log as it arrives. `None` if it is longer than `limit`.
@@ -160,18 +191,21 @@ async fn read(mut response: Response, limit: usize, log: &AttemptLog) -> Result<
     Ok(Some(body.freeze()))
 }
 
-async fn refused(status: StatusCode, mut response: Response) -> Failure {
+async fn refused(mut response: Response, is_of_model: bool) -> Failure {
     let mut body = Vec::new();
-    while body.len() < REFUSAL_MAX
+    while body.len() < BODY_MAX
         && let Ok(Some(chunk)) = response.chunk().await
     {
         body.extend_from_slice(&chunk);
     }
-    body.truncate(REFUSAL_MAX);
-    let detail = format!("the server answered {}\n{}", status.as_u16(), String::from_utf8_lossy(&body));
-    let detail = detail.trim_end();
-    match status.as_u16() {
+    let asked = response.headers().get(RETRY_AFTER).filter(|_| is_of_model);
+    let retry_after_secs = asked.and_then(|secs| secs.to_str().ok()?.parse().ok());
+    let refusal = Refusal { retry_after_secs, ..Refusal::new(response.status().as_u16(), &body) };
+    let detail = refusal.detail();
+    match refusal.status {
         401 | 402 | 407 => Failure::of_job_type("http_status", detail),
+        // llama.cpp answers 500 to many faults of a request.
+        500 if is_of_model && refusal.error().is_some() => Failure::permanent("http_status", detail),
         // 403 and 404 can be caused by the operator's credentials or URL, or by a payload that names an unavailable
         // model. So other workers try the job, but this one does not pause: otherwise a client could pause every
         // worker.
@@ -337,7 +371,7 @@ mod tests {
             assert_eq!((failed.code, failed.retryable), ("output_too_large", false));
         }
         let refusal = failure(whole("400 Bad Request", &"x".repeat(1 << 20))).await;
-        assert!(refusal.detail.len() < REFUSAL_MAX + 100);
+        assert!(refusal.detail.len() < BODY_MAX + 100);
     }
 
     #[tokio::test]
@@ -405,6 +439,33 @@ mod tests {
             assert_eq!(failed.code, if cause.is_some() { "cancelled" } else { "timeout" });
             assert!(start.elapsed() < Duration::from_secs(15), "took {:?}", start.elapsed());
         }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_closes_idle_connections_at_the_next_request_passes_1000_probes() {
+        let (listener, server) = listen().await;
+        let server = server.clone().with_ready_url(Some(server.url.as_str())).unwrap();
+        let serve = async {
+            let mut idle: Option<TcpStream> = None;
+            loop {
+                let reused = futures::future::OptionFuture::from(idle.as_ref().map(TcpStream::readable));
+                let mut stream = tokio::select! {
+                    Some(_) = reused => { idle = None; continue }
+                    accepted = listener.accept() => accepted.unwrap().0,
+                };
+                assert_ne!(stream.read(&mut [0; 1_000]).await.unwrap(), 0);
+                stream.write_all(whole("200 OK", "").as_bytes()).await.unwrap();
+                // This clears the readiness that the request has left.
+                drop(stream.try_read(&mut [0]));
+                idle = Some(stream);
+            }
+        };
+        let probe = async {
+            for _ in 0..1_000 {
+                assert_eq!(server.probe().await, Ok(()));
+            }
+        };
+        tokio::select! { () = serve => {}, () = probe => {} }
     }
 
     #[test]

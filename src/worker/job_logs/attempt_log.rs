@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -47,6 +48,7 @@ pub struct AttemptLog {
     pub(super) changed: Notify,
     /// Whether standard output is the job's output.
     pub(super) is_result: std::sync::OnceLock<bool>,
+    pub(super) was_read: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +75,11 @@ impl AttemptLog {
         self.append_to(stream, bytes);
         self.append_to(Stream::Merged, bytes);
         self.changed.notify_waiters();
+    }
+
+    /// Whether a node has asked for standard output, and that has bytes.
+    pub fn was_read(&self) -> bool {
+        self.was_read.load(Ordering::Relaxed) && self.size(Stream::Stdout) > 0
     }
 
     pub(super) fn size(&self, stream: Stream) -> u64 {

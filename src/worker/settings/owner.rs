@@ -46,6 +46,10 @@ impl Settings {
     /// Converts the prices with the cluster's token, and declares the hourly ones.
     pub(crate) fn set_prices(&mut self, currency: Option<&Currency>) {
         let hourly = self.price_list.apply(currency, &mut self.terms);
+        for terms in self.terms.values_mut().filter(|terms| terms.rates.is_of_server) {
+            terms.rates.hourly = hourly.of_request(&self.capabilities);
+        }
+        self.token_prices = self.price_list.token_prices(currency);
         let is_declared = hourly != HourlyPrices::default() && self.price_list.problem(currency).is_none();
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::HourlyPrices(_)));
         self.capabilities.extensions =

@@ -3,7 +3,7 @@
 use ciro_domain::models::{MODELS_MAX, TYPE, is_name};
 
 use crate::config::{self, Layered};
-use crate::executor::Server;
+use crate::executor::{ModelRules, Server};
 
 /// `None` if the type has neither `http` nor `server`.
 pub(super) fn of(layered: &Layered, kind: &str, job: &config::Job) -> Result<Option<Server>, config::Error> {
@@ -26,6 +26,8 @@ pub(super) fn of(layered: &Layered, kind: &str, job: &config::Job) -> Result<Opt
         ));
     } else if server.models.len() > MODELS_MAX || !server.models.iter().all(|name| is_name(name)) {
         return Err(refuse("server.models", format!("expected at most {MODELS_MAX} names of 1 to 256 bytes")));
+    } else if server.names.len() > MODELS_MAX || !server.names.keys().all(|name| is_name(name)) {
+        return Err(refuse("server.names", format!("expected at most {MODELS_MAX} names of 1 to 256 bytes")));
     }
     super::range(
         layered,
@@ -33,8 +35,15 @@ pub(super) fn of(layered: &Layered, kind: &str, job: &config::Job) -> Result<Opt
         server.parallel.into(),
         1..=ciro_base::wire::RUNNING_MAX as u64,
     )?;
+    let rules = ModelRules {
+        allowed: server.models.clone(),
+        public_names: server.names.clone(),
+        priced: server.prices.keys().cloned().collect(),
+        allows_private_urls: server.allow_private_urls,
+        skips_health: server.skip_health,
+    };
     let made = Server::new(&server.url, "application/json", &server.headers);
-    Ok(Some(made.map_err(|(field, detail)| refuse(&format!("server.{field}"), detail))?.with_models(&server.models)))
+    Ok(Some(made.map_err(|(field, detail)| refuse(&format!("server.{field}"), detail))?.with_models(rules)))
 }
 
 /// The worker's slots, if the owner has limited them directly or by what its server can batch.

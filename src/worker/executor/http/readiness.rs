@@ -21,8 +21,8 @@ use crate::executor::Failure;
 const INTERVAL_NOT_READY: Duration = Duration::from_secs(1);
 const INTERVAL_READY: Duration = Duration::from_secs(5);
 
-/// Time for the answer to a probe.
-const PROBE_LIMIT: Duration = Duration::from_secs(10);
+/// Time for the answers to a probe.
+const PROBE_LIMIT: Duration = Duration::from_secs(20);
 
 const RETURNS_MAX: u32 = 5;
 
@@ -50,6 +50,16 @@ impl Server {
                 is_held.then(|| "the server answered 503 with Retry-After".to_owned())
             }
         }
+    }
+
+    pub(super) fn is_probed_ready(&self) -> bool {
+        self.readiness.lock().probed == Some(Ok(()))
+    }
+
+    /// Makes the next probe test the key again.
+    pub(super) fn doubt_key(&self, failure: Failure) -> Failure {
+        self.readiness.lock().probed = Some(Err("the server has refused the key".to_owned()));
+        failure
     }
 
     /// Probes the server until the task is cancelled, and logs each change.
@@ -88,7 +98,7 @@ impl Server {
     }
 
     /// Probes the server once, and stores the outcome.
-    async fn probe(&self) -> Result<(), String> {
+    pub(super) async fn probe(&self) -> Result<(), String> {
         let late = |_| Err(format!("no answer within {} s", PROBE_LIMIT.as_secs()));
         let probed = tokio::time::timeout(PROBE_LIMIT, self.request_or_connect()).await.unwrap_or_else(late);
         self.readiness.lock().probed = Some(probed.clone());
@@ -106,8 +116,8 @@ impl Server {
         let request = self.client.get(url.clone()).headers(headers.cloned().unwrap_or_default());
         let response = request.send().await.map_err(|error| cause(&error))?;
         match response.status() {
-            status if status.is_success() => self.note_models(response).await,
-            status if self.catalogue.is_some() => Err(format!("/v1/models answers {}", status.as_u16())),
+            status if status.is_success() => self.examine(response).await,
+            status if self.models.is_some() => Err(format!("/v1/models answers {}", status.as_u16())),
             status => Err(format!("ready_url answers {}", status.as_u16())),
         }
     }
