@@ -75,6 +75,8 @@ pub struct Options {
     pub trusted_proxies: Vec<ipnet::IpNet>,
     /// Whether connections from this machine's addresses count as local.
     pub trust_local: bool,
+    /// The pages that may use `/v1` from a browser, or `*`.
+    pub model_origins: Vec<String>,
 }
 
 impl Default for Options {
@@ -86,6 +88,7 @@ impl Default for Options {
             client_certificates: false,
             trusted_proxies: vec![],
             trust_local: true,
+            model_origins: vec![],
         }
     }
 }

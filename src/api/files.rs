@@ -9,6 +9,7 @@ mod verify;
 use std::ops::Range;
 
 use ciro_domain::access::Right;
+use ciro_domain::feature_level::Rule;
 use ciro_domain::files::{File, FileCommand, FileError, FileKey, FileRef, Kind, Owner, Place};
 use ciro_domain::{Digest, Rejection};
 use ciro_files::Error;
@@ -95,12 +96,14 @@ pub async fn body(
     let is_taken = range == (0..file.size) && key.owner == Owner::of(request.caller.source);
     let arrival =
         (is_taken && file.kind == Kind::Output && !file.is_spare).then(|| request.connection.arrival.expect());
+    let is_final = request.is_for_model && api.client().read(|state| state.follows(Rule::WholeAnswers));
+    let command = if is_final { FileCommand::Delivered(key) } else { FileCommand::Downloaded(key) };
     let mut parts = api.context.files.read(key.sha256, file, range);
     let first = parts.next().await.transpose()?;
     let shared = api.clone();
     let note = async move {
         if let Some(arrival) = arrival {
-            shared.tasks.spawn_until_stopped("download-arrival", note_download(shared.clone(), key, arrival));
+            shared.tasks.spawn_until_stopped("download-arrival", note_download(shared.clone(), command, arrival));
         }
         None
     };
@@ -109,10 +112,10 @@ pub async fn body(
     Ok(download::stream(api, parts.boxed(), check, permit))
 }
 
-async fn note_download(api: Api, key: FileKey, arrival: oneshot::Receiver<()>) {
+async fn note_download(api: Api, command: FileCommand, arrival: oneshot::Receiver<()>) {
     if arrival.await.is_ok() {
         // If this fails, the output only stays longer.
-        let _ = api.client().submit(FileCommand::Downloaded(key).into(), api.limits().write_deadline).await;
+        let _ = api.client().submit(command.into(), api.limits().write_deadline).await;
     }
 }
 

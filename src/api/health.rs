@@ -357,6 +357,9 @@ async fn live(_api: Api, _request: Request) -> Result<Response, Problem> {
 }
 
 async fn ready(api: Api, _request: Request) -> Result<Response, Problem> {
+    if api.context.model_requests.is_closed() {
+        return Err(Problem::new(Code::NotReady, "this node is shutting down"));
+    }
     if !api.client().status().ready {
         return Err(Problem::new(Code::NotReady, "this node is still catching up, or knows no leader"));
     }

@@ -72,6 +72,7 @@ pub use answers::Answers;
 pub use health::not_enabled_warning;
 pub use jobs::receipt;
 pub use member_views::MemberViews;
+pub use origins::origin_of;
 pub use problem::{Code, Problem};
 pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
 pub use server::serve;
@@ -120,6 +121,8 @@ pub struct Context {
     pub database: Option<ciro_database::Handle>,
     pub callback_tries: CallbackTriesLookup,
     pub member_views: MemberViews,
+    /// The requests below `/v1`. The node closes it when it begins to stop.
+    pub model_requests: tokio_util::task::TaskTracker,
 }
 
 impl Context {

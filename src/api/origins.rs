@@ -1,4 +1,5 @@
-//! The pages that may use this node from a browser: its own, and those of the other members.
+//! The pages that may use this node from a browser: its own, those of the other members, and below `/v1` those in
+//! `api.model_origins`.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +7,15 @@ use warp::http::{HeaderMap, HeaderValue, Uri, header};
 
 use super::{Context, member_views};
 
+const ANY: &str = "*";
+
 /// The origins of the members' URLs.
 pub fn of_members(context: &Context) -> BTreeSet<String> {
     member_views::api_urls(context).values().filter_map(|url| origin_of(url)).collect()
 }
 
 /// The origin as browsers write it.
-fn origin_of(url: &str) -> Option<String> {
+pub fn origin_of(url: &str) -> Option<String> {
     let url: Uri = url.to_lowercase().parse().ok()?;
     let (scheme, host) = (url.scheme_str()?, url.host()?);
     let port = url.port_u16().filter(|port| *port != if scheme == "https" { 443 } else { 80 });
@@ -20,12 +23,49 @@ fn origin_of(url: &str) -> Option<String> {
 }
 
 /// The request's `Origin`, if it is that of a member.
-pub fn member_origin<'a>(context: &Context, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
+fn member_origin<'a>(context: &Context, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
     request.get(header::ORIGIN).filter(|origin| origin.to_str().is_ok_and(|text| of_members(context).contains(text)))
 }
 
-/// Lets the page of a member read the response.
-pub fn allow(context: &Context, request: &HeaderMap, response: &mut HeaderMap) {
+/// The pages that may use the models, if the path is theirs.
+fn for_models<'a>(context: &'a Context, path: &str) -> &'a [String] {
+    if path.starts_with("/v1/") { &context.limits.access.model_origins } else { &[] }
+}
+
+/// Whether the request's page may act without a token. `*` does not allow that, or any site could use a local node.
+pub fn is_named(context: &Context, path: &str, request: &HeaderMap) -> bool {
+    let is_listed =
+        |origin: &HeaderValue| origin != ANY && for_models(context, path).iter().any(|listed| origin == listed);
+    request.get(header::ORIGIN).is_some_and(is_listed) || member_origin(context, request).is_some()
+}
+
+/// Lets the request's page read the response, if it may.
+pub fn allow(context: &Context, path: &str, request: &HeaderMap, response: &mut HeaderMap) {
+    let is_allowed =
+        |origin: &&HeaderValue| for_models(context, path).iter().any(|listed| listed == ANY || *origin == listed);
+    match request.get(header::ORIGIN).filter(is_allowed) {
+        Some(origin) => allow_for_models(origin, request, response),
+        None => allow_member(context, request, response),
+    }
+}
+
+/// Client libraries add headers of their own, so all that a preflight names are allowed.
+fn allow_for_models(origin: &HeaderValue, request: &HeaderMap, response: &mut HeaderMap) {
+    response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+    if let Some(asked) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, asked.clone());
+    }
+    for (name, value) in [
+        (header::VARY, "origin, access-control-request-headers"),
+        (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST"),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, "retry-after, x-ciro-job, x-request-id, x-should-retry"),
+        (header::ACCESS_CONTROL_MAX_AGE, "600"),
+    ] {
+        response.append(name, HeaderValue::from_static(value));
+    }
+}
+
+fn allow_member(context: &Context, request: &HeaderMap, response: &mut HeaderMap) {
     let Some(origin) = member_origin(context, request) else { return };
     response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     for (name, value) in [

@@ -41,6 +41,8 @@ pub struct Request {
     pub stream: Option<SharedBody>,
     /// The body of the response is not sent.
     pub is_head: bool,
+    /// The response is the answer to a request below `/v1`, so nobody will ask for it again.
+    pub is_for_model: bool,
     pub caller: Authorized,
     pub connection: Arc<Connection>,
 }
@@ -137,6 +139,7 @@ impl Request {
             body: Bytes::new(),
             stream: None,
             is_head: false,
+            is_for_model: false,
             caller: Authorized::anonymous(),
             connection: Arc::default(),
         }

@@ -130,7 +130,7 @@ impl Router {
                 inbound.before.applied = Some(*index);
             }
             self.stamp(response.headers_mut(), &id, seen, inbound.before);
-            origins::allow(&self.api.context, &inbound.headers, response.headers_mut());
+            origins::allow(&self.api.context, &inbound.path, &inbound.headers, response.headers_mut());
             let (status, took) = (response.status().as_u16(), started.elapsed());
             telemetry::metrics::http_served(method.as_str(), route, status, took);
             tracing::debug!(route, status, took_us = took.as_micros(), "served");
@@ -174,8 +174,8 @@ impl Router {
             Arc::make_mut(&mut inbound.headers).remove(header::AUTHORIZATION);
         }
         // Other sites can not know a token, and browsers do not add it by themselves.
-        let is_of_member = || origins::member_origin(&self.api.context, &inbound.headers).is_some();
-        if route.method != Method::GET && caller.token.is_none() && !is_of_member() {
+        let is_named = || origins::is_named(&self.api.context, &inbound.path, &inbound.headers);
+        if route.method != Method::GET && caller.token.is_none() && !is_named() {
             same_origin(&inbound.headers)?;
         }
         let seen = session::of(&inbound.headers)?;
@@ -188,7 +188,18 @@ impl Router {
             Arc::make_mut(&mut headers).remove(header::RANGE);
         }
         let connection = Arc::clone(&inbound.connection);
-        let request = Request { id: id.to_owned(), path, query, headers, body, stream, is_head, caller, connection };
+        let request = Request {
+            id: id.to_owned(),
+            path,
+            query,
+            headers,
+            body,
+            stream,
+            is_head,
+            is_for_model: false,
+            caller,
+            connection,
+        };
         if let Some(seen) = seen {
             session::follow(&self.api, seen, route.session).await?;
         }
@@ -349,7 +360,8 @@ fn node_headers(status: &NodeSummary, applied: u64) -> [(&'static str, String); 
 
 /// The route of the best-matching path: more literal segments win, so `/jobs/batch` is not a job's id.
 fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Found<'a> {
-    let path: Vec<&str> = path.split('/').collect();
+    // The name of a model may have slashes.
+    let path: Vec<&str> = path.splitn(if path.starts_with("/v1/models/") { 4 } else { usize::MAX }, '/').collect();
     let covering = || routes.iter().filter(|route| route.covers(&path));
     let best = covering().max_by_key(|route| route.literals());
     let Some((pattern, values)) = best.and_then(|route| Some((route.path, route.values(&path)?))) else {

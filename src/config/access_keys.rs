@@ -87,6 +87,21 @@ pub(super) const PUBLIC_URL: Key = word(
      member when this node is gone. Empty: api.bind, if that is one address.",
 );
 
+pub(super) const MODEL_ORIGINS: Key = list(
+    "api.model_origins",
+    rule::origin,
+    &[],
+    "The pages that may use /v1 from a browser, such as https://chat.example.org. With \"*\", any page that has a token.",
+);
+
+pub(super) const MODEL_DRAIN_SECS: Key = integer(
+    "api.model_drain_secs",
+    0,
+    3_600,
+    20,
+    "How long a stopping node lets the answers below /v1 go on. Its service manager must wait 10 seconds longer.",
+);
+
 /// Combinations that can not work.
 pub(super) fn problems(config: &Config, refuse: &mut impl FnMut(&str, String)) {
     let (certificate, key) = ("api.tls_certificate_file", "api.tls_key_file");

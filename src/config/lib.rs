@@ -189,6 +189,8 @@ pub struct Api {
     pub trusted_proxies: Vec<String>,
     pub trust_local: bool,
     pub public_url: String,
+    pub model_origins: Vec<String>,
+    pub model_drain_secs: u64,
 }
 
 /// Whether calls to a new cluster need a token.

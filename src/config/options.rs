@@ -384,6 +384,7 @@ impl Config {
                 rate_without_token: self.api.rate_without_token,
                 cut_off: (self.api.cut_off_secs > 0).then(|| Duration::from_secs(self.api.cut_off_secs)),
                 trust_local: self.api.trust_local,
+                model_origins: self.api.model_origins.clone(),
                 plain_http: self.api.plain_http,
                 client_certificates: !self.api.tls_client_ca_file.as_os_str().is_empty(),
                 trusted_proxies: self.api.trusted_proxies.iter().filter_map(|text| api::parse_network(text)).collect(),

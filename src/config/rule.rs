@@ -54,6 +54,14 @@ pub(super) fn ip_network(text: &str) -> Checked {
     ensure(ciro_api::parse_network(text).is_some(), expected)
 }
 
+pub(super) fn origin(text: &str) -> Checked {
+    let is_origin = text == "*" || ciro_api::origin_of(text).is_some_and(|origin| origin == text);
+    ensure(
+        is_origin,
+        "expected \"*\", or an origin in lower case and without a path, such as \"https://chat.example.org\"",
+    )
+}
+
 pub(super) fn network_name(text: &str) -> Checked {
     let fits = (1..=32).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');

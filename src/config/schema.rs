@@ -112,6 +112,8 @@ const KEYS: &[Key] = &[
     access_keys::TRUSTED_PROXIES,
     access_keys::TRUST_LOCAL,
     access_keys::PUBLIC_URL,
+    access_keys::MODEL_ORIGINS,
+    access_keys::MODEL_DRAIN_SECS,
     // network
     word("network.name", rule::network_name, Default::By(network_name), "Peers with another network name are refused."),
     Key {

@@ -37,6 +37,7 @@ use ciro_mesh as mesh;
 use ciro_storage as storage;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 /// Time limit for the whole shutdown after the first signal.
@@ -99,6 +100,7 @@ pub enum Error {
 
 /// Task groups, in the order in which they stop.
 struct Groups {
+    model_requests: TaskTracker,
     api: Tasks,
     duties: Tasks,
     mesh: Tasks,
@@ -108,7 +110,9 @@ struct Groups {
 /// password of the keystore, if it was typed in.
 pub async fn run(config: Config, joins: bool, password: Option<String>) -> Result<(), Error> {
     let mut signals = Signals::watch().map_err(Error::Signals)?;
-    let groups = Groups { api: Tasks::new(), duties: Tasks::new(), mesh: Tasks::new() };
+    let model_drain = Duration::from_secs(config.api.model_drain_secs);
+    let groups =
+        Groups { model_requests: TaskTracker::new(), api: Tasks::new(), duties: Tasks::new(), mesh: Tasks::new() };
     let data_dir = config.node.data_dir.clone();
     let (raft, files) = tokio::select! {
         started = start(config, joins, password, &groups) => started?,
@@ -119,6 +123,9 @@ pub async fn run(config: Config, joins: bool, password: Option<String>) -> Resul
         }
     };
     let end = wait_for_end(&raft, &files, &mut signals).await;
+    if end.is_ok() {
+        drain_model_requests(&groups.model_requests, model_drain, &raft, &mut signals).await;
+    }
     stop(&groups, &raft, &mut signals).await;
     node_file::withdraw(&data_dir);
     end
@@ -132,8 +139,7 @@ async fn start(
     groups: &Groups,
 ) -> Result<(Arc<consensus::Raft>, ciro_files::Files), Error> {
     let identity = open_identity(&config)?;
-    let id = identity.id();
-    let callbacks = callbacks::open(&config).map_err(Error::Callbacks)?;
+    let (id, callbacks) = (identity.id(), callbacks::open(&config).map_err(Error::Callbacks)?);
     let callback_tries = callbacks::tries(callbacks.clone());
     let (store, new) = groups.mesh.spawn_blocking(store_opener(&config, id)).await??;
     if new {
@@ -199,6 +205,7 @@ async fn start(
         database,
         callback_tries,
         member_views: api::MemberViews::default(),
+        model_requests: groups.model_requests.clone(),
     };
     answers.open(context.clone(), groups.api.clone());
     start_api(&config, context, listening, &groups.api);
@@ -367,6 +374,24 @@ async fn wait_for_end(raft: &consensus::Raft, files: &ciro_files::Files, signals
             error!(error = %failure, "this node must stop");
             Err(Error::Failed(failure))
         }
+    }
+}
+
+/// Lets the answers of models end, because their clients would otherwise pay for half an answer.
+async fn drain_model_requests(requests: &TaskTracker, limit: Duration, raft: &consensus::Raft, signals: &mut Signals) {
+    requests.close();
+    if requests.is_empty() {
+        return;
+    }
+    info!(
+        requests = requests.len(),
+        limit_secs = limit.as_secs(),
+        "waiting for the answers of models; a second signal cuts them"
+    );
+    let ended = async { tokio::join!(raft.hand_over(HAND_OVER_LIMIT), requests.wait()) };
+    tokio::select! {
+        _ = tokio::time::timeout(limit, ended) => {}
+        () = signals.next() => {}
     }
 }
 

@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 21] = [
+const REFUSED: [(&str, &str); 23] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
@@ -34,6 +34,8 @@ const REFUSED: [(&str, &str); 21] = [
     ("POST /v1/chat/completions", "unsupported_media_type"),
     ("POST /v1/completions", "unsupported_media_type"),
     ("POST /v1/embeddings", "unsupported_media_type"),
+    ("POST /v1/responses", "unsupported_media_type"),
+    ("GET /v1/models/{model}", "model_not_found"),
 ];
 
 /// In the order of the tour: the upload comes before the reads, and deletions come last.
@@ -79,7 +81,7 @@ impl Things {
         };
         let empty_file = ciro_domain::Digest::of(b"").to_string();
         let path = pattern.replace("{id}", id).replace("{node_id}", &self.node).replace("{sha256}", &empty_file);
-        let path = path.replace("{file}", "app.js").replace("/upload", "/upload?size=0");
+        let path = path.replace("{file}", "app.js").replace("{model}", "tiny").replace("/upload", "/upload?size=0");
         match pattern {
             "/jobs/cancel" | "/jobs/retry" => path + "?tag=none",
             "/jobs/results" => format!("{path}?ids={id}"),

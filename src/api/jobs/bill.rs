@@ -1,6 +1,7 @@
-//! The parts of a job's bill besides its total: the share of each worker, and time that was paid but not used.
+//! The parts of a job's bill besides its total: the share of each worker, its tokens, and time that was paid but not used.
 
 use ciro_domain::bill::{Basis, Line};
+use ciro_domain::run::Run;
 use ciro_domain::{Job, JobState, Price, State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -27,6 +28,40 @@ impl ShareBody {
 
     fn of((worker, amount): (WorkerId, Price)) -> Self {
         Self { worker_id: worker.to_string(), owed: amount.to_string() }
+    }
+}
+
+/// The tokens of a request to a model. With prices, it owes its bid × the cost of its tokens ÷ the cost of its limits.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Tokens)]
+pub struct TokensBody {
+    /// The server's usage within the limits, or an estimate if it has reported none.
+    input: u32,
+    output: u32,
+    input_limit: u32,
+    output_limit: u32,
+    /// The worker's price of a million tokens in. Null if the tokens do not decide the bill.
+    input_price: Option<String>,
+    output_price: Option<String>,
+}
+
+impl TokensBody {
+    /// Those of the run that a billed job mainly pays for.
+    pub fn of_job(job: &Job) -> Option<Self> {
+        job.spec.model()?;
+        Self::of(job, job.bill()?.main_run?)
+    }
+
+    pub fn of(job: &Job, run: &Run) -> Option<Self> {
+        let (used, limits, prices) = (job.tokens_used(run)?, job.spec.token_limits(), job.token_prices(run.attempt));
+        Some(Self {
+            input: used.input,
+            output: used.output,
+            input_limit: limits.input,
+            output_limit: limits.output,
+            input_price: prices.map(|prices| prices.input.to_string()),
+            output_price: prices.map(|prices| prices.output.to_string()),
+        })
     }
 }
 

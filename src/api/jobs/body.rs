@@ -148,6 +148,9 @@ pub struct JobBody {
     model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
+    tokens: Option<bill::TokensBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     saved: Option<inputs::CheckpointBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -315,6 +318,7 @@ impl JobBody {
             save_every_secs: job.spec.save_every_secs(),
             saved: inputs::saved(job),
             model: job.spec.model().map(|request| request.name.clone()),
+            tokens: bill::TokensBody::of_job(job),
             env: job.spec.env().cloned(),
             secret_names: inputs::secret_names(&job.spec),
             container: inputs::container(&job.spec),

@@ -3,6 +3,7 @@
 //! Offsets count the bytes that the attempt has printed. They mean the same on every node, so a reader that loses its
 //! node continues at another one. Logs are not signed: only the output is.
 
+mod billing;
 pub(super) mod reader;
 
 use std::io;
@@ -109,6 +110,7 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
         stream: stream.unwrap_or(MERGED),
         offset: request.integer("offset").unwrap_or(0),
         follow: request.text("follow") == Some("true"),
+        payer: Some(request.caller.source),
         api,
     };
     let holder = request.caller.holder();

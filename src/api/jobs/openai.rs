@@ -1,13 +1,18 @@
 //! `/v1`: OpenAI's API. A request becomes an ordinary job, whose output is the answer.
 //!
 //! A task owns each job from before its submission, and cancels it unless it has ended. So no job outlives its
-//! connection, wherever the handler is dropped. If the node dies, the job's deadline ends it.
+//! connection, wherever the handler is dropped. If the node dies, the job's deadline ends it. A node that stops
+//! takes no further requests, and lets the others end for a while.
 
 mod answer;
+mod binding;
 pub(crate) mod errors;
 mod events;
 mod models;
+mod out;
+mod queue;
 mod submission;
+mod wishes;
 
 use std::time::Duration;
 
@@ -20,6 +25,7 @@ use tokio::sync::oneshot;
 use warp::reply::Response;
 
 use self::answer::Answer;
+use self::out::Out;
 use super::submit;
 use crate::Api;
 use crate::problem::{Code, Problem};
@@ -64,21 +70,30 @@ pub(super) fn routes(refusals: &[Code]) -> Vec<Route> {
                 Code::Stopping,
             ])
     };
-    let summaries = ["Chat with a model", "Continue a text with a model", "Embed texts with a model"];
-    ModelPath::ALL.into_iter().zip(summaries).map(post).chain([models::route()]).collect()
+    let summaries = [
+        "Chat with a model",
+        "Continue a text with a model",
+        "Embed texts with a model",
+        "Get a response from a model",
+    ];
+    ModelPath::ALL.into_iter().zip(summaries).map(post).chain(models::routes()).collect()
 }
 
 async fn serve(api: Api, request: Request, path: ModelPath) -> Result<Response, Problem> {
+    let stopping = || Problem::new(Code::Stopping, "this node is shutting down");
+    // A stopping node waits for this token.
+    let tracked = api.context.model_requests.token();
+    if api.context.model_requests.is_closed() {
+        return Err(stopping());
+    }
     let permit = api.waits.take(request.caller.holder())?;
     let key = clock::uuid().to_string();
-    let (request, is_stream) = submission::of(&api, request, path, &key).await?;
+    let (request, wishes) = submission::of(&api, request, path, &key).await?;
     let job = submit::id_of_key(&api, request.caller.source, "api", &key);
     let (head, response) = oneshot::channel();
     api.tasks.clone().spawn("model request", async move {
         match submit_patiently(&api, &request).await {
-            Ok(()) => {
-                Answer::new(api, Request { body: Default::default(), ..request }, job, head).deliver(is_stream).await
-            }
+            Ok(()) => Answer::new(api, request, job, wishes, Out::new(job, head)).deliver().await,
             Err((problem, may_exist)) => {
                 drop(head.send(errors::response(problem, &request.id)));
                 if may_exist {
@@ -86,9 +101,9 @@ async fn serve(api: Api, request: Request, path: ModelPath) -> Result<Response, 
                 }
             }
         }
-        drop(permit);
+        drop((permit, tracked));
     });
-    response.await.map_err(|_| Problem::new(Code::Stopping, "this node is shutting down"))
+    response.await.map_err(|_| stopping())
 }
 
 /// The error also says whether the job may exist.

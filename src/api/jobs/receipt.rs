@@ -20,6 +20,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::bill::TokensBody;
 use super::checks::CheckBody;
 use super::inputs::{self, AttachmentBody};
 use super::read::{read_job, read_result};
@@ -34,7 +35,7 @@ use crate::{Api, json_format, respond};
 /// or [`HOURLY_FORMAT`].
 pub const FORMAT: u32 = HOURLY_FORMAT;
 
-/// The format of a receipt whose bill depends on the hourly part of a bid.
+/// The format of a receipt whose bill depends on the hourly part of a bid, or on tokens.
 pub const HOURLY_FORMAT: u32 = 6;
 
 #[derive(Serialize, ToSchema)]
@@ -136,6 +137,10 @@ struct Metered {
     end: String,
     /// Only if the job has no result, and `runs` is therefore empty.
     award: Option<AwardBody>,
+    /// Beside `award`, the delivered tokens of a closed stream. With prices, they decide the bill, and not the time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    tokens: Option<TokensBody>,
     /// With checkpoints: each attempt that is paid. The job owes their sum.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -176,7 +181,10 @@ struct ReceiptRun {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     used_ms: Option<u64>,
-    /// The price of the bid, less the part for unused time, if the run counts; otherwise 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    tokens: Option<TokensBody>,
+    /// The price of the bid, less the part for unused time or tokens, if the run counts; otherwise 0.
     owed: String,
     award: AwardBody,
 }
@@ -242,7 +250,7 @@ impl Receipt {
 }
 
 fn format_of(job: &Job, bill: &Bill<'_>) -> u32 {
-    if bill.lines.iter().any(|line| line.hourly_part.is_some()) {
+    if bill.lines.iter().any(|line| line.hourly_part.is_some() || job.token_prices(line.run.attempt).is_some()) {
         return HOURLY_FORMAT;
     }
     let pays_for_time = bill.basis != Basis::WholeBid;
@@ -286,6 +294,7 @@ impl Metered {
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
             award: bill.main_run.filter(|_| job.outcome.is_none()).map(|run| billed_award(bill, run)),
+            tokens: TokensBody::of_job(job).filter(|_| job.outcome.is_none()),
             attempts: (bill.basis == Basis::SavedTime).then(|| attempts.collect()),
         })
     }
@@ -317,6 +326,7 @@ impl ReceiptRun {
             signature: json_format::base64(&result.signature),
             counts: accepted == Some(result.output_sha256),
             used_ms: line_of(bill, run).filter(|_| has_times_in_runs(job, bill)).and_then(|line| line.used_ms),
+            tokens: TokensBody::of(job, run),
             owed: owed.to_string(),
             award: billed_award(bill, run),
         })

@@ -304,6 +304,7 @@ function details(job) {
     ["Checks job", job.check_of && shortId(job.check_of, "jobs")],
     ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
     ["Owed", amount(job.owed)],
+    ["Tokens", job.tokens && `${job.tokens.input} in, ${job.tokens.output} out`],
     ["Metered", job.metered && job.price && `${amount(job.price)} for the whole timeout`],
     ["Hourly part", job.hourly_part && `${amount(job.hourly_part)} of a bid of ${amount(job.price)}`],
     ["Time paid for", duration(job.used_ms ?? job.paid_for_ms)],

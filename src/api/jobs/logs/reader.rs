@@ -12,6 +12,7 @@ use ciro_domain::worker::Liveness;
 use ciro_domain::{Job, JobId, State, WorkerId};
 use ciro_mesh::fetch::{self, Log};
 
+use super::billing::{self, Count};
 use crate::Api;
 use crate::jobs::read::read_any_job;
 use crate::problem::{Code, Problem};
@@ -38,6 +39,8 @@ pub(crate) struct LogReader {
     pub stream: &'static str,
     pub offset: u64,
     pub follow: bool,
+    /// The client that reads. It [pays](billing) for the answer to its own request.
+    pub payer: Option<ciro_domain::job::Source>,
 }
 
 #[derive(Default)]
@@ -56,6 +59,8 @@ pub(crate) struct Part {
 enum Source {
     /// There is none yet, for this reason.
     Later(Problem),
+    /// Nothing more is shown.
+    Withheld,
     Worker {
         worker: WorkerId,
         attempt: u32,
@@ -73,6 +78,7 @@ impl LogReader {
             let waits = self.follow && begun.elapsed() < wait;
             let part = self.ask(begun.elapsed() < RECONNECT_WAIT, waits).await?;
             if let Some(part) = part.filter(|part| part.ended || !part.data.is_empty() || !waits) {
+                self.bill(&part).await?;
                 self.offset = part.offset.saturating_add(part.data.len() as u64);
                 return Ok(part);
             }
@@ -90,6 +96,26 @@ impl LogReader {
         }
     }
 
+    /// Commits the tokens up to the end of a part, also those that the reader has skipped.
+    async fn bill(&self, part: &Part) -> Result<(), Problem> {
+        let reads_answer = self.stream != "stderr" && !part.data.is_empty();
+        let Some((attempt, payer)) = self.attempt.zip(self.payer).filter(|_| reads_answer) else { return Ok(()) };
+        let count = self.api.client().read(|state| Count::of(state, state.job(self.job)?, attempt, payer));
+        let Some(mut count) = count else { return Ok(()) };
+        while count.offset < part.offset {
+            let skipped = Self { offset: count.offset, ..self.clone() }.ask(false, false).await?;
+            let Some(skipped) = skipped.filter(|skipped| !skipped.data.is_empty()) else { break };
+            count.add(skipped.offset, &skipped.data);
+        }
+        count.add(part.offset, &part.data);
+        if let Some(command) = count.command(self.job, attempt) {
+            // The pause gathers the next tokens into one log entry. If the commit fails, the next part includes these.
+            let commit = self.api.client().submit(command, self.api.limits().write_deadline);
+            drop(tokio::join!(commit, tokio::time::sleep(POLL_INTERVAL)));
+        }
+        Ok(())
+    }
+
     fn stage(&self, state: &State) -> Option<(ciro_domain::JobState, u32)> {
         state.job(self.job).map(|job| (job.state, job.attempt))
     }
@@ -103,6 +129,7 @@ impl LogReader {
         let (worker, attempt, is_held, is_online) = match source {
             Source::Later(_) if self.follow => return Ok(Some(nothing_yet)),
             Source::Later(problem) => return Err(problem),
+            Source::Withheld => return Ok(Some(Part { ended: true, size: self.offset, ..nothing_yet })),
             Source::Worker { worker, attempt, is_held, is_online } => (worker, attempt, is_held, is_online),
         };
         let log = LogRef {
@@ -155,6 +182,9 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
     }
     if job.hides_attempt(attempt) {
         return hidden(job, attempt).map(|source| (Some(attempt), source));
+    }
+    if billing::is_withheld(state, job, attempt) {
+        return Ok((Some(attempt), Source::Withheld));
     }
     let forgotten = || Problem::new(Code::NoLog, format!("the job's history no longer has attempt {attempt}"));
     let worker = job.worker_of(attempt).ok_or_else(forgotten)?;

@@ -1,34 +1,54 @@
 //! Errors in the form of OpenAI's API: the usual problem, with the member `error` that its clients read.
 
+use ciro_base::model::refusal::Refusal;
 use ciro_domain::Job;
+use ciro_domain::models::ModelPath;
 use serde_json::{Value, json};
-use warp::http::{HeaderValue, StatusCode};
+use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;
 
 use crate::problem::{Code, Problem};
 
-/// A worker reports a refusal as this text, the status, a line break and the body.
-const ANSWERED: &str = "the server answered ";
+/// The statuses with which a server refuses the request itself.
+const OF_REQUEST: [u16; 5] = [400, 404, 413, 422, 429];
+/// The statuses that concern the worker's credentials, which a client would take for its own.
+const OF_CREDENTIALS: [u16; 4] = [401, 402, 403, 407];
 
-/// Why a job has ended without a result.
+/// Why a job has no result.
 pub(super) fn of_job(job: &Job) -> Problem {
     let (code, detail) = job.error.as_ref().map_or(("", ""), |error| (error.code.as_str(), error.detail.as_str()));
-    if code == "input_refused" || (code == "http_status" && refusal(detail).is_some()) {
-        return Problem::new(Code::ModelRefused, detail);
+    let refusal = Refusal::parse(detail).filter(|_| job.has_server_error());
+    match refusal {
+        _ if code == "input_refused" => Problem::new(Code::ModelRefused, detail),
+        Some(refusal) if OF_REQUEST.contains(&refusal.status) => Problem::new(Code::ModelRefused, detail),
+        Some(_) => Problem::new(Code::ModelFailed, detail),
+        None => Problem::new(Code::ModelFailed, format!("job {} is {}: {detail} ({code})", job.id, job.state.as_str())),
     }
-    Problem::new(Code::ModelFailed, format!("job {} is {}: {detail} ({code})", job.id, job.state.as_str()))
 }
 
-/// The status and the error of a model server that has refused the request itself. Its 401 is not the client's.
-fn refusal(detail: &str) -> Option<(StatusCode, Value)> {
-    let (status, body) = detail.strip_prefix(ANSWERED)?.split_at_checked(3)?;
-    let status =
-        status.parse().ok().filter(|status: &StatusCode| matches!(status.as_u16(), 400 | 404 | 413 | 422 | 429))?;
-    let body: Value = serde_json::from_str(body).unwrap_or_default();
-    Some((status, body.get("error").unwrap_or(&body).clone()))
+/// The error of a model's server, if the problem is one.
+fn refusal_in(problem: &Problem) -> Option<Refusal> {
+    let is_of_server = matches!(problem.code, Code::ModelRefused | Code::ModelFailed);
+    Refusal::parse(&problem.detail).filter(|refusal| is_of_server && !OF_CREDENTIALS.contains(&refusal.status))
 }
 
-pub(super) fn member(problem: &Problem) -> Value {
+/// The event that ends a stream.
+pub(super) fn event(problem: &Problem, path: ModelPath) -> String {
+    let error = member(problem);
+    if path != ModelPath::Responses {
+        return format!("data: {}\n\n", json!({"error": error}));
+    }
+    let (code, message) = (problem.code.as_str(), &error["message"]);
+    let data =
+        json!({"type": "error", "sequence_number": 0, "code": code, "message": message, "param": null, "error": error});
+    format!("event: error\ndata: {data}\n\n")
+}
+
+/// The server's own fields, if it has sent any.
+fn member(problem: &Problem) -> Value {
+    if let Some(own) = refusal_in(problem).and_then(|refusal| refusal.error()) {
+        return own;
+    }
     let kind = match problem.code.status() {
         _ if problem.code == Code::InsufficientQuota => "insufficient_quota",
         401 => "authentication_error",
@@ -43,11 +63,13 @@ pub(super) fn member(problem: &Problem) -> Value {
 pub(crate) fn response(problem: Problem, request_id: &str) -> Response {
     let (mut response, mut body) = (problem.clone().into_response(request_id), json!(problem.clone().body(request_id)));
     body["error"] = member(&problem);
-    if let Some((status, own)) = refusal(&problem.detail).filter(|_| problem.code == Code::ModelRefused) {
-        (*response.status_mut(), body["status"]) = (status, status.as_u16().into());
-        if own["message"].is_string() {
-            body["error"] = own;
+    if let Some(refusal) = refusal_in(&problem) {
+        if let Some(status) = StatusCode::from_u16(refusal.status).ok().filter(|_| problem.code == Code::ModelRefused) {
+            (*response.status_mut(), body["status"]) = (status, refusal.status.into());
         }
+        response
+            .headers_mut()
+            .extend(refusal.retry_after_secs.map(|secs| (header::RETRY_AFTER, HeaderValue::from(secs))));
     }
     // The official clients repeat a request after any 5xx or 429. This one has had its attempts, may cost something, or
     // needs money first.

@@ -1,36 +1,22 @@
 //! Turns a request for a model into one for `POST /jobs`, so that it meets the same rules.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use ciro_base::model::request::Demand;
 use ciro_domain::Digest;
-use ciro_domain::feature_level::{MARKET, needs};
+use ciro_domain::feature_level::{MARKET, Rule, needs};
 use ciro_domain::files::{FileKey, URI};
-use ciro_domain::models::{ModelPath, TYPE};
+use ciro_domain::models::{ModelPath, QUEUE_SECS, TYPE};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use warp::http::{HeaderMap, HeaderValue};
 
-use super::answer::QUEUE_LIMIT;
-use super::{OPTIONS, models};
+use super::models;
+use super::wishes::{Options, Patience, Wishes};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, json_format};
-
-const TIMEOUT_SECS: u64 = 600;
-/// The fields that a client may set.
-const FIELDS: [&str; 11] = [
-    "max_price",
-    "max_price_factor",
-    "metered",
-    "timeout_secs",
-    "priority",
-    "policy",
-    "requirements",
-    "tags",
-    "name",
-    "settlement",
-    "client_address",
-];
 
 /// The rest of the body is for the model server.
 #[derive(Deserialize)]
@@ -39,21 +25,26 @@ struct Asked {
     stream: Option<bool>,
 }
 
-/// Also returns whether the answer is a stream.
-pub(super) async fn of(api: &Api, request: Request, path: ModelPath, key: &str) -> Result<(Request, bool), Problem> {
-    let unreadable =
-        |error| Problem::new(Code::InvalidField, format!("the body must be a JSON object with a model: {error:.200}"));
-    let read = move |body: &[u8]| serde_json::from_slice::<Asked>(body).map_err(|error| unreadable(error.to_string()));
-    let Asked { model, stream } = super::submit::parsed(api, request.body.clone(), read).await?;
-    if api.client().reach_level(MARKET, api.limits().read_deadline).await? < MARKET {
-        return Err(Problem::new(Code::UnavailableField, needs(MARKET)).hint(ciro_submission::RAISE_LEVEL));
+pub(super) async fn of(api: &Api, request: Request, path: ModelPath, key: &str) -> Result<(Request, Wishes), Problem> {
+    let (asked, demand) = super::submit::parsed(api, request.body.clone(), move |body| read(body, path)).await?;
+    let Options { job, queue_secs, first_token_secs } = Options::of(&request.headers)?;
+    let needed = if first_token_secs.is_some() { Rule::WholeAnswers.level() } else { MARKET };
+    if api.client().reach_level(needed, api.limits().read_deadline).await? < needed {
+        return Err(Problem::new(Code::UnavailableField, needs(needed)).hint(ciro_submission::RAISE_LEVEL));
     }
-    let mut job = Value::Object(options(&request.headers)?);
+    let (mut job, queue_secs) = (Value::Object(job), queue_secs.unwrap_or(QUEUE_SECS));
     let only_trusted = request.caller.needs_trusted_workers(api) || job["requirements"]["workers"]["trusted"] == true;
-    if models::is_type(api, &model, only_trusted)? {
-        job["type"] = json!(model);
+    let is_type = models::is_type(api, &asked.model, path, only_trusted)?;
+    let is_counted = !is_type && api.client().read(|state| state.follows(Rule::WholeAnswers));
+    if is_type {
+        job["type"] = json!(asked.model);
     } else {
-        (job["type"], job["model"], job["model_path"]) = (json!(TYPE), json!(model), json!(path.as_str()));
+        (job["type"], job["model"], job["model_path"]) = (json!(TYPE), json!(asked.model), json!(path.as_str()));
+    }
+    if is_counted {
+        let limits = demand.limits(path);
+        job["model_limits"] =
+            json!({"input_tokens": limits.input, "output_tokens": limits.output, "queue_secs": queue_secs});
     }
     if request.body.len() <= api.limits().submission_limits.inline_bytes {
         job["payload"] = json!(json_format::base64(&request.body));
@@ -61,30 +52,41 @@ pub(super) async fn of(api: &Api, request: Request, path: ModelPath, key: &str) 
         job["input"] = store(api, &request).await?;
     }
     let timeout_secs = job["timeout_secs"].as_u64().unwrap_or(0).min(u32::MAX.into());
-    let deadline = api.client().real_time().now.after_ms(2 * (timeout_secs + QUEUE_LIMIT.as_secs()) * 1_000);
+    let deadline = api.client().real_time().now.after_ms(2 * (timeout_secs + u64::from(queue_secs)) * 1_000);
     (job["deadline"], job["retry"]) = (json!(json_format::time(deadline)), json!({"initial_delay_ms": 0}));
 
+    let is_stream = asked.stream == Some(true);
+    let own = first_token_secs.map(|secs| Patience { time: Duration::from_secs(secs.into()), is_default: false });
+    let first_token = own.or((is_stream && is_counted).then_some(Patience::DEFAULT));
+    let queue = Duration::from_secs(queue_secs.into());
+    let wishes = Wishes { path, is_stream, wants_usage: demand.wants_usage, queue, first_token };
+    let headers = Arc::new(headers_of_job(&request.headers, key));
+    Ok((Request { body: job.to_string().into(), headers, ..request }, wishes))
+}
+
+fn read(body: &[u8], path: ModelPath) -> Result<(Asked, Demand), Problem> {
+    let unreadable = |why: &str| {
+        Problem::new(Code::InvalidField, format!("the body must be a JSON object with a model: {why:.200}"))
+    };
+    let asked = serde_json::from_slice(body).map_err(|error| unreadable(&error.to_string()))?;
+    let demand = Demand::of(body).ok_or_else(|| unreadable("it is nested too deeply, or has an invalid value"))?;
+    if let Some(key) = demand.stored_state.filter(|_| path == ModelPath::Responses) {
+        let detail = format!(
+            "{key} needs stored state, which workers do not share: send the whole conversation in input, with store: false"
+        );
+        return Err(Problem::new(Code::ModelRefused, detail).field(key));
+    }
+    Ok((asked, demand))
+}
+
+fn headers_of_job(given: &HeaderMap, key: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let kept = [
-        ("idempotency-key", HeaderValue::from_str(key).ok()),
-        ("traceparent", request.headers.get("traceparent").cloned()),
-    ];
+    let kept =
+        [("idempotency-key", HeaderValue::from_str(key).ok()), ("traceparent", given.get("traceparent").cloned())];
     for (name, value) in kept.into_iter().filter_map(|(name, value)| Some((name, value?))) {
         headers.insert(name, value);
     }
-    Ok((Request { body: job.to_string().into(), headers: Arc::new(headers), ..request }, stream == Some(true)))
-}
-
-fn options(headers: &HeaderMap) -> Result<Map<String, Value>, Problem> {
-    let given = headers.get(OPTIONS.name).map_or(Ok(Map::new()), |value| serde_json::from_slice(value.as_bytes()));
-    let Some(mut options) = given.ok().filter(|options| options.keys().all(|name| FIELDS.contains(&name.as_str())))
-    else {
-        let detail = format!("{} must be a JSON object with some of these fields: {}", OPTIONS.name, FIELDS.join(", "));
-        return Err(Problem::new(Code::InvalidHeader, detail).field(OPTIONS.name));
-    };
-    options.retain(|_, value| !value.is_null());
-    options.entry("timeout_secs").or_insert(TIMEOUT_SECS.into());
-    Ok(options)
+    headers
 }
 
 /// Stores a large body as a file of its client.
