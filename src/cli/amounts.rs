@@ -8,9 +8,11 @@ use ciro_domain::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 20] = [
+const FIELDS: [&str; 22] = [
     "price",
     "hourly_part",
+    "input_price",
+    "output_price",
     "max_price",
     "owed",
     "owed_per_job",

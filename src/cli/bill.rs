@@ -15,7 +15,8 @@ use super::pages::pages;
 use super::wait::is_final;
 
 /// The fields of a job that a bill reads, besides those in a list of jobs.
-pub(super) const FIELDS: [&str; 7] = ["owed", "check", "check_of", "shares", "runs", "save_every_secs", "worker_name"];
+pub(super) const FIELDS: [&str; 8] =
+    ["owed", "tokens", "check", "check_of", "shares", "runs", "save_every_secs", "worker_name"];
 
 #[derive(Serialize)]
 pub(super) struct Bill {
@@ -28,6 +29,9 @@ pub(super) struct Bill {
     unfinished_jobs: usize,
     /// The bids of the unfinished jobs that have a worker.
     awarded: Price,
+    /// Of the requests to models among these jobs and checks.
+    input_tokens: u64,
+    output_tokens: u64,
 }
 
 impl Bill {
@@ -40,7 +44,10 @@ impl Bill {
     pub fn sum(all: &[&Value]) -> Self {
         let (ended, unfinished): (Vec<&Value>, Vec<&Value>) = all.iter().copied().partition(|job| is_final(job));
         let checks = ended.iter().copied().filter(|job| job["check_of"].is_string());
+        let tokens = |side: &str| ended.iter().filter_map(|job| job["tokens"][side].as_u64()).sum();
         Self {
+            input_tokens: tokens("input"),
+            output_tokens: tokens("output"),
             jobs: ended.len() - checks.clone().count(),
             owed: ended.iter().copied().filter_map(owed).sum(),
             checks: checks.clone().count(),
@@ -55,6 +62,9 @@ impl Bill {
         let [owed, for_checks, awarded] =
             [self.owed, self.owed_for_checks, self.awarded].map(|amount| amounts::show(amount, stream));
         let mut text = format!("{owed} owed for {}", counted(self.jobs as u64, "job"));
+        if self.input_tokens + self.output_tokens > 0 {
+            text += &format!(" with {} in and {} out", counted(self.input_tokens, "token"), self.output_tokens);
+        }
         if self.checks > 0 {
             text += &format!(", including {for_checks} for {}", counted(self.checks as u64, "check"));
         }
