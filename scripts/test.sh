@@ -171,7 +171,8 @@ step_upgrade() {
   older_build "$LEVEL3" && export CIRO_TEST_LEVEL3_BUILD=$BUILD || return
   older_build "$LEVEL4" && export CIRO_TEST_LEVEL4_BUILD=$BUILD || return
   tools=$(python_tools old-sdk aiohttp==3.13.2 "git+file://$ROOT@$LEVEL3#subdirectory=sdk/python") || return
-  CIRO_TEST_OLD_PYTHON=$tools/python some_tests --test cluster -- --ignored upgrade::
+  CIRO_TEST_OLD_PYTHON=$tools/python some_tests --test cluster -- --ignored upgrade:: || return
+  debug_programs && scripts/python.sh test -k older_worker
 }
 
 # older_build COMMIT: sets BUILD to the directory of its programs, built once a machine. With today's profile and flags for C,

@@ -19,7 +19,7 @@ venv/bin/pip install --quiet --disable-pip-version-check gguf huggingface_hub op
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
 cat >worker.toml <<TOML
 [jobs.model]
-server = { url = "http://127.0.0.1:$port", parallel = 2 }
+server = { url = "http://127.0.0.1:$port", parallel = 2, prices."*" = { input = 100000000, output = 400000000 } }
 TOML
 start_cluster worker.toml
 llama-server --model model.gguf --alias "$model" --port "$port" --parallel 2 --threads 1 >server.log 2>&1 &
@@ -33,3 +33,4 @@ OPENAI_API_KEY=$(ciro token create --name chat --can submit 2>token.log)
 export OPENAI_BASE_URL OPENAI_API_KEY
 venv/bin/python "$here/client.py" 'What is the capital of France?' | tee answer
 grep -q Paris answer
+ciro job cost --client chat

@@ -76,5 +76,5 @@ step_examples() {
   examples/check/run.sh "$ROOT/run/check" && examples/train/run.sh "$ROOT/run/train" || return
   examples/transcode/run.sh "$ROOT/run/transcode" && examples/embeddings/run.sh "$ROOT/run/embeddings" || return
   command -v llama-server micromamba >/dev/null || { leave_out 'examples/chat needs micromamba'; return 0; }
-  examples/chat/run.sh "$ROOT/run/chat"
+  examples/chat/run.sh "$ROOT/run/chat" && CIRO_TEST_CHAT_EXAMPLE=$ROOT/run/chat scripts/python.sh test -k test_llama
 }

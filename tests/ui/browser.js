@@ -13,8 +13,10 @@ const executablePath = process.env.CIRO_CHROMIUM ?? onPath.find(existsSync);
 /** Chromium logs every refused or failed request, and the page expects some. */
 const EXPECTED = /^Failed to load resource/;
 
+export const launch = () => chromium.launch({ executablePath, args: ["--host-resolver-rules=MAP ui.test 127.0.0.1"] });
+
 export async function openBrowser(story, cluster, { hosts = [], ...options } = {}) {
-  const browser = await chromium.launch({ executablePath, args: ["--host-resolver-rules=MAP ui.test 127.0.0.1"] });
+  const browser = await launch();
   const context = await browser.newContext({ viewport: { width: 1400, height: 900 }, ...options });
   const [faults, members] = [[], [...hosts, ...cluster.nodes.map((node) => new URL(node.url).host)]];
   context.setDefaultTimeout(60000);

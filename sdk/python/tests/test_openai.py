@@ -96,9 +96,10 @@ def test_errors_have_the_apis_form_and_its_retries_make_no_second_job(client, se
     with pytest.raises(openai.UnprocessableEntityError) as refused:
         chat(client, "!422", stream=True)
     assert refused.value.code == "context_length_exceeded"
-    with pytest.raises(openai.InternalServerError, match="model_failed"):
+    with pytest.raises(openai.InternalServerError, match=r"502.*model_failed") as failed:
         chat(client, "!500")
-    assert len(server.asked) == 2
+    assert failed.value.code == "context_length_exceeded"
+    assert list(server.asked.values()) == [2, 2], "one other worker confirms an error"
     server.is_ready = False
     try:
         until(lambda: len(client.models.list().data) == 1)
