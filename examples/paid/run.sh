@@ -60,7 +60,7 @@ CIRO_CONFIG=node.toml start_node
 add_worker trusted 20000000000000000 # 0.02 STRK for a job
 add_worker stranger 10000000000000000
 ciro worker trust "$(id_of trusted)"
-ciro token create --name lab --can submit --prepaid >lab.token
+(umask 077 && rm -f lab.token && ciro token create --name lab --can submit --prepaid >lab.token)
 until_vault .read_at
 
 echo '== The client deposits, and runs a checked batch'
