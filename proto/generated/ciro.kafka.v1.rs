@@ -166,6 +166,9 @@ pub struct Check {
     /// or the arguments with which the job's image judges it
     #[prost(string, repeated, tag = "5")]
     pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// take held results if the batch is not repeatable; feature level 5
+    #[prost(bool, optional, tag = "6")]
+    pub deliver_unchecked: ::core::option::Option<bool>,
 }
 /// The workers that may hear of a job and run it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

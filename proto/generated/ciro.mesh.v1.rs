@@ -111,6 +111,9 @@ pub struct Payment {
     /// of a request to a model, from feature level 5 on
     #[prost(message, optional, tag = "5")]
     pub token_limits: ::core::option::Option<TokenLimits>,
+    /// a stranger's result is paid only if its lot passes a check
+    #[prost(bool, tag = "6")]
+    pub checked: bool,
 }
 /// The most tokens that a request pays for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -575,7 +578,7 @@ pub struct Stop {
     #[prost(message, repeated, tag = "1")]
     pub attempts: ::prost::alloc::vec::Vec<AttemptRef>,
     /// unknown_worker: register again. completed_elsewhere: the attempts have failed, and others completed their jobs.
-    /// keeps_failing: see pause.
+    /// keeps_failing: see pause. result_unpaid: their held results were rejected, or could not be checked.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]

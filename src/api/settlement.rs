@@ -9,7 +9,7 @@ use ciro_submission::settlement::{confirmation_name, policy_name};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(as = Settlement)]
 pub struct SettlementBody {
     /// none if the job is not settled on chain; then all other fields are missing.

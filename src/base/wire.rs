@@ -51,6 +51,9 @@ pub const NOT_READY: &str = "not_ready";
 /// The reason in a `Stop` for attempts that failed, if another worker has completed their jobs since.
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 
+/// The reason of a `Stop` for held results that were rejected, or could not be checked.
+pub const RESULT_UNPAID: &str = "result_unpaid";
+
 /// The reason in a `Stop` that tells a worker of a pause after failures in a row.
 pub const KEEPS_FAILING: &str = "keeps_failing";
 

@@ -125,7 +125,9 @@ impl<'a> Encoder<'a> {
     }
 
     fn add_trust(&mut self) {
-        self.add("trusted", Type::BOOL_ARRAY, |row| Some(row.job.was_trusted(row.attempt.as_ref()?.number)));
+        self.add("trusted", Type::BOOL_ARRAY, |row| {
+            Some(row.job.was_trusted(row.attempt.as_ref()?.number) && !row.job.rests_on_strangers())
+        });
         self.add("check_state", Type::TEXT_ARRAY, |row| row.job.check_state());
         self.add("lot", Type::INT8_ARRAY, |row| match row.job.spec.check_of() {
             Some(of) => Some(bigint(of.lot)),

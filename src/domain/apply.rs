@@ -26,11 +26,13 @@ mod files;
 mod jobs;
 mod kafka;
 mod ledger;
+mod lot_ends;
 mod lots;
 mod membership;
 mod models;
 pub(super) mod retention;
 mod retry;
+mod trials;
 mod trust;
 mod vault;
 mod votes;
@@ -188,6 +190,9 @@ impl State {
         for id in &touched.batches {
             absorb(hash, buffer, &(id, lots.batch(*id)));
         }
+        for id in &touched.trials {
+            absorb(hash, buffer, &(id, lots.trials.get(id)));
+        }
         for id in &touched.lots {
             absorb(hash, buffer, &(id, lots.lot(*id), lots.totals));
         }
@@ -271,6 +276,7 @@ struct Touched {
     /// Keys in the lists of trusted, blocked and departed workers.
     standings: BTreeSet<WorkerId>,
     batches: BTreeSet<BatchId>,
+    trials: BTreeSet<BatchId>,
     lots: BTreeSet<LotId>,
     accounts: BTreeSet<WorkerId>,
     balances: BTreeSet<ClientId>,

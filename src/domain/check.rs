@@ -24,6 +24,9 @@ pub const CLAIMED: &str = "claimed";
 /// The error of the jobs of a batch in which two trusted runs gave different outputs.
 pub const NOT_REPEATABLE: &str = "not_repeatable";
 
+/// The feature of strangers that take no checked jobs.
+pub const NO_CHECKED_JOBS: &str = "no_checked_jobs";
+
 /// The error of a judge that printed neither `right` nor `wrong`.
 pub const NO_VERDICT: &str = "no_verdict";
 
@@ -154,6 +157,15 @@ impl JobSpec {
         find_extension!(self, CheckOf).map(AsRef::as_ref)
     }
 
+    /// The batch, if the job is the check that repeats a trusted result of it.
+    pub fn repeats_for(&self) -> Option<BatchId> {
+        find_extension!(self, RepeatsFor).copied()
+    }
+
+    pub fn delivers_unchecked(&self) -> bool {
+        self.extensions.contains(&JobExtension::DeliversUnchecked)
+    }
+
     pub fn is_judge(&self) -> bool {
         self.check_of().is_some_and(|of| of.claimed.is_some())
     }
@@ -165,13 +177,14 @@ impl JobSpec {
 
     /// The job that checks a result of this one. `of.claimed` is dropped unless it is a judge.
     pub(super) fn for_check(&self, of: CheckOf) -> Self {
-        use JobExtension::{Check, Checking, ExitIsFinal, TrustedRuns};
+        use JobExtension::{Check, Checking, DeliversUnchecked, ExitIsFinal, TrustedRuns};
         let judge = self.check().and_then(|check| check.judge.as_ref());
         let mut spec =
             Self { tags: vec![], callback_url: None, deadline: None, price_escalation: None, ..self.clone() };
         spec.retry.max_attempts = spec.retry.max_attempts.max(Retry::default().max_attempts);
         // The name stays, because the program can read it.
         spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedRuns(_)));
+        spec.remove_extensions(|extension| *extension == DeliversUnchecked);
         // What `apply` has noted of the job's runs is not about those of the check. The rules of released levels stay.
         spec.remove_extensions(|extension| extension.origin() == Origin::Apply && extension.level() > MARKET);
         spec.set_extension(JobExtension::CheckOf(CheckOf { claimed: judge.and(of.claimed), ..of }.into()));
@@ -245,5 +258,11 @@ impl Job {
     pub fn output_key(&self, sha256: Digest) -> FileKey {
         let key = FileKey::of(self.source, sha256);
         if self.lot().is_some() { key.held() } else { key }
+    }
+}
+
+impl Outcome {
+    pub(crate) fn file(&self) -> FileRef {
+        FileRef { sha256: self.output_sha256, size: self.output_size }
     }
 }

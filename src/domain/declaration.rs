@@ -5,10 +5,12 @@
 use super::access::AccessCommand;
 use super::chain::ChainCommand;
 use super::command::Command;
+use super::dependencies::ChildCommand;
 use super::extension::Extension;
 use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
+use super::lots::LotCommand;
 use super::membership::MembershipCommand;
 use crate::vault::VaultCommand;
 
@@ -80,6 +82,8 @@ impl Command {
             Self::ByClient { command, .. } => (command.level().max(ACCESS), command.part()),
             Self::Access(command) => (access_level(command), Part::Access),
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
+            Self::Lot(LotCommand::Split(_) | LotCommand::Abandon(_)) => (Rule::EarlyChecks.level(), Part::Records),
+            Self::Child(ChildCommand::ReleaseUntrusted { .. }) => (Rule::TrustedInputs.level(), Part::Records),
             Self::NotReady { .. } | Self::Child(_) => (EXTENSIONS, Part::Records),
             Self::File(command) => (file_level(command), Part::Files),
             Self::Lot(_) | Self::FailAfter { .. } | Self::Streamed { .. } => (MARKET, Part::Records),

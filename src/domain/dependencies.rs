@@ -101,6 +101,42 @@ pub enum ChildCommand {
     Release { job: JobId, outputs: Box<[ParentOutput]> },
     /// This parent has failed or was cancelled, or (`None`) is not known.
     Fail { job: JobId, parent: JobId, state: Option<JobState> },
+    /// As [`Self::Release`], if one of the outputs is not [trusted](Job::is_result_trusted).
+    ReleaseUntrusted { job: JobId, outputs: Box<[ParentOutput]> },
+}
+
+impl ChildCommand {
+    /// Releases a child at this feature level. `parents` are those whose outputs it gets, in their order.
+    pub fn release(job: JobId, parents: &[&Job], level: u32) -> Self {
+        let outputs = parents.iter().map(|parent| ParentOutput::of(parent)).collect();
+        let is_untrusted = parents.iter().any(|parent| parent.outcome.is_some() && !parent.is_result_trusted());
+        match is_untrusted && level >= crate::feature_level::Rule::TrustedInputs.level() {
+            true => Self::ReleaseUntrusted { job, outputs },
+            false => Self::Release { job, outputs },
+        }
+    }
+}
+
+impl JobSpec {
+    /// Lets the job wait for other parents, and get their outputs.
+    pub fn replace_parents(&mut self, new_id: impl Fn(JobId) -> JobId) {
+        for extension in &mut self.extensions {
+            match extension {
+                JobExtension::After(parents) => {
+                    *parents = parents
+                        .iter()
+                        .map(|id| new_id(*id))
+                        .collect::<std::collections::BTreeSet<_>>()
+                        .into_iter()
+                        .collect();
+                }
+                JobExtension::OutputsOf(all) => {
+                    all.iter_mut().flat_map(|of| &mut of.jobs).for_each(|id| *id = new_id(*id))
+                }
+                _ => {}
+            }
+        }
+    }
 }
 
 /// What is due for a child.

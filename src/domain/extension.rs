@@ -27,6 +27,7 @@ use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
+use crate::lots::BatchId;
 use crate::models::{ModelDetails, ModelLimits, ModelPath, ModelRequest, Models};
 use crate::tokens::RunTokens;
 
@@ -125,6 +126,12 @@ pub enum JobExtension {
     Tokens(Box<[RunTokens]>),
     /// The workers that are rated if another one answers the request to a model.
     Suspects(Box<[WorkerId]>),
+    /// A held result completes the job although its batch has turned out not to be repeatable.
+    DeliversUnchecked,
+    /// The job is the check that [repeats](super::lots::trials) a trusted result of this batch.
+    RepeatsFor(BatchId),
+    /// A parent's output that the job got is not [trusted](crate::Job::is_result_trusted).
+    UntrustedInputs,
 }
 
 /// Who adds an extension to a job.
@@ -181,6 +188,9 @@ impl JobExtension {
             Self::Payees(_) => ("prepaid", BILLS, Apply),
             Self::ModelLimits(_) => ("model_limits", BILLS, Client),
             Self::Tokens(_) | Self::Suspects(_) => ("model", BILLS, Apply),
+            Self::DeliversUnchecked => ("check.deliver_unchecked", BILLS, Client),
+            Self::RepeatsFor(_) => ("check", BILLS, Apply),
+            Self::UntrustedInputs => ("after", BILLS, Apply),
         }
     }
 
@@ -221,6 +231,7 @@ impl JobExtension {
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
+            Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs => 0,
         }
     }
 }

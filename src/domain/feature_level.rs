@@ -54,6 +54,11 @@ pub enum Rule {
     /// Requests to [models](super::models) have their [tokens](super::tokens) counted, and rate a worker only if another
     /// one answers.
     WholeAnswers,
+    /// A batch begins with [trials](super::lots::trials), no unchecked result completes a checked job, and a held job can
+    /// always end.
+    EarlyChecks,
+    /// A child notes whether its parents' outputs were [trusted](crate::Job::is_result_trusted).
+    TrustedInputs,
 }
 
 impl Rule {
@@ -61,6 +66,7 @@ impl Rule {
         match self {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
+            Self::EarlyChecks | Self::TrustedInputs => BILLS,
         }
     }
 }

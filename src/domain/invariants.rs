@@ -60,6 +60,12 @@ fn check_lots(state: &State) {
         assert!(own.iter().map(|(_, lot)| u64::from(lot.reserved)).sum::<u64>() <= batch.used);
         assert!(!own.is_empty() || state.index.lots.jobs_of(*id).next().is_some(), "an empty batch is kept");
     }
+    for (id, trials) in lots.trials.iter() {
+        assert!(lots.batch(*id).is_some(), "the trials of a batch outlive it");
+        if let crate::lots::trials::Repeat::Running { check, .. } = trials.repeat {
+            assert!(state.job(check).is_some_and(|check| !check.state.is_final()), "a batch waits for nothing");
+        }
+    }
     for (id, lot) in lots.iter().filter(|(_, lot)| lot.is_closed()) {
         let mut checks = lot.sample.iter().filter_map(|sampled| state.job(sampled.check?));
         assert!(checks.any(|check| !check.state.is_final()), "lot {id} waits for nothing");
@@ -80,6 +86,8 @@ fn check_checked(state: &State, job: &Job) {
     }
     if let Some(outcome) = &job.outcome {
         assert!(job.was_trusted(outcome.attempt) || checking.report.is_some(), "{} skipped its check", job.id);
+        let has_trials = checking.batch == crate::lots::batch_id(job.source, &job.spec, true);
+        assert!(job.check_state() != Some("unchecked") || !has_trials || job.spec.delivers_unchecked(), "{job:?}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Batches and lots: how results of strangers are checked by sample.
 //!
-//! A *batch* is the unfinished checked jobs of one client, type, image and [`Check`]. A *lot* is the jobs of a batch
+//! A *batch* is the unfinished checked jobs of one client, type, image, program, first tag and [`Check`]. A *lot* is the jobs of a batch
 //! that one stranger has won. Its results are held until it closes. Only then is a sample drawn, so the worker cannot
 //! know which results are checked. If one of them is wrong, no result of the lot counts.
 //!
@@ -13,18 +13,22 @@
 //! * A batch's `used` is the sum of the reservations of its lots and the completed checks of its ended lots.
 //! * A batch exists as long as it has an unfinished job or a lot.
 
+mod program;
 mod queries;
+pub mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::trials::Trials;
 use super::check::{Check, LotReport};
 use super::cow_map::Map;
 use super::encoding::encode;
 use super::ids::{Digest, JobId, Price, WorkerId};
 use super::job::{JobSpec, Source};
+use super::matching::{Requirement, UnmetRequirement};
 use super::time::Timestamp;
 use super::worker::Worker;
 
@@ -33,6 +37,12 @@ pub const LOT_MAX: u32 = 1_000;
 
 /// A lot closes when its worker has had no job of the batch for this long, in milliseconds.
 pub const IDLE_MS: u64 = 10_000;
+
+/// A run hangs if it takes this many times as long as the slowest finished one of its lot.
+const HANG_FACTOR: u64 = 4;
+
+/// A cancel or a deadline ends a held job when the checks of its lot have found no worker for this long.
+pub const STUCK_MS: u64 = 600_000;
 
 pub type BatchId = Digest;
 pub type LotId = u64;
@@ -45,6 +55,10 @@ pub enum LotCommand {
     Close { lot: LotId, seed: Digest },
     /// Fails a waiting job of a batch that is not repeatable.
     StopJob(JobId),
+    /// Takes the hanging runs out of a lot, so that it can close.
+    Split(LotId),
+    /// Ends the held jobs that are cancelled or past their deadlines, if the lot's checks are [stuck](STUCK_MS).
+    Abandon(LotId),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +66,15 @@ pub struct Lots {
     pub(super) batches: Map<BatchId, Arc<Batch>>,
     pub(super) lots: Map<LotId, Arc<Lot>>,
     pub(super) totals: Totals,
+    pub(super) trials: Map<BatchId, Arc<Trials>>,
+}
+
+/// What decides whether a stranger can get a checked job.
+#[derive(Clone, Default)]
+pub struct Places {
+    lots: Lots,
+    /// No more outputs can be held.
+    is_full: bool,
 }
 
 /// Counts since the cluster began.
@@ -96,7 +119,7 @@ pub struct Lot {
     pub batch: BatchId,
     pub worker: WorkerId,
     pub opened_at: Timestamp,
-    /// The time of the last award or result.
+    /// The time of the last award or result, and from feature level 5 on of the last check that has ended.
     pub active_at: Timestamp,
     pub awards: u32,
     /// Its part of the batch's budget, in checks.
@@ -142,19 +165,41 @@ pub enum NoPlace {
     Excluded,
     #[error("no trusted worker has taken a job of this batch at its price yet")]
     NoTrustedAward,
+    #[error("trusted workers have not yet shown that a job of this batch is repeatable")]
+    NotRepeated,
+    #[error("its first result for this batch has not been checked yet")]
+    InFirstTrial,
     #[error("the batch's budget for checks does not cover another lot")]
     NoBudget,
     #[error("the cluster holds too many unchecked outputs")]
     TooManyBytes,
 }
 
-pub(super) fn batch_id(source: Source, spec: &JobSpec) -> BatchId {
+/// `is_divided`: by the first tag and the program, as from feature level 5 on.
+pub(super) fn batch_id(source: Source, spec: &JobSpec, is_divided: bool) -> BatchId {
     let image = spec.container().map(|container| &container.image);
     let mut bytes = Vec::new();
     // Writing to memory does not fail.
     let _ = encode((source, &spec.client_address, &spec.kind, image, spec.shared(), spec.check()), &mut bytes);
     bytes.extend(spec.prepaid_by().into_iter().flat_map(|client| client.0));
+    if is_divided {
+        let _ = encode((spec.tags.first(), program::of(spec)), &mut bytes);
+    }
     Digest::of(&bytes)
+}
+
+impl Places {
+    /// `None` if the job is not checked, or the worker can get it as far as checks are concerned.
+    pub fn refusal(&self, spec: &JobSpec, worker: &Worker) -> Option<NoPlace> {
+        self.lots.place(spec, worker, self.is_full).err()
+    }
+
+    /// The same as an unmet requirement.
+    pub fn obstacle(&self, spec: &JobSpec, worker: &Worker) -> Option<UnmetRequirement> {
+        let (wanted, why) =
+            ("a trusted worker, or a stranger with a place in a lot".to_owned(), self.refusal(spec, worker)?);
+        Some(UnmetRequirement { requirement: Requirement::Check, wanted, offered: format!("no place, because {why}") })
+    }
 }
 
 impl Lots {
@@ -180,9 +225,9 @@ impl Lots {
     ///
     /// The worker cannot get the job now.
     pub fn place(&self, spec: &JobSpec, worker: &Worker, is_full: bool) -> Result<u32, NoPlace> {
-        match spec.checking().and_then(|checking| self.batch(checking.batch)) {
-            Some(batch) if batch.is_stopped => Err(NoPlace::Stopped),
-            Some(batch) if !worker.standing.is_trusted => self.place_stranger(batch, worker.id, is_full),
+        match spec.checking().and_then(|checking| Some((checking.batch, self.batch(checking.batch)?))) {
+            Some((_, batch)) if batch.is_stopped => Err(NoPlace::Stopped),
+            Some((id, batch)) if !worker.standing.is_trusted => self.place_stranger(id, batch, worker.id, is_full),
             _ => Ok(0),
         }
     }
@@ -192,11 +237,11 @@ impl Lots {
     /// # Errors
     ///
     /// No further lot can open now.
-    pub fn place_new_stranger(&self, batch: BatchId, is_full: bool) -> Result<u32, NoPlace> {
-        self.batch(batch).map_or(Ok(0), |batch| self.place_stranger(batch, WorkerId::default(), is_full))
+    pub fn place_new_stranger(&self, id: BatchId, is_full: bool) -> Result<u32, NoPlace> {
+        self.batch(id).map_or(Ok(0), |batch| self.place_stranger(id, batch, WorkerId::default(), is_full))
     }
 
-    fn place_stranger(&self, batch: &Batch, worker: WorkerId, is_full: bool) -> Result<u32, NoPlace> {
+    fn place_stranger(&self, id: BatchId, batch: &Batch, worker: WorkerId, is_full: bool) -> Result<u32, NoPlace> {
         if is_full {
             return Err(NoPlace::TooManyBytes);
         }
@@ -207,8 +252,15 @@ impl Lots {
             return Err(NoPlace::NoTrustedAward);
         }
         let lot = batch.filling.get(&worker).and_then(|id| self.lot(*id));
-        let needed = batch.reservation(lot.map_or(0, |lot| lot.reserved));
+        let needed = match lot {
+            None if self.is_trial_next(id, worker)? => batch.trial_reservation(),
+            _ => batch.reservation(lot.map_or(0, |lot| lot.reserved)),
+        };
         if u64::from(needed) <= batch.budget_left() { Ok(needed) } else { Err(NoPlace::NoBudget) }
+    }
+
+    pub(super) fn is_trial_next(&self, id: BatchId, worker: WorkerId) -> Result<bool, NoPlace> {
+        self.trials.get(&id).map_or(Ok(false), |trials| trials.is_trial_next(worker))
     }
 }
 
@@ -235,6 +287,19 @@ impl Batch {
             _ if self.check.covers_every_result() => 0,
             1_000.. => u32::from(reserved < sample),
             _ => (sample + 1).saturating_sub(reserved),
+        }
+    }
+
+    /// A trial lot saves the client nothing, so it also reserves the full lot after it.
+    pub(super) fn trial_reservation(&self) -> u32 {
+        self.reservation(0) + u32::from(self.reservation(0) > 1)
+    }
+
+    /// The checks that a sealed lot of this many jobs can need.
+    pub(super) fn checks_for(&self, jobs: u32) -> u32 {
+        match self.check.budget_permille {
+            _ if self.check.covers_every_result() => 0,
+            permille => jobs.min(self.check.sample_size()) + u32::from(permille < 1_000),
         }
     }
 }

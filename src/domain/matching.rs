@@ -14,6 +14,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::chain::Felt;
+use super::check::NO_CHECKED_JOBS;
 use super::container::NO_IMAGE_GPUS;
 use super::encoding::encode;
 use super::job::JobSpec;
@@ -52,6 +53,7 @@ named_enum! {
         PayoutAddress = "payout_address",
         Settlement = "settlement",
         Metered = "metered",
+        Check = "check",
     }
 }
 
@@ -174,6 +176,8 @@ fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(Requirement, &'s
         Some((Requirement::Settlement, "a worker that takes unsettled jobs", "price.only_settled"))
     } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
         Some((Requirement::Metered, "prices by the hour", "none"))
+    } else if spec.check().is_some() && !worker.standing.is_trusted && has.has_feature(NO_CHECKED_JOBS) {
+        Some((Requirement::Check, "a worker that takes checked jobs", "limits.refuse_checked"))
     } else if spec.container().and(spec.resources()).is_some_and(|it| it.gpus > 0) && has.has_feature(NO_IMAGE_GPUS) {
         Some((Requirement::Resources, "GPUs in a container", "an engine that cannot use them"))
     } else {

@@ -12,7 +12,7 @@
 //! | `Active`, `Disconnected` | another [end of an attempt](crate::attempt_end) | `Delayed`, `Open` or `Ended` |
 //! | `Delayed` | its time has come | `Open` or `AwaitsVotes` |
 //! | `AwaitsVotes` | the round stalls | `Delayed` or `Ended` |
-//! | `Held` | the lot passes; it is rejected | `Ended`; `Open`, or `Ended` if it was cancelled |
+//! | `Held` | the lot passes or cannot be checked; it is rejected | `Ended`; `Open`, or `Ended` if it was cancelled |
 //! | all but `Held` and `Ended` | a cancel, or the deadline | `Ended` |
 
 use crate::run::{Run, Vote};

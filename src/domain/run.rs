@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use super::chain::Felt;
 use super::command::Complete;
 use super::extension::{JobExtension, find_extension};
+use super::feature_level::Rule;
 use super::ids::{Digest, Price, WorkerId};
 use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
 use super::score::Nearness;
@@ -155,9 +156,26 @@ impl Job {
         self.leading_run().is_some_and(|run| self.was_trusted(run.attempt))
     }
 
-    /// Also forgets the attempts that the history no longer has.
-    pub(super) fn set_trusted(&mut self, attempt: u32, is_trusted: bool) {
-        let others = self.trusted_runs().iter().copied().filter(|it| *it != attempt && self.worker_of(*it).is_some());
+    /// Whether a stranger has made a checkpoint of the job, or an output that it got from a parent.
+    pub fn rests_on_strangers(&self) -> bool {
+        let is_own = |attempt| self.leading_run().is_some_and(|run| run.attempt == attempt);
+        let mut earlier = self.paid_runs().iter().map(|paid| paid.run.attempt).filter(|attempt| !is_own(*attempt));
+        self.spec.extensions.contains(&JobExtension::UntrustedInputs)
+            || earlier.any(|attempt| !self.was_trusted(attempt))
+    }
+
+    /// Whether trusted workers have made the job's result, and all that it rests on.
+    pub fn is_result_trusted(&self) -> bool {
+        self.has_trusted_worker() && !self.rests_on_strangers()
+    }
+
+    /// Also forgets the attempts that the history no longer has, unless they have saved work.
+    pub(super) fn set_trusted(&mut self, attempt: u32, is_trusted: bool, level: u32) {
+        let has_saved = |attempt| {
+            level >= Rule::TrustedInputs.level() && self.paid_runs().iter().any(|it| it.run.attempt == attempt)
+        };
+        let is_known = |attempt| self.worker_of(attempt).is_some() || has_saved(attempt);
+        let others = self.trusted_runs().iter().copied().filter(|it| *it != attempt && is_known(*it));
         let attempts = others.chain(is_trusted.then_some(attempt)).collect();
         self.spec.set_extension(JobExtension::TrustedRuns(attempts));
     }

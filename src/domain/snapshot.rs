@@ -48,6 +48,8 @@ use super::index::{Index, keeps_payload};
 use super::job::{Job, JobState, Outcome};
 use super::journal::{Entry, Journal, Passed, Sink};
 use super::kafka::{Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
+use super::ledger::Ledger;
+use super::lots::Lots;
 use super::membership::Members;
 use super::reputation::Rules;
 use super::state::{LIMITS, Limits, State};
@@ -161,6 +163,7 @@ impl State {
         }
         if self.format() >= FORMAT {
             ledger::write(&self.ledger, &mut writer)?;
+            trust::write_trials(&self.lots, &mut writer)?;
         }
         writer.end()
     }
@@ -217,7 +220,7 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let ledger = if layout >= FORMAT { ledger::read(&mut reader)? } else { Default::default() };
+        let (ledger, lots) = read_level_5(&mut reader, layout >= FORMAT, lots)?;
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
@@ -333,6 +336,13 @@ impl State {
             rules: self.rules,
         }
     }
+}
+
+fn read_level_5<R: Read>(reader: &mut Reader<'_, R>, is_there: bool, lots: Lots) -> Result<(Ledger, Lots), Error> {
+    if !is_there {
+        return Ok((Ledger::default(), lots));
+    }
+    Ok((ledger::read(reader)?, trust::read_trials(reader, lots)?))
 }
 
 fn read_chain<R: Read>(

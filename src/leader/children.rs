@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use ciro_base::tasks::Tasks;
 use ciro_consensus as consensus;
-use ciro_domain::dependencies::{ChildCommand, PARENTS_MAX, ParentOutput, Verdict};
+use ciro_domain::dependencies::{ChildCommand, PARENTS_MAX, Verdict};
 use ciro_domain::job::Cause;
 use ciro_domain::journal::Event;
 use ciro_domain::{Command, Job, JobId, JobState, State};
@@ -243,6 +243,6 @@ async fn release(client: &consensus::Handle, child: &Job, tasks: &Tasks) -> Resu
             return Ok(ChildCommand::Fail { job, parent: id, state: None });
         }
     }
-    let output = |id| known.get(&id).map(|parent| ParentOutput::of(parent));
-    Ok(ChildCommand::Release { job, outputs: child.spec.output_parents().filter_map(output).collect() })
+    let sources: Vec<&Job> = child.spec.output_parents().filter_map(|id| known.get(&id).map(AsRef::as_ref)).collect();
+    Ok(ChildCommand::release(job, &sources, client.read(State::level)))
 }

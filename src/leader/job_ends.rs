@@ -44,8 +44,14 @@ impl JobEnds {
 
     /// The jobs that have ended in the next events; `None`: there are no more events.
     pub fn next(&mut self, state: &State) -> Option<Vec<Arc<Job>>> {
+        self.next_with(state, |_| {})
+    }
+
+    /// As [`Self::next`], and passes each of those events to `visit`.
+    pub fn next_with(&mut self, state: &State, visit: impl FnMut(&Entry)) -> Option<Vec<Arc<Job>>> {
         let events = state.journal().after(self.seen, AT_ONCE);
         self.seen = events.last()?.seq;
+        events.iter().for_each(visit);
         let ended = |entry: &Entry| match entry.event {
             Event::Job { job, state: new, .. } if new.is_final() => state.job(job).cloned(),
             _ => None,

@@ -105,7 +105,8 @@ impl Submission {
             E::OutputsOf(all) => all.iter().for_each(|outputs| self.add_outputs(outputs)),
             E::AllowsFailedParents => self.allow_failed_parents = Some(true),
             E::Workers(choice) => self.requirements.get_or_insert_default().workers = Some(workers_dto(choice)),
-            E::Check(check) => self.check = Some(check_dto(check)),
+            E::Check(check) => self.check = Some(check_dto(check, spec.delivers_unchecked())),
+            E::DeliversUnchecked => {}
             E::Metered => self.metered = Some(true),
             E::MaxPriceFactor(permille) => self.max_price_factor = Some(fraction(*permille)),
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
@@ -121,6 +122,7 @@ impl Submission {
             E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
             E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
             E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) => {}
+            E::RepeatsFor(_) | E::UntrustedInputs => {}
         }
     }
 
@@ -233,13 +235,17 @@ fn settlement_dto(terms: Option<SettlementTerms>) -> SettlementDto {
     SettlementDto::Terms(settlement::TermsDto { policy: Some(policy), confirmation: Some(confirmation) })
 }
 
-fn check_dto(Check { max_wrong_permille, budget_permille, hold_secs, judge }: &Check) -> CheckDto {
+fn check_dto(
+    Check { max_wrong_permille, budget_permille, hold_secs, judge }: &Check,
+    delivers_unchecked: bool,
+) -> CheckDto {
     let mut dto = CheckDto {
         max_wrong: Some(fraction(*max_wrong_permille)),
         budget: Some(fraction(*budget_permille)),
         hold_secs: int(*hold_secs),
         r#type: None,
         args: None,
+        deliver_unchecked: delivers_unchecked.then_some(true),
     };
     match judge {
         Some(Judge::Type(kind)) => dto.r#type = Some(kind.clone()),

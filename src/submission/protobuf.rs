@@ -108,8 +108,8 @@ fn workers(choice: proto::WorkerChoice) -> WorkersDto {
 }
 
 fn check_options(check: proto::Check) -> CheckDto {
-    let proto::Check { max_wrong, budget, hold_secs, r#type, args } = check;
-    CheckDto { max_wrong, budget, hold_secs: int(hold_secs), r#type, args: Some(args) }
+    let proto::Check { max_wrong, budget, hold_secs, r#type, args, deliver_unchecked } = check;
+    CheckDto { max_wrong, budget, hold_secs: int(hold_secs), r#type, args: Some(args), deliver_unchecked }
 }
 
 fn resources(resources: proto::Resources) -> ResourcesDto {

@@ -49,6 +49,9 @@ pub struct CheckDto {
     /// In place of `type`: the arguments with which the job's image judges a result.
     #[schema(max_items = 256)]
     pub args: Option<Vec<String>>,
+    /// If the batch turns out not to be repeatable, a held result completes the job and is paid, although nobody has
+    /// checked it. Needs feature level 5.
+    pub deliver_unchecked: Option<bool>,
 }
 
 impl CheckDto {
@@ -97,7 +100,8 @@ pub(super) fn extensions(submission: &Submission) -> Result<impl Iterator<Item =
     let choice = workers.map(choice).transpose()?.filter(|choice| *choice != WorkerChoice::default());
     let check = submission.check.as_ref().map(check).transpose()?;
     let all = [choice.map(|it| JobExtension::Workers(it.into())), check.map(|it| JobExtension::Check(it.into()))];
-    Ok(all.into_iter().flatten())
+    let takes_all = submission.check.as_ref().is_some_and(|check| check.deliver_unchecked == Some(true));
+    Ok(all.into_iter().flatten().chain(takes_all.then_some(JobExtension::DeliversUnchecked)))
 }
 
 fn choice(dto: &WorkersDto) -> Result<WorkerChoice, FieldError> {

@@ -108,8 +108,11 @@ fn is_public(job: &Job) -> bool {
 /// The leader announces such jobs only if they suit another worker, so this one may never hear of them.
 fn unsuitable(state: &State, worker: &Worker) -> Vec<proto::UnsuitableJobs> {
     let queues = state.queues().take(QUEUES_MAX).filter(|(job, _)| is_public(job));
+    let places = state.places();
     let found = queues.filter_map(|(job, _)| {
-        let requirement = obstacles(&job.spec, worker, None).first()?.requirement.as_str().to_owned();
+        let first =
+            obstacles(&job.spec, worker, None).into_iter().next().or_else(|| places.obstacle(&job.spec, worker));
+        let requirement = first?.requirement.as_str().to_owned();
         Some(proto::UnsuitableJobs { requirement, r#type: job.spec.kind.clone() })
     });
     found.collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_base::soft_state::Progress;
+use ciro_domain::JobSpec;
 use ciro_domain::archive::Archived;
 use ciro_domain::job::{Cause, Job, Retry, Source};
 use ciro_domain::{JobState, State, WorkerId};
@@ -22,7 +23,7 @@ use crate::award::WeightsBody;
 use crate::json_format;
 use crate::settlement::SettlementBody;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(as = Job)]
 pub struct JobBody {
     #[schema(format = "uuid")]
@@ -31,6 +32,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub reason: Option<&'static str>,
+    /// In lists, with the reason awaits_check: why that check waits, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub check_reason: Option<&'static str>,
     r#type: String,
     /// The client's label for the job.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +58,7 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     worker_name: Option<String>,
-    /// Whether that worker was trusted during its run.
+    /// Whether that worker was trusted during its run, as were those of the job's checkpoints and of its parents' outputs.
     worker_trusted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -203,7 +208,7 @@ pub struct JobBody {
     whole_uri: Option<(String, Source)>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(as = JobInput)]
 struct InputBody {
     sha256: String,
@@ -216,7 +221,7 @@ struct InputBody {
     uri: Option<String>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(as = Retry)]
 struct RetryBody {
     max_attempts: u32,
@@ -275,17 +280,12 @@ impl JobBody {
         let run = Run::of(job);
         Self {
             id: job.id.to_string(),
-            reason: None,
-            r#type: job.spec.kind.clone(),
-            name: job.spec.name().map(str::to_owned),
             state: job.state.as_str(),
-            priority: job.spec.priority,
             attempt: job.attempt,
-            max_attempts: job.spec.retry.max_attempts,
             failures: job.failures,
             worker_id: run.worker.map(|worker| worker.to_string()),
             worker_name: run.worker.and_then(|id| state.worker(id)?.capabilities.name()).map(str::to_owned),
-            worker_trusted: job.has_trusted_worker(),
+            worker_trusted: job.is_result_trusted(),
             check: CheckBody::of(state, job),
             check_of: job.spec.check_of().map(|of| of.job.to_string()),
             price: job.price().map(|price| price.to_string()),
@@ -293,12 +293,7 @@ impl JobBody {
             hourly_part: bill::hourly_part(job).map(|part| part.to_string()),
             shares: ShareBody::all(job),
             paid_for_ms: bill::paid_for_ms(state, job),
-            max_price_factor: job.spec.max_price_factor().map(json_format::fraction),
-            metered: job.spec.is_metered(),
-            prepaid: job.spec.prepaid_by().is_some(),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
-            max_price: job.spec.max_price.map(|price| price.to_string()),
-            price_escalation: job.spec.price_escalation.map(EscalationBody::of),
             lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
             runs: RunBody::all(job),
             submitted_at: json_format::time(job.submitted_at),
@@ -307,32 +302,12 @@ impl JobBody {
             started_at: run.started_at,
             finished_at: job.finished_at.map(json_format::time),
             next_attempt_at: next_attempt_at(job),
-            deadline: job.spec.deadline.map(json_format::time),
-            timeout_secs: job.spec.timeout_secs,
             disconnect_grace_secs: job.disconnect_grace_secs(),
             error: job.error.as_deref().map(ErrorBody::of),
-            input: InputBody::of(&job.spec.input),
             after: parent_ids(job),
-            files: inputs::attachments(&job.spec),
-            shared: inputs::shared(&job.spec),
-            save_every_secs: job.spec.save_every_secs(),
             saved: inputs::saved(job),
-            model: job.spec.model().map(|request| request.name.clone()),
             tokens: bill::TokensBody::of_job(job),
-            env: job.spec.env().cloned(),
-            secret_names: inputs::secret_names(&job.spec),
-            container: inputs::container(&job.spec),
-            resources: inputs::resources(&job.spec),
-            requirements: RequirementsBody::of(&job.spec),
-            policy: job.spec.policy.as_str(),
-            weights: job.spec.weights.map(WeightsBody::of),
-            input_of: job.spec.input_parent().map(|parent| parent.to_string()),
-            allow_failed_parents: job.spec.allows_failed_parents().then_some(true),
-            retry: RetryBody::of(&job.spec.retry, job.spec.is_exit_final()),
-            redundancy: job.spec.redundancy,
-            tags: job.spec.tags.clone(),
             client: client_name(state, job.source).map(str::to_owned),
-            client_address: job.spec.client_address.as_deref().map(str::to_owned),
             submitted_index: job.submitted_index,
             source: source(job.source),
             awaits_chain: job.state == JobState::Pending && job.awaits_chain,
@@ -341,6 +316,43 @@ impl JobBody {
             output_stored: is_output_stored(state, job),
             kept_by: "nodes",
             whole_uri: job.spec.input.uri.as_deref().map(|uri| (uri.to_owned(), job.source)),
+            ..Self::of_spec(&job.spec)
+        }
+    }
+
+    /// The fields that the job was submitted with.
+    fn of_spec(spec: &JobSpec) -> Self {
+        Self {
+            r#type: spec.kind.clone(),
+            name: spec.name().map(str::to_owned),
+            priority: spec.priority,
+            max_attempts: spec.retry.max_attempts,
+            max_price_factor: spec.max_price_factor().map(json_format::fraction),
+            metered: spec.is_metered(),
+            prepaid: spec.prepaid_by().is_some(),
+            max_price: spec.max_price.map(|price| price.to_string()),
+            price_escalation: spec.price_escalation.map(EscalationBody::of),
+            deadline: spec.deadline.map(json_format::time),
+            timeout_secs: spec.timeout_secs,
+            input: InputBody::of(&spec.input),
+            files: inputs::attachments(spec),
+            shared: inputs::shared(spec),
+            save_every_secs: spec.save_every_secs(),
+            model: spec.model().map(|request| request.name.clone()),
+            env: spec.env().cloned(),
+            secret_names: inputs::secret_names(spec),
+            container: inputs::container(spec),
+            resources: inputs::resources(spec),
+            requirements: RequirementsBody::of(spec),
+            policy: spec.policy.as_str(),
+            weights: spec.weights.map(WeightsBody::of),
+            input_of: spec.input_parent().map(|parent| parent.to_string()),
+            allow_failed_parents: spec.allows_failed_parents().then_some(true),
+            retry: RetryBody::of(&spec.retry, spec.is_exit_final()),
+            redundancy: spec.redundancy,
+            tags: spec.tags.clone(),
+            client_address: spec.client_address.as_deref().map(str::to_owned),
+            ..Self::default()
         }
     }
 

@@ -1,10 +1,10 @@
 //! The check of a job, as clients see it. Nothing here shows a held output or its digest.
 
 use ciro_domain::check::{Checking, Judge, LotReport};
-use ciro_domain::feature_level::MARKET;
-use ciro_domain::lots::{IDLE_MS, Lot, LotId};
+use ciro_domain::feature_level::{MARKET, Rule};
+use ciro_domain::lots::{IDLE_MS, Lot, LotId, STUCK_MS};
 use ciro_domain::matching::may_win;
-use ciro_domain::{Job, State};
+use ciro_domain::{Job, JobState, State};
 use ciro_submission::json_format::fraction;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 #[schema(as = Check)]
 pub struct CheckBody {
     /// no_result: there is nothing to check. held: a stranger's result waits for its lot. passed: that lot has passed.
-    /// trusted: a trusted worker ran the job. unchecked: the batch was not repeatable.
+    /// trusted: a trusted worker ran the job. unchecked: the batch was not repeatable, and the job has deliver_unchecked.
     #[schema(pattern = "^(no_result|held|passed|trusted|unchecked)$")]
     state: &'static str,
     /// The options. They are null in the history if the judge had `args`.
@@ -80,11 +80,15 @@ fn held_in<'a>(state: &'a State, job: &Job) -> Option<(LotId, &'a Lot)> {
     Some((id, state.lots().lot(id)?))
 }
 
+/// An unfinished check of the lot that holds the job's result: one that has a worker, if there is any.
+pub fn awaited_check<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
+    state.open_checks(held_in(state, job)?.1).min_by_key(|check| check.state == JobState::Pending).map(AsRef::as_ref)
+}
+
 /// The reason why a held result waits. `None` unless the job has one.
 pub fn awaited(state: &State, job: &Job) -> Option<String> {
     let (id, lot) = held_in(state, job)?;
-    let mut checks = lot.sample.iter().filter_map(|sampled| state.job(sampled.check?));
-    let next = match checks.find(|check| !check.state.is_final()) {
+    let next = match awaited_check(state, job) {
         Some(check) => {
             format!(
                 "{} of {} checks have passed, and check {} is {}",
@@ -98,7 +102,13 @@ pub fn awaited(state: &State, job: &Job) -> Option<String> {
             format!("a sample is checked when the lot is full, or the worker has been idle for {} s", IDLE_MS / 1_000)
         }
     };
-    let cancelled = if job.error.is_some() { "; the job was cancelled, but completes if the lot passes" } else { "" };
+    let ends = match state.follows(Rule::EarlyChecks) {
+        true => format!(", and ends if its check finds no worker for {} minutes", STUCK_MS / 60_000),
+        false => String::new(),
+    };
+    let cancelled =
+        job.error.as_ref().map(|_| format!("; the job was cancelled, but completes if the lot passes{ends}"));
+    let cancelled = cancelled.unwrap_or_default();
     Some(format!(
         "the result of worker {} is held in lot {id} with {} in all; {next}{cancelled}",
         lot.worker,
@@ -110,7 +120,10 @@ pub fn awaited(state: &State, job: &Job) -> Option<String> {
 pub fn note(state: &State, job: &Job) -> Option<String> {
     let checking = job.spec.checking();
     if let Some(of) = job.spec.check_of() {
-        return Some(format!("this job checks the result of job {} in lot {}", of.job, of.lot));
+        return Some(match job.spec.repeats_for() {
+            Some(_) => format!("this job repeats job {}, to show that its batch is repeatable", of.job),
+            None => format!("this job checks the result of job {} in lot {}", of.job, of.lot),
+        });
     }
     if let Some(LotReport { has_passed, results, sample, cost, .. }) = checking.and_then(|it| it.report.as_ref()) {
         return Some(match has_passed {
@@ -125,7 +138,8 @@ pub fn note(state: &State, job: &Job) -> Option<String> {
         let why = state.lots().place_new_stranger(checking.batch, state.holds_too_many_bytes()).err()?;
         return Some(format!("no further stranger gets jobs of this batch, because {why}"));
     }
-    job.has_trusted_worker().then(|| "the worker is trusted".to_owned())
+    let but = if job.rests_on_strangers() { ", but a stranger has made a checkpoint or a parent's output" } else { "" };
+    job.has_trusted_worker().then(|| format!("the worker is trusted{but}"))
 }
 
 /// Says why a job may wait although a new worker has free slots.

@@ -64,6 +64,10 @@ pub struct Explanation {
     /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, awaits_cheaper_worker, balance_low,
     /// in_auction, assigned, running, completed, failed, cancelled.
     reason: &'static str,
+    /// With the reason awaits_check: why that check waits, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    check_reason: Option<&'static str>,
     /// The reason as text.
     detail: String,
     /// With the reason awaits_jobs: up to 100 of the jobs that have not completed.
@@ -147,7 +151,15 @@ fn here(context: &Context, id: JobId) -> Result<Explanation, Problem> {
         // The job may have moved to the archive.
         None => context.client.load_archived_blocking(id)?.as_ref().and_then(look),
     };
-    Ok(explain(&glance.ok_or_else(|| unknown(id))?, context))
+    let mut explanation = explain(&glance.ok_or_else(|| unknown(id))?, context);
+    let check =
+        |state: &State| JobView::of(state, chain.as_ref(), checks::awaited_check(state, state.job(id)?)?.id, now);
+    if let Some(check) = context.client.read(check).filter(|check| lacks_worker(check.job.phase(now))) {
+        let Explanation { reason, detail, .. } = explain(&JobView { trust_note: None, ..check }, context);
+        let _ = write!(explanation.detail, "; the check waits with the reason {reason}: {detail}");
+        explanation.check_reason = Some(reason);
+    }
+    Ok(explanation)
 }
 
 /// The parts of the state that an answer needs.
@@ -172,6 +184,7 @@ struct JobView {
     /// See [`checks::awaited`] and [`checks::note`].
     awaited_check: Option<String>,
     trust_note: Option<String>,
+    places: ciro_domain::lots::Places,
     applied: u64,
     now: Timestamp,
 }
@@ -199,6 +212,7 @@ impl JobView {
             check: CheckBody::of(state, &job),
             awaited_check: checks::awaited(state, &job),
             trust_note: checks::note(state, &job),
+            places: state.places(),
             applied: state.applied(),
             job,
             now,
@@ -211,7 +225,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let (pending, wanting) = (lacks_worker(job.phase(*now)), job.needs_run());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
-    let crowd = Candidates::of(job, &glance.workers, &context.heartbeats, live);
+    let crowd = Candidates::of(job, &glance.workers, &context.heartbeats, &glance.places, live);
     let unjudged = if wanting && !leads { candidates::unjudged(job) } else { vec![] };
     let heard = bids::heard(context, job).filter(|_| pending && leads);
     let (reason, mut detail) = why_pending(glance, &crowd, heard.as_ref()).unwrap_or_else(|| why(job));
@@ -232,6 +246,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         state: job.state.as_str(),
         attempt: job.attempt,
         reason,
+        check_reason: None,
         detail,
         awaited_jobs: glance.awaited.iter().flat_map(|awaited| awaited.listed.clone()).collect(),
         queue_position: place.map(|place| place.ahead),

@@ -123,8 +123,10 @@ impl Filter {
 
     pub(super) fn takes(&self, job: &Job) -> bool {
         let exit_code = || job.error.as_ref()?.exit_code()?.try_into().ok();
+        // A check has the name of its job, because the program can read it.
+        let is_wanted_by_name = self.only_checks || job.spec.check_of().is_none();
         self.may_take(job.id, job.state)
-            && self.name.as_deref().is_none_or(|name| job.spec.name() == Some(name))
+            && self.name.as_deref().is_none_or(|name| job.spec.name() == Some(name) && is_wanted_by_name)
             && self.search.as_ref().is_none_or(|(text, id)| finds(job, text) || id.is_some_and(|id| id.is_in(job.id)))
             && self.error.as_ref().is_none_or(|code| job.error.as_ref().is_some_and(|error| error.code == *code))
             && self.exit_code.is_none_or(|code| exit_code() == Some(code))
@@ -189,7 +191,8 @@ fn is_of_client(job: &Job, client: &str) -> bool {
 
 /// Whether a worker runs the job, or ran it last.
 fn runs_on(job: &Job, worker: WorkerId) -> bool {
-    worker_of(job) == Some(worker) || job.spec.redundancy > 1 && job.has_worker(worker)
+    let has_saved = job.paid_runs().iter().any(|paid| paid.run.award.worker == worker);
+    worker_of(job) == Some(worker) || has_saved || job.spec.redundancy > 1 && job.has_worker(worker)
 }
 
 #[cfg(test)]

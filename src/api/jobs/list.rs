@@ -49,7 +49,8 @@ fn page(view: &State, context: &Context, too_low: &TooLow, request: &Request) ->
     let (mut jobs, next_cursor) = page.finish();
 
     for body in &mut jobs {
-        body.reason = body.id.parse().ok().and_then(|id| reasons.of(view.job(id)?));
+        let job = body.id.parse().ok().and_then(|id| view.job(id));
+        (body.reason, body.check_reason) = job.map_or((None, None), |job| (reasons.of(job), reasons.of_check(job)));
     }
     Ok(JobList { jobs, next_cursor, applied_index: view.applied() })
 }

@@ -103,7 +103,7 @@ pub(super) struct Graph<'a> {
 impl<'a> Graph<'a> {
     pub fn of(state: &'a State, scope: Scope) -> Self {
         let mut children: BTreeMap<JobId, Vec<&Job>> = BTreeMap::new();
-        for job in state.jobs_after(None).filter(|job| scope.finds(job.source)) {
+        for job in state.jobs_after(None).filter(|job| scope.finds(job.source) && job.spec.check_of().is_none()) {
             job.spec.parents().iter().for_each(|parent| children.entry(*parent).or_default().push(job));
         }
         Self { state, scope, children }

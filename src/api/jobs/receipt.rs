@@ -92,6 +92,10 @@ struct Receipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     metered: Option<Metered>,
+    /// Present if a stranger has made a checkpoint of the job or a parent's output, although its own worker is trusted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    rests_on_strangers: Option<bool>,
     /// Only if a run has `used_ms`: the time that its whole bid would pay for.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -223,6 +227,7 @@ impl Receipt {
             resources: inputs::resources(&job.spec),
             check: CheckBody::of(state, job),
             metered: Metered::of(job, &bill),
+            rests_on_strangers: (job.has_trusted_worker() && job.rests_on_strangers()).then_some(true),
             timeout_secs: has_times_in_runs(job, &bill).then_some(job.spec.timeout_secs),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::json_format;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(as = Requirements)]
 pub struct RequirementsBody {
     min_cpu_cores: u32,

@@ -1,6 +1,7 @@
 //! `POST /jobs/{id}/rerun`: submits a completed job again, for other workers than those whose result counts.
 //!
-//! The new job's id follows from the old one's, so a repeated request makes no second job.
+//! The new job's id follows from the old one's, so a repeated request makes no second job. A parent that has been
+//! submitted again in this way is replaced by its new job, so a caller submits parents first.
 
 use ciro_domain::command::Submit;
 use ciro_domain::extension::JobExtension;
@@ -39,6 +40,10 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
     api.client().wait_linearizable(api.limits().read_deadline).await?;
     let level = api.client().read(State::level);
     let mut submit = read_result(&api, old, |state, job, _| submission(state, job, tag, level)).await??;
+    api.client().read(|state| {
+        let exists = |id: &JobId| state.job(*id).is_some() || state.remembers(*id);
+        submit.spec.replace_parents(|parent| Some(id_of_rerun(parent)).filter(exists).unwrap_or(parent));
+    });
     if caller.needs_trusted_workers(&api) {
         submit.spec.require_trusted();
     }
@@ -50,6 +55,10 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
     let is_new = created(commit(&api, vec![Command::Submit(submit.into())]).await?.remove(0))?;
     let body = read_job(&api, id, JobBody::of).await?.for_caller(caller);
     respond::created_or_ok(is_new, &format!("/jobs/{id}"), &body)
+}
+
+fn id_of_rerun(job: JobId) -> JobId {
+    JobId::from_key("rerun", &job.to_string())
 }
 
 fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit, Problem> {
@@ -68,7 +77,7 @@ fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit,
     } else if !choice.only.is_empty() && choice.only.iter().all(|worker| choice.except.contains(worker)) {
         "it names no other worker"
     } else {
-        let id = JobId::from_key("rerun", &job.id.to_string());
+        let id = id_of_rerun(job.id);
         let payload = is_inline.then(|| payload.unwrap_or_default());
         return Ok(Submit { id, spec, payload, fingerprint: Digest::of(&id.0), source: job.source });
     };

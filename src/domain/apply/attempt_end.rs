@@ -80,10 +80,13 @@ impl Applier<'_> {
         let has_fallback = uses == Uses::StrangersAttempt && self.has_trusted_fallback(self.job(id)?);
         let record = |job: &mut Job| record_end(job, uses, error.clone(), has_fallback);
         match next {
-            Next::Retry { cause, delay_ms } => self.transition(id, Some(attempt), cause, |job| {
-                record(job);
-                give_up(job, attempt, now.after_ms(delay_ms));
-            }),
+            Next::Retry { cause, delay_ms } => {
+                let reply = self.transition(id, Some(attempt), cause, |job| {
+                    record(job);
+                    give_up(job, attempt, now.after_ms(delay_ms));
+                });
+                (uses == Uses::StrangersAttempt).then(|| self.fail_if_uncheckable(id)).flatten().unwrap_or(reply)
+            }
             Next::EarlierCheckpoint => self.transition(id, Some(attempt), Cause::Retry, |job| {
                 record(job);
                 job.spec.change_saving(|it| it.checkpoints.last_mut().into_iter().for_each(|it| it.is_suspect = true));

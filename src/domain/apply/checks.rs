@@ -1,41 +1,25 @@
-//! A lot from its close to its end: the sample, its checks, and the delivery or rejection of the results.
+//! A lot from its close to its [end](super::lot_ends): the sample and its checks.
 //!
 //! The first check runs alone, so a worker that is always wrong costs two checks. The others follow together. A check
-//! that contradicts its result is repeated, one at a time.
+//! that contradicts its result is repeated, one at a time. A check that times out is repeated with twice the time.
 //!
 //! Invariants
 //!
 //! * A closed lot has an unfinished check, and the end of each check moves the lot on. So no leader has to.
-//! * A lot is removed before its remaining checks are cancelled, so their ends change nothing.
 
 use std::sync::Arc;
 
-use super::lots::count_waste;
-use super::{Applier, give_up};
-use crate::check::{CheckOf, LotReport, NO_VERDICT, verdict};
+use super::Applier;
+use super::lot_ends::LotEnd;
+use crate::check::{CheckOf, NO_VERDICT, verdict};
 use crate::command::{Complete, Fail, Rejection, Reply, Submit};
-use crate::files::FileRef;
+use crate::feature_level::Rule;
 use crate::ids::{Digest, JobId, Price, WorkerId};
-use crate::job::{Cause, Job, JobError, JobState, Outcome};
-use crate::lots::{Finding, Lot, LotId, Sampled};
-use crate::reputation::{Fact, HOUR_MS};
+use crate::job::{Cause, Job, JobError, JobSpec, JobState, Outcome, TIMEOUT_MAX_SECS};
+use crate::lots::{Finding, Lot, LotId, STUCK_MS, Sampled};
+use crate::reputation::HOUR_MS;
 
 type Step = Result<(), Rejection>;
-
-/// How a lot ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LotEnd {
-    Passed,
-    /// The batch is not repeatable.
-    Unchecked,
-    /// Two checks contradict the result of `job`.
-    Wrong {
-        job: JobId,
-        is_first: bool,
-    },
-    /// This check has no result. A junk output can make a judge crash, so the lot does not count.
-    Unconfirmed(JobId),
-}
 
 impl Applier<'_> {
     pub(super) fn close_lot(&mut self, id: LotId, seed: Digest) -> Step {
@@ -49,7 +33,7 @@ impl Applier<'_> {
         }
         let size = batch.check.sample_size() as usize;
         let spare = usize::try_from(batch.budget_left().min(self.payable_results(id))).unwrap_or(usize::MAX);
-        let sample = draw(self.state.held_in(id).collect(), seed, size, spare);
+        let sample = draw(self.state.held_in(id).collect(), seed, size, spare, self.state.follows(Rule::EarlyChecks));
         self.reserve_checks(id, u32::try_from(sample.len().saturating_sub(size)).unwrap_or(0))?;
         self.fund_sample(id, sample.len());
         self.seal_lot(id)?;
@@ -64,16 +48,80 @@ impl Applier<'_> {
     fn start_check(&mut self, lot: LotId, place: usize, repeats: Option<WorkerId>) -> Step {
         let Lot { sample, seed, .. } = &**self.lot(lot)?;
         let job = self.job(sample[place].job)?;
-        let claimed = job.held_result().map(output_of);
+        let claimed = job.held_result().map(Outcome::file);
         let spec = job.spec.for_check(CheckOf { job: job.id, lot, claimed, repeats });
         let name = [&seed.0[..], &job.id.0, &lot.to_be_bytes(), &[u8::from(repeats.is_some())]];
-        let fingerprint = Digest::of(&name.concat());
-        let random = std::array::from_fn(|at| fingerprint.0[at]);
-        let id = JobId(uuid::Builder::from_unix_timestamp_millis(self.state.now.0, &random).into_uuid().into_bytes());
-        let payload = self.state.payload(job.id).map(|bytes| bytes.to_vec());
-        self.insert_job(&Submit { id, spec, payload, fingerprint, source: job.source });
+        let id = self.submit_check(job.id, spec, Digest::of(&name.concat()))?;
         self.change_lot(lot, |lot| lot.sample[place].check = Some(id));
         Ok(())
+    }
+
+    /// Adds a check of a job, whose id follows from the time and the fingerprint.
+    pub(super) fn submit_check(&mut self, job: JobId, spec: JobSpec, fingerprint: Digest) -> Result<JobId, Rejection> {
+        let random = std::array::from_fn(|at| fingerprint.0[at]);
+        let id = JobId(uuid::Builder::from_unix_timestamp_millis(self.state.now.0, &random).into_uuid().into_bytes());
+        let payload = self.state.payload(job).map(|bytes| bytes.to_vec());
+        self.insert_job(&Submit { id, spec, payload, fingerprint, source: self.job(job)?.source });
+        Ok(id)
+    }
+
+    /// Repeats a check without a result once, if it has timed out: its worker may only be slower than the stranger.
+    fn on_check_failed(&mut self, check: &Job, id: LotId, place: usize) -> Step {
+        let job = self.job(self.lot(id)?.sample[place].job)?;
+        let has_timed_out = check.error.as_ref().is_some_and(|error| error.code == "timeout");
+        let timeout_secs = job.spec.timeout_secs.saturating_mul(2).min(TIMEOUT_MAX_SECS);
+        let is_repeated =
+            self.state.follows(Rule::EarlyChecks) && has_timed_out && check.spec.timeout_secs < timeout_secs;
+        let (Some(of), owed) = (check.spec.check_of().filter(|_| is_repeated), check.total_owed().unwrap_or_default())
+        else {
+            return self.end_lot(id, LotEnd::Unconfirmed(check.id));
+        };
+        let spec = JobSpec { timeout_secs, ..job.spec.for_check(*of) };
+        if !self.refill_fund(id, owed) {
+            return self.end_lot(id, LotEnd::Unconfirmed(check.id));
+        }
+        let again = self.submit_check(of.job, spec, Digest::of(&check.fingerprint.0))?;
+        self.change_lot(id, |lot| {
+            (lot.checks, lot.cost) = (lot.checks + u32::from(owed.0 > 0), lot.cost.plus(owed));
+            lot.sample[place].check = Some(again);
+        });
+        Ok(())
+    }
+
+    /// Ends the held jobs that only wait for checks which find no worker. Other results take their places in the sample.
+    pub(super) fn abandon_held_jobs(&mut self, id: LotId) -> Step {
+        let (jobs, lot) = (self.state.abandoned_in(id, self.state.now), Arc::clone(self.lot(id)?));
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let (dropped, mut sample): (Vec<Sampled>, Vec<Sampled>) =
+            lot.sample.iter().partition(|it| it.finding != Finding::Right && jobs.contains(&it.job));
+        let detail =
+            format!("the deadline has passed, and the result's check has found no worker for {} s", STUCK_MS / 1_000);
+        for &job in &jobs {
+            self.give_up_result(
+                job,
+                Cause::DeadlinePassed,
+                JobError { code: "deadline_exceeded".to_owned(), detail: detail.clone() },
+            )?;
+        }
+        // A doubt must not vanish with its job.
+        let doubted = dropped.iter().find(|it| it.finding != Finding::Unknown).and_then(|it| it.check);
+        if doubted.is_some() || self.state.held_in(id).next().is_none() {
+            return self.end_lot(id, doubted.map_or(LotEnd::Unchecked, LotEnd::Unconfirmed));
+        }
+        let others = self.state.held_in(id).filter(|job| sample.iter().all(|it| it.job != job.id)).collect();
+        sample.extend(draw(others, lot.seed, dropped.len(), 0, false));
+        self.change_lot(id, |lot| lot.sample = sample);
+        for check in dropped.iter().filter_map(|it| it.check) {
+            drop(self.interrupt(
+                check,
+                JobState::Cancelled,
+                Cause::Cancelled,
+                JobError { code: "cancelled".to_owned(), detail: "its job has ended".to_owned() },
+            ));
+        }
+        self.advance_lot(id)
     }
 
     /// Continues with the batch of a checked job that has ended, or with the lot of a check.
@@ -81,6 +129,8 @@ impl Applier<'_> {
         let Some(job) = self.state.job(id) else { return Ok(()) };
         if let Some(checking) = job.spec.checking() {
             self.forget_batch_if_over(checking.batch);
+        } else if let Some(batch) = job.spec.repeats_for() {
+            self.on_repeat_ended(&Arc::clone(job), batch);
         } else if let Some(of) = job.spec.check_of() {
             self.on_check_ended(&Arc::clone(job), of.lot)?;
         }
@@ -110,15 +160,17 @@ impl Applier<'_> {
         let Some(place) = lot.sample.iter().position(|it| it.check == Some(check.id)) else { return Ok(()) };
         let Sampled { job, finding, .. } = lot.sample[place];
         let batch = lot.batch;
-        let Some(outcome) = &check.outcome else { return self.end_lot(id, LotEnd::Unconfirmed(check.id)) };
+        let Some(outcome) = &check.outcome else { return self.on_check_failed(check, id, place) };
+        let active_at = if self.state.follows(Rule::EarlyChecks) { self.state.now } else { lot.active_at };
         self.change_lot(id, |lot| {
+            lot.active_at = active_at;
             lot.checks += 1;
             lot.cost = Price(lot.cost.0.saturating_add(check.total_owed().unwrap_or_default().0));
             lot.checkers.insert(outcome.worker);
         });
         let confirms = match check.spec.is_judge() {
             true => self.state.output(check.id).and_then(|output| verdict(output)) == Some(true),
-            false => self.job(job)?.held_result().map(output_of) == Some(output_of(outcome)),
+            false => self.job(job)?.held_result().map(Outcome::file) == Some(outcome.file()),
         };
         let finding = match finding {
             Finding::Repeating { output } if !check.spec.is_judge() && output != outcome.output_sha256 => {
@@ -153,125 +205,25 @@ impl Applier<'_> {
         }
         Ok(())
     }
-
-    fn end_lot(&mut self, id: LotId, end: LotEnd) -> Step {
-        let jobs: Vec<JobId> = self.state.held_in(id).map(|job| job.id).collect();
-        let lot = self.remove_lot(id, end, jobs.len() as u64)?;
-        for check in lot.sample.iter().filter_map(|sampled| sampled.check) {
-            // This fails for the checks that have ended.
-            drop(self.cancel(check, "its lot has ended"));
-        }
-        match end {
-            LotEnd::Passed | LotEnd::Unchecked => {
-                for &job in &jobs {
-                    self.deliver_result(job, lot.report(job, jobs.len(), end == LotEnd::Passed))?;
-                }
-            }
-            LotEnd::Wrong { job, is_first } => {
-                self.rate(lot.worker, job, Fact::WrongResult);
-                self.reject_lot(&lot, &jobs, is_first, &format!("its result for job {job} is wrong"))?;
-            }
-            LotEnd::Unconfirmed(check) => {
-                self.reject_lot(&lot, &jobs, jobs.len() == 1, &format!("check {check} did not complete"))?;
-            }
-        }
-        self.forget_batch_if_over(lot.batch);
-        Ok(())
-    }
-
-    /// Removes a lot, returns its unused checks to the budget, and counts it.
-    fn remove_lot(&mut self, id: LotId, end: LotEnd, results: u64) -> Result<Arc<Lot>, Rejection> {
-        self.seal_lot(id)?;
-        let lot = Arc::clone(self.lot(id)?);
-        self.state.lots.lots.remove(&id);
-        self.set_fund(id, None);
-        self.change_batch(lot.batch, |batch| {
-            batch.lots -= 1;
-            batch.used = batch.used.saturating_sub(lot.reserved.into()) + u64::from(lot.checks);
-        });
-        let totals = &mut self.state.lots.totals;
-        totals.checks += u64::from(lot.checks);
-        totals.cost = Price(totals.cost.0.saturating_add(lot.cost.0));
-        let ended = match end {
-            LotEnd::Passed => &mut totals.passed,
-            LotEnd::Unchecked => &mut totals.unchecked,
-            LotEnd::Wrong { .. } | LotEnd::Unconfirmed(_) => &mut totals.rejected,
-        };
-        ended.lots += u64::from(results > 0);
-        ended.results += results;
-        Ok(lot)
-    }
-
-    fn deliver_result(&mut self, id: JobId, report: LotReport) -> Step {
-        let job = self.job(id)?;
-        let Some((run, outcome)) = job.runs.first().zip(job.held_result().cloned()) else { return Ok(()) };
-        let key = job.output_key(outcome.output_sha256);
-        let source = job.source;
-        if report.has_passed {
-            self.rate(outcome.worker, id, self.fact_of_accepted(id, run));
-        }
-        match self.state.ballots.get(&(id, key.sha256)).cloned() {
-            Some(output) => drop(self.state.outputs.insert(id, output)),
-            None => self.deliver_held_file(key, source),
-        }
-        self.meter(id, outcome.duration_ms)?;
-        self.finish(id, Some(outcome.attempt), JobState::Completed, Cause::Completed, |job| {
-            job.runs.iter_mut().for_each(|run| run.voting = None);
-            job.error = None;
-            job.outcome = Some(outcome);
-            job.spec.change_checking(|checking| checking.report = Some(report));
-        })?;
-        self.drop_held_file(key);
-        Ok(())
-    }
-
-    /// `is_junk`: the first check failed, so strangers may try again. After a later one they may not: offered to
-    /// strangers again and again, the jobs would end with the lot that got through.
-    fn reject_lot(&mut self, lot: &Lot, jobs: &[JobId], is_junk: bool, why: &str) -> Step {
-        self.change_batch(lot.batch, |batch| _ = batch.excluded.insert(lot.worker));
-        self.change_worker(lot.worker, |worker| {
-            worker.completed = worker.completed.saturating_sub(jobs.len() as u64);
-            worker.failed = worker.failed.saturating_add(jobs.len() as u64);
-        });
-        let detail = format!("the results of worker {} do not count: {why}", lot.worker);
-        let error = JobError { code: "result_rejected".to_owned(), detail };
-        jobs.iter().try_for_each(|job| self.reject_result(*job, is_junk, &error))
-    }
-
-    fn reject_result(&mut self, id: JobId, is_junk: bool, error: &JobError) -> Step {
-        let job = self.job(id)?;
-        let Some(&Outcome { attempt, worker, output_sha256, .. }) = job.held_result() else { return Ok(()) };
-        let key = job.output_key(output_sha256);
-        let has_fallback = self.has_trusted_fallback(job);
-        // A held job has an error only if it was cancelled.
-        let cancelled = job.error.clone();
-        let now = self.state.now;
-        self.drop_voted_outputs(id);
-        self.transition(id, Some(attempt), Cause::Rejected, |job| {
-            job.error = Some(error.clone().into());
-            job.spec.change_checking(|checking| {
-                checking.rejected.push(worker);
-                checking.needs_trusted |= !is_junk;
-                count_waste(checking, has_fallback);
-            });
-            give_up(job, attempt, now);
-        })?;
-        self.drop_held_file(key);
-        cancelled.map_or(Ok(()), |cancelled| self.cancel(id, &cancelled.detail).map(drop))
-    }
 }
 
-/// Draws `size` of the jobs. Up to `spare` more are added that each cost over 1/`size` of the lot, since a cheat would
-/// gain most on those.
-fn draw(mut jobs: Vec<&Arc<Job>>, seed: Digest, size: usize, spare: usize) -> Vec<Sampled> {
+/// Draws `size` of the jobs. Up to `spare` more are added that each have over 1/`size` of the lot's price or, `by_input`,
+/// of its inputs, since a cheat would gain most on those.
+fn draw(mut jobs: Vec<&Arc<Job>>, seed: Digest, size: usize, spare: usize, by_input: bool) -> Vec<Sampled> {
     let price = |job: &Job| job.price().unwrap_or_default().0;
-    let share = jobs.iter().map(|job| price(job)).fold(0, u128::saturating_add) / size as u128;
+    let bytes = |job: &Job| if by_input { own_bytes(job) } else { 0 };
+    let share =
+        |of: &dyn Fn(&Job) -> u128| jobs.iter().map(|job| of(job)).fold(0, u128::saturating_add) / size.max(1) as u128;
+    let (price_share, bytes_share) = (share(&price), share(&bytes));
     jobs.sort_by_cached_key(|job| *blake3::keyed_hash(&seed.0, &job.id.0).as_bytes());
     let (drawn, others) = jobs.split_at(size.min(jobs.len()));
-    let expensive = others.iter().filter(|job| price(job) > share).take(spare);
-    drawn.iter().chain(expensive).map(|job| Sampled { job: job.id, check: None, finding: Finding::Unknown }).collect()
+    let heavy = others.iter().filter(|job| price(job) > price_share || bytes(job) > bytes_share).take(spare);
+    drawn.iter().chain(heavy).map(|job| Sampled { job: job.id, check: None, finding: Finding::Unknown }).collect()
 }
 
-fn output_of(outcome: &Outcome) -> FileRef {
-    FileRef { sha256: outcome.output_sha256, size: outcome.output_size }
+/// The size of a job's input and files, without those that all jobs of its batch share.
+fn own_bytes(job: &Job) -> u128 {
+    let outputs = job.spec.output_attachments().map(|(_, output)| output.file.size);
+    let files = job.spec.attachments().iter().map(|attachment| attachment.file.size).chain(outputs);
+    files.chain([job.spec.input.size]).map(u128::from).sum()
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply, Submit};
 use crate::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
+use crate::extension::JobExtension;
 use crate::feature_level::MARKET;
 use crate::files::{FileKey, Kind, Owner};
 use crate::ids::JobId;
@@ -57,13 +58,18 @@ impl Applier<'_> {
     }
 
     pub(super) fn child(&mut self, command: &ChildCommand) -> Reply {
-        let (ChildCommand::Release { job: id, .. } | ChildCommand::Fail { job: id, .. }) = *command;
+        let (ChildCommand::Release { job: id, .. }
+        | ChildCommand::ReleaseUntrusted { job: id, .. }
+        | ChildCommand::Fail { job: id, .. }) = *command;
         let child = self.job(id)?;
         if child.state != JobState::Pending || !child.spec.awaits_parents() {
             return Ok(Applied::Unchanged);
         }
         match *command {
-            ChildCommand::Release { ref outputs, .. } => self.release(id, outputs),
+            ChildCommand::Release { ref outputs, .. } => self.release(id, outputs, None),
+            ChildCommand::ReleaseUntrusted { ref outputs, .. } => {
+                self.release(id, outputs, Some(JobExtension::UntrustedInputs))
+            }
             // The parent was retried after the leader had looked at it.
             ChildCommand::Fail { parent, state, .. } if self.job(parent).is_ok_and(|it| Some(it.state) != state) => {
                 Ok(Applied::Unchanged)
@@ -84,7 +90,7 @@ impl Applier<'_> {
         }
     }
 
-    fn release(&mut self, id: JobId, outputs: &[ParentOutput]) -> Reply {
+    fn release(&mut self, id: JobId, outputs: &[ParentOutput], mark: Option<JobExtension>) -> Reply {
         let child = self.job(id)?;
         let blocks = |parent: &Job| !parent.state.is_final() || child.spec.fails_with(parent.id, Some(parent.state));
         let is_open = |parent: &JobId| self.job(*parent).is_ok_and(blocks);
@@ -111,6 +117,7 @@ impl Applier<'_> {
         let now = self.state.now;
         self.change(id, |job| {
             job.spec.release(outputs);
+            mark.into_iter().for_each(|mark| job.spec.set_extension(mark));
             (job.queued_at, job.next_attempt_at, job.error) = (now, now, None);
         })
     }

@@ -213,7 +213,7 @@ impl Applier<'_> {
         let lease_until = now.after_ms(lease_ms);
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
         let (is_trusted, address) = (known.standing.is_trusted, known.capabilities.payout_address);
-        let token_prices = known.capabilities.token_prices(&job.spec);
+        let (token_prices, level) = (known.capabilities.token_prices(&job.spec), self.state.level);
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
         self.note_shortage(id, None);
@@ -228,7 +228,7 @@ impl Applier<'_> {
                 job.change_tokens(attempt, |it| it.prices = token_prices);
             }
             if is_trusted {
-                job.set_trusted(attempt, true);
+                job.set_trusted(attempt, true, level);
             }
             job.state = job.state_of_runs();
         })
@@ -361,6 +361,7 @@ impl Applier<'_> {
         if !kept {
             self.state.outputs.insert(id, Arc::from(complete.output.as_slice()));
         }
+        self.repeat_if_needed(id, &outcome)?;
         self.meter(id, complete.duration_ms)?;
         let reply = self.finish(id, Some(complete.attempt), JobState::Completed, Cause::Completed, |job| {
             start(job, complete.attempt, now);

@@ -116,6 +116,16 @@ impl Applier<'_> {
         }
     }
 
+    /// Puts back what a check without a finding has cost. False if the balance does not have that.
+    pub(super) fn refill_fund(&mut self, lot: LotId, amount: Price) -> bool {
+        let Some(&fund) = self.state.ledger.funds.get(&lot) else { return true };
+        let is_payable = amount <= self.state.spendable(fund.client);
+        if is_payable {
+            self.set_fund(lot, Some(Fund { amount: fund.amount.plus(amount), ..fund }));
+        }
+        is_payable
+    }
+
     pub(super) fn set_fund(&mut self, lot: LotId, fund: Option<Fund>) {
         if let Some(was) = self.state.ledger.funds.remove(&lot) {
             self.change_totals(was.client, |totals| totals.for_checks.0 -= was.amount.0.min(totals.for_checks.0));

@@ -5,12 +5,15 @@
 use std::sync::Arc;
 
 use super::Applier;
+use crate::attempt_end::End;
 use crate::check::{CheckOf, Checking, NOT_REPEATABLE};
 use crate::command::{Applied, Rejection, Reply};
 use crate::extension::JobExtension;
+use crate::feature_level::Rule;
 use crate::files::FileRef;
 use crate::ids::{Digest, JobId, WorkerId};
 use crate::job::{Cause, Job, JobError, JobSpec, JobState, Outcome};
+use crate::lots::trials::Trials;
 use crate::lots::{Batch, BatchId, Lot, LotCommand, LotId, batch_id};
 use crate::matching::{may_win, obstacles};
 use crate::run::Vote;
@@ -18,12 +21,17 @@ use crate::run::Vote;
 /// Attempts that strangers may waste before a job goes to trusted workers.
 const WASTED_MAX: u32 = 2;
 
+const NOT_REPEATABLE_DETAIL: &str = "two trusted runs of a job of this batch gave different outputs, so results cannot \
+    be compared. Take times and unseeded random numbers out of the output, name a judge with --check-with, or use --trusted";
+
 impl Applier<'_> {
     pub(super) fn lot_command(&mut self, command: &LotCommand) -> Reply {
         match *command {
             LotCommand::Seal(lot) => self.seal_lot(lot)?,
             LotCommand::Close { lot, seed } => self.close_lot(lot, seed)?,
             LotCommand::StopJob(job) => return self.stop_job(job),
+            LotCommand::Split(lot) => self.split_lot(lot)?,
+            LotCommand::Abandon(lot) => self.abandon_held_jobs(lot)?,
         }
         Ok(Applied::Lots)
     }
@@ -32,20 +40,21 @@ impl Applier<'_> {
     pub(super) fn ensure_checkable(&self, id: JobId, spec: &JobSpec) -> Result<(), Rejection> {
         let Some(check) = spec.check() else { return Ok(()) };
         if check.needs_trusted_runs() {
-            self.ensure_trusted_fits(spec)?;
+            self.ensure_trusted_fits(spec.clone())?;
         }
         if check.judge.is_some() {
             let claimed = Some(FileRef { sha256: Digest::default(), size: 0 });
-            self.ensure_trusted_fits(&spec.for_check(CheckOf { job: id, lot: 0, claimed, repeats: None }))?;
+            self.ensure_trusted_fits(spec.for_check(CheckOf { job: id, lot: 0, claimed, repeats: None }))?;
         }
         Ok(())
     }
 
-    fn ensure_trusted_fits(&self, spec: &JobSpec) -> Result<(), Rejection> {
-        if self.state.trusted_workers().any(|worker| may_win(spec, worker, None)) {
+    fn ensure_trusted_fits(&self, mut spec: JobSpec) -> Result<(), Rejection> {
+        spec.set_backed(self.state.vault().id().is_some());
+        if self.state.trusted_workers().any(|worker| may_win(&spec, worker, None)) {
             return Ok(());
         }
-        let unmet = self.state.trusted_workers().map(|worker| obstacles(spec, worker, None));
+        let unmet = self.state.trusted_workers().map(|worker| obstacles(&spec, worker, None));
         let why = match unmet.min_by_key(Vec::len).unwrap_or_default().first() {
             Some(lack) => format!("no trusted worker meets {lack}"),
             None => "no trusted worker is registered".to_owned(),
@@ -57,10 +66,19 @@ impl Applier<'_> {
     pub(super) fn join_batch(&mut self, id: JobId) -> Result<(), Rejection> {
         let job = self.job(id)?;
         let Some(check) = job.spec.check() else { return Ok(()) };
-        let batch = batch_id(job.source, &job.spec);
-        let checking = job.spec.checking().cloned().unwrap_or(Checking { batch, ..Checking::default() });
+        let has_trials = self.state.follows(Rule::EarlyChecks);
+        let batch = batch_id(job.source, &job.spec, has_trials);
+        let mut checking = Checking { batch, ..job.spec.checking().cloned().unwrap_or_default() };
+        if has_trials && !self.has_trusted_fallback(job) {
+            (checking.wasted, checking.needs_trusted) = (0, false);
+        }
         if !self.state.lots.batches.contains(&batch) {
-            let new = Batch { check: check.clone(), ..Batch::default() };
+            let (new, trials) =
+                (Batch { check: check.clone(), ..Batch::default() }, Trials::new(check.judge.is_some()));
+            if has_trials {
+                self.state.lots.trials.insert(batch, Arc::new(trials));
+                self.touched.trials.insert(batch);
+            }
             self.state.lots.batches.insert(batch, Arc::new(new));
         }
         self.change_batch(batch, |batch| batch.jobs += 1);
@@ -72,6 +90,7 @@ impl Applier<'_> {
         if !has_lots && self.state.index.lots.jobs_of(id).next().is_none() {
             self.state.lots.batches.remove(&id);
             self.touched.batches.insert(id);
+            self.forget_trials(id);
         }
     }
 
@@ -88,6 +107,10 @@ impl Applier<'_> {
             return Ok(None);
         }
         let filling = self.state.lots.batch(batch).and_then(|batch| batch.filling.get(&worker).copied());
+        let is_trial = filling.is_none() && self.state.lots.is_trial_next(batch, worker) == Ok(true);
+        if filling.is_none() {
+            self.change_trials(batch, |trials| trials.note_opened_lot(worker));
+        }
         let id = filling.unwrap_or_else(|| self.open_lot(batch, worker));
         let now = self.state.now;
         self.reserve_checks(id, reserved)?;
@@ -96,22 +119,56 @@ impl Applier<'_> {
             lot.active_at = now;
         });
         self.fund_checks(job, id);
-        if self.lot(id)?.awards >= lot_max {
+        if is_trial || self.lot(id)?.awards >= lot_max {
             self.seal_lot(id)?;
         }
         Ok(Some(id))
     }
 
     fn open_lot(&mut self, batch: BatchId, worker: WorkerId) -> LotId {
+        let id = self.add_lot(batch, worker);
+        self.change_batch(batch, |batch| _ = batch.filling.insert(worker, id));
+        id
+    }
+
+    /// Adds a lot that takes no jobs.
+    fn add_lot(&mut self, batch: BatchId, worker: WorkerId) -> LotId {
         let lots = &mut self.state.lots;
         lots.totals.opened += 1;
         let id = lots.totals.opened;
         lots.lots.insert(id, Arc::new(Lot { batch, worker, opened_at: self.state.now, ..Lot::default() }));
-        self.change_batch(batch, |batch| {
-            batch.lots += 1;
-            batch.filling.insert(worker, id);
-        });
+        self.change_batch(batch, |batch| batch.lots += 1);
         id
+    }
+
+    /// Moves the runs of a lot into one of their own, whose sample is drawn when they have ended. If the client cannot pay
+    /// for that sample, the jobs go to other workers instead.
+    fn split_lot(&mut self, id: LotId) -> Result<(), Rejection> {
+        let lot = Arc::clone(self.lot(id)?);
+        let runs: Vec<(JobId, u32)> = self.state.running_in(id).map(|job| (job.id, job.runs[0].attempt)).collect();
+        let [held, running] =
+            [self.state.held_count_in(id), runs.len()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let Some(batch) = self.state.lots.batch(lot.batch).filter(|_| held > 0 && running > 0).cloned() else {
+            return Ok(());
+        };
+        self.seal_lot(id)?;
+        let unused = lot.reserved.saturating_sub(batch.checks_for(held));
+        self.change_lot(id, |lot| lot.reserved -= unused);
+        self.change_batch(lot.batch, |batch| batch.used -= u64::from(unused));
+        let (needed, sample) = (batch.checks_for(running), running.min(batch.check.sample_size()));
+        if u64::from(needed) > batch.budget_left() + u64::from(unused) || u64::from(sample) > self.payable_results(id) {
+            return runs
+                .into_iter()
+                .try_for_each(|(job, attempt)| self.end_attempt(job, attempt, lot.worker, End::Returned).map(drop));
+        }
+        let (new, now) = (self.add_lot(lot.batch, lot.worker), self.state.now);
+        self.change_lot(new, |lot| (lot.awards, lot.active_at) = (running, now));
+        self.reserve_checks(new, needed)?;
+        for (job, _) in runs {
+            self.change(job, |job| job.spec.change_checking(|checking| checking.lot = Some(new)))?;
+            self.fund_checks(job, new);
+        }
+        Ok(())
     }
 
     pub(super) fn reserve_checks(&mut self, id: LotId, checks: u32) -> Result<(), Rejection> {
@@ -140,14 +197,29 @@ impl Applier<'_> {
             || self.state.trusted_workers().any(|worker| may_win(&job.spec, worker, None))
     }
 
+    /// Fails a job that strangers have had often enough, if no trusted worker can run it. It keeps its last error.
+    pub(super) fn fail_if_uncheckable(&mut self, id: JobId) -> Option<Reply> {
+        let job = self.state.job(id).filter(|job| self.state.follows(Rule::EarlyChecks) && !job.state.is_final())?;
+        let is_stuck = job.runs.is_empty() && job.spec.checking()?.needs_trusted && !self.has_trusted_fallback(job);
+        is_stuck.then(|| self.finish(id, None, JobState::Failed, Cause::Failed, |_| {}))
+    }
+
+    /// The text of the error enters the state's hash.
+    pub(super) fn not_repeatable(&self) -> JobError {
+        let detail = match self.state.follows(Rule::EarlyChecks) {
+            true => NOT_REPEATABLE_DETAIL,
+            false => "two trusted runs of a job of this batch gave different outputs: name a judge with --check-with",
+        };
+        JobError { code: NOT_REPEATABLE.to_owned(), detail: detail.to_owned() }
+    }
+
     fn stop_job(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
         let batch = job.spec.checking().and_then(|checking| self.state.lots.batch(checking.batch));
         if job.state.is_final() || !job.runs.is_empty() || !batch.is_some_and(|batch| batch.is_stopped) {
             return Ok(Applied::Unchanged);
         }
-        let detail = "two trusted runs of a job of this batch gave different outputs: name a judge with --check-with";
-        let error = JobError { code: NOT_REPEATABLE.to_owned(), detail: detail.to_owned() };
+        let error = self.not_repeatable();
         self.finish(id, None, JobState::Failed, Cause::Failed, |job| job.error = Some(error.into()))
     }
 
@@ -170,7 +242,7 @@ impl Applier<'_> {
     }
 }
 
-/// Without a trusted worker that fits, strangers get five times as many attempts. Then the job waits for such a worker,
+/// Without a trusted worker that fits, strangers get five times as many attempts. Then the job needs such a worker,
 /// because each rejected result costs the client checks.
 pub(super) fn count_waste(checking: &mut Checking, has_fallback: bool) {
     checking.wasted += 1;

@@ -34,7 +34,8 @@ impl Applier<'_> {
             }
             let needs_trust = known.spec.check().is_some() || known.spec.objection_to(worker).is_some();
             // Neither step can fail, since the job has this run.
-            drop(self.change(job, |job| job.set_trusted(attempt, false)));
+            let level = self.state.level;
+            drop(self.change(job, |job| job.set_trusted(attempt, false, level)));
             if needs_trust {
                 drop(self.end_attempt(job, attempt, id, End::Returned));
             }

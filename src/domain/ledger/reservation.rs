@@ -11,9 +11,9 @@ impl JobSpec {
         find_extension!(self, Prepaid).copied()
     }
 
-    /// As [`Self::prepaid_by`], except for a check, which the fund of its lot pays for.
+    /// As [`Self::prepaid_by`], except for the check of a lot, which its fund pays for.
     pub fn reserves_from(&self) -> Option<ClientId> {
-        self.prepaid_by().filter(|_| self.check_of().is_none())
+        self.prepaid_by().filter(|_| self.check_of().is_none() || self.repeats_for().is_some())
     }
 
     /// Lets the client's balance pay for the job. `max_price` is for a job that has none.

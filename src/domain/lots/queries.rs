@@ -2,15 +2,60 @@
 
 use std::sync::Arc;
 
-use super::{IDLE_MS, Lot, LotCommand, LotId, Lots};
+use super::{HANG_FACTOR, IDLE_MS, Lot, LotCommand, LotId, Lots, Places, STUCK_MS};
+use crate::feature_level::Rule;
 use crate::ids::{Digest, JobId};
-use crate::job::Job;
+use crate::job::{Job, JobState};
 use crate::state::State;
 use crate::time::Timestamp;
 
 impl State {
     pub fn lots(&self) -> &Lots {
         &self.lots
+    }
+
+    pub fn places(&self) -> Places {
+        Places { lots: self.lots.clone(), is_full: self.holds_too_many_bytes() }
+    }
+
+    /// The unfinished checks of a lot.
+    pub fn open_checks<'a>(&'a self, lot: &'a Lot) -> impl Iterator<Item = &'a Arc<Job>> {
+        lot.sample.iter().filter_map(|sampled| self.job(sampled.check?)).filter(|check| !check.state.is_final())
+    }
+
+    /// The jobs of a lot that have no result yet.
+    pub(crate) fn running_in(&self, id: LotId) -> impl Iterator<Item = &Arc<Job>> {
+        let of_worker = self.lots.lot(id).and_then(|lot| self.jobs_of(lot.worker)).into_iter().flatten();
+        of_worker
+            .filter_map(|job| self.job(*job))
+            .filter(move |job| job.lot() == Some(id) && job.held_result().is_none())
+    }
+
+    /// Whether a lot has results, and all its other runs take far longer than those did.
+    fn hangs(&self, id: LotId, now: Timestamp) -> bool {
+        let runs = self.held_in(id).filter_map(|job| job.runs.first());
+        let Some(slowest_ms) = runs.filter_map(|run| Some(run.voted_at()?.since(run.award.assigned_at))).max() else {
+            return false;
+        };
+        let is_late =
+            |job: &Arc<Job>| job.runs.iter().all(|run| now.since(run.award.assigned_at) > HANG_FACTOR * slowest_ms);
+        self.running_in(id).all(is_late)
+    }
+
+    /// The held jobs that [`LotCommand::Abandon`] ends.
+    pub(crate) fn abandoned_in(&self, id: LotId, now: Timestamp) -> Vec<JobId> {
+        let Some(lot) = self.lots.lot(id).filter(|lot| lot.is_closed()) else { return vec![] };
+        let is_stuck = |check: &Arc<Job>| {
+            let changed_at = check.history.last().map_or(check.queued_at, |line| line.at);
+            check.state == JobState::Pending && now.since(changed_at.max(lot.active_at)) >= STUCK_MS
+        };
+        if !self.follows(Rule::EarlyChecks) || !self.open_checks(lot).all(is_stuck) {
+            return vec![];
+        }
+        // A held job has an error only if it was cancelled.
+        let is_over =
+            |job: &&Arc<Job>| job.error.is_some() || job.spec.deadline.is_some_and(|deadline| deadline <= now);
+        self.held_in(id).filter(is_over).map(|job| job.id).collect()
     }
 
     /// The jobs whose results a lot holds.
@@ -47,6 +92,12 @@ impl State {
         let is_complete = !lot.is_closed() && (!is_filling || now.since(lot.active_at) >= IDLE_MS);
         if (is_complete || batch.is_stopped) && !self.index.lots.running.contains(&id) {
             return Some(LotCommand::Close { lot: id, seed: draw() });
+        }
+        let is_idle = !lot.is_closed() && now.since(lot.active_at) >= IDLE_MS;
+        if is_idle && self.follows(Rule::EarlyChecks) && self.hangs(id, now) {
+            return Some(LotCommand::Split(id));
+        } else if !self.abandoned_in(id, now).is_empty() {
+            return Some(LotCommand::Abandon(id));
         }
         let is_old = now.since(lot.opened_at) >= u64::from(batch.check.hold_secs) * 1_000;
         (is_filling && is_old).then_some(LotCommand::Seal(id))

@@ -49,4 +49,6 @@ pub(super) enum Section {
     Deposits = 45,
     VaultPayees = 46,
     VaultShares = 47,
+    TrialCount = 48,
+    Trials = 49,
 }

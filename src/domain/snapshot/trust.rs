@@ -15,7 +15,7 @@ type Head = (Grants, Totals, [u64; 5]);
 
 pub(super) fn write<W: Write>(state: &State, writer: &mut Writer<'_, W>) -> Result<(), Error> {
     let Trust { trusted, blocked, grants, departed } = &state.trust;
-    let Lots { batches, lots, totals } = &state.lots;
+    let Lots { batches, lots, totals, trials: _ } = &state.lots;
     let counts = [trusted.len(), blocked.len(), departed.len(), batches.len(), lots.len()];
     let head: Head = (grants.clone(), *totals, counts.map(|count| count as u64));
     writer.section(Section::Trust, std::iter::once((0u8, head)))?;
@@ -35,7 +35,19 @@ pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Trust, Lots),
     let departed = reader.map(Section::Departed, departed, |entry| entry)?;
     let batches = reader.map(Section::Batches, batches, |entry| entry)?;
     let lots = reader.map(Section::Lots, lots, |entry| entry)?;
-    Ok((Trust { trusted, blocked, grants, departed }, Lots { batches, lots, totals }))
+    Ok((Trust { trusted, blocked, grants, departed }, Lots { batches, lots, totals, trials: Default::default() }))
+}
+
+/// These sections follow those of the ledger, from feature level 5 on.
+pub(super) fn write_trials<W: Write>(lots: &Lots, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+    writer.section(Section::TrialCount, std::iter::once((0u8, lots.trials.len() as u64)))?;
+    writer.section(Section::Trials, lots.trials.iter())
+}
+
+pub(super) fn read_trials<R: Read>(reader: &mut Reader<'_, R>, lots: Lots) -> Result<Lots, Error> {
+    let count = reader.map(Section::TrialCount, 1, |count: (u8, u64)| count)?;
+    let count = *count.get(&0).ok_or_else(|| damaged("the number of trials is missing"))?;
+    Ok(Lots { trials: reader.map(Section::Trials, count, |entry| entry)?, ..lots })
 }
 
 /// Checks that every lot has its batch, and every held result its lot.

@@ -153,6 +153,7 @@ impl Round {
         self.jobs.retain(|job| state.job(job.id).is_some_and(|now| now.attempt == job.attempt && now.needs_run()));
         for (id, free) in &mut self.free_workers {
             let taken = taken.get(id).copied().unwrap_or_default();
+            self.vetting.earned.catch_up(&free.worker, (state.held_count(&free.worker) + taken.slots).into());
             match state.worker(*id).map(|worker| FreeWorker::of(state, worker, taken)) {
                 Some(now) => {
                     (free.room, free.waiting, free.resources) = (now.room.min(free.room), now.waiting, now.resources)

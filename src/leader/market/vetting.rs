@@ -12,7 +12,7 @@ use std::sync::Arc;
 use ciro_domain::chain::Felt;
 use ciro_domain::feature_level::MARKET;
 use ciro_domain::job::Cause;
-use ciro_domain::lots::Lots;
+use ciro_domain::lots::Places;
 use ciro_domain::matching::may_win;
 use ciro_domain::resources::Room;
 use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
@@ -109,8 +109,7 @@ pub(crate) struct Vetting {
     pub(super) earned: EarnedSlots,
     /// The jobs that wait for a worker with less doubt than others may have.
     pub(super) limits: BTreeMap<JobId, Limit>,
-    lots: Lots,
-    holds_too_many_bytes: bool,
+    places: Places,
 }
 
 impl Limit {
@@ -214,6 +213,13 @@ impl EarnedSlots {
         }
     }
 
+    /// Counts the jobs that a worker has got from other rounds since this one began. `held` is the number of all its jobs.
+    pub fn catch_up(&mut self, worker: &Worker, held: u64) {
+        let Some(view) = &self.view else { return };
+        let known = view.held_count(worker.id) as u64 + self.taken.get(&worker.id).unwrap_or(&0);
+        self.take(worker, held.saturating_sub(known));
+    }
+
     fn judge(&self, worker: &Worker, needs_proven: bool) -> Unearned {
         match self.left(worker) {
             Some(0) if worker.is_proven() => Unearned::ForProven,
@@ -226,17 +232,12 @@ impl EarnedSlots {
 impl Vetting {
     /// `taken`: the room of uncommitted awards.
     pub(super) fn of(state: &State, census: &Census, view: &WorkerView, taken: &BTreeMap<WorkerId, Room>) -> Self {
-        Self {
-            earned: EarnedSlots::of(state, census, view, taken),
-            limits: BTreeMap::new(),
-            lots: state.lots().clone(),
-            holds_too_many_bytes: state.holds_too_many_bytes(),
-        }
+        Self { earned: EarnedSlots::of(state, census, view, taken), limits: BTreeMap::new(), places: state.places() }
     }
 
     /// False if the job is checked, and the worker can get no lot for it.
     pub(super) fn has_place(&self, job: &Job, worker: &Worker) -> bool {
-        self.lots.place(&job.spec, worker, self.holds_too_many_bytes).is_ok()
+        self.places.refusal(&job.spec, worker).is_none()
     }
 
     /// Whether the log would accept an award, given room.

@@ -120,6 +120,7 @@ fn work_options(random: &mut Random) -> Value {
         },
         "check": {
             "max_wrong": random.value(0.0..1.0), "budget": random.value(0.0..1.0), "hold_secs": random.value(1..999),
+            "deliver_unchecked": random.flag(),
             "type": random.one_of([json!(null), json!("judge")]), "args": random.one_of([json!([]), json!(["judge"])]),
         },
         "save_every_secs": random.value(1..999),

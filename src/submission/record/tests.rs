@@ -69,6 +69,7 @@ fn a_check_and_a_choice_of_workers_are_the_same_in_protobuf_and_json() {
         max_wrong: Some(0.05),
         budget: Some(1.0),
         hold_secs: Some(60),
+        deliver_unchecked: None,
         r#type: Some("judge".into()),
         args: vec![],
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ciro_base::soft_state::{Heartbeats, UnavailableType};
+use ciro_domain::lots::{NoPlace, Places};
 use ciro_domain::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
 use ciro_domain::worker::WorkerState;
 use ciro_domain::{Job, Worker, WorkerId};
@@ -54,6 +55,8 @@ pub struct Candidates {
     /// Workers that would be eligible if they had not paused the job's type, or if its server were ready.
     pub paused: usize,
     pub not_ready: usize,
+    /// Why the first stranger that would be eligible gets no place in a lot.
+    pub no_place: Option<NoPlace>,
     /// The eligible workers that have failed the job.
     pub failed: usize,
     /// Why no worker fits, if none does.
@@ -67,6 +70,7 @@ impl Candidates {
         job: &Job,
         workers: &[RankedWorker],
         heartbeats: &Heartbeats,
+        places: &Places,
         now: impl Fn(WorkerId) -> (CurrentLoad, Option<u32>),
     ) -> Self {
         let unavailable = |worker: &Worker| heartbeats.unavailable(worker.id, |it| it.covers(&job.spec));
@@ -79,6 +83,12 @@ impl Candidates {
             match (lacks == 0).then(|| unavailable(worker)) {
                 Some(Some(UnavailableType { paused: true, .. })) if is_present(*state) => crowd.paused += 1,
                 Some(Some(_)) if is_present(*state) => crowd.not_ready += 1,
+                Some(None)
+                    if takes(*state)
+                        && let Some(why) = places.refusal(&job.spec, worker) =>
+                {
+                    crowd.no_place.get_or_insert(why);
+                }
                 Some(None) if takes(*state) => {
                     crowd.eligible += 1;
                     crowd.failed += usize::from(job.has_failed_on(worker.id));
@@ -101,7 +111,7 @@ impl Candidates {
         // Descriptions are only made for the workers that are shown.
         let told = seen.into_iter().take(WORKERS_MAX);
         let fit = |(_, worker, state, live, room): (usize, &Arc<Worker>, _, _, _)| {
-            WorkerFit::of(job, worker, state, (live, room), unavailable(worker).filter(|_| is_present(state)))
+            WorkerFit::of(job, worker, state, (live, room), unavailable(worker).filter(|_| is_present(state)), places)
         };
         crowd.told = told.map(fit).collect();
         crowd
@@ -149,13 +159,15 @@ impl WorkerFit {
         state: WorkerState,
         (live, room): (CurrentLoad, Option<u32>),
         unavailable: Option<UnavailableType>,
+        places: &Places,
     ) -> Self {
         let body = |UnmetRequirement { requirement, wanted, offered }| MisfitBody {
             requirement: requirement.as_str(),
             wanted,
             offered,
         };
-        let mut lacks: Vec<MisfitBody> = obstacles(&job.spec, worker, Some(live)).into_iter().map(body).collect();
+        let unmet = obstacles(&job.spec, worker, Some(live)).into_iter().chain(places.obstacle(&job.spec, worker));
+        let mut lacks: Vec<MisfitBody> = unmet.map(body).collect();
         lacks.extend(job.has_worker(worker.id).then(has_run));
         lacks.extend(unavailable.map(|unavailable| MisfitBody {
             requirement: "ready",

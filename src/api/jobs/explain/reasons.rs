@@ -106,13 +106,20 @@ impl<'a> Reasons<'a> {
         Reason::of(job, self.now, self.too_low.get(&job.id).copied(), is_short)?.code(|| self.of_class(job))
     }
 
+    /// The reason of the check that a held job waits for.
+    pub fn of_check(&mut self, job: &Job) -> Option<&'static str> {
+        self.of(crate::jobs::checks::awaited_check(self.state, job)?)
+    }
+
     fn of_class(&mut self, job: &Job) -> Option<Offer> {
         let (context, state, class) = (self.context, self.state, class(&job.spec));
         let ranked = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
         let workers = self.workers.get_or_insert_with(|| state.workers().map(ranked).collect());
         if !self.by_class.contains_key(&class) && self.by_class.len() * workers.len().max(100) < COMPARISONS_MAX {
             let leads = ask_leader::leads(&context.client);
-            let crowd = Candidates::of(job, workers, &context.heartbeats, |worker| live(context, leads, worker));
+            let crowd = Candidates::of(job, workers, &context.heartbeats, &state.places(), |worker| {
+                live(context, leads, worker)
+            });
             self.by_class.insert(class, offer(job, &crowd, room::shortage(state, job)).0);
         }
         self.by_class.get(&class).copied()
@@ -162,7 +169,10 @@ pub(super) fn offer(job: &Job, workers: &Candidates, shortage: Option<String>) -
     if eligible == 0 {
         let counts = [(not_ready, "not ready"), (paused, "paused after failures or by the owner")];
         let causes = counts.iter().filter(|(count, _)| *count > 0).map(|(count, cause)| format!("; {cause}: {count}"));
-        let causes: String = causes.collect();
+        let no_place = workers
+            .no_place
+            .map(|why| format!("; the job needs a trusted worker, and a stranger has no place because {why}"));
+        let causes: String = causes.chain(no_place).collect();
         let fit = format!("{fitting} of {known} workers meet the job's requirements");
         return (Offer::NoWorkerAvailable, format!("{fit}, but none of them can take a job now{causes}"));
     }

@@ -76,7 +76,13 @@ fn a_glance_has_the_queue_position_and_the_workers_of_a_pending_job() {
     for (ahead, n) in turns.into_iter().enumerate() {
         assert_eq!(glance(n).unwrap().place, Some(QueuePosition { ahead, exact: true }), "job {n}");
     }
-    let crowd = Candidates::of(&glance(0).unwrap().job, &glance(0).unwrap().workers, &Default::default(), heard);
+    let crowd = Candidates::of(
+        &glance(0).unwrap().job,
+        &glance(0).unwrap().workers,
+        &Default::default(),
+        &Default::default(),
+        heard,
+    );
     assert_eq!((crowd.known, crowd.fitting, crowd.eligible, crowd.told.len()), (3, 0, 0, 3));
     let told = serde_json::to_value(&crowd.told).unwrap();
     assert_eq!(told[0]["misfits"][0]["requirement"], "min_cpu_cores");
@@ -102,7 +108,7 @@ fn the_workers_that_miss_the_fewest_requirements_are_shown() {
     let mut state = crowded(1, 150);
     apply(&mut state, vec![register_with(u16::MAX, 64)]);
     let glance = JobView::of(&state, None, job(0), Timestamp(0)).unwrap();
-    let crowd = Candidates::of(&glance.job, &glance.workers, &Default::default(), heard);
+    let crowd = Candidates::of(&glance.job, &glance.workers, &Default::default(), &Default::default(), heard);
     assert_eq!((crowd.known, crowd.fitting, crowd.told.len()), (151, 1, candidates::WORKERS_MAX));
     let told = serde_json::to_value(&crowd.told).unwrap();
     assert_eq!(told[0]["misfits"], serde_json::json!([]));
@@ -117,7 +123,7 @@ fn a_worker_without_payout_address_is_unsuitable_for_a_settled_job() {
     (submit.spec.requirements, submit.spec.settlement) = (Requirements::default().into(), Some(settled));
     apply(&mut state, vec![register(1), Command::Submit(submit)]);
     let glance = JobView::of(&state, None, job(1), Timestamp(0)).unwrap();
-    let crowd = Candidates::of(&glance.job, &glance.workers, &Default::default(), heard);
+    let crowd = Candidates::of(&glance.job, &glance.workers, &Default::default(), &Default::default(), heard);
     assert_eq!((crowd.known, crowd.fitting), (1, 0));
     let told = serde_json::to_value(&crowd.told).unwrap();
     assert_eq!(told[0]["misfits"][0]["requirement"], "payout_address");

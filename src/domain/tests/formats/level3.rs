@@ -36,6 +36,7 @@ pub(super) fn child_kind(act: &ChildCommand) -> &'static str {
     match act {
         ChildCommand::Release { .. } => "child release",
         ChildCommand::Fail { .. } => "child fail",
+        ChildCommand::ReleaseUntrusted { .. } => "child release_untrusted",
     }
 }
 
