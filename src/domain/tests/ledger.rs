@@ -69,9 +69,11 @@ fn a_lot_can_pay_for_a_check_and_its_repeat_when_nothing_else_is_left() {
     let mut checked = spec(b"input");
     checked.set_extension(JobExtension::Check(Check { budget_permille: 1_000, ..Check::default() }.into()));
     checked.make_prepaid(ClientId::of("alice"), Some(Price(100)));
-    (1..=3).for_each(|n| drop(apply(&mut state, submit(job(n), checked.clone(), b"input")).unwrap()));
+    (1..=5).for_each(|n| drop(apply(&mut state, submit(job(n), checked.clone(), b"input")).unwrap()));
     credit(&mut state, "alice", 309, 1).unwrap();
-    run(&mut state, job(1), TRUSTED, 100, b"right");
+    run(&mut state, job(1), TRUSTED, 60, b"right");
+    let repeat = state.jobs_after(None).find(|job| job.spec.check_of().is_some()).unwrap().id;
+    run(&mut state, repeat, TRUSTED, 40, b"right");
 
     assert_eq!(assign(&mut state, job(2), STRANGER, 10), Applied::Unchanged);
     assert_eq!(state.shortage(state.job(job(3)).unwrap()).unwrap().0.needed, Price(210));

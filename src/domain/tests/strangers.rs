@@ -1,6 +1,7 @@
 //! A market at feature level 4, for the tests of trust, votes and lots.
 
 mod checkpoints;
+mod early_checks;
 mod lots;
 mod metering;
 mod models;

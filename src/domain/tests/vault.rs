@@ -297,3 +297,24 @@ fn more_deposits_than_one_reading_holds_all_count() {
     }
     assert_eq!((amounts(&world.state), world.chain.news(&world.state, world.state.now())), ([2_500, 0, 0], None));
 }
+
+#[test]
+fn a_trusted_worker_that_takes_only_settled_jobs_can_check_those_that_a_deposit_pays_for() {
+    use crate::extension::{JobExtension, WorkerExtension};
+    let mut world = World::with_deposit(1_000);
+    let Command::RegisterWorker { mut capabilities, location, version, .. } = register(worker(4), 8) else {
+        unreachable!()
+    };
+    capabilities.payout_address = Some(payee(4));
+    capabilities.extensions = [WorkerExtension::Features(vec![crate::matching::ONLY_SETTLED.to_owned()])].into();
+    apply(&mut world.state, Command::RegisterWorker { worker: worker(4), capabilities, location, version }).unwrap();
+    apply(&mut world.state, Command::Access(crate::access::AccessCommand::TrustWorker(worker(4)))).unwrap();
+    let mut checked = fixtures::spec();
+    checked.set_extension(JobExtension::Check(Box::default()));
+    checked.set_extension(JobExtension::Workers(
+        crate::trust::WorkerChoice { only: vec![worker(4)], ..Default::default() }.into(),
+    ));
+    assert!(apply(&mut world.state, submit(job(1), checked.clone(), fixtures::INPUT)).is_err());
+    checked.make_prepaid(alice(), Some(Price(10)));
+    apply(&mut world.state, submit(job(1), checked, fixtures::INPUT)).unwrap();
+}

@@ -3,17 +3,19 @@
 //! Real code: the [`Rounds`], and the closing of lots. A job takes 2 s, and an invented result no time. The cheats ask
 //! the lowest price, and take a new key whenever theirs is caught.
 
+mod stuck;
 mod tests;
 
 use std::collections::BTreeMap;
 
-use ciro_domain::extension::JobExtension;
+use ciro_domain::extension::{JobExtension, WorkerExtension};
+use ciro_domain::files::AcceptedInputs;
 use ciro_domain::{Command, Digest, JobId, Price, fixtures};
 use ciro_mesh::Identity;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::cheats::{Act, Cheat, JUNK};
+use super::cheats::{Act, Cheat, JUNK, is_first_of_lot};
 use super::rounds::{Bidder, Reported, Rounds, registration, submission};
 
 const WORKERS: usize = 30;
@@ -31,7 +33,11 @@ const CHEAP_PRICE: Price = Price(1);
 const PROVEN_AFTER: u64 = 20;
 const KEY_LIFE: u64 = 40;
 
-const RIGHT: &[u8] = b"the right output";
+/// The output of a job, and of a judge.
+const RIGHT: &[u8] = b"right";
+
+/// A job with this priority fails on every worker.
+const BAD_INPUT: u8 = 2;
 
 struct Hand {
     identity: Identity,
@@ -90,7 +96,7 @@ impl Batch {
                 commands.extend(self.rounds.state.removal_commands(known.id));
                 hand.identity = Identity::from_secret(self.rng.random());
             }
-            commands.push(registration(hand.identity.id(), [].into()));
+            commands.push(registration(hand.identity.id(), [takes_files()].into()));
         }
         self.rounds.commit(commands);
     }
@@ -105,7 +111,9 @@ impl Batch {
             let hand = self.hands.iter().find(|hand| hand.identity.id() == worker);
             let cheat = hand.map_or(Some(Cheat::NeverFinishing), |hand| hand.cheat);
             let is_proven = self.rounds.state.worker(worker).is_some_and(|known| known.completed >= PROVEN_AFTER);
-            let act = cheat.map_or(Act::Compute, |cheat| cheat.act(job.id, is_proven, &mut self.rng));
+            let is_first = is_first_of_lot(&self.rounds.state, job.id);
+            let act = cheat.map_or(Act::Compute, |cheat| cheat.act(job.id, is_proven, is_first, &mut self.rng));
+            let act = if job.spec.priority == BAD_INPUT { Act::Fail } else { act };
             self.computed_by_cheats += u64::from(cheat.is_some() && act == Act::Compute);
             let (takes_ms, report) = outcome_of(act, Reported { job: job.id, attempt: run.attempt, worker });
             self.runs.insert((job.id, run.attempt), (self.rounds.now + takes_ms, report));
@@ -118,6 +126,15 @@ impl Hand {
         let price = if self.cheat.is_some() { CHEAP_PRICE } else { HONEST_PRICE };
         Bidder { identity: &self.identity, price, hourly_part: Price(0) }
     }
+}
+
+/// With it, the job type can be its own judge.
+fn takes_files() -> WorkerExtension {
+    WorkerExtension::AcceptedInputs(vec![AcceptedInputs {
+        kind: fixtures::spec().kind,
+        attachments: true,
+        ..Default::default()
+    }])
 }
 
 fn checked_job(seed: u64, n: u32) -> Command {

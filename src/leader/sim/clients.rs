@@ -59,6 +59,7 @@ impl Clients {
         for n in 300..314 {
             let mut submit = draw_submit(rng, n, Source::Api, false);
             submit.spec = JobSpec { kind: "sha256".to_owned(), client_address: None, redundancy: 1, ..submit.spec };
+            submit.spec.tags.clear();
             submit.spec.set_extension(JobExtension::Check(check.clone().into()));
             self.wishes.push(SimJob { submit, at, acknowledged: false });
         }

@@ -8,11 +8,11 @@ use crate::reputation::HOUR_MS;
 use crate::{Digest, Timestamp};
 
 /// A sample of 2, and for 10 jobs a budget of two lots.
-fn small_check() -> Check {
+pub(super) fn small_check() -> Check {
     Check { max_wrong_permille: 190, budget_permille: 600, ..Check::default() }
 }
 
-fn checked(check: Check) -> JobSpec {
+pub(super) fn checked(check: Check) -> JobSpec {
     spec_with(JobExtension::Check(check.into()))
 }
 
@@ -41,27 +41,27 @@ impl Market {
     }
 
     /// Does what a leader would after this time. Returns the number of commands.
-    fn lead(&mut self, ms: u64) -> usize {
+    pub(super) fn lead(&mut self, ms: u64) -> usize {
         let due = self.0.due_lot_commands(self.0.now().after_ms(ms), usize::MAX, || Digest::of(b"seed"));
         due.iter().for_each(|command| self.must(Command::Lot(command.clone())));
         due.len()
     }
 
     #[track_caller]
-    fn only_check(&self) -> JobId {
+    pub(super) fn only_check(&self) -> JobId {
         let checks: Vec<_> = self.0.active_jobs_after(None).filter(|job| job.spec.check_of().is_some()).collect();
         assert_eq!(checks.len(), 1);
         checks[0].id
     }
 
     /// Runs one check after the other, on both trusted workers in turn.
-    fn check_with(&mut self, outputs: &[&str]) {
+    pub(super) fn check_with(&mut self, outputs: &[&str]) {
         for (output, on) in outputs.iter().zip([1, 2].into_iter().cycle()) {
             self.run(self.only_check(), on, output);
         }
     }
 
-    fn cancel(&mut self, ms: u64, job: JobId) -> Result<(), &'static str> {
+    pub(super) fn cancel(&mut self, ms: u64, job: JobId) -> Result<(), &'static str> {
         self.after(ms, Command::Cancel { job, reason: String::new() })
     }
 }

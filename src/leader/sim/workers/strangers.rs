@@ -11,7 +11,7 @@ use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
 
 use super::SimWorker;
-use crate::sim::cheats::{Act, Cheat};
+use crate::sim::cheats::{Act, Cheat, is_first_of_lot};
 use crate::sim::combined;
 use crate::sim::faults::Defect;
 use crate::sim::world::{World, note};
@@ -53,7 +53,7 @@ impl World {
             self.after(1_000, "new key", move |world| world.change_key(worker));
         }
         let saves = self.nodes[0].state.job(job).is_none_or(|job| job.spec.saves());
-        match cheat.act(job, is_proven, &mut self.rng) {
+        match cheat.act(job, is_proven, is_first_of_lot(&self.nodes[0].state, job), &mut self.rng) {
             // Such a run gets time for its last checkpoints on the slowest link, which is more than a seed lasts.
             Act::Stall if saves => Act::Fail,
             act => act,
