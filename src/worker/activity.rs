@@ -12,6 +12,7 @@ use ciro_base::wire::proto::mesh::v1::{Bid, OpenJob, Pause, Payment};
 use ciro_domain::Price;
 use ciro_domain::metering::charge;
 
+use super::held_results::HeldResults;
 use super::running_attempts::Key;
 use super::skip::Skip;
 
@@ -26,6 +27,7 @@ pub(super) struct Activity {
     pub unavailable: Vec<UnavailableType>,
     /// For each job type, the leader's last pause of this worker for one client, and when it ends.
     pub pauses: BTreeMap<String, (Pause, Instant)>,
+    pub held: HeldResults,
     pub last_win: Option<Instant>,
     pub last_skips: BTreeMap<Skip, Instant>,
     /// This worker's price and the job's offer, for the last job that offered too little.

@@ -7,6 +7,7 @@ mod availability;
 mod bidding;
 mod coordinator_gossip;
 mod coordinator_requests;
+mod pay;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,6 @@ use tracing::{debug, info, warn};
 
 use self::coordinator_gossip::CoordinatorGossip;
 use super::Settings;
-use super::activity::Running;
 use super::attempt::{AttemptRunner, Done};
 use super::bid_hook::BidHook;
 use super::coordinators::Coordinators;
@@ -267,14 +267,7 @@ impl Agent {
 
     fn finish(&mut self, done: Done) {
         let running = self.parts.monitor.activity.lock().running.remove(&done.key);
-        if let Some(Running { payment, .. }) = running
-            && let Some(is_billed) = done.is_billed.filter(|_| self.settings.owner.unpaid_limit.is_some())
-        {
-            // In a cluster without a token, what is owed counts as paid.
-            let may_be_free = done.failure.is_some() && done.worked.as_millis() < payment.free_failure_ms.into();
-            let is_paid = is_billed && !may_be_free && (payment.settled || self.currency.borrow().is_none());
-            self.unpaid.add(payment.client, done.worked, is_paid, clock::instant());
-        }
+        running.into_iter().for_each(|running| self.count_pay(running, &done));
         self.parts.running_attempts.finish(done.key);
         self.pool.release(done.key);
         self.heartbeat_timer.changed(clock::instant());

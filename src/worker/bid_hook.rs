@@ -68,6 +68,7 @@ struct Candidate<'a> {
     client: Option<&'a str>,
     settled: bool,
     metered: bool,
+    checked: bool,
     image: Option<&'a str>,
     model: Option<&'a str>,
     resources: Option<Reserved<'a>>,
@@ -191,6 +192,7 @@ fn question<'a>(bids: &Bids, asked: &[Bid], jobs: &BTreeMap<&[u8], &'a OpenJob>)
             client: job.payment.as_ref().and_then(|payment| unless_empty(&payment.client)),
             settled: job.payment.as_ref().is_some_and(|payment| payment.settled),
             metered: job.payment.as_ref().is_some_and(|payment| payment.metered),
+            checked: job.payment.as_ref().is_some_and(|payment| payment.checked),
             image: unless_empty(&job.image),
             model: unless_empty(&job.model),
             resources: job.resources.as_ref().map(|it| Reserved {

@@ -34,6 +34,7 @@ mod gate;
 pub mod gpu;
 mod heartbeat;
 mod heartbeat_sender;
+mod held_results;
 pub mod hours;
 pub mod init;
 pub mod inputs;

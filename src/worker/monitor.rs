@@ -126,6 +126,7 @@ impl Monitor {
                 .map(|it| ReputationChange { fact: it.fact, times: it.times, value: it.value })
                 .collect(),
             earnings: standing.earnings.as_ref().map(Earnings::of),
+            rejected: activity.held.rejected,
             jobs: job_counts(&activity, &market),
             market,
             ..self.fixed.clone()

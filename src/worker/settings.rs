@@ -107,7 +107,8 @@ impl Settings {
         let warnings =
             commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).chain(unpayable).collect();
         let price_list = PriceList::of(file);
-        let declared = extensions(&job_type_configs, price_list.features());
+        let refusal = file.limits.refuse_checked.then_some(ciro_domain::check::NO_CHECKED_JOBS);
+        let declared = extensions(&job_type_configs, price_list.features().chain(refusal));
         let mut settings = Self {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,

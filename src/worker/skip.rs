@@ -15,6 +15,7 @@ pub(super) enum Skip {
     NoPayoutAddress,
     Metered,
     NoTokenPrices,
+    Checked,
     RefusedClient,
     UnpaidClient,
     BidHook,
@@ -43,6 +44,7 @@ impl Skip {
             Some(R::Settlement) => Self::NotSettled,
             Some(R::PayoutAddress) => Self::NoPayoutAddress,
             Some(R::Metered) => Self::Metered,
+            Some(R::Check) => Self::Checked,
             Some(R::Workers | R::Shared | R::SaveEverySecs | R::Model | R::Secrets | R::Resources | R::GpuModel)
             | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
             | Some(R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
@@ -64,6 +66,9 @@ impl Skip {
             Self::Metered => ("metered", "are metered, and need prices by the hour"),
             Self::NoTokenPrices => {
                 ("no_token_prices", "cannot pay for tokens before their cluster has feature level 5")
+            }
+            Self::Checked => {
+                ("checked", "are checked, and wait for a check or a trusted worker, or limits.refuse_checked is set")
             }
             Self::RefusedClient => ("refused_client", "are from a client in limits.refused_clients"),
             Self::UnpaidClient => ("unpaid_client", "are from a client above limits.max_unpaid_percent"),

@@ -31,6 +31,8 @@ pub struct Status {
     pub payout_address: Option<Felt>,
     /// `None` if no coordinator reports them now.
     pub earnings: Option<Earnings>,
+    #[serde(default)]
+    pub rejected: crate::held_results::Rejected,
     pub jobs: JobCounts,
     pub market: Market,
 }

@@ -37,6 +37,14 @@ impl UnpaidTime {
         self.0.retain(|_, worked| now.saturating_duration_since(worked.at) < 30 * HALF_LIFE);
     }
 
+    /// Counts time as unpaid that was added as paid.
+    pub fn turn_unpaid(&mut self, client: &str, time: Duration, now: Instant) {
+        if let Some(worked) = self.0.get_mut(client) {
+            *worked = worked.faded(now);
+            worked.unpaid = (worked.unpaid + time).min(worked.total);
+        }
+    }
+
     pub fn refused(&self, limit: UnpaidLimit, now: Instant) -> Vec<String> {
         let is_over = |worked: Worked| worked.unpaid > limit.allowance + worked.total * limit.percent / 100;
         self.0.iter().filter(|(_, worked)| is_over(worked.faded(now))).map(|(client, _)| client.clone()).collect()

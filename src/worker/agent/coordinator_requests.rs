@@ -182,6 +182,9 @@ fn stop_attempts(agent: &mut Agent, stop: &Stop) -> Vec<Result<(), &'static str>
         if stop.reason == wire::COMPLETED_ELSEWHERE {
             agent.on_completed_elsewhere(key);
             return Ok(());
+        } else if stop.reason == wire::RESULT_UNPAID {
+            agent.on_result_unpaid(key);
+            return Ok(());
         }
         debug!(job = %key.0, attempt = key.1, reason = stop.reason, "stopping the attempt as requested by the leader");
         agent.parts.running_attempts.stop(key, Cause::Cancelled);

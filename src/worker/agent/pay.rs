@@ -1,0 +1,36 @@
+//! Counts which of this worker's runs are paid.
+
+use ciro_base::clock;
+use tracing::info;
+
+use super::Agent;
+use crate::activity::Running;
+use crate::attempt::Done;
+use crate::held_results::HeldResult;
+use crate::running_attempts::Key;
+
+impl Agent {
+    pub(super) fn count_pay(&mut self, Running { payment, price, .. }: Running, done: &Done) {
+        let Some(is_billed) = done.is_billed else { return };
+        let may_be_free = done.failure.is_some() && done.worked.as_millis() < payment.free_failure_ms.into();
+        // In a cluster without a token, what is owed counts as paid.
+        let is_paid = is_billed && !may_be_free && (payment.settled || self.currency.borrow().is_none());
+        if payment.checked && done.failure.is_none() {
+            let held =
+                HeldResult { client: payment.client.clone(), worked: done.worked, bid: price, counts_as_paid: is_paid };
+            self.parts.monitor.activity.lock().held.add(done.key, held);
+        }
+        if self.settings.owner.unpaid_limit.is_some() {
+            self.unpaid.add(payment.client, done.worked, is_paid, clock::instant());
+        }
+    }
+
+    /// Notes that a held result was rejected, or could not be checked.
+    pub(super) fn on_result_unpaid(&mut self, key: Key) {
+        let Some(result) = self.parts.monitor.activity.lock().held.reject(key) else { return };
+        info!(job = %key.0, attempt = key.1, "the result has not passed a check, and is not paid");
+        if result.counts_as_paid {
+            self.unpaid.turn_unpaid(&result.client, result.worked, clock::instant());
+        }
+    }
+}
