@@ -66,13 +66,15 @@ impl Selection {
     }
 }
 
-/// All jobs of a group, in the order of their submission.
+/// All jobs of a group without their checks, in the order of their submission.
 ///
 /// # Errors
 ///
 /// Also if there is none, since its name is then probably misspelt.
 pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Value>, Failure> {
-    let jobs = filtered(client, group, ("state", "all"), remote).await?;
+    let mut jobs = filtered(client, group, ("state", "all"), remote).await?;
+    // A client's checks are not its work. A bill finds them by the jobs that they have checked.
+    jobs.retain(|job| job["check_of"].is_null());
     let none = || Failure::new(Kind::Refused, format!("no job has the {} {:?}", group.0, group.1));
     if jobs.is_empty() { Err(none()) } else { Ok(jobs) }
 }
@@ -121,7 +123,8 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     };
     let ids = match jobs.group() {
         Some(group) => {
-            filtered(client, group, filter, remote).await?.iter().map(|job| output::cell(&job["id"])).collect()
+            let jobs = filtered(client, group, filter, remote).await?;
+            jobs.iter().filter(|job| job["check_of"].is_null()).map(|job| output::cell(&job["id"])).collect()
         }
         None => jobs.ids.clone(),
     };

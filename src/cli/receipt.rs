@@ -261,7 +261,11 @@ fn trusted_votes(receipt: &Value) -> (usize, usize) {
 }
 
 fn trust(receipt: &Value) -> Result<String, String> {
-    if trusted_votes(receipt).0 > 0 {
+    if receipt["rests_on_strangers"] == true {
+        return Ok(
+            "the result is not trusted: a trusted worker computed it from a stranger's checkpoint or output".to_owned()
+        );
+    } else if trusted_votes(receipt).0 > 0 {
         return Ok("the issuer says that a trusted worker delivered the result".to_owned());
     }
     let lot = &receipt["check"]["lot"];

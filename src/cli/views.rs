@@ -72,7 +72,8 @@ fn title(kind: &str, item: &Value) -> Result<(), Failure> {
 pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
     let row = |job: &Value| {
         let failure = || last_words(&job["error"]).filter(|_| job["state"] == "failed");
-        let why = job.get("reason").map(words).or_else(failure);
+        let of_check = job.get("check_reason").map(|reason| format!("its check: {}", words(reason)));
+        let why = of_check.or(job.get("reason").map(words)).or_else(failure);
         let owed = bill::billed(job).map(|owed| amounts::show(owed, &std::io::stdout()));
         let worker = text(job, "worker_name").or(short_id(&job["worker_id"]));
         [

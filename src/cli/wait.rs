@@ -144,6 +144,10 @@ pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
                 error("detail").or(error("code")).map(|why| format!(": {cause}{}", indented(why))).unwrap_or_default();
             Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
         }
-        many => Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete", many.len(), jobs.len()))),
+        many => {
+            let of_batch = many.iter().find(|job| job["error"]["code"] == ciro_domain::check::NOT_REPEATABLE);
+            let why = of_batch.map(|job| format!(": {}", output::cell(&job["error"]["detail"]))).unwrap_or_default();
+            Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete{why}", many.len(), jobs.len())))
+        }
     }
 }

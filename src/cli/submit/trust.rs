@@ -17,7 +17,7 @@ pub struct Args {
     /// Not this worker; repeat the option for several
     #[arg(long = "not-worker", value_name = "ID")]
     except: Vec<String>,
-    /// Hold the results of strangers until trusted workers have run a sample again. The next three options imply it
+    /// Hold the results of strangers until trusted workers have run a sample again. The next four options imply it
     #[arg(long)]
     check: bool,
     /// The mean share of wrong results that may get through, by default 0.01. With 0, every result is checked
@@ -29,6 +29,9 @@ pub struct Args {
     /// The job type that judges a result; with --image, a command for that image, which is split at spaces
     #[arg(long, value_name = "JUDGE")]
     check_with: Option<String>,
+    /// Take and pay for held results if the jobs turn out not to be repeatable, although nobody has checked them
+    #[arg(long)]
+    deliver_unchecked: bool,
 }
 
 fn share(text: &str) -> Result<f64, &'static str> {
@@ -43,8 +46,13 @@ impl Args {
             Some(command) if spec.contains_key("image") => ("args", Some(command.split_whitespace().collect())),
             kind => ("type", kind.clone().map(Value::from)),
         };
-        let options =
-            [("max_wrong", self.max_wrong.map(Value::from)), ("budget", self.check_budget.map(Value::from)), judge];
+        let unchecked = ("deliver_unchecked", self.deliver_unchecked.then_some(Value::Bool(true)));
+        let options = [
+            ("max_wrong", self.max_wrong.map(Value::from)),
+            ("budget", self.check_budget.map(Value::from)),
+            judge,
+            unchecked,
+        ];
         let is_asked = self.check || options.iter().any(|(_, value)| value.is_some());
         if is_asked && !spec.get("check").is_some_and(Value::is_object) {
             spec.insert("check".to_owned(), json!({}));

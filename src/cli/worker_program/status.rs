@@ -20,6 +20,7 @@ pub(super) fn rows(status: &Status) -> Vec<Vec<String>> {
         ("Running", running(status)),
         ("Reputation", reputation(status).into_iter().collect()),
         ("Earnings", earnings(status)),
+        ("Rejected", rejected(status).into_iter().collect()),
         ("Paid to", status.payout_address.iter().map(ToString::to_string).collect()),
         ("Your prices", vec![status.prices.clone()]),
         ("Going prices", going_prices(&status.market)),
@@ -77,6 +78,14 @@ fn reputation(status: &Status) -> Option<String> {
         text += &format!("; latest changes: {}", changes.join(", "));
     }
     Some(text)
+}
+
+fn rejected(status: &Status) -> Option<String> {
+    let (results, bids) =
+        (crate::output::counted(status.rejected.results, "result"), status.market.show(status.rejected.bids));
+    (status.rejected.results > 0).then(|| {
+        format!("{results} with bids of {bids} did not pass a check since the start; see limits.refuse_checked")
+    })
 }
 
 fn earnings(status: &Status) -> Vec<String> {

@@ -22,6 +22,9 @@ from .options import FunctionOptions, OwnOptions, is_checked, price_within
 _IMAGE = f"docker.io/library/python:{packages.VERSION}-slim"
 # The job type of workers that run functions without a container.
 _COMMAND = "python" + packages.VERSION.replace(".", "_")
+_PIN = (
+    f'Add image="{_IMAGE}@sha256:DIGEST". After "docker pull {_IMAGE}", the line "Digest:" shows it.'
+)
 
 
 class Work(NamedTuple):
@@ -46,6 +49,8 @@ class Launcher:
         try:
             return await self._submit(work, key) if work.groups else []
         except ApiError as error:
+            if "image" not in work.options and "@sha256:DIGEST" in str(error):
+                raise CiroError(error.code, "results can be compared only if the image has a digest", _PIN) from None
             if error.code != "unknown_file":
                 raise
         self._stored.clear()
