@@ -88,6 +88,6 @@ fn a_lot_can_pay_for_a_check_and_its_repeat_when_nothing_else_is_left() {
         assert_eq!(state.shortage(state.job(check).unwrap()), None);
         run(&mut state, check, TRUSTED, price, output);
     }
-    assert_eq!(state.job(job(2)).unwrap().state, JobState::Completed);
-    assert_eq!(amounts(&state), [40, 0, 270]);
+    assert_eq!(state.job(job(2)).unwrap().state, JobState::Failed, "the two checks differ");
+    assert_eq!(amounts(&state), [50, 0, 260]);
 }
