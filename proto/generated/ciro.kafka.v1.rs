@@ -127,6 +127,9 @@ pub struct Job {
     /// feature level 5
     #[prost(message, optional, tag = "41")]
     pub model_limits: ::core::option::Option<ModelLimits>,
+    /// time to save after SIGTERM; feature level 5
+    #[prost(uint32, optional, tag = "42")]
+    pub save_grace_secs: ::core::option::Option<u32>,
 }
 /// The most tokens that a request to a model pays for, and how long its client waits for a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -92,6 +92,12 @@ pub struct OpenJob {
     /// absent from coordinators of version 0.3.0 and earlier
     #[prost(string, tag = "18")]
     pub model: ::prost::alloc::string::String,
+    /// 0: no checkpoints, or a coordinator of version 0.3.0 or earlier
+    #[prost(uint32, tag = "19")]
+    pub save_every_secs: u32,
+    /// of the checkpoint that the attempt would start from
+    #[prost(uint64, tag = "20")]
+    pub checkpoint_size: u64,
 }
 /// How a job pays.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -572,6 +578,15 @@ pub struct Assignment {
     /// such as /v1/chat/completions
     #[prost(string, tag = "25")]
     pub model_path: ::prost::alloc::string::String,
+    /// the time that the job asks for between SIGTERM and SIGKILL
+    #[prost(uint32, tag = "26")]
+    pub save_grace_secs: u32,
+    /// the cluster knows the fields of SaveCheckpoint that need feature level 5
+    #[prost(bool, tag = "27")]
+    pub takes_parts: bool,
+    /// about the checkpoint, for the job's log
+    #[prost(string, repeated, tag = "28")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {
@@ -674,14 +689,14 @@ pub struct LogPart {
     pub merged: bool,
 }
 /// A worker may only read the files of attempts that it holds, and save their checkpoints.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FileRequest {
     #[prost(oneof = "file_request::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub body: ::core::option::Option<file_request::Body>,
 }
 /// Nested message and enum types in `FileRequest`.
 pub mod file_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         /// answered with FetchReply, all others with FileReply
         #[prost(message, tag = "1")]
@@ -703,7 +718,7 @@ pub mod file_request {
     }
 }
 /// The receiver is to copy a checkpoint from the sender, like an output. Repeated until the answer is final.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SaveCheckpoint {
     #[prost(message, optional, tag = "1")]
     pub attempt: ::core::option::Option<AttemptRef>,
@@ -715,6 +730,20 @@ pub struct SaveCheckpoint {
     /// the attempt's run time when the checkpoint was packed
     #[prost(uint64, tag = "4")]
     pub used_ms: u64,
+    /// The rest needs feature level 5.
+    ///
+    /// of a file above the limit, in order; the receiver copies those that it lacks
+    #[prost(message, repeated, tag = "5")]
+    pub parts: ::prost::alloc::vec::Vec<super::super::job::v1::FileRef>,
+    /// the files that the checkpoint lacks, or has in an earlier version
+    #[prost(string, tag = "6")]
+    pub left_out: ::prost::alloc::string::String,
+    /// the program has succeeded, and its result cannot have all of these outputs
+    #[prost(bool, tag = "7")]
+    pub is_final: bool,
+    /// in place of a file: why this save was given up, and what helps
+    #[prost(string, tag = "8")]
+    pub failure: ::prost::alloc::string::String,
 }
 /// A part of a client's upload, for the member at which the upload began. Needs feature level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -60,6 +60,9 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let place = api.context.backup.try_place().ok_or_else(crowded)?;
     api.note("backup", String::new()).await?;
     let state = api.client().view();
+    let has_files = request.text("with_files") == Some("true");
+    let (files, view) = (api.context.files.clone(), state.clone());
+    let kept = api.run_blocking(move || has_files.then(|| files.keep_copies(&view))).await?;
     let header = Header::of(&state, &api.client().status(), &api.context.network, clock::now());
     let pace = WriteLimits::new(api.context.backup.options.bytes_per_sec, api.tasks.token().clone());
     let (client, view) = (api.client().clone(), state.clone());
@@ -68,12 +71,11 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let mut response = warp::reply::stream(ReceiverStream::new(parts)).into_response();
     describe(&mut response, &header);
     let (runtime, shared) = (Handle::current(), api.clone());
-    let has_files = request.text("with_files") == Some("true");
     // Nobody awaits this task: it ends when the reader disconnects or the node stops.
     drop(api.tasks.spawn_blocking(move || {
         let source = |file, out: &mut dyn Write| copy_file(&shared, &runtime, file, out);
         write::send(state, &header, &segments, has_files.then_some(&source), &pace, out, runtime.clone());
-        drop(place);
+        drop((place, kept));
     }));
     Ok(response)
 }

@@ -84,12 +84,12 @@ pub async fn body(
     range: Range<u64>,
 ) -> Result<Response, Problem> {
     if request.is_head {
-        api.context.files.probe(key.sha256, file).await?;
+        api.context.files.probe(key, file).await?;
         return Ok(warp::reply::Reply::into_response(warp::reply::stream(stream::empty::<std::io::Result<Vec<u8>>>())));
     }
     if api.context.files.counts_as_lost(key.sha256) {
         // Otherwise the response could begin, and break off at the lost block.
-        api.context.files.probe(key.sha256, file).await?;
+        api.context.files.probe(key, file).await?;
     }
     let permit = api.downloads.take(request.caller.holder())?;
     let is_checked = file.place == Place::Members || range != (0..file.size);
@@ -98,7 +98,7 @@ pub async fn body(
         (is_taken && file.kind == Kind::Output && !file.is_spare).then(|| request.connection.arrival.expect());
     let is_final = request.is_for_model && api.client().read(|state| state.follows(Rule::WholeAnswers));
     let command = if is_final { FileCommand::Delivered(key) } else { FileCommand::Downloaded(key) };
-    let mut parts = api.context.files.read(key.sha256, file, range);
+    let mut parts = api.context.files.read(key, file, range);
     let first = parts.next().await.transpose()?;
     let shared = api.clone();
     let note = async move {

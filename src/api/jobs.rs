@@ -7,6 +7,7 @@ mod bill;
 mod body;
 mod bulk;
 mod callback;
+mod checkpoints;
 mod checks;
 mod children;
 pub(crate) mod ended;

@@ -58,12 +58,14 @@ pub const RESULT_UNPAID: &str = "result_unpaid";
 pub const KEEPS_FAILING: &str = "keeps_failing";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 6] = [
+pub const FEATURES: [&str; 8] = [
     "logs",
     ciro_domain::resources::FEATURE,
     ciro_domain::files::TREES,
     ciro_domain::container::IMAGE_OPTIONS,
     ciro_domain::checkpoints::FEATURE,
+    ciro_domain::checkpoints::PARTS,
+    ciro_domain::checkpoints::GRACE,
     ciro_domain::files::shared::FEATURE,
 ];
 

@@ -8,7 +8,7 @@
 //! * An archive takes at most its own size on disk, and a block for each entry. [`Limits`] bound the entries.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -114,7 +114,7 @@ pub fn is_packed(file: &Path) -> bool {
     File::open(file).and_then(|mut file| file.read_exact(&mut first)).is_ok() && first == *marker().as_bytes()
 }
 
-fn marker() -> Header {
+pub(super) fn marker() -> Header {
     let mut header = header(EntryType::Directory, true, 0);
     // Both names fit their fields.
     let _ = (header.set_path("."), header.set_username("ciro"));
@@ -140,13 +140,6 @@ pub enum Content {
     /// The regular file with the bytes and the executable bit.
     File(PathBuf),
     Text(String),
-    /// The content of an entry of another archive.
-    Part {
-        of: PathBuf,
-        offset: u64,
-        size: u64,
-        is_executable: bool,
-    },
 }
 
 /// The bytes that an entry with a content of `size` bytes takes in an archive.
@@ -178,12 +171,6 @@ pub fn pack(entries: &Entries, out: impl Write, max_bytes: u64) -> Result<(), Er
                 let header = header(EntryType::Regular, false, text.len() as u64);
                 append(&mut builder, header, name, &mut text.as_bytes()).map_err(at(name))?;
             }
-            &Content::Part { ref of, offset, size, is_executable } => {
-                let mut file = File::open(of).map_err(at(of))?;
-                io::Seek::seek(&mut file, io::SeekFrom::Start(offset)).map_err(at(of))?;
-                append(&mut builder, header(EntryType::Regular, is_executable, size), name, &mut file.take(size))
-                    .map_err(at(name))?;
-            }
             Content::File(path) => {
                 let about = fs::symlink_metadata(path).map_err(at(path))?;
                 bytes =
@@ -193,6 +180,17 @@ pub fn pack(entries: &Entries, out: impl Write, max_bytes: u64) -> Result<(), Er
         }
     }
     builder.into_inner().and_then(|mut out| out.flush()).map_err(at(root))
+}
+
+/// The bytes of an entry before its content. `file` has the size and the executable bit, or is `None` for a directory.
+pub(super) fn head(name: &Path, file: Option<(u64, bool)>) -> io::Result<Vec<u8>> {
+    let entry = match file {
+        Some((size, is_executable)) => header(EntryType::Regular, is_executable, size),
+        None => header(EntryType::Directory, true, 0),
+    };
+    let mut builder = tar::Builder::new(Vec::new());
+    append(&mut builder, entry, name, &mut io::empty())?;
+    Ok(std::mem::take(builder.get_mut()))
 }
 
 /// Writes the name as it is. The library's own way refuses long names that are not UTF-8.
@@ -242,12 +240,22 @@ pub fn unpack(archive: &Path, root: &Path) -> Result<(), Error> {
 ///
 /// See [`Error`].
 pub fn unpack_within(archive: &Path, root: &Path, limits: &mut Limits<'_>) -> Result<(), Error> {
+    unpack_except(archive, root, limits, &|_| false)
+}
+
+pub(super) fn unpack_except(
+    archive: &Path,
+    root: &Path,
+    limits: &mut Limits<'_>,
+    is_skipped: &dyn Fn(&Path) -> bool,
+) -> Result<(), Error> {
     let file = File::open(archive).map_err(at(archive))?;
     let size = file.metadata().map_err(at(archive))?.len();
     fs::create_dir(root).map_err(at(root))?;
     let free = disk::space(root).map_err(at(root))?.free_bytes;
     let mut tree = Tree { root, entries: 0, created: 0, size, free, limits };
-    let unpacked = tree.count(0).and_then(|()| unpack_into(BufReader::with_capacity(BUFFER, file), &mut tree));
+    let unpacked =
+        tree.count(0).and_then(|()| unpack_into(BufReader::with_capacity(BUFFER, file), &mut tree, is_skipped));
     if unpacked.is_err() {
         // The first error says more than one of this.
         let _ = fs::remove_dir_all(root);
@@ -255,7 +263,7 @@ pub fn unpack_within(archive: &Path, root: &Path, limits: &mut Limits<'_>) -> Re
     unpacked
 }
 
-fn unpack_into(source: impl Read, tree: &mut Tree<'_, '_>) -> Result<(), Error> {
+fn unpack_into(source: impl Read, tree: &mut Tree<'_, '_>, is_skipped: &dyn Fn(&Path) -> bool) -> Result<(), Error> {
     let allowed = &Cell::new(HEADERS_MAX);
     let mut archive = tar::Archive::new(Limited { source, allowed });
     for entry in archive.entries().map_err(|_| Error::Malformed)? {
@@ -267,6 +275,9 @@ fn unpack_into(source: impl Read, tree: &mut Tree<'_, '_>) -> Result<(), Error> 
         match entry.header().entry_type() {
             _ if tree.entries > ENTRIES_MAX + 1 => return Err(Error::TooMany),
             EntryType::XGlobalHeader => {}
+            EntryType::Directory | EntryType::Regular if is_skipped(&name) => {
+                copy(&mut entry, &mut io::sink(), tree.limits.stop).map_err(at(&name))?;
+            }
             EntryType::Directory => tree.directory(&name)?,
             EntryType::Regular => {
                 let mut file = BufWriter::with_capacity(BUFFER, tree.file(&name, is_executable)?);

@@ -195,7 +195,7 @@ impl BlobStore {
     /// Protects a file from removal as long as the pin exists. `None` if there is no such file.
     pub fn pin(&self, digest: &Digest) -> Option<Pin> {
         self.lock().files.get_mut(digest)?.pins += 1;
-        Some(Pin { blobs: self.clone(), digest: *digest })
+        Some(Pin { blobs: self.clone(), digest: *digest, is_last_use: false })
     }
 
     pub fn size(&self, digest: &Digest) -> Option<u64> {
@@ -435,9 +435,17 @@ impl Drop for BlobWriter {
 pub struct Pin {
     blobs: BlobStore,
     digest: Digest,
+    is_last_use: bool,
 }
 
 impl Pin {
+    /// The file is removed with this pin, unless it has another.
+    #[must_use]
+    pub fn last_use(mut self) -> Self {
+        self.is_last_use = true;
+        self
+    }
+
     pub fn path(&self) -> PathBuf {
         self.blobs.path(&self.digest)
     }
@@ -445,9 +453,11 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut index = self.blobs.lock();
-        if let Some(entry) = index.files.get_mut(&self.digest) {
+        if let Some(entry) = self.blobs.lock().files.get_mut(&self.digest) {
             entry.pins -= 1;
+        }
+        if self.is_last_use {
+            self.blobs.discard(&self.digest);
         }
     }
 }

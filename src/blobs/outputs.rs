@@ -7,7 +7,7 @@
 //! * If anything is left out, the archive has a file that names it: [`NOTICE`].
 //! * Equal trees give equal archives, wherever they lie.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -26,6 +26,10 @@ const RESERVED_BYTES: u64 = 20 << 10;
 /// Most parts of paths that are looked up for one link.
 const STEPS_MAX: usize = 256;
 
+/// Most entries that a [`Tree`] names as lacking.
+const LACKING_MAX: usize = 16;
+
+const TOO_LARGE: &str = "the result would be too large";
 const TOO_MANY: &str = "there are too many files";
 
 /// A directory that nothing changes any more.
@@ -36,6 +40,24 @@ pub struct Outputs<'a> {
     pub max_bytes: u64,
     /// Whether a file beyond `max_bytes` is left out. Otherwise it is an error.
     pub leaves_out_large: bool,
+}
+
+/// What can be packed of a directory.
+#[derive(Default)]
+pub(super) struct Tree {
+    pub entries: Entries,
+    /// The links that stay inside, with their targets below the root.
+    pub links: BTreeMap<PathBuf, PathBuf>,
+    /// The first entries that are left out, other than copies.
+    pub lacking: Vec<PathBuf>,
+    is_too_large: bool,
+}
+
+impl Tree {
+    /// Whether the entry is a link, or in the copy that a link has become.
+    pub fn is_copy(&self, name: &Path) -> bool {
+        name.ancestors().any(|above| self.links.contains_key(above))
+    }
 }
 
 /// A directory to list, or a link to copy. The order is that of their turns: a cache of many files comes late.
@@ -52,7 +74,7 @@ struct Turn {
 struct Walk<'a> {
     outputs: &'a Outputs<'a>,
     turns: BTreeSet<Turn>,
-    entries: Entries,
+    tree: Tree,
     /// Entries that were looked at, and the bytes of the archive so far.
     seen: usize,
     bytes: u64,
@@ -69,19 +91,26 @@ impl Outputs<'_> {
     pub fn pack(&self, out: impl Write) -> Result<usize, Error> {
         let mut walk = self.walk()?;
         walk.add_notice();
-        archive::pack(&walk.entries, out, self.max_bytes).map(|()| walk.left_out)
+        archive::pack(&walk.tree.entries, out, self.max_bytes).map(|()| walk.left_out)
     }
 
-    /// The entries that can be packed, without a notice.
-    pub(super) fn entries(&self) -> Result<Entries, Error> {
-        Ok(self.walk()?.entries)
+    /// Whether the archive cannot have all entries within `max_bytes`. Blocking.
+    pub fn is_too_large(&self) -> bool {
+        Outputs { leaves_out_large: true, ..*self }.tree().is_ok_and(|tree| tree.is_too_large)
+    }
+
+    pub(super) fn tree(&self) -> Result<Tree, Error> {
+        if !self.root.symlink_metadata().is_ok_and(|about| about.is_dir()) {
+            return Err(Error::Special("outputs".into()));
+        }
+        Ok(self.walk()?.tree)
     }
 
     fn walk(&self) -> Result<Walk<'_>, Error> {
         let root = Turn { is_copy: false, entries: 0, name: PathBuf::new(), source: PathBuf::new(), is_link: false };
-        let (turns, entries) = ([root].into(), Entries::new());
+        let (turns, tree) = ([root].into(), Tree::default());
         let mut walk =
-            Walk { outputs: self, turns, entries, seen: 0, bytes: RESERVED_BYTES, notice: String::new(), left_out: 0 };
+            Walk { outputs: self, turns, tree, seen: 0, bytes: RESERVED_BYTES, notice: String::new(), left_out: 0 };
         while let Some(turn) = walk.turns.pop_first() {
             let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
             walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
@@ -135,7 +164,11 @@ impl Walk<'_> {
             let is_copied = |above| self.outputs.resolve(above).is_some_and(|source| source.starts_with(target));
             link.name.ancestors().skip(1).any(is_copied)
         };
-        match self.outputs.resolve(&link.source) {
+        let target = self.outputs.resolve(&link.source);
+        if let Some(target) = target.clone().filter(|_| link.name == link.source) {
+            self.tree.links.insert(link.name.clone(), target);
+        }
+        match target {
             None => self.leave_out(&link.name, "the link does not lead to an output"),
             Some(target) if is_above(&target) => self.leave_out(&link.name, "the link leads to a directory above it"),
             Some(target) => self.add(&link.name, target, true)?,
@@ -154,7 +187,8 @@ impl Walk<'_> {
         } else if about.is_symlink() {
             self.turns.insert(Turn { is_copy: true, is_link: true, ..turn });
         } else if bytes > self.outputs.max_bytes && (is_copy || self.outputs.leaves_out_large) {
-            self.leave_out(name, "the result would be too large");
+            self.tree.is_too_large = true;
+            self.leave_out(name, TOO_LARGE);
         } else if about.is_dir() {
             let entries = if is_copy { 0 } else { fs::read_dir(path)?.take(ENTRIES_MAX).count() };
             self.turns.insert(Turn { entries, ..turn });
@@ -169,7 +203,7 @@ impl Walk<'_> {
     }
 
     fn keep(&mut self, name: &Path, content: Content, bytes: u64) {
-        self.entries.insert(name.to_owned(), content);
+        self.tree.entries.insert(name.to_owned(), content);
         self.bytes = bytes;
     }
 
@@ -185,6 +219,9 @@ impl Walk<'_> {
 
     fn leave_out(&mut self, name: &Path, why: &str) {
         self.left_out += 1;
+        if self.tree.lacking.len() < LACKING_MAX && !self.tree.is_copy(name) {
+            self.tree.lacking.push(name.to_owned());
+        }
         if self.notice.len() < NOTICE_BYTES {
             self.notice += &format!("{name:?}: {why}\n");
         }
@@ -198,8 +235,8 @@ impl Walk<'_> {
         let more = if unnamed > 0 { format!("and {unnamed} more\n") } else { String::new() };
         // The job's own file of this name stays.
         let mut names = std::iter::once(NOTICE.to_owned()).chain((2..ENTRIES_MAX).map(|n| format!("{NOTICE}.{n}")));
-        let name = names.find(|name| !self.entries.contains_key(Path::new(name))).unwrap_or(NOTICE.to_owned());
-        self.entries.insert(name.into(), Content::Text(format!("{}{more}", self.notice)));
+        let name = names.find(|name| !self.tree.entries.contains_key(Path::new(name))).unwrap_or(NOTICE.to_owned());
+        self.tree.entries.insert(name.into(), Content::Text(format!("{}{more}", self.notice)));
     }
 }
 

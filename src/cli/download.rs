@@ -58,6 +58,7 @@ impl Wanted {
         let nonsense = || Failure::new(Kind::Failed, "the node's answer has neither an output nor a reference to one");
         let sha256 = result["output_sha256"].as_str().ok_or_else(nonsense)?.to_owned();
         let path = format!("{}/output", job_path(id));
+        super::saved::warn(id, result);
         if let Some(encoded) = result["output"].as_str() {
             let bytes = BASE64.decode(encoded).map_err(|error| Failure::because("decode output", &error))?;
             return Ok(Self { path, sha256, size: bytes.len() as u64, inline: Some(bytes), shows_progress: false });

@@ -97,6 +97,9 @@ pub enum Command {
         /// The newest checkpoint of one job, also while it runs: unpacked into --output-dir, or else as a tar archive
         #[arg(long, conflicts_with = "overwrite")]
         saved: bool,
+        /// With --saved: the newest checkpoint that the job has given up, because attempts failed to start from it
+        #[arg(long, requires = "saved")]
+        given_up: bool,
         /// Write the bytes unchanged to a terminal too
         #[arg(long)]
         raw: bool,
@@ -213,10 +216,10 @@ pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Wait { jobs, timeout } => {
             groups::wait(&client, &jobs, Limit::new(Duration::from_secs(timeout)), remote).await
         }
-        Command::Result { jobs, output, output_dir, saved: true, raw, .. } => {
+        Command::Result { jobs, output, output_dir, saved: true, given_up, raw, .. } => {
             let id = jobs.single().ok_or_else(|| Failure::usage("--saved takes the id of one job"))?;
-            until_interrupted(super::saved::fetch(&client, id, output.as_deref(), output_dir.as_deref(), raw, remote))
-                .await
+            let (file, directory) = (output.as_deref(), output_dir.as_deref());
+            until_interrupted(super::saved::fetch(&client, (id, given_up), file, directory, raw, remote)).await
         }
         Command::Result { jobs, output_dir: Some(directory), overwrite, .. } => {
             until_interrupted(output_dir::save_all(&client, &jobs, &directory, overwrite, remote)).await

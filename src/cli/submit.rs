@@ -95,7 +95,8 @@ pub struct JobArgs {
     #[arg(long, value_name = "N|none", value_parser = crate::typed::price_factor)]
     max_price_factor: Option<f64>,
     /// Pay for the time that the job uses, also if it is cancelled or fails. By default only a completed job pays, and
-    /// some workers charge their hourly prices for the whole timeout
+    /// some workers charge their hourly prices for the whole timeout. A timeout ends such a job, as does an error of its
+    /// program after the first 30 s
     #[arg(long)]
     metered: bool,
     /// The job fails if it is not complete by then: RFC 3339, or a duration from now such as 2h
@@ -107,10 +108,12 @@ pub struct JobArgs {
     /// How long a run waits for its worker if that goes offline. By default this grows with the run's age
     #[arg(long = "disconnect-grace", alias = "disconnect-grace-secs", value_name = "DURATION", value_parser = crate::typed::seconds)]
     disconnect_grace_secs: Option<u64>,
-    /// Number of attempts before the job fails
+    /// Number of attempts before the job fails. With --metered or --save-every, a timeout ends it at once, as does an
+    /// error of its program after the first 30 s
     #[arg(long, value_name = "COUNT")]
     max_attempts: Option<u64>,
-    /// Do not run the job again if its program exits with an error. Timeouts and lost workers are still retried
+    /// Do not run the job again if its program exits with an error. Lost workers are still retried, and so are
+    /// timeouts unless the job is metered
     #[arg(long)]
     exit_is_final: bool,
 
@@ -198,6 +201,7 @@ impl JobArgs {
         set("max_price_factor", self.max_price_factor.map(Value::from));
         set("metered", self.metered.then_some(Value::Bool(true)));
         set("save_every_secs", self.resume.save_every.map(Value::from));
+        set("save_grace_secs", self.resume.save_grace.map(Value::from));
         set("deadline", self.deadline.clone().map(Value::from));
         set("timeout_secs", self.timeout_secs.map(Value::from));
         set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));

@@ -100,6 +100,7 @@ pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
         }
     });
     error.or(why).iter().try_for_each(|lead| output::paragraph(lead))?;
+    super::saved::warnings(job).iter().try_for_each(|warning| output::paragraph(&format!("Warning: {warning}")))?;
     let time = |field: &str| parse_time(job[field].as_str()?);
     let ran = time("started_at").map(|start| milliseconds(time("finished_at").unwrap_or_else(clock::now).since(start)));
     let trust = if job["worker_trusted"] == true { "trusted" } else { "a stranger" };
@@ -120,6 +121,7 @@ pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
         ("Run time", ran),
         ("Deadline", text(job, "deadline")),
         ("Checkpoint", ago(&job["saved"]["saved_at"])),
+        ("Left out of it", text(job, "saved.left_out")),
         ("Check", text(job, "check.state")),
         ("Highest price", text(job, "max_price")),
         ("Time paid for", job["used_ms"].as_u64().or(job["paid_for_ms"].as_u64()).map(milliseconds)),

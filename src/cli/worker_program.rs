@@ -37,7 +37,8 @@ pub fn main() -> ExitCode {
     let done = match &args.command {
         Some(Command::Setup(answers)) => Ok(exit_code(setup::run(&args, answers))),
         Some(Command::Status { json }) => Ok(exit_code(control::status(&args, *json))),
-        Some(Command::Pause) => Ok(exit_code(control::set_paused(&args, true))),
+        Some(Command::Pause { now: false }) => Ok(exit_code(control::set_paused(&args, true))),
+        Some(Command::Pause { now: true }) => Ok(exit_code(control::pause_now(&args))),
         Some(Command::Resume) => Ok(exit_code(control::set_paused(&args, false))),
         Some(Command::Stop { when_idle }) => Ok(exit_code(control::stop(&args, *when_idle))),
         Some(Command::GenerateConfig { path }) => generate_config(path).map(|()| ExitCode::SUCCESS),

@@ -167,6 +167,9 @@ impl State {
     fn absorb_files(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
         for key in &touched.files {
             absorb(hash, buffer, &(key, self.files.get(key)));
+            if let parts @ [_, ..] = self.files.parts_of(key) {
+                absorb(hash, buffer, &parts);
+            }
             if self.level >= MARKET {
                 absorb(hash, buffer, &(self.files.unstored.get(key), self.files.removals));
             }

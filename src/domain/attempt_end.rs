@@ -3,6 +3,7 @@
 //! Everything here is pure, and each function lists its rules in their order of precedence. `apply` carries out the
 //! [`Decision`]. All of it enters the state's hash, so a changed rule needs a new feature level.
 
+use crate::checkpoints::history::SaveId;
 use crate::checkpoints::{BUDGET_USED, MAX_PRICE_USED};
 use crate::container::IMAGE_UNAVAILABLE;
 use crate::job::{Cause, JobError};
@@ -107,8 +108,15 @@ pub(crate) enum Next {
         cause: Cause,
         delay_ms: u64,
     },
-    /// A retry at once, from the checkpoint before the newest.
+    /// At feature level 4: a retry at once, from the checkpoint before the newest.
     EarlierCheckpoint,
+    /// The run has failed to start from a checkpoint. The retry has the same one, or the one before it.
+    Restart {
+        from: SaveId,
+        gives_up: bool,
+        cause: Cause,
+        delay_ms: u64,
+    },
     /// The award that replaces the run follows in the same step.
     Award,
     /// The error is the run's vote.
@@ -140,7 +148,11 @@ pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decis
         End::Failed { error, is_retryable, duration_ms } => {
             // A stranger's run of a checked job is paid only for a result that passes.
             let asked_ms = duration_ms.filter(|_| FailureKind::of(&error.code).is_paid && job.lot().is_none());
-            match asked_ms.and_then(|ms| metered_ms(job, ms, facts.now)) {
+            let used_ms = asked_ms.and_then(|ms| metered_ms(job, ms, facts.now));
+            if let Some(decision) = after_failed_start(job, run, &error, used_ms, facts) {
+                return decision;
+            }
+            match used_ms {
                 Some(ms) if is_repeated(job, run, &error, ms, facts) => {
                     retry_or_fail(job, run, error, Cause::Failed, Some(0))
                 }
@@ -184,6 +196,42 @@ impl Job {
         let was_repeated = lines.any(|line| line.cause == Cause::Failed && line.attempt >= saved);
         !was_repeated && !self.spec.is_streamed() && self.failures.saturating_add(1) < self.failures_max()
     }
+}
+
+/// The rules of the checkpoints' [history](crate::checkpoints::history). `None` if no checkpoint can be the cause, or
+/// there is nothing to go back to. `used_ms` is the time that the worker asks for.
+fn after_failed_start(
+    job: &Job,
+    run: &Run,
+    error: &JobError,
+    used_ms: Option<u64>,
+    facts: &Facts<'_>,
+) -> Option<Decision> {
+    let (notes, worker) = (job.spec.save_notes()?, run.award.worker);
+    let start = job.failed_start_from(run.attempt, used_ms.unwrap_or(0))?;
+    let is_gone = matches!(error.code.as_str(), "input_not_found" | "input_mismatch")
+        && error.detail.contains(&start.file.sha256.to_string());
+    let has_crashed = used_ms.is_some() && error.code != "timeout";
+    if !(has_crashed || is_gone || error.code == "input_refused") {
+        return None;
+    }
+    let has_other_worker = (facts.has_other_worker)();
+    let mut earlier = notes.failed_starts_of(start.id());
+    let gives_up = earlier.clone().count() > usize::from(has_other_worker) || earlier.any(|other| other != worker);
+    // If all that the job lists have failed, the program is the likelier cause, and a new start would repeat all its work.
+    let has_earlier = job.spec.usable_checkpoints().any(|it| it.id() < start.id()) || !notes.has_older || is_gone;
+    let is_free = used_ms.is_some_and(|ms| is_repeated(job, run, error, ms, facts));
+    let (paid_ms, mut charged) = (used_ms.filter(|_| !is_free), job.clone());
+    paid_ms.into_iter().for_each(|ms| charged.record_paid_time(ms));
+    if (gives_up && !has_earlier) || charged.budget_obstacle().is_some() {
+        return None;
+    }
+    // The only worker may be the broken one, so another gets some time to arrive.
+    let round = u32::try_from(notes.failed_starts.len() + 1).unwrap_or(u32::MAX);
+    let delay_ms = if has_other_worker { 0 } else { retry_delay_ms(&job.spec.retry, job.id, round) };
+    let cause = if is_free { Cause::Failed } else { Cause::Retry };
+    let next = Next::Restart { from: start.id(), gives_up, cause, delay_ms };
+    Some(Decision { paid_ms, ..Decision::new(next, Uses::Nothing, Some(error.clone())) })
 }
 
 /// A metered job has failed by itself. Only another checkpoint is worth a further attempt.
@@ -250,9 +298,10 @@ fn uses(job: &Job, run: &Run, code: &str) -> Uses {
     }
 }
 
-/// Whether the newest checkpoint may have caused a failure, and the job can pay for a start from the one before.
+/// At feature level 4: whether the newest checkpoint may have caused a failure, and the job can pay for a start from the
+/// one before.
 fn may_fall_back(job: &Job, run: &Run) -> bool {
-    let newest = job.spec.checkpoints().last();
+    let newest = job.spec.checkpoints().last().filter(|_| job.spec.save_notes().is_none());
     newest.is_some_and(|it| it.attempt != run.attempt && !it.is_suspect) && job.budget_obstacle().is_none()
 }
 

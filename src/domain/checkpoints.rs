@@ -6,14 +6,17 @@
 //! Invariants
 //!
 //! * Only the newest run saves, and its saves count in the order of their numbers.
-//! * The last checkpoint of each attempt is stored until the job ends.
+//! * The checkpoint that the next attempt starts from is stored. [`history`] says which others are.
 //! * All attempts together are owed at most `max_price`, and belong to at most [`PAYEES_MAX`] workers.
+
+pub mod history;
+mod warnings;
 
 use serde::{Deserialize, Serialize};
 
 use crate::bill::by_worker;
 use crate::extension::{JobExtension, find_extension};
-use crate::files::FileRef;
+use crate::files::{Copies, FileRef};
 use crate::job::Cause;
 use crate::metering::{bought_ms, charge};
 use crate::run::Run;
@@ -21,6 +24,10 @@ use crate::{Job, JobId, JobSpec, Price, Timestamp, WorkerId};
 
 /// The feature of workers that save the outputs of containers. For a command, see [`feature_of`].
 pub const FEATURE: &str = "checkpoints";
+/// The features of workers that continue a checkpoint in parts, and that give a job the time to save that it asks for.
+pub const PARTS: &str = "checkpoint_parts";
+pub const GRACE: &str = "save_grace";
+pub const GRACE_MAX_SECS: u32 = 3_600;
 /// The error code of a job that can pay for no further attempt.
 pub const BUDGET_USED: &str = "budget_used";
 pub(crate) const MAX_PRICE_USED: &str = "the attempts have used up max_price";
@@ -49,13 +56,32 @@ pub struct Save {
     pub used_ms: u64,
 }
 
+/// The steps of a save from [`Rule::CheckpointHistory`](crate::feature_level::Rule::CheckpointHistory) on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SaveCommand {
+    /// The worker has delivered a part of a large checkpoint.
+    Part { save: Save, part: FileRef, copies: Copies },
+    /// Records a checkpoint. `left_out` names the files that it lacks, or has in an earlier version.
+    Whole { save: Save, content: Content, left_out: String },
+    /// The job's newest checkpoint has the final outputs of this attempt, which its result is too small for.
+    Final { job: JobId, attempt: u32, worker: WorkerId },
+    /// The save with this number was given up. `why` has the cause and the fix.
+    Failed { job: JobId, attempt: u32, worker: WorkerId, number: u32, why: String },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    One(Copies),
+    Parts(Vec<FileRef>),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub attempt: u32,
     pub number: u32,
     pub file: FileRef,
     pub at: Timestamp,
-    /// An attempt that started from it failed without saving, so no other starts from it.
+    /// It is given up, because attempts have failed to start from it.
     pub is_suspect: bool,
 }
 
@@ -66,7 +92,7 @@ pub struct PaidRun {
     pub used_ms: u64,
 }
 
-/// Both lists have at most one item for each attempt, in their order.
+/// Both lists are in the order of the attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saving {
     pub checkpoints: Vec<Checkpoint>,
@@ -90,6 +116,14 @@ impl JobSpec {
         self.save_every_secs().is_some()
     }
 
+    pub fn save_grace_secs(&self) -> Option<u32> {
+        find_extension!(self, SaveGraceSecs).copied()
+    }
+
+    pub(crate) fn has_split_checkpoint(&self) -> bool {
+        self.extensions.contains(&JobExtension::SplitCheckpoint)
+    }
+
     pub fn resume_from(&self) -> Option<FileRef> {
         find_extension!(self, ResumeFrom).copied()
     }
@@ -111,10 +145,14 @@ impl JobSpec {
         self.saving().map_or(&[], |saving| &saving.checkpoints)
     }
 
+    /// The checkpoints that are not given up, newest first.
+    pub fn usable_checkpoints(&self) -> impl Iterator<Item = &Checkpoint> {
+        self.checkpoints().iter().rev().filter(|checkpoint| !checkpoint.is_suspect)
+    }
+
     /// The archive that the next attempt finds in `outputs`.
     pub fn start_checkpoint(&self) -> Option<FileRef> {
-        let newest = self.checkpoints().iter().rfind(|checkpoint| !checkpoint.is_suspect);
-        newest.map(|checkpoint| checkpoint.file).or(self.resume_from())
+        self.usable_checkpoints().next().map(|checkpoint| checkpoint.file).or(self.resume_from())
     }
 }
 
@@ -150,27 +188,39 @@ impl Job {
         self.spec.checkpoints().last().is_some_and(|checkpoint| checkpoint.attempt == attempt)
     }
 
-    /// Whether the checkpoint is new. A run that a cancel or the deadline has ended may still store its last ones.
+    /// Whether the checkpoint is new.
     ///
     /// # Errors
     ///
     /// Why the checkpoint is refused.
     pub fn wants(&self, save: &Save, now: Timestamp) -> Result<bool, &'static str> {
+        let is_current = self.awaits_save(save.attempt, save.worker, save.number, now)?;
+        Ok(is_current && self.spec.start_checkpoint() != Some(save.file))
+    }
+
+    /// Whether a save with this number comes after the newest checkpoint. A run that a cancel or the deadline has ended
+    /// may still store its last ones.
+    ///
+    /// # Errors
+    ///
+    /// Why the worker may not save.
+    pub fn awaits_save(
+        &self,
+        attempt: u32,
+        worker: WorkerId,
+        number: u32,
+        now: Timestamp,
+    ) -> Result<bool, &'static str> {
         let every_ms = u64::from(self.spec.save_every_secs().ok_or("the job has no checkpoints")?) * 1_000;
         let is_interrupted =
             self.history.last().is_some_and(|line| matches!(line.cause, Cause::Cancelled | Cause::DeadlinePassed));
-        let run = self.runs.last().filter(|run| (run.attempt, run.award.worker) == (save.attempt, save.worker));
+        let run = self.runs.last().filter(|run| (run.attempt, run.award.worker) == (attempt, worker));
         let run = run.filter(|_| !self.state.is_final() || is_interrupted).ok_or("the attempt has ended")?;
         // Half the interval leaves room for a log whose clock has stood still.
         let allowed = self.finished_at.unwrap_or(now).since(run.award.assigned_at) / (every_ms / 2) + EXTRA_SAVES;
-        if u64::from(save.number) > allowed {
+        if u64::from(number) > allowed {
             return Err("the attempt saves too often");
         }
-        let is_late = self
-            .spec
-            .checkpoints()
-            .last()
-            .is_some_and(|last| (last.attempt, last.number) >= (save.attempt, save.number));
-        Ok(!is_late && self.spec.start_checkpoint() != Some(save.file))
+        Ok(self.spec.checkpoints().last().is_none_or(|last| last.id() < (attempt, number)))
     }
 }

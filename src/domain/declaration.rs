@@ -178,6 +178,7 @@ fn file_level(command: &FileCommand) -> u32 {
         AcceptOutput { .. } | SetQuotas(_) => EXTENSIONS,
         Evict { .. } | ForgetOutput(_) | Save { .. } => MARKET,
         Delivered(_) => BILLS,
+        Checkpoint(_) => Rule::CheckpointHistory.level(),
     }
 }
 

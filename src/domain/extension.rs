@@ -25,6 +25,7 @@ use super::trust::WorkerChoice;
 use crate::access::ClientId;
 use crate::chain::Felt;
 use crate::checkpoints::Saving;
+use crate::checkpoints::history::Notes;
 use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
 use crate::lots::BatchId;
@@ -132,6 +133,11 @@ pub enum JobExtension {
     RepeatsFor(BatchId),
     /// A parent's output that the job got is not [trusted](crate::Job::is_result_trusted).
     UntrustedInputs,
+    /// The time that the job's program gets to save after SIGTERM.
+    SaveGraceSecs(u32),
+    /// A checkpoint of the job has been above the limit for one file.
+    SplitCheckpoint,
+    SaveNotes(Box<Notes>),
 }
 
 /// Who adds an extension to a job.
@@ -191,6 +197,8 @@ impl JobExtension {
             Self::DeliversUnchecked => ("check.deliver_unchecked", BILLS, Client),
             Self::RepeatsFor(_) => ("check", BILLS, Apply),
             Self::UntrustedInputs => ("after", BILLS, Apply),
+            Self::SaveGraceSecs(_) => ("save_grace_secs", BILLS, Client),
+            Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
         }
     }
 
@@ -232,6 +240,8 @@ impl JobExtension {
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs => 0,
+            Self::SaveGraceSecs(_) | Self::SplitCheckpoint => 0,
+            Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }
 }

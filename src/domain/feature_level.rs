@@ -59,6 +59,8 @@ pub enum Rule {
     EarlyChecks,
     /// A child notes whether its parents' outputs were [trusted](crate::Job::is_result_trusted).
     TrustedInputs,
+    /// A job has a short [history](super::checkpoints::history) of checkpoints, and goes back in it only on evidence.
+    CheckpointHistory,
 }
 
 impl Rule {
@@ -66,7 +68,7 @@ impl Rule {
         match self {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
-            Self::EarlyChecks | Self::TrustedInputs => BILLS,
+            Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
         }
     }
 }

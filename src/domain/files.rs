@@ -14,6 +14,7 @@
 
 mod job_inputs;
 mod outputs;
+mod parts;
 mod queries;
 pub mod shared;
 
@@ -27,6 +28,7 @@ pub use self::job_inputs::{
     is_variable_name,
 };
 pub use self::outputs::Unstored;
+pub use self::parts::PARTS_MAX;
 use super::access::ClientId;
 use super::command::Complete;
 use super::cow_map::{Map, Set};
@@ -100,8 +102,10 @@ pub enum Kind {
     Secrets,
     /// An output that waits for the check of its lot. Only judges get it.
     Held,
-    /// The saved outputs of an unfinished job, with no other use. The attempt's next checkpoint replaces it.
+    /// The saved outputs of an unfinished job, with no other use. Later checkpoints replace it.
     Checkpoint,
+    /// A [part](parts) of a larger file, with no other use.
+    Part,
 }
 
 impl Kind {
@@ -110,10 +114,10 @@ impl Kind {
         matches!(self, Self::Upload | Self::Output | Self::Checkpoint)
     }
 
-    /// The kind of an entry that is made again: the later one, except that any other use outlasts a checkpoint.
+    /// The kind of an entry that is made again: the later one, except that any other use outlasts a checkpoint or a part.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
-        if self.max(other) == Self::Checkpoint { self.min(other) } else { self.max(other) }
+        if self.max(other) >= Self::Checkpoint { self.min(other) } else { self.max(other) }
     }
 }
 
@@ -123,6 +127,8 @@ pub enum Place {
     /// On every member, and on a majority of the voters for certain.
     Members,
     Bucket(Object),
+    /// In other entries: see [`parts`].
+    Parts,
 }
 
 /// An object in a bucket. Its name is used once, so an object that is deleted is never needed again.
@@ -196,6 +202,7 @@ pub enum FileCommand {
     },
     /// An output was the answer to a request below `/v1`. Its client cannot ask for it there again, so it is spare at once.
     Delivered(FileKey),
+    Checkpoint(Box<crate::checkpoints::SaveCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -289,7 +296,9 @@ pub struct Files {
     pub(super) parent_outputs: Map<JobId, FileKey>,
     pub(super) unstored: Map<FileKey, Unstored>,
     pub(super) removals: Removals,
+    pub(super) parts: Map<FileKey, Arc<[FileRef]>>,
     // The rest is computed from the above.
+    wholes_by_part: Set<(FileKey, Digest)>,
     parents_by_output: Set<(FileKey, JobId)>,
     by_use: Set<(Timestamp, FileKey)>,
     spare: Set<(Timestamp, FileKey)>,
@@ -356,18 +365,18 @@ impl Files {
         self.remove(&key);
         self.entries.insert(key, file);
         self.by_use.add((file.used_at, key));
-        if file.is_spare {
+        if file.is_spare || file.kind >= Kind::Checkpoint {
             self.spare.add((file.used_at, key));
         }
         if file.kind == Kind::Secrets {
             self.secrets.add((file.used_at, key));
         } else {
-            self.without_secrets.change(key.owner, file.size, Usage::plus);
+            self.without_secrets.change(key.owner, file.own_size(), Usage::plus);
         }
         if file.place == Place::Members {
             self.on_members.add((key.sha256, key.owner));
         }
-        self.with_secrets.change(key.owner, file.size, Usage::plus);
+        self.with_secrets.change(key.owner, file.own_size(), Usage::plus);
     }
 
     pub(super) fn remove(&mut self, key: &FileKey) {
@@ -376,9 +385,9 @@ impl Files {
             order.remove(&(file.used_at, *key));
         }
         self.on_members.remove(&(key.sha256, key.owner));
-        self.with_secrets.change(key.owner, file.size, Usage::minus);
+        self.with_secrets.change(key.owner, file.own_size(), Usage::minus);
         if file.kind != Kind::Secrets {
-            self.without_secrets.change(key.owner, file.size, Usage::minus);
+            self.without_secrets.change(key.owner, file.own_size(), Usage::minus);
         }
     }
 }

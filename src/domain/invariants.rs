@@ -16,7 +16,7 @@ use crate::cow_map::Map;
 use crate::extension::JobExtension;
 use crate::fair_queueing::ClientShares;
 use crate::feature_level::Rule;
-use crate::files::Kind;
+use crate::files::{FileKey, FileRef, Kind};
 use crate::ids::{JobId, WorkerId};
 use crate::index::Index;
 use crate::job::{Cause, HISTORY_MAX, Job, JobState};
@@ -74,6 +74,7 @@ fn check_lots(state: &State) {
     for (key, _) in state.files().after(None).filter(|(_, file)| file.kind == Kind::Held) {
         assert!(state.holds_file(&key), "a held output outlives its lot");
     }
+    assert!(state.files().are_parts_sound(), "a split file has lost a part");
 }
 
 /// The result of a checked job counts only if a trusted worker delivered it, or its lot has ended well.
@@ -91,13 +92,11 @@ fn check_checked(state: &State, job: &Job) {
     }
 }
 
-/// An unfinished job has all its checkpoints, and the contract can pay what any job owes.
+/// An unfinished job has the checkpoints that it holds, and the contract can pay what any job owes.
 fn check_saved(state: &State, job: &Job) {
-    let is_stored = |it: &crate::checkpoints::Checkpoint| {
-        state.files().get(&crate::files::FileKey::of(job.source, it.file.sha256)).is_some()
-    };
-    assert!(job.state.is_final() || job.spec.checkpoints().iter().all(is_stored), "{} has lost a checkpoint", job.id);
-    assert!(job.spec.checkpoints().is_sorted_by(|a, b| a.attempt < b.attempt));
+    let is_stored = |file: FileRef| state.files().get(&FileKey::of(job.source, file.sha256)).is_some();
+    assert!(job.state.is_final() || job.held_checkpoints().all(is_stored), "{} has lost a checkpoint", job.id);
+    assert!(job.spec.checkpoints().is_sorted_by(|a, b| a.id() < b.id()));
     let owed: Vec<u128> = by_worker(job.saved_lines()).values().map(|amount| amount.0).filter(|it| *it > 0).collect();
     assert!(job.spec.max_price.is_none_or(|most| owed.iter().sum::<u128>() <= most.0), "{} owes too much", job.id);
     assert!(owed.len() <= crate::checkpoints::PAYEES_MAX);
@@ -327,11 +326,10 @@ pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply])
         // Unchanged jobs are shared between the states.
         let touched = is.job(job.id).filter(|now| !Arc::ptr_eq(now, job));
         let Some(now) = touched.filter(|now| now.submitted_index == job.submitted_index) else { continue };
-        let newest = |job: &Job| job.spec.checkpoints().last().map(|last| (last.attempt, last.number));
         if is.follows(Rule::KnownTime) && was.follows(Rule::KnownTime) {
             check_paid_end(was, job, now);
         }
-        assert!(newest(now) >= newest(job), "a checkpoint went back in time");
+        check_saved_work(job, now);
         let reopened = now.history.iter().filter(|line| line.cause == Cause::Reopened && line.index == is.applied());
         if reopened.count() > 0 {
             assert!(now.attempt >= job.attempt);
@@ -389,10 +387,21 @@ fn check_untold(was: &State, is: &State, record: &LogEntry) {
     }
 }
 
+/// A job goes back to an earlier checkpoint only after an attempt has failed. With the history, that takes two failures,
+/// unless only the save of a failed start is dropped.
+fn check_saved_work(was: &Job, is: &Job) {
+    let start = |job: &Job| job.spec.usable_checkpoints().next().map(crate::checkpoints::Checkpoint::id);
+    let Some(left) = start(was).filter(|_| start(is) < start(was)) else { return };
+    assert!(is.failed_attempts().any(|(attempt, _)| attempt == was.attempt), "{} went back in time", is.id);
+    let failures = is.spec.save_notes().map(|notes| notes.failed_starts_of(left).count());
+    assert!(failures.is_none_or(|count| count >= 2) || left == (was.attempt, 1), "{} gave up saved work", is.id);
+}
+
 /// The part of a finished job that never changes: without the callback, the award evidence and the checkpoints.
 fn kept(job: &Job) -> Job {
     let mut job = Job { callback: None, ..job.clone() };
     job.spec.change_saving(|saving| saving.checkpoints.clear());
+    job.spec.remove_extensions(|it| matches!(it, JobExtension::SaveNotes(_) | JobExtension::SplitCheckpoint));
     job.runs.iter_mut().for_each(|run| run.award.evidence = None);
     job
 }

@@ -216,6 +216,8 @@ pub fn class(spec: &JobSpec) -> Class {
 
     bytes.extend(spec.needs_trees().then_some(b't'));
     bytes.extend(spec.saves().then_some(b'c'));
+    bytes.extend(spec.has_split_checkpoint().then_some(b'p'));
+    bytes.extend(spec.save_grace_secs().map(|_| b'g'));
     bytes.extend(spec.shared().first().map(|_| b's'));
     bytes.extend(spec.image_options().map(|_| b'i'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));

@@ -42,6 +42,7 @@ use super::chain::{
 use super::cow_map::Map;
 use super::fair_queueing::{ClientShares, Flow};
 use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET};
+use super::files::Files;
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
 use super::index::{Index, keeps_payload};
@@ -164,6 +165,7 @@ impl State {
         if self.format() >= FORMAT {
             ledger::write(&self.ledger, &mut writer)?;
             trust::write_trials(&self.lots, &mut writer)?;
+            files::write_parts(&self.files, &mut writer)?;
         }
         writer.end()
     }
@@ -220,7 +222,7 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (ledger, lots) = read_level_5(&mut reader, layout >= FORMAT, lots)?;
+        let (ledger, lots, files) = read_level_5(&mut reader, layout >= FORMAT, lots, files)?;
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
@@ -338,11 +340,16 @@ impl State {
     }
 }
 
-fn read_level_5<R: Read>(reader: &mut Reader<'_, R>, is_there: bool, lots: Lots) -> Result<(Ledger, Lots), Error> {
+fn read_level_5<R: Read>(
+    reader: &mut Reader<'_, R>,
+    is_there: bool,
+    lots: Lots,
+    files: Files,
+) -> Result<(Ledger, Lots, Files), Error> {
     if !is_there {
-        return Ok((Ledger::default(), lots));
+        return Ok((Ledger::default(), lots, files));
     }
-    Ok((ledger::read(reader)?, trust::read_trials(reader, lots)?))
+    Ok((ledger::read(reader)?, trust::read_trials(reader, lots)?, files::read_parts(reader, files)?))
 }
 
 fn read_chain<R: Read>(

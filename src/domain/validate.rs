@@ -291,9 +291,10 @@ fn spec(spec: &JobSpec) -> CheckResult {
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
     ensure(!spec.is_metered() || spec.redundancy == 1, || "a metered job has redundancy".to_owned())?;
     let may_save = spec.is_metered() && spec.check().is_none() && spec.container().is_none_or(|it| it.outputs);
-    ensure(if spec.saves() { may_save } else { spec.resume_from().is_none() }, || {
-        "the job cannot have checkpoints".to_owned()
-    })?;
+    ensure(
+        if spec.saves() { may_save } else { spec.resume_from().is_none() && spec.save_grace_secs().is_none() },
+        || "the job cannot have checkpoints".to_owned(),
+    )?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
@@ -348,7 +349,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
-        JobExtension::ResumeFrom(_) => true,
+        JobExtension::SaveGraceSecs(secs) => (1..=crate::checkpoints::GRACE_MAX_SECS).contains(secs),
+        JobExtension::ResumeFrom(_) | JobExtension::SplitCheckpoint | JobExtension::SaveNotes(_) => true,
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),
         JobExtension::EndedParents(all) => {
             (1..=PARENTS_MAX).contains(&all.len()) && all.is_sorted_by(|a, b| a.job < b.job)

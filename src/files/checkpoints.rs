@@ -1,14 +1,18 @@
 //! Copies a checkpoint from the worker that asks for it. Any node does that, so a change of leader breaks no copy.
 //!
-//! The worker repeats its request until the answer is final. The bytes are always fetched, since a digest proves nothing.
+//! The worker repeats its request until the answer is final. The bytes are fetched also if the client has them
+//! already, since a digest proves nothing. Only the parts that the job's own checkpoints have are not fetched again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_base::telemetry::metrics;
 use ciro_base::wire::{self, proto::mesh::v1 as proto};
-use ciro_domain::checkpoints::Save;
-use ciro_domain::files::{FileCommand, FileKey};
-use ciro_domain::{JobId, State, WorkerId};
+use ciro_domain::checkpoints::history::TEXT_MAX;
+use ciro_domain::checkpoints::{Content, Save, SaveCommand};
+use ciro_domain::feature_level::Rule;
+use ciro_domain::files::{Copies, FileCommand, FileError, FileKey, FileRef, PARTS_MAX};
+use ciro_domain::{JobId, Rejection, State, WorkerId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -24,14 +28,27 @@ const ANSWER_AFTER: Duration = Duration::from_secs(2);
 /// How long the error of a copy is kept for the worker's next request.
 const ERROR_KEPT: Duration = Duration::from_secs(5);
 
+const REFUSED: &str = "refused";
+
+/// The worker, the job, the attempt and the number of a save.
+type SaveKey = (WorkerId, JobId, u32, u32);
 type Outcome = watch::Receiver<Option<proto::FileReply>>;
 
-/// The copies under way, by worker, job, attempt and number.
+/// The copies under way.
 #[derive(Default)]
-pub(super) struct Saves(Mutex<BTreeMap<(WorkerId, JobId, u32, u32), Outcome>>);
+pub(super) struct Saves(Mutex<BTreeMap<SaveKey, Outcome>>);
 
 fn reply(code: &str, detail: impl ToString) -> proto::FileReply {
     proto::FileReply { code: code.to_owned(), detail: detail.to_string(), ..Default::default() }
+}
+
+/// A checkpoint that a worker offers.
+#[derive(Clone)]
+struct Offer {
+    save: Save,
+    /// Empty if it is one file.
+    parts: Vec<FileRef>,
+    left_out: String,
 }
 
 impl Files {
@@ -42,31 +59,75 @@ impl Files {
         request: &proto::SaveCheckpoint,
     ) -> Option<proto::FileReply> {
         let (job, attempt) = wire::parse_attempt(request.attempt.as_ref())?;
+        if request.parts.len() > PARTS_MAX || request.left_out.len().max(request.failure.len()) > TEXT_MAX {
+            return None;
+        } else if !request.failure.is_empty() {
+            let is_noted = self.note_failure((worker, job, attempt, request.number), request.failure.clone()).await;
+            return Some(reply(if is_noted { "" } else { "failed" }, ""));
+        }
         let file = wire::file_from_proto(request.file.as_ref()?)?;
         let save = Save { job, attempt, worker, number: request.number, file, used_ms: request.used_ms };
-        let is_new = || {
-            let now = self.0.client.log_now();
-            self.0.client.read(|state| is_new(state, &save, now))
-        };
-        let is_registered = self.0.client.read(|state| state.worker(worker).is_some());
-        // A final answer needs a current state.
-        if is_new() != Ok(true) && (!is_registered || self.catch_up().await.is_err()) {
-            return Some(reply("failed", "the node is not up to date"));
+        let parts = request.parts.iter().map(wire::file_from_proto).collect::<Option<_>>()?;
+        let answer = self.answer_offer(Offer { save, parts, left_out: request.left_out.clone() }).await;
+        if answer.code == REFUSED {
+            self.note_failure((worker, job, attempt, save.number), answer.detail.clone()).await;
+        } else if answer.code.is_empty()
+            && request.is_final
+            && let Err(error) = self.commit(command(SaveCommand::Final { job, attempt, worker })).await
+        {
+            return Some(failure(error.into()));
         }
-        Some(match is_new() {
-            Ok(true) => self.await_copy(save).await.unwrap_or_else(|| reply("copying", "")),
-            Ok(false) => reply("", ""),
-            Err(why) => reply("refused", why),
-        })
+        Some(answer)
     }
 
-    async fn await_copy(&self, save: Save) -> Option<proto::FileReply> {
-        let mut outcome = self.begin_copy(save)?;
+    async fn answer_offer(&self, offer: Offer) -> proto::FileReply {
+        let is_new = || {
+            let now = self.0.client.log_now();
+            self.0.client.read(|state| is_new(state, &offer, now))
+        };
+        let is_registered = self.0.client.read(|state| state.worker(offer.save.worker).is_some());
+        // A final answer needs a current state.
+        if is_new() != Ok(true) && (!is_registered || self.catch_up().await.is_err()) {
+            return reply("failed", "the node is not up to date");
+        }
+        match is_new() {
+            Ok(true) => self.await_copy(offer).await.unwrap_or_else(|| reply("copying", "")),
+            Ok(false) => reply("", ""),
+            Err(why) => reply(REFUSED, why),
+        }
+    }
+
+    /// Counts a failed save, and records it with its job if the feature level allows that. False if a repeat may help.
+    async fn note_failure(&self, (worker, job, attempt, number): SaveKey, why: String) -> bool {
+        let now = self.0.client.log_now();
+        let is_news = |state: &State| {
+            let known = state.job(job).filter(|_| state.access().admits(worker))?;
+            let last = known.spec.save_notes().and_then(|notes| notes.failure.as_ref());
+            let is_known = last.is_some_and(|last| last.of >= (attempt, number));
+            (known.awaits_save(attempt, worker, number, now).ok()? && !is_known).then_some(())
+        };
+        if self.0.client.read(is_news).is_none() {
+            return true;
+        }
+        tracing::info!(%job, attempt, %worker, why, "a checkpoint was not stored");
+        let failed = command(SaveCommand::Failed { job, attempt, worker, number, why });
+        let is_noted = !self.has_history() || self.commit(failed).await.is_ok();
+        metrics::checkpoints("failed", is_noted.into());
+        is_noted
+    }
+
+    fn has_history(&self) -> bool {
+        self.0.client.read(|state| state.follows(Rule::CheckpointHistory))
+    }
+
+    async fn await_copy(&self, offer: Offer) -> Option<proto::FileReply> {
+        let mut outcome = self.begin_copy(offer)?;
         timeout(ANSWER_AFTER, outcome.wait_for(Option::is_some)).await.ok()?.ok()?.clone()
     }
 
     /// `None` while too many copies are under way.
-    fn begin_copy(&self, save: Save) -> Option<Outcome> {
+    fn begin_copy(&self, offer: Offer) -> Option<Outcome> {
+        let save = offer.save;
         let key = (save.worker, save.job, save.attempt, save.number);
         let mut copies = self.0.saves.0.lock();
         if let Some(outcome) = copies.get(&key) {
@@ -79,14 +140,11 @@ impl Files {
         let (files, (sender, outcome)) = (self.clone(), watch::channel(None));
         copies.insert(key, outcome.clone());
         self.0.tasks.spawn_until_stopped("files-checkpoint", async move {
-            let copied = files.copy_checkpoint(save).await;
-            sender.send_replace(Some(match &copied {
-                Ok(()) => reply("", ""),
-                Err(Failure::Store(error @ Error::Refused(_))) => reply("refused", error),
-                Err(Failure::Store(error)) => reply("failed", error),
-                Err(Failure::Attempt(_, why)) => reply("failed", why),
-            }));
-            if copied.is_err() {
+            let copied = files.copy_checkpoint(offer).await;
+            let is_stored = copied.is_ok();
+            metrics::checkpoints("stored", is_stored.into());
+            sender.send_replace(Some(copied.map_or_else(failure, |()| reply("", ""))));
+            if !is_stored {
                 sleep(ERROR_KEPT).await;
             }
             files.0.saves.0.lock().remove(&key);
@@ -94,18 +152,81 @@ impl Files {
         Some(outcome)
     }
 
-    async fn copy_checkpoint(&self, save: Save) -> Result<(), Failure> {
-        self.fetch_output(save.worker, save.file, || (), || false).await?;
-        Ok(self.store(save.file, |copies| FileCommand::Save { save: save.into(), copies }).await?)
+    async fn copy_checkpoint(&self, Offer { save, parts, left_out }: Offer) -> Result<(), Failure> {
+        let whole = |content| command(SaveCommand::Whole { save, content, left_out: left_out.clone() });
+        if parts.is_empty() {
+            let one = |copies| match self.has_history() {
+                true => whole(Content::One(copies)),
+                false => FileCommand::Save { save: save.into(), copies },
+            };
+            return self.copy_from(save.worker, save.file, one).await;
+        }
+        let lacking =
+            |state: &State| Some(state.lacking_parts(state.job(save.job)?, (save.attempt, save.number), &parts));
+        for part in self.0.client.read(lacking).unwrap_or_default() {
+            self.copy_from(save.worker, part, |copies| command(SaveCommand::Part { save, part, copies })).await?;
+        }
+        Ok(self.commit(whole(Content::Parts(parts))).await?)
+    }
+
+    async fn copy_from(
+        &self,
+        worker: WorkerId,
+        file: FileRef,
+        command: impl Fn(Copies) -> FileCommand,
+    ) -> Result<(), Failure> {
+        self.fetch_output(worker, file, || (), || false).await?;
+        metrics::checkpoint_copied(file.size);
+        Ok(self.store(file, command).await?)
     }
 }
 
+fn command(command: SaveCommand) -> FileCommand {
+    FileCommand::Checkpoint(command.into())
+}
+
+fn failure(failure: Failure) -> proto::FileReply {
+    match failure {
+        // An older checkpoint had the part, and has been evicted meanwhile.
+        Failure::Store(error @ Error::Refused(Rejection::File(FileError::Missing { .. }))) => reply("failed", error),
+        Failure::Store(Error::Refused(Rejection::File(error))) => reply(REFUSED, with_fix(&error)),
+        Failure::Store(error @ Error::Refused(_)) => reply(REFUSED, error),
+        Failure::Store(error @ Error::NoRoom(_)) => reply("failed", format!("{error}; the operator must free space")),
+        Failure::Store(error) => reply("failed", error),
+        Failure::Attempt(_, why) => reply("failed", why),
+    }
+}
+
+fn with_fix(error: &FileError) -> String {
+    let fix = match error {
+        FileError::TooLarge { .. } => {
+            "; a larger checkpoint needs feature level 5 and a worker of version 0.4.0, or a higher files.max_file_mb"
+        }
+        FileError::Full { .. } | FileError::OwnerFull { .. } => {
+            "; remove files with `file remove`, or ask the operator for a higher files.store_mb"
+        }
+        _ => "",
+    };
+    format!("{error}{fix}")
+}
+
 /// The error says why the checkpoint is refused.
-fn is_new(state: &State, save: &Save, now: ciro_domain::Timestamp) -> Result<bool, String> {
+fn is_new(state: &State, Offer { save, parts, .. }: &Offer, now: ciro_domain::Timestamp) -> Result<bool, String> {
     let job = state.job(save.job).filter(|_| state.access().admits(save.worker)).ok_or("the attempt has ended")?;
     if !job.wants(save, now)? {
         return Ok(false);
     }
-    let room = state.room_for_file(FileKey::of(job.source, save.file.sha256), save.file.size);
-    room.map(|_| true).map_err(|error| error.to_string())
+    let key = FileKey::of(job.source, save.file.sha256);
+    let room = if parts.is_empty() || !state.follows(Rule::CheckpointHistory) {
+        state.room_for_file(key, save.file.size)
+    } else {
+        let lacking = state.lacking_parts(job, (save.attempt, save.number), parts);
+        let new = lacking.iter().filter(|part| state.files().get(&key.beside(part)).is_none());
+        let (sizes, limit) = (new.map(|part| part.size), state.files().quotas().file_bytes);
+        match parts.iter().find(|part| part.size > limit) {
+            Some(part) => Err(FileError::TooLarge { size: part.size, limit }),
+            None => state.room_for_bytes(key.owner, sizes.fold(0, u64::saturating_add)),
+        }
+    };
+    room.map(|_| true).map_err(|error| with_fix(&error))
 }

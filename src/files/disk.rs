@@ -153,7 +153,9 @@ impl Disk {
         if grace.is_over(sha256, at) {
             let bytes = self.blobs.size(&sha256);
             self.blobs.discard(&sha256);
-            tracing::info!(%sha256, bytes, "copy deleted: the cluster does not list the file");
+            if self.blobs.size(&sha256).is_none() {
+                tracing::info!(%sha256, bytes, "copy deleted: the cluster does not list the file");
+            }
         }
     }
 

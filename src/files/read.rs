@@ -5,9 +5,9 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use ciro_blobs::blob_store::{self, BLOCK, Condition, Missing};
-use ciro_domain::Digest;
-use ciro_domain::files::{File, FileRef, Place};
+use ciro_blobs::blob_store::{self, BLOCK, Condition, Missing, Pin};
+use ciro_domain::files::{File, FileError, FileKey, FileRef, Kind, Place};
+use ciro_domain::{Digest, State};
 use ciro_mesh::fetch::{self, Missed, Source};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
@@ -23,9 +23,35 @@ const AHEAD: u64 = 16 * BLOCK;
 /// The parts of a file, in order. The reader stops at the first error.
 pub type Parts = BoxStream<'static, Result<Bytes, Error>>;
 
+type Piece = (Digest, File, Range<u64>);
+
 impl Files {
-    /// Parts from members are checked against what was stored. Those from a bucket are not.
-    pub fn read(&self, sha256: Digest, file: File, range: Range<u64>) -> Parts {
+    /// Parts from members are checked against what was stored. Those from a bucket are not, nor is the digest of a file
+    /// that is split.
+    pub fn read(&self, key: FileKey, file: File, range: Range<u64>) -> Parts {
+        let (files, pieces) = (self.clone(), self.pieces(key, file, range));
+        let read = move |(sha256, piece, range)| files.read_piece(sha256, piece, range);
+        pieces.map_or_else(
+            |error| stream::iter([Err(error)]).boxed(),
+            |pieces| stream::iter(pieces).flat_map(read).boxed(),
+        )
+    }
+
+    /// The entries that have a range of a file's bytes, each with its own range.
+    pub(super) fn pieces(&self, key: FileKey, file: File, range: Range<u64>) -> Result<Vec<Piece>, Error> {
+        if file.place != Place::Parts {
+            return Ok(vec![(key.sha256, file, range)]);
+        }
+        let (mut pieces, mut start) = (Vec::new(), 0);
+        for (part, piece) in self.0.client.read(|state| state.files().pieces(key)) {
+            let own = range.start.saturating_sub(start)..range.end.saturating_sub(start).min(piece.size);
+            start += piece.size;
+            pieces.extend((!own.is_empty()).then_some((part.sha256, piece, own)));
+        }
+        if start == file.size { Ok(pieces) } else { Err(FileError::Unknown(key.sha256).into()) }
+    }
+
+    fn read_piece(&self, sha256: Digest, file: File, range: Range<u64>) -> Parts {
         let (files, size) = (self.clone(), if file.place == Place::Members { BLOCK } else { BUCKET_PART });
         let read = move |(offset, length)| {
             let files = files.clone();
@@ -45,12 +71,26 @@ impl Files {
         stream::iter(blob_store::parts(0..file.size, BLOCK)).map(read).buffered((AHEAD / BLOCK) as usize).boxed()
     }
 
+    /// Keeps this node's copies of the files that `state` lists, until the pins are dropped. A backup needs that, since a
+    /// checkpoint is removed within minutes.
+    pub fn keep_copies(&self, state: &State) -> Vec<Pin> {
+        let listed = state.files().after(None).filter(|(_, file)| file.kind != Kind::Secrets);
+        listed.filter_map(|(key, _)| self.0.disk.blobs.pin(&key.sha256)).collect()
+    }
+
     /// Checks that the bytes of a file exist: by reading one of a block that was lost, or else the first.
     ///
     /// # Errors
     ///
     /// The bytes are lost, or can not be reached now.
-    pub async fn probe(&self, sha256: Digest, file: File) -> Result<(), Error> {
+    pub async fn probe(&self, key: FileKey, file: File) -> Result<(), Error> {
+        for (sha256, piece, _) in self.pieces(key, file, 0..file.size)? {
+            self.probe_piece(sha256, piece).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn probe_piece(&self, sha256: Digest, file: File) -> Result<(), Error> {
         let offset = self.0.inventory.lock().lost_at(sha256).unwrap_or(0);
         if offset >= file.size { Ok(()) } else { self.read_part(sha256, file, offset, 1).await.map(drop) }
     }

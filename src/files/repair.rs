@@ -119,7 +119,7 @@ impl Files {
         if !self.0.lost_objects.lock().is_empty() {
             let objects = state.files().after(None).filter_map(|(_, file)| match file.place {
                 Place::Bucket(object) => Some(object),
-                Place::Members => None,
+                Place::Members | Place::Parts => None,
             });
             let listed: BTreeSet<_> = objects.collect();
             self.0.lost_objects.lock().retain(|object| listed.contains(object));

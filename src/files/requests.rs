@@ -80,12 +80,18 @@ impl Files {
         if range.length == 0 || range.offset.saturating_add(range.length.into()) > size {
             return Err("range");
         }
-        let file = match location {
-            Location::Stored(file) => file,
+        let (key, file) = match location {
+            Location::Stored(key, file) => (key, file),
             Location::Parent(parent) => return self.read_output(parent, range).await,
         };
-        let read = self.read_in_order(sha256, file, range.offset, range.length).await;
-        read.map_err(|error| if matches!(error, Error::Lost(_)) { GONE } else { FAILED })
+        let mut read = Vec::new();
+        let pieces = self.pieces(key, file, range.offset..range.offset + u64::from(range.length));
+        for (sha256, piece, own) in pieces.map_err(|_| FAILED)? {
+            let length = u32::try_from(own.end - own.start).unwrap_or(range.length);
+            let bytes = self.read_in_order(sha256, piece, own.start, length).await;
+            read.push(bytes.map_err(|error| if matches!(error, Error::Lost(_)) { GONE } else { FAILED })?);
+        }
+        Ok(if read.len() == 1 { read.remove(0) } else { read.concat().into() })
     }
 
     /// A part of an output that is kept with its job, in memory or in the archive.
@@ -103,7 +109,7 @@ impl Files {
     /// An address at which the worker can download the file from the bucket. Empty if there is none.
     async fn link(&self, worker: WorkerId, sha256: Digest) -> String {
         match (&self.0.bucket, self.file_of_run(worker, sha256).await) {
-            (Some(bucket), Ok((_, Location::Stored(File { place: Place::Bucket(object), .. })))) => {
+            (Some(bucket), Ok((_, Location::Stored(_, File { place: Place::Bucket(object), .. })))) => {
                 bucket.link(object).unwrap_or_default()
             }
             _ => String::new(),
@@ -126,7 +132,7 @@ impl Files {
 
 /// Where the bytes of a job's file are.
 enum Location {
-    Stored(File),
+    Stored(FileKey, File),
     /// With this job, whose output they are.
     Parent(JobId),
 }
@@ -138,15 +144,16 @@ fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, 
     let gives_secrets = access.is_closed() || state.level() >= MARKET;
     let jobs = state.jobs_of(worker).filter(|_| access.admits(worker))?.iter().filter_map(|id| state.job(*id));
     jobs.filter(|job| job.spec.objection_to(known).is_none()).find_map(|job| {
+        let key = FileKey::of(job.source, sha256);
         if let Some(&CheckOf { job: checked, claimed: Some(claimed), .. }) = job.spec.check_of()
             && claimed.sha256 == sha256
         {
-            let stored = state.files().get(&FileKey::of(job.source, sha256).held());
-            return Some((claimed.size, stored.map_or(Location::Parent(checked), Location::Stored)));
+            let stored = state.files().get(&key.held()).map(|file| Location::Stored(key.held(), file));
+            return Some((claimed.size, stored.unwrap_or(Location::Parent(checked))));
         }
         if job.spec.input_files().any(|file| file.sha256 == sha256) {
-            let file = state.files().get(&FileKey::of(job.source, sha256))?;
-            return (file.kind != Kind::Secrets || gives_secrets).then_some((file.size, Location::Stored(file)));
+            let file = state.files().get(&key)?;
+            return (file.kind != Kind::Secrets || gives_secrets).then_some((file.size, Location::Stored(key, file)));
         }
         let mut outputs = job.spec.output_parents().zip(job.spec.parent_outputs()?);
         let (parent, output) = outputs.find(|(_, output)| output.file.sha256 == sha256)?;

@@ -40,7 +40,8 @@ impl Files {
     ///
     /// See [`Error`].
     pub async fn renew(&self, key: FileKey, size: u64, kind: Kind) -> Result<bool, Error> {
-        let Some(file) = self.0.client.read(|state| state.files().get(&key)).filter(|file| file.size == size) else {
+        let is_whole = |file: &File| file.size == size && file.place != Place::Parts;
+        let Some(file) = self.0.client.read(|state| state.files().get(&key)).filter(is_whole) else {
             return Ok(false);
         };
         if !self.is_safe(key.sha256, file).await? {
@@ -63,7 +64,7 @@ impl Files {
         }
         let check = async {
             // A lost file fails here, before much of it is copied.
-            self.probe(sha256, file).await?;
+            self.probe_piece(sha256, file).await?;
             let file = FileRef { sha256, size: file.size };
             match self.copy(file, None).await {
                 Ok(()) => self.replicate(file).await.map(drop),

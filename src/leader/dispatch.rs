@@ -21,7 +21,7 @@ use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::extension::JobExtension;
-use ciro_domain::feature_level::EXTENSIONS;
+use ciro_domain::feature_level::{EXTENSIONS, Rule};
 use ciro_domain::run::Run;
 use ciro_domain::waiting_slots::SHORT_MIN_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
@@ -99,6 +99,7 @@ pub(super) struct Item {
     payload: Option<Arc<[u8]>>,
     lease_ms: u64,
     file_max_bytes: u64,
+    takes_parts: bool,
     wait_ms: u32,
     payment: proto::Payment,
 }
@@ -166,6 +167,7 @@ pub(super) fn choose(
             payload,
             lease_ms,
             file_max_bytes,
+            takes_parts: job.spec.saves() && state.follows(Rule::CheckpointHistory),
             wait_ms: state.wait_ms(award),
             payment: wire::payment(state, job),
         };
@@ -200,7 +202,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, takes_parts, wait_ms, payment } = item;
     let input = &job.spec.input;
     let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
@@ -218,6 +220,9 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         timeout_secs: bought_secs.unwrap_or(job.spec.timeout_secs).max(1),
         save_every_secs: job.spec.save_every_secs().unwrap_or(0),
         checkpoint: job.spec.start_checkpoint().map(wire::file_to_proto),
+        save_grace_secs: job.spec.save_grace_secs().unwrap_or(0),
+        takes_parts: *takes_parts,
+        notes: job.notes_on_start(*attempt),
         shared: job.spec.shared().iter().map(wire::attachment_to_proto).collect(),
         lease_ms: u32::try_from(*lease_ms).unwrap_or(u32::MAX),
         request_id: job.id.to_string(),

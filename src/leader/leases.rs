@@ -297,10 +297,12 @@ fn is_due(award: &Award, now: Timestamp, lease: Duration) -> bool {
     lasts && left < millis(lease) * 2 / 3
 }
 
-/// The time for two checkpoints on the slowest link: the one under way at the timeout, and the last one.
+/// The job's grace, and the time for three checkpoints on the slowest link: the one under way at the timeout, and those
+/// before and after SIGTERM.
 fn last_saves_ms(job: &Job) -> u64 {
     let bytes = job.spec.start_checkpoint().map_or(0, |file| file.size).max(CHECKPOINT_BYTES_MIN);
-    if job.spec.saves() { 2 * bytes / ciro_domain::files::RATE_MIN } else { 0 }
+    let grace_ms = u64::from(job.spec.save_grace_secs().unwrap_or(0)) * 1_000;
+    if job.spec.saves() { grace_ms + bytes / ciro_domain::files::RATE_MIN * 3 } else { 0 }
 }
 
 fn lost_run(job: JobId, attempt: u32, worker: WorkerId) -> Command {

@@ -1,5 +1,6 @@
 //! Validation of the fields for [checkpoints](ciro_domain::checkpoints).
 
+use ciro_domain::checkpoints::GRACE_MAX_SECS;
 use ciro_domain::extension::JobExtension;
 use ciro_domain::files::FileRef;
 use ciro_domain::job::TIMEOUT_MAX_SECS;
@@ -27,6 +28,10 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
     }
     let secs = integer("save_every_secs", submission.save_every_secs, 1..=TIMEOUT_MAX_SECS.into(), 0)?;
     let mut extensions = vec![JobExtension::SaveEverySecs(small(secs))];
+    if submission.save_grace_secs.is_some() {
+        let secs = integer("save_grace_secs", submission.save_grace_secs, 1..=GRACE_MAX_SECS.into(), 0)?;
+        extensions.push(JobExtension::SaveGraceSecs(small(secs)));
+    }
     if let Some(from) = &submission.resume_from {
         let sha256 = digest("resume_from.sha256", &from.sha256)?;
         let size = integer("resume_from.size", Some(from.size), 0..=SIZE_MAX, 0)?;

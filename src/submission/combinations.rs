@@ -16,6 +16,7 @@ use super::{CheckDto, FieldError, Submission, invalid};
 /// In the order of their precedence. Each message begins with the field that the error names.
 pub const RULES: &[Rule] = &[
     RESUME_FROM.needs(SAVE_EVERY, "resume_from needs save_every_secs"),
+    SAVE_GRACE.needs(SAVE_EVERY, "save_grace_secs needs save_every_secs"),
     SAVE_EVERY.excludes(REDUNDANCY, "save_every_secs cannot be combined with redundancy"),
     SAVE_EVERY.excludes(CHECK, "save_every_secs cannot be combined with check"),
     SAVE_EVERY.excludes(NOT_METERED, "save_every_secs cannot be combined with metered: false"),
@@ -79,6 +80,7 @@ const OUTPUTS: Term = term("`outputs`", |job| job.outputs == Some(true));
 const PAYLOAD: Term = term("`payload`", |job| job.payload.is_some());
 const REDUNDANCY: Term = term("`redundancy` above 1", |job| job.redundancy.is_some_and(|runs| runs.0 > 1));
 const RESUME_FROM: Term = term("`resume_from`", |job| job.resume_from.is_some());
+const SAVE_GRACE: Term = term("`save_grace_secs`", |job| job.save_grace_secs.is_some());
 const SAVE_EVERY: Term = term("`save_every_secs`", |job| job.save_every_secs.is_some());
 const TYPE_MODEL: Term = term("the type `model`", |job| job.r#type == models::TYPE);
 const WORKDIR: Term = term("`workdir`", |job| job.workdir.as_ref().is_some_and(|path| !path.is_empty()));
@@ -177,6 +179,7 @@ mod tests {
         let claimed = json!([{"name": "claimed", "sha256": "ab".repeat(32), "size": 1}]);
         vec![
             (json!({"resume_from": {"sha256": "ab".repeat(32), "size": 1}}), "resume_from"),
+            (json!({"save_grace_secs": 1}), "save_grace_secs"),
             (json!({"save_every_secs": 1, "redundancy": 2, "check": true, "metered": true}), "save_every_secs"),
             (json!({"save_every_secs": 1, "check": true, "metered": false}), "save_every_secs"),
             (json!({"save_every_secs": 1, "metered": false, "outputs": false}), "save_every_secs"),

@@ -189,6 +189,9 @@ pub struct Submission {
     /// Store the directory `outputs` at this interval, for the next attempt. Implies `metered`. Needs feature level 4.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 604800)]
     pub save_every_secs: Option<Int>,
+    /// The time that the program gets to save after SIGTERM, up to the limit of the worker's owner. Needs feature level 5.
+    #[schema(value_type = Option<u32>, minimum = 1, maximum = 3600)]
+    pub save_grace_secs: Option<Int>,
     #[serde(default, deserialize_with = "decode::object")]
     pub resume_from: Option<checkpoints::CheckpointDto>,
     /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.

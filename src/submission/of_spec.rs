@@ -111,6 +111,8 @@ impl Submission {
             E::MaxPriceFactor(permille) => self.max_price_factor = Some(fraction(*permille)),
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
+            E::SaveGraceSecs(secs) => self.save_grace_secs = int(*secs),
+            E::SplitCheckpoint | E::SaveNotes(_) => {}
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),

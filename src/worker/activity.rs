@@ -71,6 +71,7 @@ pub(super) struct Running {
     pub kind: String,
     pub price: Price,
     pub payment: Payment,
+    pub saves: bool,
     pub since: Instant,
 }
 

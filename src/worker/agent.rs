@@ -293,6 +293,7 @@ impl Agent {
                 warn!(%job, attempt, "lease expired: attempt stopped");
             }
         }
+        self.hand_back_if_due();
         self.redial(now);
         self.offer_new_cards();
         self.declare_image_gpus();

@@ -152,7 +152,11 @@ pub enum Command {
         json: bool,
     },
     /// Take no new jobs until `resume`, also after a restart. Running jobs continue
-    Pause,
+    Pause {
+        /// Also save the jobs that have checkpoints, hand them back, and wait until that is done
+        #[arg(long)]
+        now: bool,
+    },
     /// Take jobs again after `pause` or `stop --when-idle`
     Resume,
     /// Stop a running worker as SIGTERM does, and wait until it has ended

@@ -33,8 +33,6 @@ const TOLD_TO_STOP: [i32; 3] = [129, 130, 143];
 
 /// Longest delay until the worker notices a signal that both it and its job received.
 const STOP_NOTICED: Duration = Duration::from_secs(1);
-/// Checkpoints that can wait for their copy: that of an interval, and those before and after a stop.
-const CHECKPOINTS_MAX: usize = 3;
 
 /// What all attempts share.
 pub(super) struct AttemptRunner {
@@ -164,13 +162,10 @@ impl AttemptRunner {
         stop: oneshot::Receiver<Cause>,
         began: std::time::Instant,
     ) -> AttemptResult {
-        if let Some(file) = work.extras.checkpoint {
-            work.tell(&format!("attempt {} continues from a checkpoint of {} bytes", work.key.1, file.size));
-        }
-        let ((queue, packed), needless) = (mpsc::channel(CHECKPOINTS_MAX), CancellationToken::new());
+        let (mut saving, needless) = (work.clone(), CancellationToken::new());
+        let packed = self.checkpoints.prepare(&mut saving, began, self.executor.outputs_max(&work.kind));
         let run = async {
-            let mut work = work.clone();
-            work.extras.checkpoints_to = Some(crate::executor::Destination { queue, began });
+            let work = saving;
             let ended = self.executor.run(&work, stop).await;
             if !matches!(ended, AttemptResult::Failed(_)) {
                 needless.cancel();
@@ -188,6 +183,7 @@ impl AttemptRunner {
         }
         self.shared_files.bring(work, &self.stored_files).await?;
         self.stored_files.bring_extras(work).await?;
+        self.stored_files.bring_checkpoint(work, &self.checkpoints.store.fetched).await?;
         let pin = match work.input_source.clone() {
             InputSource::Inline => return Ok(()),
             InputSource::Stored(file) => self.stored_files.file(file).await?,

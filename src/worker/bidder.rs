@@ -93,6 +93,10 @@ pub struct WorkerCapacity<'a> {
     pub waiting: WaitingTerms<'a>,
     /// The time until the owner's hours end, if jobs must end by then.
     pub secs_left: Option<u64>,
+    /// Whether jobs with checkpoints are handed back then, so that they need only the time for one interval.
+    pub hands_back: bool,
+    /// The largest checkpoint that a job may start from, in bytes.
+    pub checkpoint_max: u64,
     /// The clients with too much [unpaid time](crate::unpaid).
     pub unpaid_clients: &'a [String],
     /// Random for each answer: selects which of the later jobs get bids.
@@ -232,7 +236,10 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
     require(job.model.is_empty() || capacity.capabilities.models().names.contains(&job.model), Skip::Requirements)?;
     require(!capacity.unavailable.iter().any(|it| it.is_of_model(&job.model)), Skip::Unavailable)?;
     require(job.timeout_secs <= terms.max_run_secs, Skip::Timeout)?;
-    require(capacity.secs_left.is_none_or(|left| u64::from(job.timeout_secs) <= left), Skip::PastHours)?;
+    let interval = Some(job.save_every_secs).filter(|secs| capacity.hands_back && *secs > 0);
+    let needed_secs = job.timeout_secs.min(interval.unwrap_or(u32::MAX));
+    require(capacity.secs_left.is_none_or(|left| u64::from(needed_secs) <= left), Skip::PastHours)?;
+    require(job.checkpoint_size <= capacity.checkpoint_max, Skip::Input)?;
     require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;
     require(job.resources.as_ref().is_none_or(|asked| capacity.pool.could_hold(asked)), Skip::Requirements)?;
     let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);

@@ -70,8 +70,10 @@ pub struct Worker {
     /// Empty: always.
     pub hours: Vec<String>,
     pub run_past_hours: bool,
+    pub hand_back_after_hours: bool,
     pub heartbeat_ms: u64,
     pub shutdown_grace_secs: u64,
+    pub max_save_grace_secs: u64,
 }
 
 impl Default for Worker {
@@ -84,8 +86,10 @@ impl Default for Worker {
             payout_address: String::new(),
             hours: vec![],
             run_past_hours: false,
+            hand_back_after_hours: false,
             heartbeat_ms: 1_000,
             shutdown_grace_secs: 10,
+            max_save_grace_secs: 60,
         }
     }
 }

@@ -40,6 +40,8 @@ pub enum Order {
     Status,
     /// Takes back [`Self::StopWhenIdle`].
     Resume,
+    /// While the worker is paused, it saves its jobs with checkpoints and gives them back.
+    HandBack,
     Stop,
     StopWhenIdle,
 }
@@ -135,8 +137,9 @@ impl Server {
         let is_paused = pause_file(&self.data_dir).exists();
         let mut gate = self.monitor.gate.lock();
         gate.is_paused = is_paused;
+        gate.hands_back = is_paused && (gate.hands_back || order == Order::HandBack);
         match order {
-            Order::Status => {}
+            Order::Status | Order::HandBack => {}
             Order::Resume => gate.stops_when_idle = false,
             Order::StopWhenIdle => gate.stops_when_idle = true,
             Order::Stop => self.stop.cancel(),

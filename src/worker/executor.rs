@@ -39,7 +39,7 @@ pub use extras::{ClientVariables, Extras};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use output::OutputPolicy;
 pub use process::Program;
-pub use saver::{Destination, Packed};
+pub use saver::{Checkpoint, Destination, Saved};
 pub use wasm::Sandbox;
 pub use workspace::Workspace;
 pub(crate) use workspace::remove as remove_tree;
@@ -82,6 +82,11 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// The time between SIGTERM and SIGKILL, if the job may still save. `usual` is that of its type.
+    fn grace_to_save(&self, usual: Duration) -> Duration {
+        usual.max(self.extras.save_grace)
+    }
+
     /// Adds a line of the worker to the job's log.
     pub(crate) fn tell(&self, message: &str) {
         self.log.append(crate::job_logs::Stream::Stderr, format!("ciro-worker: {message}\n").as_bytes());
@@ -269,6 +274,11 @@ impl Executor {
     /// Whether the type needs a fetched input in memory: see [`Action::loads_input`].
     pub fn loads_input(&self, kind: &str) -> bool {
         self.action(kind).is_some_and(Action::loads_input)
+    }
+
+    /// The owner's limit for the outputs of a job of this type, in bytes.
+    pub fn outputs_max(&self, kind: &str) -> u64 {
+        self.job_type_configs.get(kind).map_or(0, |it| it.max_output_bytes.max(it.max_stored_output_bytes))
     }
 
     /// Whether the attempt's standard output is the job's output. Otherwise it has messages.

@@ -12,6 +12,8 @@ use super::status::Cause;
 #[derive(Default)]
 pub(super) struct Gate {
     pub is_paused: bool,
+    /// The owner has paused the worker, and wants the machine back now.
+    pub hands_back: bool,
     pub stops_when_idle: bool,
     /// False while the prices cannot be converted with the cluster's token.
     pub has_prices: bool,
@@ -30,7 +32,11 @@ impl Gate {
     }
 
     pub fn is_closed(&mut self, now: Timestamp) -> bool {
-        self.stops_when_idle || self.is_paused || !self.has_prices || !self.period(now).is_open
+        self.stops_when_idle || self.is_paused || !self.has_prices || self.is_outside_hours(now)
+    }
+
+    pub fn is_outside_hours(&mut self, now: Timestamp) -> bool {
+        !self.period(now).is_open
     }
 
     /// Seconds until the hours end.

@@ -135,7 +135,7 @@ impl Inputs {
             "file" => file::read(&self.policy, &url, &mut sink).await?,
             _ => http::read(&self.policy, &self.http, url, &mut sink).await?,
         }
-        let pin = self.keep(sink.whole()?, &wanted).await?;
+        let pin = keep(&self.blobs, sink.whole()?, &wanted).await?;
         self.note(origin);
         Ok(pin)
     }
@@ -150,18 +150,7 @@ impl Inputs {
         let mut sink =
             Sink { draft: self.blobs.draft().await.map_err(trouble)?, size: Some(file.size), most: file.size };
         http::read(&policy, &self.http, url, &mut sink).await?;
-        self.keep(sink.whole()?, &file.sha256).await
-    }
-
-    /// Puts a download into the cache, if it has the wanted digest.
-    pub(super) async fn keep(&self, draft: BlobWriter, wanted: &Digest) -> Result<Pin, Failure> {
-        let digest = draft.digest();
-        if digest != *wanted {
-            return Err(mismatch(format!("the input has the digest {digest}, but the reference says {wanted}")));
-        }
-        draft.keep().await.map_err(trouble)?;
-        let removed = || Failure::retryable("input_no_room", "the input was removed from the full cache at once");
-        self.blobs.pin(wanted).ok_or_else(removed)
+        keep(&self.blobs, sink.whole()?, &file.sha256).await
     }
 
     /// The cached input from this URI, if it still exists and matches size and digest.
@@ -308,6 +297,17 @@ pub(super) fn unreachable(detail: impl Into<String>) -> Failure {
 /// This worker's operator does not allow it.
 fn forbidden(detail: impl Into<String>) -> Failure {
     Failure::retryable("input_forbidden", detail)
+}
+
+/// Puts a download into a store, if it has the wanted digest.
+pub(super) async fn keep(blobs: &BlobStore, draft: BlobWriter, wanted: &Digest) -> Result<Pin, Failure> {
+    let digest = draft.digest();
+    if digest != *wanted {
+        return Err(mismatch(format!("the input has the digest {digest}, but the reference says {wanted}")));
+    }
+    draft.keep().await.map_err(trouble)?;
+    let removed = || Failure::retryable("input_no_room", "the input was removed from the full cache at once");
+    blobs.pin(wanted).ok_or_else(removed)
 }
 
 pub(super) fn trouble(error: blob_store::Error) -> Failure {

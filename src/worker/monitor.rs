@@ -171,6 +171,7 @@ fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
         id: *id,
         r#type: job.kind.clone(),
         running_secs: job.since.elapsed().as_secs(),
+        saves: job.saves,
         price: job.price,
         settled: job.payment.settled,
         metered: job.payment.metered,

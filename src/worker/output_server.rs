@@ -14,6 +14,7 @@ use ciro_mesh::{Reply, fetch};
 use tokio::sync::Semaphore;
 use tracing::{error, warn};
 
+use super::checkpoints;
 use super::job_logs::{JobLogs, Stream};
 use super::running_attempts::Key;
 use ciro_blobs::blob_store::{BlobStore, Missing};
@@ -27,14 +28,14 @@ const QUIET_MS: u64 = 3_000;
 #[derive(Clone, Debug)]
 pub(super) struct OutputServer {
     pub blobs: BlobStore,
-    checkpoints: BlobStore,
+    checkpoints: checkpoints::Store,
     logs: JobLogs,
     reads: Arc<Semaphore>,
     read_at: Arc<AtomicU64>,
 }
 
 impl OutputServer {
-    pub fn new(blobs: BlobStore, checkpoints: BlobStore, logs: JobLogs) -> Self {
+    pub fn new(blobs: BlobStore, checkpoints: checkpoints::Store, logs: JobLogs) -> Self {
         Self { blobs, checkpoints, logs, reads: Arc::new(Semaphore::new(READS_MAX)), read_at: Arc::default() }
     }
 
@@ -73,9 +74,11 @@ impl OutputServer {
 
     async fn read_output(&self, digest: &Digest, range: &FetchRange) -> FetchReply {
         self.read_at.store(clock::now().0, Ordering::Relaxed);
-        let is_checkpoint = self.blobs.size(digest).is_none();
-        let blobs = if is_checkpoint { &self.checkpoints } else { &self.blobs };
-        match blobs.read(digest, range.offset, range.length).await {
+        let read = match self.blobs.size(digest) {
+            Some(_) => self.blobs.read(digest, range.offset, range.length).await,
+            None => self.checkpoints.read(digest, range.offset, range.length).await,
+        };
+        match read {
             Ok(data) => FetchReply { data, ..FetchReply::default() },
             Err(missing) => FetchReply { code: code(digest, &missing).to_owned(), ..FetchReply::default() },
         }

@@ -30,7 +30,7 @@ pub enum Cause {
     LeaseLost,
     /// A newer attempt of the same job was assigned to this worker.
     Replaced,
-    /// The worker is shutting down.
+    /// The worker is shutting down, or hands the job back.
     Stopping,
 }
 

@@ -65,7 +65,8 @@ impl SharedFiles {
             work.extras.shared_trees.push((name.to_owned(), self.tree(&slot, items, files).await?));
         }
         let attached = work.extras.attachments.iter().chain(&work.extras.parent_outputs).map(|(item, _)| item.file);
-        let sizes = attached.chain(work.extras.checkpoint).map(|file| file.size).chain([work.input_source.size()]);
+        let checkpoint = work.extras.checkpoint.filter(|file| file.size <= work.extras.file_max_bytes);
+        let sizes = attached.chain(checkpoint).map(|file| file.size).chain([work.input_source.size()]);
         self.make_room(sizes.filter(|size| *size > 0).map(footprint).sum());
         Ok(())
     }

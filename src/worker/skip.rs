@@ -60,7 +60,9 @@ impl Skip {
             Self::Input => ("input", "have inputs which this worker does not accept"),
             Self::Image => ("image", "need an image which this worker does not allow"),
             Self::Timeout => ("timeout", "have a timeout above max_run_secs"),
-            Self::PastHours => ("past_hours", "have a timeout past this worker's hours (worker.run_past_hours)"),
+            Self::PastHours => {
+                ("past_hours", "have a timeout past this worker's hours (worker.run_past_hours, hand_back_after_hours)")
+            }
             Self::NotSettled => ("not_settled", "are not paid on chain (price.only_settled)"),
             Self::NoPayoutAddress => ("no_payout_address", "are paid on chain, and need worker.payout_address"),
             Self::Metered => ("metered", "are metered, and need prices by the hour"),

@@ -35,7 +35,7 @@ use super::share::Share;
 use super::slots::Slots;
 use super::stored_files::StoredFiles;
 use super::{Error, Settings, cgroup, control, gpu};
-use crate::checkpoints::Checkpoints;
+use crate::checkpoints::{self, Checkpoints};
 use crate::heartbeat_sender::HeartbeatSender;
 use crate::shared_files::SharedFiles;
 use ciro_blobs::blob_store::{self, BlobStore};
@@ -293,7 +293,7 @@ pub(super) struct Resources {
 /// The cache of fetched inputs, the store of large outputs, and the logs of jobs.
 #[derive(Clone)]
 pub(super) struct Stores {
-    checkpoints: BlobStore,
+    checkpoints: checkpoints::Store,
     shared_files: Arc<SharedFiles>,
     inputs: Arc<Inputs>,
     output_policy: OutputPolicy,
@@ -341,7 +341,7 @@ impl Resources {
             inputs,
             stored_files,
             shared_files,
-            checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone()),
+            checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone(), settings.owner.save_grace_max),
             output_policy,
             logs,
             outbox,
@@ -400,11 +400,12 @@ pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<Stores, 
         }
     });
     let output_policy = OutputPolicy { blobs: store, inline_max: transfers.inline_bytes };
+    let path = settings.data_dir.join("checkpoints");
     Ok(Stores {
         inputs: Arc::new(Inputs::new(transfers.inputs.clone(), cache)?),
         output_policy,
         logs,
-        checkpoints: open("checkpoints", transfers.store_bytes)?,
+        checkpoints: checkpoints::Store::open(&path).map_err(|source| Error::File { path, action: "open", source })?,
         shared_files,
     })
 }

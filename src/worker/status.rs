@@ -51,6 +51,9 @@ pub struct RunningJob {
     pub price: Price,
     pub settled: bool,
     pub metered: bool,
+    /// Whether it has checkpoints, and so can be handed back.
+    #[serde(default)]
+    pub saves: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

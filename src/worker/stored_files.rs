@@ -14,7 +14,7 @@ use ciro_base::secret::Secret;
 use ciro_base::wire::proto::job::v1::Secrets;
 use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, file_request};
 use ciro_base::{clock, wire};
-use ciro_blobs::blob_store::{BlobWriter, Pin};
+use ciro_blobs::blob_store::{BlobStore, BlobWriter, Pin};
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
 use ciro_mesh::Lane;
@@ -25,7 +25,7 @@ use tracing::{debug, info};
 
 use super::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
 use super::executor::{Attempt, Failure};
-use super::inputs::{Inputs, mismatch, not_found, trouble, unreachable};
+use super::inputs::{Inputs, keep, mismatch, not_found, trouble, unreachable};
 
 /// How long a download may go without progress, and its pause when no coordinator has delivered.
 const STALL_MAX: Duration = Duration::from_secs(120);
@@ -69,12 +69,18 @@ impl StoredFiles {
             let pins: Vec<Pin> = downloads.try_collect().await?;
             attachments.iter_mut().zip(pins).for_each(|((_, fetched), pin)| *fetched = Some(Arc::new(pin)));
         }
-        if let Some(file) = work.extras.checkpoint {
-            work.extras.checkpoint_file = Some(Arc::new(self.file(file).await?));
-        }
         if let Some(file) = work.extras.secrets_file {
             work.extras.secrets = self.secrets(file).await?;
         }
+        Ok(())
+    }
+
+    /// Downloads the checkpoint that the attempt starts from. One that is split goes into `large`, and not into the cache.
+    pub async fn bring_checkpoint(&self, work: &Attempt, large: &BlobStore) -> Result<(), Failure> {
+        let Some(file) = work.extras.checkpoint else { return Ok(()) };
+        let is_split = work.extras.takes_parts && file.size > work.extras.file_max_bytes;
+        let pin = if is_split { self.through_coordinators(file, large).await? } else { self.file(file).await? };
+        *work.extras.checkpoint_file.lock() = Some(pin.last_use());
         Ok(())
     }
 
@@ -91,7 +97,7 @@ impl StoredFiles {
         let started = clock::instant();
         let (pin, from) = match self.through_link(file).await {
             Some(pin) => (pin, "bucket"),
-            None => (self.through_coordinators(file).await?, "coordinators"),
+            None => (self.through_coordinators(file, blobs).await?, "coordinators"),
         };
         info!(sha256 = %file.sha256, bytes = file.size, from, took_ms = started.elapsed().as_millis(), "file downloaded");
         self.is_intact(&pin, file.sha256, async { true }).await;
@@ -131,10 +137,10 @@ impl StoredFiles {
         fetched.inspect_err(|failure| info!(reason = failure.detail, "no download from the bucket")).ok()
     }
 
-    async fn through_coordinators(&self, file: FileRef) -> Result<Pin, Failure> {
-        let mut draft = self.inputs.cache().draft().await.map_err(trouble)?;
+    async fn through_coordinators(&self, file: FileRef, blobs: &BlobStore) -> Result<Pin, Failure> {
+        let mut draft = blobs.draft().await.map_err(trouble)?;
         self.download(file, Target::Disk(&mut draft)).await?;
-        self.inputs.keep(draft, &file.sha256).await
+        keep(blobs, draft, &file.sha256).await
     }
 
     async fn secrets(&self, file: FileRef) -> Result<BTreeMap<String, Secret>, Failure> {

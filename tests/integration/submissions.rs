@@ -60,7 +60,7 @@ async fn job_with_many_options(node: &Node) -> Value {
         "resources": {"cpus": 0.5, "gpus": 0}, "after": [first], "allow_failed_parents": true,
         "files": [{"name": "data", "sha256": sha256, "size": 4}, {"name": "parts", "outputs_of": [second]}],
         "shared": [{"name": "weights", "sha256": sha256, "size": 4}],
-        "save_every_secs": 60, "resume_from": {"sha256": sha256, "size": 4},
+        "save_every_secs": 60, "save_grace_secs": 30, "resume_from": {"sha256": sha256, "size": 4},
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::files::{File, FileKey, Kind, Owner, Place};
+use ciro_domain::files::{File, FileKey, Kind, Owner};
 use ciro_domain::job::Source;
 use ciro_domain::{Digest, State};
 use serde::Serialize;
@@ -99,7 +99,7 @@ impl FileBody {
             kind: if file.kind == Kind::Upload { "upload" } else { "output" },
             owner: hex::encode(key.owner.0),
             client: clients.get(&key.owner).map(|name| (*name).to_owned()),
-            place: if file.place == Place::Members { "nodes" } else { "bucket" },
+            place: if state.files().is_in_bucket(key) { "bucket" } else { "nodes" },
             in_use: state.holds_file(&key),
             spare: state.is_spare(&file),
             expires_at: json_format::time(file.used_at.after_ms(state.files().quotas().keep_ms)),

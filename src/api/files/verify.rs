@@ -26,7 +26,7 @@ struct Copies {
 #[derive(Serialize, ToSchema)]
 #[schema(as = FileCopy)]
 struct CopyBody {
-    /// A member's id, or `bucket`. Of an object in a bucket, only the existence is checked.
+    /// A member's id, `bucket`, or `parts` for a split checkpoint. Of the last two, only the existence is checked.
     holder: String,
     /// missing: the member cannot get an intact copy now. unknown: it does not answer, or runs an earlier release.
     #[schema(pattern = "^(intact|repaired|checking|missing|lost|unknown)$")]
@@ -51,11 +51,11 @@ async fn verify(api: Api, request: Request) -> Result<Response, Problem> {
         let states = files.verify(FileRef { sha256: key.sha256, size: file.size }, begin).await;
         states.into_iter().map(|(member, state)| (member.to_string(), state)).collect()
     } else {
-        let state = match files.probe(key.sha256, file).await {
+        let state = match files.probe(key, file).await {
             Err(Error::Lost(_)) => CopyState::Lost,
             probed => probed.map(|()| CopyState::Intact)?,
         };
-        vec![("bucket".to_owned(), state)]
+        vec![(if file.place == Place::Parts { "parts" } else { "bucket" }.to_owned(), state)]
     };
     let done = states.iter().all(|(_, state)| *state != CopyState::Checking);
     let copies = states.into_iter().map(|(holder, state)| CopyBody { holder, state: state.as_str() }).collect();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ciro_base::soft_state::Progress;
 use ciro_domain::JobSpec;
 use ciro_domain::archive::Archived;
-use ciro_domain::job::{Cause, Job, Retry, Source};
+use ciro_domain::job::{Cause, Job, Source};
 use ciro_domain::{JobState, State, WorkerId};
 use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
@@ -13,9 +13,11 @@ use utoipa::ToSchema;
 
 use super::bill::{self, ShareBody};
 use super::callback::CallbackBody;
+use super::checkpoints;
 use super::checks::CheckBody;
 use super::error_body::ErrorBody;
 use super::inputs::{self, AttachmentBody};
+use super::inputs::{InputBody, RetryBody};
 use super::requirements::RequirementsBody;
 use super::runs::RunBody;
 use crate::access::Authorized;
@@ -150,13 +152,29 @@ pub struct JobBody {
     save_every_secs: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
+    save_grace_secs: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     tokens: Option<bill::TokensBody>,
+    /// The checkpoint that the job continues from.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    saved: Option<inputs::CheckpointBody>,
+    saved: Option<checkpoints::CheckpointBody>,
+    /// The checkpoints that attempts have failed to start from, newest first. They stay until their room is needed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    given_up: Option<Vec<checkpoints::CheckpointBody>>,
+    /// Only if the last save has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    save_failure: Option<checkpoints::FailureBody>,
+    /// As sentences: `save_failure`, `given_up`, and the files that a used checkpoint lacked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    checkpoint_warnings: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     env: Option<BTreeMap<String, String>>,
@@ -206,32 +224,6 @@ pub struct JobBody {
     /// The input's URL with its query, and how the job was submitted: see [`Self::for_caller`].
     #[serde(skip)]
     whole_uri: Option<(String, Source)>,
-}
-
-#[derive(Default, Serialize, ToSchema)]
-#[schema(as = JobInput)]
-struct InputBody {
-    sha256: String,
-    /// In bytes.
-    size: u64,
-    /// Location of the input, if the submission did not contain it. While tokens are required, only the job's client and
-    /// administrators see its query; others see `?hidden`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    uri: Option<String>,
-}
-
-#[derive(Default, Serialize, ToSchema)]
-#[schema(as = Retry)]
-struct RetryBody {
-    max_attempts: u32,
-    initial_delay_ms: u64,
-    multiplier: f64,
-    max_delay_ms: u64,
-
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    exit_is_final: Option<bool>,
 }
 
 /// When an attempt ran and on which worker, as far as the job still records it.
@@ -305,7 +297,10 @@ impl JobBody {
             disconnect_grace_secs: job.disconnect_grace_secs(),
             error: job.error.as_deref().map(ErrorBody::of),
             after: parent_ids(job),
-            saved: inputs::saved(job),
+            saved: checkpoints::saved(job),
+            given_up: checkpoints::given_up(job),
+            save_failure: checkpoints::failure(job),
+            checkpoint_warnings: checkpoints::warnings(job),
             tokens: bill::TokensBody::of_job(job),
             client: client_name(state, job.source).map(str::to_owned),
             submitted_index: job.submitted_index,
@@ -338,6 +333,7 @@ impl JobBody {
             files: inputs::attachments(spec),
             shared: inputs::shared(spec),
             save_every_secs: spec.save_every_secs(),
+            save_grace_secs: spec.save_grace_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),
             secret_names: inputs::secret_names(spec),
@@ -377,24 +373,6 @@ impl JobBody {
     }
 }
 
-impl InputBody {
-    fn of(input: &ciro_domain::job::Input) -> Self {
-        Self { sha256: input.sha256.to_string(), size: input.size, uri: input.uri.as_deref().map(without_query) }
-    }
-}
-
-impl RetryBody {
-    fn of(retry: &Retry, exit_is_final: bool) -> Self {
-        Self {
-            exit_is_final: exit_is_final.then_some(true),
-            max_attempts: retry.max_attempts,
-            initial_delay_ms: retry.initial_delay_ms,
-            multiplier: json_format::fraction(retry.multiplier_permille),
-            max_delay_ms: retry.max_delay_ms,
-        }
-    }
-}
-
 fn next_attempt_at(job: &Job) -> Option<String> {
     (job.state == JobState::Pending).then(|| json_format::time(job.next_attempt_at.max(job.submitted_at)))
 }
@@ -408,11 +386,6 @@ fn parent_ids(job: &Job) -> Option<Vec<String>> {
 fn is_output_stored(state: &State, job: &Job) -> Option<bool> {
     let has_large_output = job.outcome.as_ref().is_some_and(|outcome| outcome.kept);
     has_large_output.then(|| state.stored_output(job).is_some())
-}
-
-/// A URL without its query and fragment, which are often a credential.
-fn without_query(uri: &str) -> String {
-    uri.split_once(['?', '#']).map_or_else(|| uri.to_owned(), |(before, _)| format!("{before}?hidden"))
 }
 
 fn client_name(state: &State, source: Source) -> Option<&str> {

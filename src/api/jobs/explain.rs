@@ -118,6 +118,10 @@ pub struct Explanation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     check: Option<CheckBody>,
+    /// As in the job. `detail` ends with them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    checkpoint_warnings: Option<Vec<String>>,
     /// Why the job or its last attempt failed.
     error: Option<ErrorBody>,
     /// All changes of the job's state.
@@ -267,6 +271,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| AwardBody::of(job, run)).collect()),
         runs: RunBody::all(job),
         check: glance.check.clone(),
+        checkpoint_warnings: super::checkpoints::warnings(job),
         error: job.error.as_deref().map(ErrorBody::of),
         history: job.history.iter().map(TransitionBody::of).collect(),
         applied_index: glance.applied,
@@ -305,7 +310,7 @@ fn notes_on_runs(glance: &JobView) -> String {
     if let Some(size) = glance.copied {
         let _ = write!(notes, "; a run has ended, and its output of {size} bytes is being copied: see GET /health");
     }
-    notes.extend(glance.trust_note.iter().map(|note| format!("; {note}")));
+    notes.extend(glance.trust_note.iter().chain(&glance.job.checkpoint_warnings()).map(|note| format!("; {note}")));
     notes
 }
 

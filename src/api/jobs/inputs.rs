@@ -1,4 +1,4 @@
-//! A job's attachments, container and resources, as jobs and receipts show them.
+//! A job's input, attachments, container, resources and retries, as jobs and receipts show them.
 
 use ciro_domain::JobSpec;
 use ciro_domain::container::Container;
@@ -102,25 +102,51 @@ pub fn resources(spec: &JobSpec) -> Option<ResourcesBody> {
     Some(ResourcesBody { gpu_model: spec.gpu_model().map(str::to_owned), ..ResourcesBody::of(spec.resources()?) })
 }
 
-/// The newest checkpoint: a tar archive that the job's client gets with GET /files/{sha256}. No worker has signed it.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Checkpoint)]
-pub struct CheckpointBody {
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = JobInput)]
+pub struct InputBody {
     sha256: String,
+    /// In bytes.
     size: u64,
-    /// 0 for the job's `resume_from`.
-    attempt: u32,
-    #[schema(format = DateTime)]
-    saved_at: String,
+    /// Location of the input, if the submission did not contain it. While tokens are required, only the job's client and
+    /// administrators see its query; others see `?hidden`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub uri: Option<String>,
 }
 
-pub fn saved(job: &ciro_domain::Job) -> Option<CheckpointBody> {
-    let own = job.spec.checkpoints().last().map(|last| (last.file, last.attempt, last.at));
-    let (file, attempt, at) = own.or_else(|| Some((job.spec.resume_from()?, 0, job.submitted_at)))?;
-    Some(CheckpointBody {
-        sha256: file.sha256.to_string(),
-        size: file.size,
-        attempt,
-        saved_at: crate::json_format::time(at),
-    })
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = Retry)]
+pub struct RetryBody {
+    max_attempts: u32,
+    initial_delay_ms: u64,
+    multiplier: f64,
+    max_delay_ms: u64,
+
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    exit_is_final: Option<bool>,
+}
+
+impl InputBody {
+    pub fn of(input: &ciro_domain::job::Input) -> Self {
+        Self { sha256: input.sha256.to_string(), size: input.size, uri: input.uri.as_deref().map(without_query) }
+    }
+}
+
+impl RetryBody {
+    pub fn of(retry: &ciro_domain::job::Retry, exit_is_final: bool) -> Self {
+        Self {
+            exit_is_final: exit_is_final.then_some(true),
+            max_attempts: retry.max_attempts,
+            initial_delay_ms: retry.initial_delay_ms,
+            multiplier: crate::json_format::fraction(retry.multiplier_permille),
+            max_delay_ms: retry.max_delay_ms,
+        }
+    }
+}
+
+/// A URL without its query and fragment, which are often a credential.
+fn without_query(uri: &str) -> String {
+    uri.split_once(['?', '#']).map_or_else(|| uri.to_owned(), |(before, _)| format!("{before}?hidden"))
 }

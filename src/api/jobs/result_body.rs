@@ -41,6 +41,10 @@ pub struct ResultBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     paid_for_ms: Option<u64>,
+    /// As sentences: the files that a used checkpoint lacked, and whether the last one has more than this result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    checkpoint_warnings: Option<Vec<String>>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -66,6 +70,7 @@ impl ResultBody {
             worker_id: outcome.worker.to_string(),
             check_state: job.check_state(),
             paid_for_ms: bill::paid_for_ms(state, job),
+            checkpoint_warnings: super::checkpoints::warnings_on_result(job),
             output_ref: output.is_none().then(reference),
             output,
             output_sha256: outcome.output_sha256.to_string(),

@@ -208,14 +208,16 @@ function timeline(job, { attempts, history }) {
 
 /** @param {Job} job */
 function checkpoint(job) {
-  const { saved, save_every_secs, state } = job;
-  if (!save_every_secs || state === "completed") return null;
+  const { saved, save_every_secs, state, checkpoint_warnings = [] } = job;
+  if (!save_every_secs || (state === "completed" && !checkpoint_warnings.length)) return null;
+  const warnings = checkpoint_warnings.map((warning) => h("p", {}, "Warning: ", foreign(warning)));
   const every = `Its outputs are saved every ${duration(save_every_secs * 1000)}.`;
-  if (!saved) return card("Checkpoint", note(`There is none yet. ${every}`));
+  if (!saved) return card("Checkpoint", note(`There is none yet. ${every}`), ...warnings);
   const url = urlOf("/files/{sha256}", { sha256: saved.sha256 });
   return card(
     "Checkpoint",
     note(`From ${time(saved.saved_at)}. ${every}`),
+    ...warnings,
     h("div.actions", {}, download(`Download ${bytes(saved.size)}`, url, fileName(job, "saved.tar"), ["submit"])),
   );
 }

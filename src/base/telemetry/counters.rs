@@ -160,6 +160,8 @@ fn help_of(name: &str) -> &'static str {
         "ciro_kafka_intake" => "Kafka records processed, by outcome",
         "ciro_kafka_intake_paused" => "Number of times that reading from Kafka was paused",
         "ciro_callbacks" => "Attempts to deliver callbacks by outcome, and callbacks dropped because too many waited",
+        "ciro_job_checkpoints" => "Saves of jobs that this node has handled, by outcome",
+        "ciro_job_checkpoint_bytes" => "Bytes of checkpoints that workers have sent to this node",
         "ciro_graphite_dropped" => "Values that Graphite did not take within their interval",
         "ciro_history_rows" => "Rows of finished jobs that the database took, including repeated ones",
         "ciro_spans" => "Spans of traces by outcome",

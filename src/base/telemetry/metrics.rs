@@ -163,6 +163,16 @@ pub fn callback_took(took: Duration) {
     count(|counters| counters.callback.observe(took));
 }
 
+/// Saves of jobs that this node has handled, by `outcome`: stored, failed.
+pub fn checkpoints(outcome: &'static str, count_of: usize) {
+    count(|counters| counters.add("ciro_job_checkpoints", "outcome", outcome, count_of));
+}
+
+/// A worker has sent this node a checkpoint, or a part of one.
+pub fn checkpoint_copied(bytes: u64) {
+    count(|counters| counters.add("ciro_job_checkpoint_bytes", "", "", usize::try_from(bytes).unwrap_or(usize::MAX)));
+}
+
 /// Graphite did not take these values within their interval.
 pub fn graphite_dropped(values: usize) {
     count(|counters| counters.add("ciro_graphite_dropped", "", "", values));

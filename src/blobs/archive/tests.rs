@@ -12,17 +12,17 @@ use super::*;
 use crate::outputs::{NOTICE, Outputs};
 
 /// Paths with their contents and executable bits. `None`: a directory.
-type Listing = BTreeMap<PathBuf, Option<(Vec<u8>, bool)>>;
+pub(crate) type Listing = BTreeMap<PathBuf, Option<(Vec<u8>, bool)>>;
 
 /// `CIRO_TEST_SEED` sets the first seed, and `CIRO_FUZZ_RUNS` their number.
-fn seeds(usual: u64) -> impl Iterator<Item = StdRng> {
+pub(crate) fn seeds(usual: u64) -> impl Iterator<Item = StdRng> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("CIRO_TEST_SEED").unwrap_or_else(|| rand::random::<u32>().into());
     println!("first seed {first}");
     (first..first + number("CIRO_FUZZ_RUNS").unwrap_or(usual)).map(StdRng::seed_from_u64)
 }
 
-fn random_tree(rng: &mut StdRng) -> Listing {
+pub(crate) fn random_tree(rng: &mut StdRng) -> Listing {
     let long = [b'n'; 120];
     let names: [&[u8]; 8] = [b"a", b"b c", b".hidden", b"-x", "größe".as_bytes(), b"\xff\n", b"a.b", &long];
     let (mut tree, mut directories) = (Listing::new(), vec![PathBuf::new()]);
@@ -42,14 +42,14 @@ fn packed(tree: &Listing, rng: &mut StdRng) -> Vec<u8> {
     archive_of(written(tree, rng).path(), u64::MAX)
 }
 
-fn archive_of(root: &Path, max_bytes: u64) -> Vec<u8> {
+pub(crate) fn archive_of(root: &Path, max_bytes: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     Outputs { root, seen_as: Path::new("/work/outputs"), max_bytes, leaves_out_large: true }.pack(&mut bytes).unwrap();
     bytes
 }
 
 /// The tree with links and pipes in random places. Some links lead to `outside`.
-fn with_links(tree: &Listing, outside: &Path, rng: &mut StdRng) -> tempfile::TempDir {
+pub(crate) fn with_links(tree: &Listing, outside: &Path, rng: &mut StdRng) -> tempfile::TempDir {
     let root = written(tree, rng);
     let directories: Vec<&Path> = tree.keys().filter_map(|name| name.parent()).chain([Path::new("")]).collect();
     let starts = [Path::new(""), Path::new(".."), Path::new("/work/outputs"), Path::new("../outputs"), outside];
@@ -94,7 +94,7 @@ fn list(root: &Path, directory: &Path, found: &mut Listing) {
 }
 
 /// Unpacks, and checks that nothing is written beside the directory or left after an error.
-fn unpacked(archive: &[u8]) -> Result<Listing, Error> {
+pub(crate) fn unpacked(archive: &[u8]) -> Result<Listing, Error> {
     let outside = tempfile::tempdir().unwrap();
     let (file, root) = (outside.path().join("archive"), outside.path().join("root"));
     fs::write(&file, archive).unwrap();
@@ -239,7 +239,7 @@ fn a_huge_name_is_not_read_into_memory() {
     let stop = AtomicBool::new(false);
     let limits = &mut Limits::new(0, &stop);
     let mut tree = Tree { root: root.path(), entries: 0, created: 0, size: 0, free: u64::MAX, limits };
-    assert!(matches!(unpack_into(&mut endless, &mut tree), Err(Error::Malformed)));
+    assert!(matches!(unpack_into(&mut endless, &mut tree, &|_| false), Err(Error::Malformed)));
     assert!((1 << 30) - endless.limit() <= HEADERS_MAX);
 }
 

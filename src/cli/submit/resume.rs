@@ -34,9 +34,13 @@ const REPEAT_COMMAND: &str = "repeat its whole command, and add --resume-from";
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "resume")]
 pub struct Args {
-    /// Store the directory outputs at this interval, such as 10m; the next attempt finds it there. Implies --metered
+    /// Store the directory outputs at this interval, such as 10m; the next attempt finds it there. Implies --metered,
+    /// so a timeout or an error of the program ends the job; --resume-from continues it
     #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
     pub save_every: Option<u64>,
+    /// Give the program this time to save after SIGTERM, up to the limit of the worker's owner
+    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
+    pub save_grace: Option<u64>,
     /// Start from the checkpoint of this job. Without --type, --image or --spec, also with its command and files
     #[arg(long, value_name = "ID")]
     resume_from: Option<String>,

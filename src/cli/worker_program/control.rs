@@ -1,7 +1,7 @@
 //! `status`, `pause`, `resume` and `stop`, which reach a worker through the socket in its data directory.
 
 use std::io::{self, IsTerminal};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ciro_worker::args::Args;
@@ -24,12 +24,38 @@ pub(super) fn status(args: &Args, as_json: bool) -> Result<(), Failure> {
     output::table(&[], super::status::rows(&status))
 }
 
-pub(super) fn set_paused(args: &Args, is_paused: bool) -> Result<(), Failure> {
+/// Returns the data directory.
+fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
     let data_dir = places::data_dir(args)?;
     if !data_dir.join("worker.key").try_exists().map_err(|error| failure(&data_dir, &error))? {
         return Err(not_running(&data_dir));
     }
     control::set_paused(&data_dir, is_paused).map_err(|error| failure(&data_dir, &error))?;
+    Ok(data_dir)
+}
+
+pub(super) fn pause_now(args: &Args) -> Result<(), Failure> {
+    let data_dir = store_pause(args, true)?;
+    let saving = |status: Option<Status>| status.map_or(0, |it| it.running.iter().filter(|job| job.saves).count());
+    let jobs = saving(send(&data_dir, Order::HandBack)?) as u64;
+    if jobs > 0 {
+        output::say(&format!("saving {}; the worker also does that if you end this command", counted(jobs, "job")));
+    }
+    while let Some(status) = send(&data_dir, Order::HandBack)? {
+        if !status.causes.iter().any(|cause| cause.code == "paused") {
+            return Err(Failure::new(Kind::Failed, "the worker was resumed"));
+        }
+        let running = counted(status.running.len() as u64, "job");
+        if saving(Some(status)) == 0 {
+            return output::line(&format!("paused; {} handed back, {running} still running", counted(jobs, "job")));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    output::line("paused; the worker is not running, and this holds for its next start")
+}
+
+pub(super) fn set_paused(args: &Args, is_paused: bool) -> Result<(), Failure> {
+    let data_dir = store_pause(args, is_paused)?;
     let (order, done) = if is_paused { (Order::Status, "paused") } else { (Order::Resume, "resumed") };
     let outcome = match send(&data_dir, order)? {
         None => "the worker is not running, and this holds for its next start".to_owned(),

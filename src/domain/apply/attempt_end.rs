@@ -19,6 +19,7 @@ impl Applier<'_> {
         let (job, _) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
         let end = End::Failed { error, is_retryable: fail.retryable, duration_ms };
+        self.forget_lost_checkpoints(fail.job)?;
         let decision = self.decide(fail.job, fail.attempt, end)?;
         self.count_failure(fail)?;
         self.carry_out(fail.job, fail.attempt, decision)
@@ -92,6 +93,13 @@ impl Applier<'_> {
                 job.spec.change_saving(|it| it.checkpoints.last_mut().into_iter().for_each(|it| it.is_suspect = true));
                 give_up(job, attempt, now);
             }),
+            Next::Restart { from, gives_up, cause, delay_ms } => {
+                self.note_failed_start(id, attempt, from, gives_up)?;
+                self.transition(id, Some(attempt), cause, |job| {
+                    record(job);
+                    give_up(job, attempt, now.after_ms(delay_ms));
+                })
+            }
             Next::Award => self.change(id, |job| {
                 record(job);
                 job.runs.retain(|run| run.attempt != attempt);

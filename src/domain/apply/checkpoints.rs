@@ -1,52 +1,236 @@
-//! Stores the [checkpoints](crate::checkpoints) of jobs.
+//! Stores the [checkpoints](crate::checkpoints) of jobs, and keeps their [history](crate::checkpoints::history).
 
-use super::Applier;
-use crate::checkpoints::{Checkpoint, Save};
+use super::{Applier, cut_to};
+use crate::checkpoints::history::{Failure, SaveId, TEXT_MAX};
+use crate::checkpoints::{Checkpoint, Content, Save, SaveCommand};
 use crate::command::{Applied, Rejection, Reply};
-use crate::files::{Copies, File, FileKey, Kind};
-use crate::{JobId, JobState};
+use crate::extension::JobExtension;
+use crate::feature_level::Rule;
+use crate::files::{Copies, File, FileError, FileKey, FileRef, Kind, PARTS_MAX, Place};
+use crate::job::Source;
+use crate::{Job, JobId, JobSpec, JobState, State, WorkerId};
+
+impl State {
+    /// The parts of a checkpoint that its worker must still deliver. It needs to deliver none that the job's own
+    /// checkpoints have, but a digest alone gives it no other file of the client.
+    pub fn lacking_parts(&self, job: &Job, save: SaveId, parts: &[FileRef]) -> Vec<FileRef> {
+        let key = |file: &FileRef| FileKey::of(job.source, file.sha256);
+        let saved = job.spec.checkpoints().iter().map(|it| it.file).chain(job.spec.resume_from());
+        let mut known: Vec<FileRef> = saved.flat_map(|file| self.files.parts_of(&key(&file))).copied().collect();
+        known.extend(job.spec.save_notes().into_iter().flat_map(|notes| notes.parts_of(save)));
+        let mut lacking = Vec::new();
+        for part in parts {
+            let is_stored = known.contains(part) && self.files.get(&key(part)).is_some();
+            if !is_stored && !lacking.contains(part) {
+                lacking.push(*part);
+            }
+        }
+        lacking
+    }
+}
+
+fn invalid(why: &str) -> Rejection {
+    Rejection::Invalid(why.to_owned())
+}
 
 impl Applier<'_> {
+    pub(super) fn checkpoint(&mut self, command: &SaveCommand) -> Reply {
+        match *command {
+            SaveCommand::Part { ref save, part, ref copies } => self.save_part(save, part, copies),
+            SaveCommand::Whole { ref save, ref content, ref left_out } => self.save_whole(save, content, left_out),
+            SaveCommand::Final { job, attempt, worker } => {
+                self.current_run(job, attempt, Some(worker))?;
+                self.change_checkpoints(job, |spec| spec.change_notes(|notes| notes.final_of = Some(attempt)))
+            }
+            SaveCommand::Failed { job, attempt, worker, number, ref why } => {
+                self.note_failed_save(job, (attempt, number), worker, why)
+            }
+        }
+    }
+
     pub(super) fn save(&mut self, save: &Save, copies: &Copies) -> Reply {
+        if self.state.follows(Rule::CheckpointHistory) {
+            return self.save_whole(save, &Content::One(copies.clone()), "");
+        }
+        let Some(checkpoint) = self.store_checkpoint(save, &Content::One(copies.clone()))? else {
+            return Ok(Applied::Unchanged);
+        };
+        self.change_checkpoints(save.job, |spec| {
+            spec.change_saving(|saving| {
+                saving.checkpoints.retain(|earlier| earlier.attempt != save.attempt);
+                saving.checkpoints.push(checkpoint);
+            });
+        })
+    }
+
+    fn save_whole(&mut self, save: &Save, content: &Content, left_out: &str) -> Reply {
+        let job = self.job(save.job)?;
+        let kept = job.saved().filter(|_| job.state.is_final()).map(|it| FileKey::of(job.source, it.file.sha256));
+        let Some(checkpoint) = self.store_checkpoint(save, content)? else { return Ok(Applied::Unchanged) };
+        // The new checkpoint is now the one that is kept like an output.
+        if let Some((key, file)) = kept.and_then(|key| Some((key, self.state.files.get(&key)?))) {
+            self.set_file(key, Some(File { is_spare: true, ..file }));
+        }
+        self.change_checkpoints(save.job, |spec| {
+            spec.add_checkpoint(checkpoint, cut_to(left_out, TEXT_MAX));
+            if matches!(content, Content::Parts(_)) {
+                spec.set_extension(JobExtension::SplitCheckpoint);
+            }
+        })
+    }
+
+    /// Makes the entry of a checkpoint, and pays for its time. `None` if the checkpoint is not new.
+    fn store_checkpoint(&mut self, save: &Save, content: &Content) -> Result<Option<Checkpoint>, Rejection> {
         let Save { job: id, attempt, number, file, .. } = *save;
         let (job, at) = (self.job(id)?, self.state.now);
-        if !job.wants(save, at).map_err(|why| Rejection::Invalid(why.to_owned()))? {
-            return Ok(Applied::Unchanged);
+        if !job.wants(save, at).map_err(invalid)? {
+            return Ok(None);
         }
-        let (source, has_ended) = (job.source, job.state.is_final());
-        let replaced = job.spec.checkpoints().last().filter(|last| last.attempt == attempt).map(|last| last.file);
+        let (key, has_ended) = (FileKey::of(job.source, file.sha256), job.state.is_final());
         let kind = if has_ended { Kind::Output } else { Kind::Checkpoint };
-        self.put_file(FileKey::of(source, file.sha256), file.size, kind, copies)?;
+        match content {
+            Content::One(copies) => self.put_file(key, file.size, kind, copies)?,
+            Content::Parts(parts) if self.state.lacking_parts(job, (attempt, number), parts).is_empty() => {
+                self.put_split_file(key, file.size, kind, parts)?;
+            }
+            Content::Parts(_) => return Err(FileError::Missing { sha256: file.sha256, size: file.size }.into()),
+        }
         if !has_ended {
             self.meter(id, save.used_ms)?;
         }
-        let reply = self.change(id, |job| {
-            job.spec.change_saving(|saving| {
-                saving.checkpoints.retain(|earlier| earlier.attempt != attempt);
-                saving.checkpoints.push(Checkpoint { attempt, number, file, at, is_suspect: false });
-            });
-        });
-        if let Some(replaced) = replaced {
-            self.drop_checkpoint(FileKey::of(source, replaced.sha256));
+        Ok(Some(Checkpoint { attempt, number, file, at, is_suspect: false }))
+    }
+
+    /// Nobody has checked the digest, so it can neither replace another entry, nor be that of a file that could be uploaded.
+    fn put_split_file(&mut self, key: FileKey, size: u64, kind: Kind, parts: &[FileRef]) -> Result<(), Rejection> {
+        let (files, known) = (&self.state.files, self.state.files.get(&key));
+        let is_new_or_same = known.is_none() || files.parts_of(&key) == parts;
+        if size <= files.quotas().file_bytes || !files.are_parts(key, size, parts) || !is_new_or_same {
+            return Err(invalid("the parts do not fit the checkpoint"));
+        }
+        let kind = known.map_or(kind, |file| file.kind.with(kind));
+        self.state.files.set_parts(key, parts.into());
+        self.set_file(key, Some(File { size, kind, place: Place::Parts, used_at: self.state.now, is_spare: false }));
+        Ok(())
+    }
+
+    fn save_part(&mut self, save: &Save, part: FileRef, copies: &Copies) -> Reply {
+        let (job, id) = (self.job(save.job)?, (save.attempt, save.number));
+        if !job.wants(save, self.state.now).map_err(invalid)? {
+            return Ok(Applied::Unchanged);
+        }
+        let mut parts = job.spec.save_notes().map_or(vec![], |notes| notes.parts_of(id).to_vec());
+        parts.retain(|known| *known != part);
+        parts.push(part);
+        if parts.len() > PARTS_MAX {
+            return Err(invalid("the checkpoint has too many parts"));
+        }
+        self.put_file(FileKey::of(job.source, part.sha256), part.size, Kind::Part, copies)?;
+        self.change_checkpoints(save.job, |spec| spec.change_notes(|notes| notes.arriving = Some((id, parts))))
+    }
+
+    fn note_failed_save(&mut self, id: JobId, of: SaveId, worker: WorkerId, why: &str) -> Reply {
+        let (job, at) = (self.job(id)?, self.state.now);
+        let is_known = job.spec.save_notes().and_then(|notes| notes.failure.as_ref()).is_some_and(|it| it.of >= of);
+        if !job.awaits_save(of.0, worker, of.1, at).map_err(invalid)? || is_known {
+            return Ok(Applied::Unchanged);
+        }
+        let failure = Failure { of, at, why: cut_to(why, TEXT_MAX) };
+        self.change_checkpoints(id, |spec| spec.change_notes(|it| (it.failure, it.arriving) = (Some(failure), None)))
+    }
+
+    /// Changes the record of a job's checkpoints, and removes the files that it no longer names.
+    fn change_checkpoints(&mut self, id: JobId, change: impl FnOnce(&mut JobSpec)) -> Reply {
+        let before = named_files(self.job(id)?);
+        let reply = self.change(id, |job| change(&mut job.spec));
+        let after = named_files(self.job(id)?);
+        for (key, kind) in before.into_iter().filter(|file| !after.contains(file)) {
+            self.drop_unused(key, kind);
         }
         reply
     }
 
-    /// A checkpoint that its client has begun to download is spare, and stays until its room is needed.
-    fn drop_checkpoint(&mut self, key: FileKey) {
-        let is_unused = self.state.files.get(&key).is_some_and(|file| file.kind == Kind::Checkpoint && !file.is_spare);
-        if is_unused && !self.state.holds_file(&key) {
-            self.set_file(key, None);
+    /// Forgets the checkpoints that were evicted or removed, before one of them may become the next start.
+    pub(super) fn forget_lost_checkpoints(&mut self, id: JobId) -> Result<(), Rejection> {
+        let job = self.job(id)?;
+        if job.spec.checkpoints().is_empty() || !self.state.follows(Rule::CheckpointHistory) {
+            return Ok(());
+        }
+        let lost = self.lost_checkpoints(job.source, &job.spec);
+        self.change(id, |job| job.spec.forget_older_checkpoints(|it| lost.contains(&it.id()))).map(drop)
+    }
+
+    fn lost_checkpoints(&self, source: Source, spec: &JobSpec) -> Vec<SaveId> {
+        let is_lost = |it: &&Checkpoint| self.state.files.get(&FileKey::of(source, it.file.sha256)).is_none();
+        spec.checkpoints().iter().filter(is_lost).map(Checkpoint::id).collect()
+    }
+
+    /// Chooses the checkpoint of an attempt that is about to be awarded.
+    pub(super) fn choose_start(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Result<(), Rejection> {
+        if self.job(id)?.spec.save_notes().is_none() {
+            return Ok(());
+        }
+        self.forget_lost_checkpoints(id)?;
+        let choose = |job: &mut Job| {
+            job.spec.doubted_by_another(worker).into_iter().for_each(|it| job.spec.set_given_up(it, false));
+            job.spec.note_start(attempt);
+        };
+        self.change(id, choose).map(drop)
+    }
+
+    /// Records that an attempt has failed to start from a checkpoint, and drops what it has saved at its exit.
+    pub(super) fn note_failed_start(&mut self, id: JobId, attempt: u32, from: SaveId, gives_up: bool) -> Reply {
+        let worker = self.current_run(id, attempt, None)?.1.award.worker;
+        self.change_checkpoints(id, |spec| {
+            spec.forget_checkpoints(|it| it.attempt == attempt);
+            spec.change_notes(|notes| notes.failed_starts.push((from, worker)));
+            spec.set_given_up(from, gives_up);
+        })
+    }
+
+    /// The specification of a job that is retried by command. It owes nothing, and doubts no checkpoint.
+    pub(super) fn restarted(&self, job: &Job) -> JobSpec {
+        let mut spec = job.spec.clone();
+        if spec.save_notes().is_none() {
+            spec.change_saving(|saving| *saving = saving.restarted());
+            return spec;
+        }
+        spec.change_saving(|saving| {
+            saving.paid.clear();
+            saving.checkpoints.iter_mut().for_each(|it| it.is_suspect = false);
+        });
+        spec.change_notes(|notes| notes.failed_starts.clear());
+        // If the newest one is gone, the retry is refused: it would repeat work without a word.
+        let mut lost = self.lost_checkpoints(job.source, &spec);
+        lost.retain(|id| Some(*id) != spec.checkpoints().last().map(Checkpoint::id));
+        spec.forget_older_checkpoints(|it| lost.contains(&it.id()));
+        spec
+    }
+
+    /// Marks a new job that resumes from a split file.
+    pub(super) fn note_split_start(&self, source: Source, spec: &mut JobSpec) {
+        let start = spec.resume_from().and_then(|file| self.state.files.get(&FileKey::of(source, file.sha256)));
+        if start.is_some_and(|file| file.place == Place::Parts) {
+            spec.set_extension(JobExtension::SplitCheckpoint);
         }
     }
 
-    /// The newest checkpoint of a job that has ended without a result is kept like an output.
+    /// The checkpoint of a job that has ended is kept like an output, unless the job's result has everything.
     pub(super) fn keep_last_checkpoint(&mut self, id: JobId) {
-        let Some(job) = self.state.job(id).filter(|job| job.state != JobState::Completed) else { return };
-        let Some(last) = job.spec.checkpoints().last() else { return };
+        let lacks_result = |job: &&std::sync::Arc<Job>| job.state != JobState::Completed || job.has_final_checkpoint();
+        let Some(job) = self.state.job(id).filter(lacks_result) else { return };
+        let Some(last) = job.saved() else { return };
         let key = FileKey::of(job.source, last.file.sha256);
         if let Some(file) = self.state.files.get(&key) {
             self.set_file(key, Some(File { kind: file.kind.with(Kind::Output), is_spare: false, ..file }));
         }
     }
+}
+
+/// The checkpoints that a job lists, and the parts of its next one.
+fn named_files(job: &Job) -> Vec<(FileKey, Kind)> {
+    let listed = job.spec.checkpoints().iter().map(|it| (it.file, Kind::Checkpoint));
+    let arriving = job.spec.save_notes().and_then(|notes| notes.arriving.as_ref()).into_iter();
+    let parts = arriving.flat_map(|(_, parts)| parts).map(|part| (*part, Kind::Part));
+    listed.chain(parts).map(|(file, kind)| (FileKey::of(job.source, file.sha256), kind)).collect()
 }

@@ -41,6 +41,7 @@ impl Applier<'_> {
                 return self.accept_output(job, attempt, copies.as_ref());
             }
             FileCommand::Save { ref save, ref copies } => return self.save(save, copies),
+            FileCommand::Checkpoint(ref command) => return self.checkpoint(command),
             FileCommand::SetQuotas(quotas) => self.state.files.quotas = quotas,
             FileCommand::Evict { bytes } => {
                 let evicted = self.state.spare_on_members(bytes).unwrap_or_default();
@@ -61,6 +62,20 @@ impl Applier<'_> {
             None => self.state.files.remove(&key),
         }
         self.touched.files.insert(key);
+        if file.is_none_or(|file| file.place != Place::Parts)
+            && let Some(parts) = self.state.files.take_parts(key)
+        {
+            parts.iter().for_each(|part| self.drop_unused(key.beside(part), Kind::Part));
+        }
+    }
+
+    /// Removes a file of this kind that nothing holds. One that its client has begun to download is spare, and stays until
+    /// its room is needed.
+    pub(super) fn drop_unused(&mut self, key: FileKey, kind: Kind) {
+        let is_unused = self.state.files.get(&key).is_some_and(|file| file.kind == kind && !file.is_spare);
+        if is_unused && !self.state.holds_file(&key) {
+            self.set_file(key, None);
+        }
     }
 
     /// Removes entries, and counts them under `reason`.
@@ -180,7 +195,8 @@ impl Applier<'_> {
     /// Starts the time of the files of a job that has ended, and removes its secrets.
     pub(super) fn release_files(&mut self, id: JobId) {
         let Some(job) = self.state.jobs.get(&id) else { return };
-        for key in job.needed_files().collect::<Vec<_>>() {
+        let saved = job.spec.checkpoints().iter().map(|it| FileKey::of(job.source, it.file.sha256));
+        for key in job.needed_files().chain(saved).collect::<Vec<_>>() {
             let Some(file) = self.state.files.get(&key) else { continue };
             let is_spare = file.is_spare || matches!(file.kind, Kind::Upload | Kind::Checkpoint);
             let stays = file.kind != Kind::Secrets || self.state.holds_file(&key);

@@ -64,6 +64,7 @@ impl Applier<'_> {
         let id = submit.id;
         let mut job = self.new_job(submit);
         job.spec.set_backed(self.state.vault().id().is_some());
+        self.note_split_start(job.source, &mut job.spec);
         let entries = IndexEntries::of(&job, self.state.now, self.state.level);
         self.state.index.change(None, Some(&entries), &mut self.state.shares);
         self.state.jobs.insert(id, Arc::new(job));
@@ -217,6 +218,7 @@ impl Applier<'_> {
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
         self.note_shortage(id, None);
+        self.choose_start(id, attempt, worker)?;
         self.transition(id, Some(attempt), Cause::Awarded, |job| {
             job.attempt = attempt;
             // Most jobs never have a second run.
@@ -303,8 +305,11 @@ impl Applier<'_> {
     }
 
     pub(super) fn decline(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
-        self.current_run(id, attempt, Some(worker))?;
-        self.rate(worker, id, Fact::Declined);
+        let job = self.current_run(id, attempt, Some(worker))?.0;
+        let is_handed_back = job.state == JobState::Running && job.spec.save_every_secs().is_some();
+        if !(is_handed_back && self.state.follows(Rule::CheckpointHistory)) {
+            self.rate(worker, id, Fact::Declined);
+        }
         self.end_attempt(id, attempt, worker, End::Returned)
     }
 

@@ -46,8 +46,7 @@ impl Applier<'_> {
             )));
         };
         let payload = if keeps_payload(job) { usize::try_from(job.spec.input.size).unwrap_or(usize::MAX) } else { 0 };
-        let (source, mut spec) = (job.source, job.spec.clone());
-        spec.change_saving(|saving| *saving = saving.restarted());
+        let (source, mut spec) = (job.source, self.restarted(job));
         let is_backed = self.state.vault().id().is_some();
         spec.set_backed(is_backed);
         self.check_files(source, &spec)?;
@@ -56,8 +55,10 @@ impl Applier<'_> {
         let reply = self.transition(id, None, Cause::Reopened, |job| {
             job.state = JobState::Pending;
             job.failures = 0;
+            if spec.saves() {
+                job.spec = spec;
+            }
             job.clear_round();
-            job.spec.change_saving(|saving| *saving = saving.restarted());
             job.spec.set_backed(is_backed);
             job.finished_at = None;
             job.queued_at = now;

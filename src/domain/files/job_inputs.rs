@@ -138,7 +138,7 @@ impl Job {
     /// The files that must stay while the job is unfinished: inputs, checkpoints, and outputs that runs have voted for.
     pub(crate) fn needed_files(&self) -> impl Iterator<Item = FileKey> {
         let votes = self.runs.iter().filter_map(Run::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
-        let saved = self.spec.checkpoints().iter().map(|checkpoint| checkpoint.file).chain(self.spec.resume_from());
+        let saved = self.held_checkpoints().chain(self.spec.resume_from());
         let inputs = self.spec.input_files().chain(saved).map(|file| FileKey::of(self.source, file.sha256));
         inputs.chain(votes.map(|sha256| self.output_key(sha256)))
     }
@@ -156,6 +156,8 @@ impl Capabilities {
             (Requirement::Image, IMAGE_OPTIONS, spec.image_options().is_some()),
             (Requirement::Shared, super::shared::FEATURE, !spec.shared().is_empty()),
             (Requirement::SaveEverySecs, checkpoints::FEATURE, spec.saves()),
+            (Requirement::SaveEverySecs, checkpoints::PARTS, spec.has_split_checkpoint()),
+            (Requirement::SaveEverySecs, checkpoints::GRACE, spec.save_grace_secs().is_some()),
         ];
         if let Some((field, feature, _)) =
             needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{File, FileError, FileKey, Files, Kind, OUTPUT_SAFE_MS, Place, SECRETS_WAIT_MS};
-use crate::feature_level::MARKET;
+use super::{File, FileError, FileKey, Files, Kind, OUTPUT_SAFE_MS, Owner, Place, SECRETS_WAIT_MS};
+use crate::feature_level::{MARKET, Rule};
 use crate::ids::JobId;
 use crate::job::Job;
 use crate::state::State;
@@ -14,9 +14,10 @@ impl State {
         &self.files
     }
 
-    /// Whether an unfinished job needs the file.
+    /// Whether an unfinished job needs the file, or it is a part of another one.
     pub fn holds_file(&self, key: &FileKey) -> bool {
         self.index.held_files.contains(key)
+            || self.files.wholes_with(*key).next().is_some()
             || self.files.parents_with_output(*key).any(|parent| self.index.awaited_outputs.contains(&parent))
     }
 
@@ -36,20 +37,23 @@ impl State {
         OUTPUT_SAFE_MS.min(self.files.quotas.keep_ms / 4)
     }
 
-    /// The files that may be evicted, oldest first.
-    fn spare_files(&self) -> impl Iterator<Item = (FileKey, File)> {
+    /// The files that may be evicted, oldest first. A checkpoint that no job holds is one.
+    fn spare_files(&self) -> impl Iterator<Item = FileKey> {
+        let is_left_over = |file: &File| file.kind >= Kind::Checkpoint && self.follows(Rule::CheckpointHistory);
         let marked = self.files.spare.keys().filter_map(|(_, key)| Some((*key, self.files.get(key)?)));
-        marked.filter(|(key, file)| self.is_spare(file) && !self.holds_file(key))
+        let spare =
+            marked.filter(move |(key, file)| (self.is_spare(file) || is_left_over(file)) && !self.holds_file(key));
+        spare.map(|(key, _)| key)
     }
 
     /// The oldest spare files that take `bytes` on a member's disk. `None` if all of them take less.
     pub fn spare_on_members(&self, bytes: u64) -> Option<Vec<FileKey>> {
-        let mut spare = self.spare_files().filter(|(_, file)| file.place == Place::Members);
+        let mut spare = self.spare_files().filter(|key| !self.files.is_in_bucket(*key));
         let (mut evicted, mut freed) = (vec![], 0u64);
         while freed < bytes {
-            let (key, file) = spare.next()?;
+            let key = spare.next()?;
+            freed = self.freed_with(key, &evicted).iter().map(|(_, it)| it.own_size()).fold(freed, u64::saturating_add);
             evicted.push(key);
-            freed = freed.saturating_add(file.size);
         }
         Some(evicted)
     }
@@ -87,16 +91,28 @@ impl State {
         if size > quotas.file_bytes {
             return Err(FileError::TooLarge { size, limit: quotas.file_bytes });
         }
-        if files.get(&key).is_some_and(|file| file.size == size) {
+        if files.get(&key).is_some_and(|file| file.size == size && file.place != Place::Parts) {
             return Ok(vec![]);
         }
+        self.room_for_bytes(key.owner, size)
+    }
+
+    /// As [`Self::room_for_file`], for new bytes in any number of files.
+    ///
+    /// # Errors
+    ///
+    /// The quota that does not allow them.
+    pub fn room_for_bytes(&self, owner: Owner, size: u64) -> Result<Vec<FileKey>, FileError> {
+        let (files, quotas) = (&self.files, self.files.quotas);
         let tally = if self.level >= MARKET { &files.without_secrets } else { &files.with_secrets };
-        let (mut all, mut own, mut evicted) = (tally.all, tally.of(key.owner), vec![]);
+        let (mut all, mut own, mut evicted) = (tally.all, tally.of(owner), vec![]);
         let mut spare = self.spare_files();
         while let Err(refusal) = quotas.admit(all, own, size, self.level) {
-            let (oldest, file) = spare.next().ok_or(refusal)?;
-            all = all.minus(file.size);
-            own = if oldest.owner == key.owner { own.minus(file.size) } else { own };
+            let oldest = spare.next().ok_or(refusal)?;
+            for (_, file) in self.freed_with(oldest, &evicted) {
+                all = all.minus(file.own_size());
+                own = if oldest.owner == owner { own.minus(file.own_size()) } else { own };
+            }
             evicted.push(oldest);
         }
         Ok(evicted)

@@ -7,7 +7,7 @@ use super::stream::{Reader, Writer};
 use super::{Error, MARKET_VERSION, Section, damaged};
 use crate::command::Complete;
 use crate::cow_map::Map;
-use crate::files::{File, FileKey, Files, Quotas, Removals, Unstored};
+use crate::files::{File, FileKey, FileRef, Files, Quotas, Removals, Unstored};
 use crate::ids::JobId;
 use crate::job::Job;
 
@@ -61,4 +61,18 @@ fn read_outputs<R: Read>(reader: &mut Reader<'_, R>, files: &mut Files) -> Resul
     }
     files.unstored = reader.map(Section::Unstored, unstored, |output: (FileKey, Unstored)| output)?;
     Ok(())
+}
+
+pub(super) fn write_parts<W: Write>(files: &Files, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+    writer.section(Section::PartsCount, std::iter::once((0u8, files.parts.len() as u64)))?;
+    writer.section(Section::Parts, files.parts.iter().map(|(key, parts)| (key, &**parts)))
+}
+
+pub(super) fn read_parts<R: Read>(reader: &mut Reader<'_, R>, mut files: Files) -> Result<Files, Error> {
+    let count = reader.map(Section::PartsCount, 1, |count: (u8, u64)| count)?;
+    let count = *count.get(&0).ok_or_else(|| damaged("the number of split files is missing"))?;
+    for (key, parts) in reader.map(Section::Parts, count, |entry: (FileKey, Vec<FileRef>)| entry)?.iter() {
+        files.set_parts(*key, parts.as_slice().into());
+    }
+    if files.are_parts_sound() { Ok(files) } else { Err(damaged("a split file does not fit its parts")) }
 }

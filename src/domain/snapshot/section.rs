@@ -51,4 +51,6 @@ pub(super) enum Section {
     VaultShares = 47,
     TrialCount = 48,
     Trials = 49,
+    PartsCount = 50,
+    Parts = 51,
 }

@@ -43,6 +43,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::CheckOf(check_of.into())],
         vec![E::Metered],
         vec![E::SaveEverySecs(1), E::ResumeFrom(FILE)],
+        vec![E::SaveEverySecs(1), if is_other { E::SaveGraceSecs(1) } else { E::SplitCheckpoint }],
         vec![E::Model(ModelRequest { name, path: ModelPath::Chat }.into())],
     ]
 }

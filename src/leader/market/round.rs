@@ -300,6 +300,8 @@ pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         resources: wire::resources_to_proto(&job.spec),
         image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
+        save_every_secs: job.spec.save_every_secs().unwrap_or(0),
+        checkpoint_size: job.spec.start_checkpoint().map_or(0, |file| file.size),
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Modelled: the bytes of checkpoints, the client that reads a stream, and the leader's scan for children.
 
-use ciro_domain::checkpoints::Save;
+use ciro_domain::checkpoints::{Content, Save, SaveCommand};
 use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
 use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
@@ -95,7 +95,18 @@ impl World {
         let file = FileRef { sha256: Digest::of(format!("{} {} {number}", job.id, run.attempt).as_bytes()), size: 1 };
         let save = Save { job: job.id, attempt: run.attempt, worker: run.award.worker, number, file, used_ms };
         let copies = Copies::Bucket(Object { cluster_id: 1, uuid: job.id.0 });
-        job.spec.saves().then(|| FileCommand::Save { save: save.into(), copies }.into())
+        let Save { job: id, attempt, worker, .. } = save;
+        let command = match used_ms % 4 {
+            0 => SaveCommand::Failed { job: id, attempt, worker, number, why: "the disk is full".to_owned() },
+            1 => SaveCommand::Part {
+                save,
+                part: FileRef { sha256: Digest::of(&used_ms.to_be_bytes()), size: 1 },
+                copies,
+            },
+            2 => SaveCommand::Whole { save, content: Content::One(copies), left_out: "rows.csv".to_owned() },
+            _ => return job.spec.saves().then(|| FileCommand::Save { save: save.into(), copies }.into()),
+        };
+        job.spec.saves().then(|| FileCommand::Checkpoint(command.into()).into())
     }
 
     /// Lists the parents that have ended, as the node that takes a submission does.

@@ -236,6 +236,8 @@ impl World {
         let hand = &self.crew[worker];
         let offer = WorkerCapacity {
             secs_left: None,
+            hands_back: false,
+            checkpoint_max: u64::MAX,
             unpaid_clients: &[],
             unavailable: &[],
             capabilities: &hand.capabilities,

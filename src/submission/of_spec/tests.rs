@@ -124,6 +124,7 @@ fn work_options(random: &mut Random) -> Value {
             "type": random.one_of([json!(null), json!("judge")]), "args": random.one_of([json!([]), json!(["judge"])]),
         },
         "save_every_secs": random.value(1..999),
+        "save_grace_secs": random.value(1..999),
         "resume_from": {"sha256": random.digest(), "size": random.value(0..999)},
         "model": "llama3:8b",
         "model_limits": {"input_tokens": random.value(0..999), "output_tokens": 7, "queue_secs": random.value(1..99)},

@@ -18,7 +18,7 @@ use crate::bidder::JobTypeTerms;
 use crate::executor::{Failure, FailureScope, Offer};
 use crate::failure_pause::FAILURE_PAUSE;
 use crate::own_faults::Verdict;
-use crate::running_attempts::Key;
+use crate::running_attempts::{Cause, Key};
 
 /// The longest pause that a server can ask for with `Retry-After`.
 const ASKED_PAUSE_MAX_SECS: u32 = 60;
@@ -92,6 +92,20 @@ impl Agent {
     /// Whether the [gate](crate::gate) lets no jobs in.
     pub(super) fn is_closed(&self) -> bool {
         self.parts.monitor.gate.lock().is_closed(clock::now())
+    }
+
+    /// Stops the jobs with checkpoints if the owner wants the machine back. They end as they do when the worker stops.
+    pub(super) fn hand_back_if_due(&mut self) {
+        let Parts { monitor, running_attempts, .. } = &mut self.parts;
+        let mut gate = monitor.gate.lock();
+        let is_due =
+            gate.hands_back || (self.settings.owner.hands_back_after_hours && gate.is_outside_hours(clock::now()));
+        drop(gate);
+        if is_due {
+            let activity = monitor.activity.lock();
+            let saving = activity.running.iter().filter(|(_, job)| job.saves);
+            saving.for_each(|(key, _)| running_attempts.stop(*key, Cause::Stopping));
+        }
     }
 
     /// Whether the owner has told the worker to stop when it is idle, and it is. Reports and outputs must be delivered

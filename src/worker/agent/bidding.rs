@@ -79,6 +79,8 @@ impl Agent {
                 short_slots: self.parts.attempt_runner.slots.short_count(now),
             },
             secs_left: secs_left.filter(|_| !owner.run_past_hours),
+            hands_back: owner.hands_back_after_hours,
+            checkpoint_max: self.settings.transfers.store_bytes,
             unpaid_clients: &owner.unpaid_limit.map(|limit| self.unpaid.refused(limit, now)).unwrap_or_default(),
             unavailable: &self.unavailable_within_types(),
             turn: rand::random(),

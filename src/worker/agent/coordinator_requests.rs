@@ -106,12 +106,9 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
                 let price = ciro_domain::currency::show(price, agent.currency.borrow().as_ref());
                 info!(%job, attempt, kind = work.kind, price, settled = payment.settled, metered = payment.metered, "assigned");
             }
-            agent
-                .parts
-                .monitor
-                .activity
-                .lock()
-                .note_win(key, Running { kind: work.kind.clone(), price, payment, since: now });
+            let saves = work.extras.save_every.is_some();
+            let running = Running { kind: work.kind.clone(), price, payment, saves, since: now };
+            agent.parts.monitor.activity.lock().note_win(key, running);
             let attempt_runner = agent.parts.attempt_runner.clone();
             let claim = attempt_runner.slots.claim(must_wait.then_some(wait), short_for.unwrap_or_default());
             agent.parts.tasks.spawn("attempt", async move { attempt_runner.run(work, claim, stop).await });
@@ -137,7 +134,9 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         shared: wire::shared_from_proto(assignment.shared)?,
         save_every: Some(Duration::from_secs(assignment.save_every_secs.into())).filter(|every| !every.is_zero()),
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
-
+        save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
+        takes_parts: assignment.takes_parts,
+        checkpoint_notes: assignment.notes,
         directories: Some(assignment.directories)
             .filter(|all| all.iter().all(|name| files::is_attachment_name(name)))?,
         name: Some(assignment.name).filter(|name| !name.is_empty() && !name.contains('\0')),

@@ -38,6 +38,8 @@ impl Shop {
     fn capacity(&self, room: u32) -> WorkerCapacity<'_> {
         WorkerCapacity {
             secs_left: None,
+            hands_back: false,
+            checkpoint_max: u64::MAX,
             unpaid_clients: &[],
             unavailable: &[],
             capabilities: &self.capabilities,
@@ -279,4 +281,14 @@ fn a_job_must_end_within_the_owners_hours() {
     let capacity = WorkerCapacity { secs_left: Some(60), ..shop.capacity(1) };
     let skips = [60, 61].map(|timeout_secs| appraise(&OpenJob { timeout_secs, ..job(1) }, &capacity).err());
     assert_eq!(skips, [None, Some(Skip::PastHours)]);
+}
+
+#[test]
+fn a_worker_that_hands_jobs_back_needs_the_time_for_one_interval_and_the_room_for_the_checkpoint() {
+    let shop = shop();
+    let capacity = WorkerCapacity { secs_left: Some(30), hands_back: true, checkpoint_max: 9, ..shop.capacity(1) };
+    let skips = [(30, 9), (31, 0), (0, 0), (30, 10)].map(|(save_every_secs, checkpoint_size)| {
+        appraise(&OpenJob { timeout_secs: 60, save_every_secs, checkpoint_size, ..job(1) }, &capacity).err()
+    });
+    assert_eq!(skips, [None, Some(Skip::PastHours), Some(Skip::PastHours), Some(Skip::Input)]);
 }

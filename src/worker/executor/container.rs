@@ -45,7 +45,9 @@ use tokio::sync::oneshot;
 
 use self::options::Creation;
 use self::usage::Usage;
+use super::extras::result_limit;
 use super::output::{Sink, Taken};
+use super::pausable::Pausable as _;
 use super::pipes::{self, PipeState, Watched};
 use super::process::{self, KILLED, asked_to_stop};
 use super::progress::ProgressBoard;
@@ -224,8 +226,8 @@ impl Run<'_> {
         stopped: Pin<&mut impl Future<Output = Cause>>,
     ) -> RunEnd {
         let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
-        let (mut attached, mut has_exited) = (None, false);
-        let mut saver = Saver::new(self.work, self.place, outputs(self.place), self.sink.max);
+        let (mut attached, mut exit_code) = (None, None);
+        let mut saver = Saver::begin(self.work, self.place, outputs(self.place)).await;
         let run = async {
             let mut usage = Usage::before_start(&engine.settings, written(self.place)).await;
             usage.container_id = self.create(image, writable, usage.max_disk_bytes).await?;
@@ -243,21 +245,24 @@ impl Run<'_> {
             match end {
                 RunEnd::Exited(status, _) if !status.success() => {
                     let failure = self.why(status, usage, killed_before).await;
-                    has_exited = failure.code == "exit_code" && is_own_exit(status.code());
+                    exit_code = status.code().filter(|code| failure.code == "exit_code" && is_own_exit(Some(*code)));
                     return Err(failure);
                 }
                 RunEnd::TimedOut | RunEnd::Stopped(_) => {
                     let saves = self.work.extras.save_every.is_some()
                         && !matches!(end, RunEnd::Stopped(cause) if !cause.allows_saving());
+                    let mut grace = self.job_type.stop_grace;
                     if saves {
-                        saver.save_paused(&mut freezer).await;
+                        saver.save_before_signal(&mut freezer).await;
+                        // Not every engine stops a paused container.
+                        freezer.resume().await;
+                        grace = self.work.grace_to_save(grace);
                     }
-                    attached.draining(self.work, engine.stop(&self.name, self.job_type.stop_grace)).await;
-                    has_exited = saves
-                        && engine
-                            .state(&self.name)
-                            .await
-                            .is_some_and(|state| state.has_exited() && is_own_exit(state.exit_code));
+                    attached.draining(self.work, engine.stop(&self.name, grace)).await;
+                    if saves {
+                        exit_code =
+                            engine.state(&self.name).await.filter(|it| it.has_exited()).and_then(|it| it.exit_code);
+                    }
                 }
                 _ => {}
             }
@@ -268,8 +273,9 @@ impl Run<'_> {
             Some(attached) => attached.draining(self.work, engine.remove(&self.name)).await,
             None => engine.remove(&self.name).await,
         }
-        if has_exited {
-            saver.save_ended(!matches!(end, RunEnd::Failed(_))).await;
+        match end {
+            RunEnd::Exited(_, None) => saver.save_unless_in_result(result_limit(self.work, self.sink.max).0).await,
+            _ => saver.save_ended(exit_code, false).await,
         }
         end
     }

@@ -13,9 +13,9 @@ use std::sync::atomic::AtomicBool;
 
 use ciro_base::secret::Secret;
 use ciro_base::tasks::Tasks;
-use ciro_blobs::archive;
 use ciro_blobs::blob_store::Pin;
 use ciro_blobs::outputs::{NOTICE, Outputs};
+use ciro_blobs::{archive, checkpoint};
 use ciro_domain::container::{Container, ImageOptions};
 use ciro_domain::files::{Attachment, FileRef};
 
@@ -55,9 +55,15 @@ pub struct Extras {
     pub shared_trees: Vec<(String, Arc<SharedTree>)>,
     pub save_every: Option<std::time::Duration>,
     pub checkpoints_to: Option<super::Destination>,
-    /// The checkpoint to start from, and its bytes once they were fetched.
+    /// The time that the job asks for between SIGTERM and SIGKILL.
+    pub save_grace: std::time::Duration,
+    /// Whether the cluster takes checkpoints in parts, and records failed saves.
+    pub takes_parts: bool,
+    /// The leader's words on the checkpoint, for the job's log.
+    pub checkpoint_notes: Vec<String>,
+    /// The checkpoint to start from, and its bytes from their download until they are unpacked.
     pub checkpoint: Option<FileRef>,
-    pub checkpoint_file: Option<Arc<Pin>>,
+    pub checkpoint_file: Arc<parking_lot::Mutex<Option<Pin>>>,
 }
 
 /// The variables that the operator lets clients set for a command.
@@ -115,13 +121,11 @@ impl Extras {
 
     /// Replaces `outputs` in `directory` with the checkpoint, if the attempt starts from one.
     pub(super) async fn restore(&self, place: &AttemptDir, directory: PathBuf) -> Result<(), Failure> {
-        let Some(pin) = self.checkpoint_file.clone() else { return Ok(()) };
+        let Some(pin) = self.checkpoint_file.lock().take() else { return Ok(()) };
         let restore = move |stop: &AtomicBool| {
-            Layout { directory: &directory, limits: archive::Limits::new(0, stop), stop }.add(
-                Some(&pin),
-                "outputs",
-                |_| true,
-            )
+            let outputs = directory.join("outputs");
+            remove(&outputs).map_err(|error| of_disk(&error))?;
+            checkpoint::restore(&pin.path(), &outputs, stop).map_err(|error| not_unpacked("outputs", &error))
         };
         place.write(restore).await.map_err(|error| of_disk(&error))?
     }
@@ -150,10 +154,14 @@ impl Layout<'_> {
         if !unpacks(&from) {
             return copy_file(&from, &to, self.stop).and_then(|()| allow_running(&to)).map_err(|error| of_disk(&error));
         }
-        archive::unpack_within(&from, &to, &mut self.limits).map_err(|error| match error.is_of_the_disk() {
-            true => of_disk(&error),
-            false => Failure::permanent("input_refused", format!("unpack {name}: {error}")),
-        })
+        archive::unpack_within(&from, &to, &mut self.limits).map_err(|error| not_unpacked(name, &error))
+    }
+}
+
+fn not_unpacked(name: &str, error: &archive::Error) -> Failure {
+    match error.is_of_the_disk() {
+        true => of_disk(error),
+        false => Failure::permanent("input_refused", format!("unpack {name}: {error}")),
     }
 }
 
@@ -193,6 +201,13 @@ fn of_disk(error: &dyn std::fmt::Display) -> Failure {
     Failure::retryable("input_no_room", format!("write the attached files: {error}"))
 }
 
+/// The most bytes of a result that is a directory, and whether files beyond them are left out. They are not if only this
+/// worker's limit is too low, since another worker can deliver everything.
+pub(super) fn result_limit(work: &Attempt, own_max: u64) -> (u64, bool) {
+    let leaves_out_large = (1..=own_max).contains(&work.extras.file_max_bytes);
+    (if leaves_out_large { work.extras.file_max_bytes } else { own_max }, leaves_out_large)
+}
+
 /// Packs `directory`, which the job knew as `seen_as`, into the new file `path`, and returns that.
 pub(super) async fn pack(
     work: &Attempt,
@@ -200,10 +215,8 @@ pub(super) async fn pack(
     path: PathBuf,
     max_bytes: u64,
 ) -> Result<File, Failure> {
-    // If only this worker's limit is too low, another worker can deliver everything.
-    let leaves_out_large = (1..=max_bytes).contains(&work.extras.file_max_bytes);
-    let max_bytes = if leaves_out_large { work.extras.file_max_bytes } else { max_bytes };
-    let log = Arc::clone(&work.log);
+    let (max_bytes, leaves_out_large) = result_limit(work, max_bytes);
+    let (log, saves) = (Arc::clone(&work.log), work.extras.save_every.is_some());
     let no_room =
         |error: &dyn std::fmt::Display| Failure::retryable("output_no_room", format!("pack outputs: {error}"));
     let pack = move || {
@@ -226,7 +239,10 @@ pub(super) async fn pack(
                 format!("ciro-worker: the result lacks {left_out} of the outputs: see {NOTICE} in it\n").as_bytes(),
             );
         }
-
+        if saves {
+            // The result is about to be copied once more. What stays goes with the attempt's directory.
+            let _ = std::fs::remove_dir_all(&directory);
+        }
         File::open(&path).map_err(|error| no_room(&error))
     };
     Tasks::new().spawn_blocking(pack).await.map_err(|error| no_room(&error))?

@@ -75,16 +75,16 @@ impl JobProcesses {
         self.live.clone()
     }
 
-    /// Sends SIGTERM to all processes, and SIGKILL to those that still run after `grace`.
-    pub async fn end_all(&mut self, grace: Duration) {
+    /// Sends SIGTERM to all processes, and SIGKILL to those that still run after `grace`. Returns whether there were any.
+    pub async fn end_all(&mut self, grace: Duration) -> bool {
         let live = self.scan().await;
         if live.is_empty() {
-            return;
+            return false;
         }
         self.signal_all(&live, Signal::SIGTERM);
         // A stopped process could not use its grace.
         self.signal_all(&live, Signal::SIGCONT);
-        let _ = timeout(grace, self.until_ended(|_| true)).await;
+        let is_late = timeout(grace, self.until_ended(|_| true)).await.is_err();
         let killed = async {
             // Again and again, because a process may fork between the scan and the signal.
             while let live @ [_, ..] = self.scan().await.as_slice() {
@@ -99,6 +99,7 @@ impl JobProcesses {
                 "processes of a job survive SIGKILL: they belong to another user, or wait for a disk"
             );
         }
+        is_late
     }
 
     /// Like [`Self::end_all`], for some processes of the last scan.

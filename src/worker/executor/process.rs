@@ -138,12 +138,12 @@ pub(super) async fn run(
     if let Err(failure) = laid_out {
         return AttemptResult::Failed(failure);
     }
+    let mut saver = Saver::begin(work, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
     let killed = work.extras.share.killed_for_memory();
     let mut running = match Running::start(program, work, place).await {
         Ok(running) => running,
         Err(failure) => return AttemptResult::Failed(failure),
     };
-    let mut saver = Saver::new(work, place, (place.scratch("outputs"), place.scratch("outputs")), sink.max);
     let mut processes = running.processes.clone();
     let run = async {
         tokio::select! {
@@ -156,11 +156,15 @@ pub(super) async fn run(
     let is_interrupted =
         matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving());
     if is_interrupted || matches!(end, RunEnd::Failed(status) if is_own_exit(status.code())) {
-        saver.save_paused(&mut processes).await;
+        saver.save_before_signal(&mut processes).await;
     }
     let is_disk_broken = running.is_disk_broken;
-    if is_own_exit(running.end(program, &work.log).await) && is_interrupted {
-        saver.save_ended(true).await;
+    let grace = if is_interrupted { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
+    let (exit_code, was_killed) = running.end(grace, &work.log).await;
+    if is_interrupted {
+        saver.save_ended(exit_code, was_killed).await;
+    } else if matches!(end, RunEnd::Succeeded(None)) {
+        saver.save_unless_in_result(extras::result_limit(work, sink.max).0).await;
     }
     match judge(program, work, end, sink, place).await {
         AttemptResult::Failed(failure) if is_disk_broken && failure.exit_code != 0 => {
@@ -328,11 +332,14 @@ impl Running {
         }
     }
 
-    /// Ends what still runs, and returns the command's exit code.
-    async fn end(mut self, program: &Program, log: &AttemptLog) -> Option<i32> {
-        pipes::drain_during(&mut self.stdout, &mut self.stderr, log, self.processes.end_all(program.stop_grace)).await;
+    /// Ends what still runs. Returns the command's exit code as a shell gives it, and whether a process needed SIGKILL.
+    async fn end(mut self, grace: Duration, log: &AttemptLog) -> (Option<i32>, bool) {
+        let mut was_killed = false;
+        let end_all = async { was_killed = self.processes.end_all(grace).await };
+        pipes::drain_during(&mut self.stdout, &mut self.stderr, log, end_all).await;
         // Reaps the command. If it has survived SIGKILL, the runtime does that later.
-        self.child.try_wait().ok()??.code()
+        let status = self.child.try_wait().ok().flatten();
+        (status.and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal))), was_killed)
     }
 }
 

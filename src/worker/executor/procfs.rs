@@ -2,12 +2,15 @@
 //!
 //! All functions block, and a process may end at any moment: then they answer as if it had never existed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use ciro_blobs::checkpoint::Writing;
+use nix::fcntl::OFlag;
 
 /// How much of an environment is searched.
 const ENVIRONMENT_MAX: usize = 64 << 10;
@@ -103,27 +106,36 @@ pub(super) fn is_stopped(pid: i32) -> bool {
 }
 
 /// The inodes that these processes have open for writing on the disk of `near`, or mapped for writing anywhere.
-pub(super) fn written_inodes(pids: &[i32], near: &Path) -> std::io::Result<BTreeSet<u64>> {
-    let (device, mut inodes) = (near.metadata()?.dev(), BTreeSet::new());
+pub(super) fn written_inodes(pids: &[i32], near: &Path) -> std::io::Result<BTreeMap<u64, Writing>> {
+    let (device, mut written) = (near.metadata()?.dev(), BTreeSet::new());
     for pid in pids.iter().filter(|pid| stat(**pid).is_some_and(|stat| stat.is_live_process)) {
-        // The mode of a descriptor's link says how the file was opened.
-        let written = fs::read_dir(format!("/proc/{pid}/fd"))?
-            .flatten()
-            .filter(|link| link.metadata().is_ok_and(|about| about.mode() & 0o200 != 0));
-        // An overlay over several file systems gives its files another device than its directories.
-        let is_near = |link: &Path, file: &fs::Metadata| {
-            file.dev() == device || link.read_link().is_ok_and(|path| path.starts_with(near))
-        };
-        let files = written.filter_map(|link| link.path().metadata().ok().filter(|file| is_near(&link.path(), file)));
-        inodes.extend(files.map(|file| file.ino()));
+        for link in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
+            // An overlay over several file systems gives its files another device than its directories.
+            let is_near = |file: &fs::Metadata| {
+                file.dev() == device || link.path().read_link().is_ok_and(|path| path.starts_with(near))
+            };
+            let file = link.path().metadata().ok().filter(is_near);
+            written.extend(file.and_then(|file| Some((file.ino(), writing(*pid, &link)?))));
+        }
         for mapping in String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/maps"))?).lines() {
             let mut fields = mapping.split_ascii_whitespace();
             if fields.nth(1).is_some_and(|mode| mode.contains('w') && mode.ends_with('s')) {
-                inodes.extend(fields.nth(2).and_then(|inode| inode.parse::<u64>().ok()));
+                written.extend(fields.nth(2).and_then(|inode| Some((inode.parse().ok()?, Writing::CrashSafe))));
             }
         }
     }
-    Ok(inodes)
+    // If a file is open in both ways, the later one in this order counts.
+    Ok(written.into_iter().collect())
+}
+
+/// How a descriptor was opened. `None` if it only reads.
+fn writing(pid: i32, link: &fs::DirEntry) -> Option<Writing> {
+    // The mode of the link says whether the descriptor reads and writes.
+    let mode = Some(link.metadata().ok()?.mode()).filter(|mode| mode & 0o200 != 0)?;
+    let info = fs::read_to_string(Path::new(&format!("/proc/{pid}/fdinfo")).join(link.file_name())).unwrap_or_default();
+    let flags = info.lines().find_map(|line| i32::from_str_radix(line.strip_prefix("flags:")?.trim(), 8).ok());
+    let appends = flags.is_some_and(|flags| OFlag::from_bits_retain(flags).contains(OFlag::O_APPEND));
+    Some(if appends || mode & 0o400 != 0 { Writing::CrashSafe } else { Writing::Plain })
 }
 
 #[cfg(test)]

@@ -2,39 +2,70 @@
 //!
 //! Invariants
 //!
-//! * `outputs` is read only while the job is paused, or after it has ended.
-//! * Nothing is packed after a signal has killed the job, since any file may be half written.
+//! * `outputs` is read only while the job is paused, or before or after its run.
+//! * Nothing is packed after a signal other than SIGTERM has ended the job, since any file may be half written.
 //! * At intervals, the next checkpoint is packed only when the last one is stored or given up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use ciro_blobs::checkpoint::Listing;
+use ciro_blobs::archive;
+use ciro_blobs::checkpoint::{Listing, Packed, Stage, Writing};
 use ciro_blobs::outputs::Outputs;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
 
 use super::pausable::Pausable;
 use super::workspace::AttemptDir;
 use super::{Attempt, procfs};
 use crate::running_attempts::Cause;
 
-/// A checkpoint on its way to the cluster.
+/// The exit code of a program that SIGTERM has ended, or whose handler says so.
+const TERMINATED: i32 = 143;
+/// How often a save looks for a moment in which no file is being rewritten.
+const LOOKS: u32 = 10;
+/// The longest wait for that moment before SIGTERM: an owner wants the machine back.
+const LAST_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A job that ends within this time after a failed pause was ending already.
+const END_NOTICED: Duration = Duration::from_secs(1);
+/// More than the tick of the clock from which files get their times.
+const FILE_TICK: Duration = Duration::from_millis(20);
+
+/// What an attempt hands to [`crate::checkpoints`].
 #[derive(Debug)]
-pub struct Packed {
-    pub archive: std::fs::File,
-    /// The attempt's run time until it was packed.
-    pub used: Duration,
-    /// Dropped if the checkpoint is given up.
-    pub stored: oneshot::Sender<()>,
+pub enum Saved {
+    /// The stamp of the outputs that the attempt starts from.
+    Start(u64),
+    Checkpoint(Checkpoint),
+    /// The cause, and what helps.
+    Failed(String),
 }
 
-/// Where the checkpoints of an attempt go, and when the attempt began.
+#[derive(Debug)]
+pub struct Checkpoint {
+    pub archive: Packed,
+    /// The attempt's run time until it was packed.
+    pub used: Duration,
+    pub left_out: Vec<PathBuf>,
+    /// The program has succeeded, and its result is too small for these outputs.
+    pub is_final: bool,
+    /// Dropped when the checkpoint is stored or given up.
+    pub _done: oneshot::Sender<()>,
+}
+
+/// Where the checkpoints of an attempt go.
 #[derive(Clone, Debug)]
 pub struct Destination {
-    pub queue: mpsc::Sender<Packed>,
+    pub queue: mpsc::Sender<Saved>,
     pub began: Instant,
+    pub stage: PathBuf,
+    pub max_bytes: u64,
 }
 
 /// Does nothing for a job without checkpoints.
@@ -43,14 +74,12 @@ pub(super) struct Saver<'a> {
     place: &'a AttemptDir,
     /// The directory, and the path by which the job knows it.
     outputs: (PathBuf, PathBuf),
-    max_bytes: u64,
-    /// The last archive that this attempt has packed, with its stamp and the end of its copy.
-    archive: Option<PathBuf>,
-    stamp: Option<u64>,
+    /// Created when it is first needed.
+    stage: Arc<Mutex<Option<Stage>>>,
+    /// The end of the last checkpoint's copy.
     copy: Option<oneshot::Receiver<()>>,
-    /// The files that were open for writing at the last pause.
-    open: BTreeSet<PathBuf>,
-    has_named_open_file: bool,
+    /// The files that were being rewritten at the last look.
+    unfinished: BTreeSet<PathBuf>,
 }
 
 impl Cause {
@@ -66,117 +95,202 @@ pub(super) fn is_own_exit(code: Option<i32>) -> bool {
 }
 
 impl<'a> Saver<'a> {
-    pub fn new(work: &'a Attempt, place: &'a AttemptDir, outputs: (PathBuf, PathBuf), max_bytes: u64) -> Self {
-        Self {
-            work,
-            place,
-            outputs,
-            max_bytes,
-            archive: None,
-            stamp: None,
-            copy: None,
-            open: BTreeSet::new(),
-            has_named_open_file: false,
+    /// Copies the outputs that the attempt starts from: they are the earlier versions of the files that it rewrites.
+    pub async fn begin(work: &'a Attempt, place: &'a AttemptDir, outputs: (PathBuf, PathBuf)) -> Self {
+        let mut saver = Self { work, place, outputs, stage: Arc::default(), copy: None, unfinished: BTreeSet::new() };
+        // If this fails, so does the first save, which says why.
+        if work.extras.checkpoint.is_some()
+            && let Ok(listing) = saver.list(vec![], BTreeSet::new()).await
+            && let Ok(archive) = saver.pack(listing).await
+        {
+            saver.send(Saved::Start(archive.stamp())).await;
+            sleep(FILE_TICK).await;
         }
+        saver
     }
 
     /// Saves at the job's interval until `run` ends.
     pub async fn during<T>(&mut self, job: &mut impl Pausable, run: impl Future<Output = T>) -> T {
-        tokio::pin!(run);
+        let run = pin!(run);
         let Some(every) = self.work.extras.save_every else { return run.await };
+        let Err(end) = self.save_until_end(job, every, run).await;
+        end
+    }
+
+    async fn save_until_end<T>(
+        &mut self,
+        job: &mut impl Pausable,
+        every: Duration,
+        mut run: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<std::convert::Infallible, T> {
+        // Early looks show which of the files that stay open only grow. Later, each save is such a look.
+        for pause in [every / 10, every * 2 / 5] {
+            unless_ended(run.as_mut(), sleep(pause)).await?;
+            drop(self.look(job).await);
+            job.resume().await;
+        }
+        let mut pause = every / 2;
         loop {
-            tokio::select! {
-                biased;
-                end = &mut run => return end,
-                _ = async { tokio::join!(tokio::time::sleep(every), self.until_copied()) } => {}
+            unless_ended(run.as_mut(), async { tokio::join!(sleep(pause), self.until_copied()) }).await?;
+            let saved = match self.pause_when_quiet(job, every / 10, run.as_mut()).await? {
+                Ok(listing) => self.save(listing, false).await,
+                Err(why) => Err(why),
+            };
+            job.resume().await;
+            if saved.is_err()
+                && let Ok(end) = timeout(END_NOTICED, run.as_mut()).await
+            {
+                return Err(end);
             }
-            self.save_paused(job).await;
+            self.report(saved).await;
+            pause = every;
         }
     }
 
+    /// The job stays paused, so that it begins no write before SIGTERM reaches it.
+    pub async fn save_before_signal(&mut self, job: &mut impl Pausable) {
+        let Some(every) = self.work.extras.save_every else { return };
+        let never = pin!(std::future::pending::<std::convert::Infallible>());
+        let Ok(listing) = self.pause_when_quiet(job, (every / 10).min(LAST_WAIT_MAX), never).await;
+        let saved = async { self.save(listing?, false).await }.await;
+        self.report(saved).await;
+    }
+
+    /// For a job whose processes have ended. `was_killed` says that one of them needed SIGKILL.
+    pub async fn save_ended(&mut self, exit_code: Option<i32>, was_killed: bool) {
+        let doubtful = match (is_own_exit(exit_code), was_killed) {
+            (true, false) => BTreeSet::new(),
+            (true, true) => self.unfinished.clone(),
+            (false, false) if exit_code == Some(TERMINATED) => self.unfinished.clone(),
+            (false, _) => return,
+        };
+        self.save_now(doubtful, false).await;
+    }
+
+    /// Stores the outputs of a job that has succeeded, if a result of `result_max` bytes cannot have all of them.
+    pub async fn save_unless_in_result(mut self, result_max: u64) {
+        let (root, seen_as) = self.outputs.clone();
+        let is_too_large = move |_: &AtomicBool| {
+            Outputs { root: &root, seen_as: &seen_as, max_bytes: result_max, leaves_out_large: true }.is_too_large()
+        };
+        if self.work.extras.takes_parts && self.place.write(is_too_large).await.unwrap_or(false) {
+            self.until_copied().await;
+            self.save_now(BTreeSet::new(), true).await;
+            self.until_copied().await;
+        }
+    }
+
+    async fn save_now(&mut self, doubtful: BTreeSet<PathBuf>, is_final: bool) {
+        if self.work.extras.save_every.is_some() {
+            let listing = self.list(vec![], doubtful).await;
+            let saved = async { self.save(listing?, is_final).await }.await;
+            self.report(saved).await;
+        }
+    }
+
+    /// Pauses the job at a moment in which it rewrites no file, or else after `wait`. The outer error is the job's end.
+    async fn pause_when_quiet<T>(
+        &mut self,
+        job: &mut impl Pausable,
+        wait: Duration,
+        mut run: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<Result<Listing, String>, T> {
+        let mut listing = self.look(job).await;
+        let give_up = clock::instant() + wait;
+        while listing.as_ref().is_ok_and(|it| !it.unfinished.is_empty()) && clock::instant() < give_up {
+            job.resume().await;
+            unless_ended(run.as_mut(), sleep(wait / LOOKS)).await?;
+            listing = self.look(job).await;
+        }
+        Ok(listing)
+    }
+
+    /// Pauses the job, and lists its outputs.
+    async fn look(&mut self, job: &mut impl Pausable) -> Result<Listing, String> {
+        let pids = job.pause().await.map_err(|why| format!("the worker cannot pause the job: {why}"))?;
+        self.list(pids, BTreeSet::new()).await
+    }
+
+    /// The `doubtful` files count as open for writing.
+    async fn list(&mut self, pids: Vec<i32>, doubtful: BTreeSet<PathBuf>) -> Result<Listing, String> {
+        let ((root, seen_as), disk) = (self.outputs.clone(), self.place.directory.clone());
+        let listing = self.with_stage(move |stage, max_bytes, _| {
+            let written: BTreeMap<u64, Writing> = procfs::written_inodes(&pids, &disk)
+                .map_err(|error| archive::Error::Disk { path: "/proc".into(), error })?;
+            let writing =
+                |name: &Path, inode| doubtful.get(name).map(|_| Writing::Plain).or(written.get(&inode).copied());
+            stage.list(&Outputs { root: &root, seen_as: &seen_as, max_bytes, leaves_out_large: false }, writing)
+        });
+        listing.await.inspect(|listing| self.unfinished.clone_from(&listing.unfinished))
+    }
+
+    async fn pack(&self, listing: Listing) -> Result<Packed, String> {
+        self.with_stage(move |stage, max_bytes, stop| stage.pack(&listing, max_bytes, stop)).await
+    }
+
+    async fn save(&mut self, listing: Listing, is_final: bool) -> Result<(), String> {
+        let left_out = listing.left_out().cloned().collect();
+        let archive = self.pack(listing).await?;
+        let used = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
+        let (done, copy) = oneshot::channel();
+        self.copy = Some(copy);
+        self.send(Saved::Checkpoint(Checkpoint { archive, used, left_out, is_final, _done: done })).await;
+        Ok(())
+    }
+
     async fn until_copied(&mut self) {
-        if let Some(copy) = &mut self.copy
-            && copy.await.is_err()
-        {
-            self.stamp = None;
+        if let Some(copy) = &mut self.copy {
+            let _ = copy.await;
         }
         self.copy = None;
     }
 
-    pub async fn save_paused(&mut self, job: &mut impl Pausable) {
-        if self.work.extras.save_every.is_some() {
-            let saved = async { self.save(job.pause().await?, BTreeSet::new()).await }.await;
-            job.resume().await;
-            self.report(saved);
-        }
-    }
-
-    /// For a job that has ended by itself. If it `was_stopped`, a child that was writing then may have been killed.
-    pub async fn save_ended(&mut self, was_stopped: bool) {
-        if self.work.extras.save_every.is_some() {
-            let doubtful = Some(std::mem::take(&mut self.open)).filter(|_| was_stopped);
-            let saved = self.save(vec![], doubtful.unwrap_or_default()).await;
-            self.report(saved);
-        }
-    }
-
-    fn report(&self, saved: Result<(), String>) {
+    async fn report(&self, saved: Result<(), String>) {
         if let Err(why) = saved {
-            self.work.tell(&format!("a checkpoint was not packed: {why}"));
+            self.send(Saved::Failed(why)).await;
         }
     }
 
-    async fn save(&mut self, pids: Vec<i32>, doubtful: BTreeSet<PathBuf>) -> Result<(), String> {
-        if self.copy.as_ref().is_some_and(|copy| !copy.is_empty()) {
-            self.until_copied().await;
+    async fn send(&self, saved: Saved) {
+        if let Some(destination) = &self.work.extras.checkpoints_to {
+            // The receiver lives as long as the run.
+            let _ = destination.queue.send(saved).await;
         }
-        let listing = self.list(pids, doubtful).await?;
-        self.note_open(&listing.open);
-        // A copy that has not succeeded yet may still fail.
-        if self.stamp == Some(listing.stamp) && self.copy.is_none() {
-            return Ok(());
-        }
-        let (extras, stamp, max_bytes) = (&self.work.extras, listing.stamp, self.max_bytes);
-        let previous = self.archive.clone().or_else(|| extras.checkpoint_file.as_ref().map(|pin| pin.path()));
-        let path = self.place.scratch(&format!(".{:032x}.tar", rand::random::<u128>()));
-        let to = path.clone();
-        let packed = self.blocking(move || listing.pack(previous.as_deref(), &to, max_bytes)).await?;
-        let Some((archive, destination)) = packed.zip(extras.checkpoints_to.as_ref()) else { return Ok(()) };
-        let (stored, copy) = oneshot::channel();
-        (self.stamp, self.copy) = (Some(stamp), Some(copy));
-        if let Some(older) = self.archive.replace(path) {
-            // Otherwise it goes with the attempt's directory.
-            let _ = tokio::fs::remove_file(older).await;
-        }
-        let used = clock::instant().saturating_duration_since(destination.began);
-        destination.queue.try_send(Packed { archive, used, stored }).map_err(|error| error.to_string())
     }
 
-    async fn list(&self, pids: Vec<i32>, doubtful: BTreeSet<PathBuf>) -> Result<Listing, String> {
-        let ((root, seen_as), max_bytes) = (self.outputs.clone(), self.max_bytes);
-        let disk = self.place.directory.clone();
-        let written = self.blocking(move || procfs::written_inodes(&pids, &disk)).await?;
-        let is_open = move |name: &Path, inode| written.contains(&inode) || doubtful.contains(name);
-        self.blocking(move || {
-            Listing::of(&Outputs { root: &root, seen_as: &seen_as, max_bytes, leaves_out_large: false }, is_open)
-        })
-        .await
-    }
-
-    /// Tells the client once about a file that is open at two pauses in a row.
-    fn note_open(&mut self, open: &BTreeSet<PathBuf>) {
-        if let Some(name) = open.intersection(&self.open).next().filter(|_| !self.has_named_open_file) {
-            self.work.tell(&format!("{name:?} is not saved while it is open for writing"));
-            self.has_named_open_file = true;
-        }
-        self.open.clone_from(open);
-    }
-
-    async fn blocking<T: Send + 'static, E: ToString>(
+    /// Runs a blocking step, which gets the stage, the limit for the files, and the order to stop.
+    async fn with_stage<T: Send + 'static>(
         &self,
-        step: impl FnOnce() -> Result<T, E> + Send + 'static,
+        step: impl FnOnce(&mut Stage, u64, &AtomicBool) -> Result<T, archive::Error> + Send + 'static,
     ) -> Result<T, String> {
-        let done = self.place.write(|_| step().map_err(|error| error.to_string())).await;
-        done.map_err(|error| error.to_string())?
+        let (extras, stage) = (&self.work.extras, Arc::clone(&self.stage));
+        let (to, every) = extras.checkpoints_to.as_ref().zip(extras.save_every).ok_or("the job has no checkpoints")?;
+        let (directory, max_bytes) = (to.stage.clone(), to.max_bytes);
+        let done = self.place.write(move |stop| {
+            let mut stage = stage.lock();
+            let taken = stage.take().map_or_else(|| Stage::create(directory, every), Ok)?;
+            step(stage.insert(taken), max_bytes, stop)
+        });
+        done.await.map_err(|error| error.to_string())?.map_err(|error| with_fix(&error))
+    }
+}
+
+/// The error is the end of the run.
+async fn unless_ended<T>(run: Pin<&mut impl Future<Output = T>>, step: impl Future) -> Result<(), T> {
+    tokio::select! {
+        biased;
+        end = run => Err(end),
+        _ = step => Ok(()),
+    }
+}
+
+fn with_fix(error: &archive::Error) -> String {
+    match error {
+        archive::Error::TooLarge(limit) => format!(
+            "the outputs have more than {limit} bytes, which is this worker's limit; keep fewer files, or use a worker \
+             with a higher outputs.store_bytes and limits.max_output_bytes"
+        ),
+        archive::Error::Special(_) => "the job has removed or replaced the directory outputs".to_owned(),
+        _ => format!("the worker cannot copy the outputs: {error}; its disk needs room for them twice"),
     }
 }

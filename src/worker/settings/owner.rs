@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ciro_domain::checkpoints::GRACE_MAX_SECS;
 use ciro_domain::currency::Currency;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::metering::HourlyPrices;
@@ -16,6 +17,8 @@ use crate::unpaid::UnpaidLimit;
 pub struct OwnerSettings {
     pub hours: Hours,
     pub run_past_hours: bool,
+    pub hands_back_after_hours: bool,
+    pub save_grace_max: Duration,
     pub low_priority: bool,
     pub enforce_share: bool,
     pub unpaid_limit: Option<UnpaidLimit>,
@@ -24,10 +27,13 @@ pub struct OwnerSettings {
 pub(super) fn check(layered: &Layered) -> Result<OwnerSettings, config::Error> {
     let config::File { worker, limits, .. } = &layered.file;
     range(layered, "limits.max_unpaid_percent", limits.max_unpaid_percent.into(), 0..=100)?;
+    range(layered, "worker.max_save_grace_secs", worker.max_save_grace_secs, 0..=GRACE_MAX_SECS.into())?;
     let allowance = Duration::from_secs(limits.unpaid_allowance_secs.into());
     Ok(OwnerSettings {
         hours: Hours::parse(&worker.hours).map_err(|problem| layered.refuse("worker.hours", problem))?,
         run_past_hours: worker.run_past_hours,
+        hands_back_after_hours: worker.hand_back_after_hours,
+        save_grace_max: Duration::from_secs(worker.max_save_grace_secs),
         low_priority: limits.low_priority,
         enforce_share: limits.enforce_share,
         unpaid_limit: Some(UnpaidLimit { percent: limits.max_unpaid_percent, allowance }).filter(|it| it.percent < 100),

@@ -29,6 +29,7 @@ pub(super) fn file_kind(act: &FileCommand) -> &'static str {
         FileCommand::Evict { .. } => "file evict",
         FileCommand::ForgetOutput(_) => "file forget_output",
         FileCommand::Save { .. } => "file save",
+        FileCommand::Checkpoint(_) => "file checkpoint",
     }
 }
 

@@ -1,5 +1,7 @@
 //! Jobs with checkpoints. Every bid here is 10, for a timeout of 10 s.
 
+mod history;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -140,16 +142,21 @@ proptest! {
     #[test]
     fn any_order_of_saves_and_faults_keeps_checkpoints_and_budget(
         max_price in 10..60_u128,
+        raised_at in 0..40_usize,
         steps in prop::collection::vec((0..24_u8, 1..10_u8, 0..3_000_u64), 1..80),
     ) {
         let (mut market, mut sent) = (Market::saving(max_price, 4), Vec::new());
         let (mut attempt, mut on, mut number) = (0, 0, 0);
-        for (step, any, ms) in steps {
+        for (at, (step, any, ms)) in steps.into_iter().enumerate() {
+            if at == raised_at {
+                market.raise();
+            }
             if let Ok(next) = market.start_on(any) {
                 (attempt, on, number) = (next, any, 0);
             }
             number += u32::from(step < 8);
             let command = match step {
+                0..3 if at >= raised_at => market.send_parts((attempt, on, number), &[any, any + 1, step]),
                 0..8 => save(attempt, on, number, any),
                 8..11 if !sent.is_empty() => Command::clone(&sent[ms as usize % sent.len()]),
                 11..13 => set(on, Liveness::Offline),
@@ -160,7 +167,7 @@ proptest! {
                 17 => Command::Retry { job: job(1) },
                 18 if any == 1 => cancel(),
                 18 if any == 2 => fixture::complete(job(1), attempt, worker(on), b"done"),
-                19 => failure(attempt, on, ["exit_code", "timeout", "input_refused", "workspace"][usize::from(any % 4)]),
+                19..22 => failure(attempt, on, ["exit_code", "timeout", "input_refused", "workspace"][usize::from(any % 4)]),
                 _ => failure(attempt, on, "worker_stopping"),
             };
             sent.push(command.clone());

@@ -206,7 +206,8 @@ impl Engine {
     /// Sends SIGTERM, and SIGKILL after `grace`.
     pub(super) async fn stop(&self, name: &str, grace: Duration) {
         // The removal follows in any case.
-        let _ = self.ask(["stop", "-t", &grace.as_secs().to_string(), name]).await;
+        let mut command = self.command(["stop", "-t", &grace.as_secs().to_string(), name]);
+        let _ = tokio::time::timeout(grace + COMMAND_LIMIT, command.output()).await;
     }
 
     /// If the removal fails, the engine is not ready until a later one works.

@@ -1,0 +1,37 @@
+//! The copy of one of a job's files, which lives as long as something reads from it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Removed with the last copy in it.
+#[derive(Debug)]
+pub(super) struct Directory(pub PathBuf);
+
+/// Removed when neither the stage nor an archive has it.
+#[derive(Debug)]
+pub(super) struct Copy {
+    pub directory: Arc<Directory>,
+    pub number: u64,
+    pub size: u64,
+    pub is_executable: bool,
+}
+
+impl Copy {
+    pub fn path(&self) -> PathBuf {
+        self.directory.0.join(self.number.to_string())
+    }
+}
+
+// What cannot be removed goes at the worker's next start.
+impl Drop for Copy {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(self.path());
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}

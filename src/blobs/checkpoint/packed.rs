@@ -1,0 +1,149 @@
+//! The archive of a checkpoint. It is never written to a disk: its bytes come from the copies of the stage.
+//!
+//! An archive above the limit for one file is cut into parts. The content of a large file begins a part and ends one, so
+//! it gives the same parts in every checkpoint, whatever its name and its neighbours are.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ciro_domain::Digest;
+use ciro_domain::files::FileRef;
+use sha2::{Digest as _, Sha256};
+
+use super::copy::Copy;
+use crate::archive;
+use crate::blob_store;
+
+/// The least size of a full part, in bytes. Each part costs a sync and a log entry.
+const PART_BYTES_MIN: u64 = 1 << 20;
+/// The most full parts. With the rests of large files and the small files between them, there are fewer than
+/// [`PARTS_MAX`](ciro_domain::files::PARTS_MAX).
+const FULL_PARTS_MAX: u64 = 64;
+const READ_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub struct Packed {
+    /// Each with its place in the archive.
+    segments: Vec<(Range<u64>, Segment)>,
+    stamp: u64,
+    is_empty: bool,
+}
+
+#[derive(Debug)]
+enum Segment {
+    /// The header of a file with its size and executable bit, or of a directory.
+    Head(PathBuf, Option<(u64, bool)>),
+    Content(Arc<Copy>),
+    Zeros,
+    Bytes(Vec<u8>),
+}
+
+impl Packed {
+    /// An entry without a copy is a directory. `list` follows the end of the archive.
+    pub(super) fn new(entries: impl Iterator<Item = (PathBuf, Option<Arc<Copy>>)>, list: Vec<u8>) -> Self {
+        let (mut packed, mut stamp) = (Self { segments: vec![], stamp: 0, is_empty: true }, DefaultHasher::new());
+        packed.push(512, Segment::Bytes(archive::marker().as_bytes().to_vec()));
+        for (name, copy) in entries {
+            (&name, copy.as_ref().map(|copy| copy.number)).hash(&mut stamp);
+            packed.is_empty = false;
+            let file = copy.as_ref().map(|copy| (copy.size, copy.is_executable));
+            packed.push(archive::entry_bytes(&name, 0), Segment::Head(name, file));
+            if let Some(copy) = copy {
+                let padding = copy.size.next_multiple_of(512) - copy.size;
+                packed.push(copy.size, Segment::Content(copy));
+                packed.push(padding, Segment::Zeros);
+            }
+        }
+        list.hash(&mut stamp);
+        packed.push(2 * 512, Segment::Zeros);
+        packed.push(list.len() as u64, Segment::Bytes(list));
+        Self { stamp: stamp.finish(), ..packed }
+    }
+
+    fn push(&mut self, size: u64, segment: Segment) {
+        if size > 0 {
+            self.segments.push((self.size()..self.size() + size, segment));
+        }
+    }
+
+    pub fn size(&self) -> u64 {
+        self.segments.last().map_or(0, |(place, _)| place.end)
+    }
+
+    /// Archives of one stage with the same stamp have the same bytes.
+    pub fn stamp(&self) -> u64 {
+        self.stamp
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.is_empty
+    }
+
+    /// # Errors
+    ///
+    /// The disk has failed.
+    pub fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let index = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX);
+        let mut bytes = Vec::new();
+        let first = self.segments.partition_point(|(place, _)| place.end <= range.start);
+        for (place, segment) in self.segments[first..].iter().take_while(|(place, _)| place.start < range.end) {
+            let (from, to) = (range.start.max(place.start) - place.start, range.end.min(place.end) - place.start);
+            let filled = bytes.len();
+            bytes.resize(filled + index(to - from), 0);
+            let whole = match segment {
+                Segment::Head(name, file) => Cow::Owned(archive::head(name, *file)?),
+                Segment::Bytes(whole) => Cow::Borrowed(whole),
+                Segment::Content(copy) => {
+                    File::open(copy.path())?.read_exact_at(&mut bytes[filled..], from)?;
+                    continue;
+                }
+                Segment::Zeros => continue,
+            };
+            bytes[filled..].copy_from_slice(&whole[index(from)..index(to)]);
+        }
+        Ok(bytes)
+    }
+
+    /// The places of the parts, none of which has more than `file_max` bytes. An archive of that size is one part.
+    pub fn cut(&self, file_max: u64) -> Vec<Range<u64>> {
+        let full = self.size().div_ceil(FULL_PARTS_MAX).next_power_of_two().max(PART_BYTES_MIN).min(file_max.max(1));
+        let (mut parts, mut start) = (Vec::new(), 0);
+        for (place, _) in self.segments.iter().filter(|_| self.size() > file_max) {
+            let is_large = place.end - place.start >= full / 2;
+            if start < place.start && (is_large || place.end - start > full) {
+                parts.push(std::mem::replace(&mut start, place.start)..place.start);
+            }
+            while is_large && start < place.end {
+                let end = place.end.min(start + full);
+                parts.push(std::mem::replace(&mut start, end)..end);
+            }
+        }
+        parts.extend((start < self.size()).then(|| start..self.size()));
+        parts
+    }
+
+    /// The digests of the whole archive, and of its parts if there are several.
+    ///
+    /// # Errors
+    ///
+    /// The disk has failed.
+    pub fn digests(&self, parts: &[Range<u64>]) -> io::Result<(FileRef, Vec<FileRef>)> {
+        let named = |hash: Sha256, size| FileRef { sha256: Digest(hash.finalize().into()), size };
+        let (mut whole, mut files) = (Sha256::new(), Vec::new());
+        for part in parts {
+            let mut own = (parts.len() > 1).then(Sha256::new);
+            for (offset, length) in blob_store::parts(part.clone(), READ_BYTES) {
+                let bytes = self.read(offset..offset + u64::from(length))?;
+                own.iter_mut().chain([&mut whole]).for_each(|hash| hash.update(&bytes));
+            }
+            files.extend(own.map(|hash| named(hash, part.end - part.start)));
+        }
+        Ok((named(whole, self.size()), files))
+    }
+}

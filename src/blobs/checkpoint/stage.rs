@@ -1,0 +1,212 @@
+//! The copies of a job's files that its next checkpoint is made of.
+//!
+//! Invariants
+//!
+//! * A file is copied only if it has changed, and its earlier copy goes first unless an archive still reads it.
+//! * A file that is being rewritten keeps its earlier copy. Without one it is left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use ciro_base::clock;
+use nix::fcntl::OFlag;
+
+use super::copy::{Copy, Directory};
+use super::list::{List, Time};
+use super::packed::Packed;
+use crate::archive::{self, Content, Error, at};
+use crate::outputs::{Outputs, Tree};
+
+/// How a process has a file open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Writing {
+    /// Only to write, as for a file that is written anew from its start.
+    Plain,
+    /// Mapped, to append, or to read and write. Programs that keep such files are built for a power cut.
+    CrashSafe,
+}
+
+pub struct Stage {
+    directory: Arc<Directory>,
+    /// The time between two checkpoints.
+    interval: Duration,
+    /// By the paths of the job's files, as are the looks.
+    versions: BTreeMap<PathBuf, Version>,
+    looks: BTreeMap<PathBuf, Look>,
+    copies_made: u64,
+}
+
+struct Version {
+    copy: Arc<Copy>,
+    modified: Time,
+    /// `None` if the file was open: a write through a mapping need not change it.
+    stamp: Option<Stamp>,
+}
+
+/// Differs after a closed file has changed.
+type Stamp = (u64, u64, Time, Time);
+
+/// An open file as it was at some time.
+struct Look {
+    inode: u64,
+    size: u64,
+    digest: blake3::Hash,
+    at: Instant,
+}
+
+/// The directory of a paused job.
+pub struct Listing {
+    root: PathBuf,
+    tree: Tree,
+    /// The files that can be saved, and whether they are open.
+    finished: BTreeMap<PathBuf, (Metadata, bool)>,
+    /// The names of the files that are being rewritten.
+    pub unfinished: BTreeSet<PathBuf>,
+}
+
+impl Listing {
+    /// The names of the entries that a checkpoint lacks, or has in an earlier version.
+    pub fn left_out(&self) -> impl Iterator<Item = &PathBuf> {
+        self.unfinished.iter().chain(&self.tree.lacking)
+    }
+}
+
+impl Stage {
+    /// Creates `directory`.
+    ///
+    /// # Errors
+    ///
+    /// The disk has failed.
+    pub fn create(directory: PathBuf, interval: Duration) -> Result<Self, Error> {
+        ciro_base::files::make_directory(&directory).map_err(at(&directory))?;
+        let (versions, looks) = Default::default();
+        Ok(Self { directory: Arc::new(Directory(directory)), interval, versions, looks, copies_made: 0 })
+    }
+
+    /// `writing` gets the name and the inode of each file.
+    ///
+    /// # Errors
+    ///
+    /// The directory is gone or a link, or the disk has failed.
+    pub fn list(
+        &mut self,
+        outputs: &Outputs<'_>,
+        writing: impl Fn(&Path, u64) -> Option<Writing>,
+    ) -> Result<Listing, Error> {
+        let (tree, mut finished, mut unfinished) = (outputs.tree()?, BTreeMap::new(), BTreeSet::new());
+        for (name, content) in tree.entries.iter().filter(|(name, _)| !tree.is_copy(name)) {
+            let Content::File(path) = content else { continue };
+            let about = path.symlink_metadata().map_err(at(name))?;
+            let writing = writing(name, about.ino());
+            if writing == Some(Writing::Plain) && !self.has_only_grown(path, &about).map_err(at(name))? {
+                unfinished.insert(name.clone());
+            } else {
+                finished.insert(path.clone(), (about, writing.is_some()));
+            }
+        }
+        let is_open = |path: &Path| match finished.get(path) {
+            Some((_, is_open)) => *is_open,
+            None => path.strip_prefix(outputs.root).is_ok_and(|name| unfinished.contains(name)),
+        };
+        self.looks.retain(|path, _| is_open(path));
+        Ok(Listing { root: outputs.root.to_owned(), tree, finished, unfinished })
+    }
+
+    /// Whether the file begins with its saved version, or has grown since a look that is old enough.
+    ///
+    /// A file that is written anew grows too. So that look must be a tenth of the interval old, and half of it if the file
+    /// would replace another version.
+    fn has_only_grown(&mut self, path: &Path, about: &Metadata) -> io::Result<bool> {
+        let saved = self.versions.get(path).map(|version| &version.copy);
+        if let Some(copy) = saved.filter(|copy| copy.size <= about.len())
+            && digest(&copy.path(), copy.size)? == digest(path, copy.size)?
+        {
+            return Ok(true);
+        }
+        let age = self.interval / if saved.is_some() { 2 } else { 10 };
+        match self.looks.get(path).filter(|look| look.inode == about.ino() && (1..=about.len()).contains(&look.size)) {
+            Some(look) if look.at.elapsed() < age => return Ok(false),
+            Some(look) if digest(path, look.size)? == look.digest => return Ok(look.size < about.len()),
+            _ => {}
+        }
+        let (at, digest) = (clock::instant(), digest(path, about.len())?);
+        self.looks.insert(path.to_owned(), Look { inode: about.ino(), size: about.len(), digest, at });
+        Ok(false)
+    }
+
+    /// Copies what has changed. The job must still be paused.
+    ///
+    /// # Errors
+    ///
+    /// The disk has failed, or the files have more than `max_bytes`.
+    pub fn pack(&mut self, listing: &Listing, max_bytes: u64, stop: &AtomicBool) -> Result<Packed, Error> {
+        let Listing { root, tree, finished, unfinished } = listing;
+        if finished.values().map(|(about, _)| about.len()).fold(0, u64::saturating_add) > max_bytes {
+            return Err(Error::TooLarge(max_bytes));
+        }
+        self.versions.retain(|path, version| match finished.get(path) {
+            Some((about, is_open)) => !is_open && version.stamp == Some(stamp(about)),
+            None => path.strip_prefix(root).is_ok_and(|name| unfinished.contains(name)),
+        });
+        for (path, (about, is_open)) in finished {
+            if !self.versions.contains_key(path) {
+                let copy = self.copy(path, about, stop).map_err(at(path.strip_prefix(root).unwrap_or(path)))?;
+                let version = Version { copy, modified: modified(about), stamp: (!is_open).then(|| stamp(about)) };
+                self.versions.insert(path.clone(), version);
+            }
+        }
+        let entries = tree.entries.iter().filter_map(|(name, content)| match content {
+            Content::File(path) => Some((name.clone(), Some(Arc::clone(&self.versions.get(path)?.copy)))),
+            _ => Some((name.clone(), None)),
+        });
+        Ok(Packed::new(entries, self.list_of(listing)?.encode()))
+    }
+
+    fn list_of(&self, Listing { root, tree, .. }: &Listing) -> Result<List, Error> {
+        let on_disk = |name: &Path| root.join(name).symlink_metadata().map(|about| modified(&about)).map_err(at(name));
+        let mut list = List::default();
+        for (name, content) in tree.entries.iter().filter(|(name, _)| !tree.is_copy(name)) {
+            match content {
+                Content::File(path) => self.versions.get(path).iter().for_each(|it| list.add(name, it.modified)),
+                _ => list.add(name, on_disk(name)?),
+            }
+        }
+        for (name, target) in &tree.links {
+            list.add_link(name, on_disk(name)?, root.join(name).read_link().map_err(at(name))?, target);
+        }
+        Ok(list)
+    }
+
+    fn copy(&mut self, path: &Path, about: &Metadata, stop: &AtomicBool) -> io::Result<Arc<Copy>> {
+        self.copies_made += 1;
+        let (directory, is_executable) = (Arc::clone(&self.directory), about.mode() & 0o100 != 0);
+        let copy = Copy { directory, number: self.copies_made, size: about.len(), is_executable };
+        if archive::copy(&mut open(path)?.take(copy.size), &mut File::create_new(copy.path())?, stop)? < copy.size {
+            return Err(io::Error::other("it changed while it was read"));
+        }
+        Ok(Arc::new(copy))
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits()).open(path)
+}
+
+/// The digest of the first `size` bytes of a file.
+fn digest(path: &Path, size: u64) -> io::Result<blake3::Hash> {
+    Ok(blake3::Hasher::new().update_reader(open(path)?.take(size))?.finalize())
+}
+
+fn modified(about: &Metadata) -> Time {
+    (about.mtime(), about.mtime_nsec())
+}
+
+fn stamp(about: &Metadata) -> Stamp {
+    (about.ino(), about.len(), modified(about), (about.ctime(), about.ctime_nsec()))
+}
