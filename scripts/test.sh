@@ -22,7 +22,7 @@ cd "$ROOT" || exit 1
 TIERS=(
   {format,unit,integration,smoke}:quick
   {scripts,go,alerts,clippy,seeds,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
-  {features,proto,stories,upgrade,wan,s3,engines,examples,fuzz_archives,places,manifests,kubernetes,packages,image}:all
+  {features,proto,stories,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives,places,manifests,kubernetes,packages,image}:all
   {docs,dependencies,advisories,fuzz}:all
 )
 STEPS=("${TIERS[@]%:*}")
@@ -161,7 +161,7 @@ step_s3() {
   scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
 }
 
-step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuzz; }
+step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuzz checkpoint::tests::fuzz; }
 
 # Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {

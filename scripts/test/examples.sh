@@ -78,3 +78,15 @@ step_examples() {
   command -v llama-server micromamba >/dev/null || { leave_out 'examples/chat needs micromamba'; return 0; }
   examples/chat/run.sh "$ROOT/run/chat" && CIRO_TEST_CHAT_EXAMPLE=$ROOT/run/chat scripts/python.sh test -k test_llama
 }
+
+# Programs that were not written for us, and a checkpoint of 3 GiB.
+step_checkpoints() {
+  local -a packages=(python=3.12 pytorch-cpu=2 transformers=4 accelerate optuna)
+  local prefix
+  command -v micromamba >/dev/null || skip 'micromamba is missing: REAL TRAININGS WERE NOT RESUMED' || return
+  prefix=$(cache_dir)/trainer-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
+  [ -e "$prefix/complete" ] || {
+    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "${packages[@]}" && touch "$prefix/complete"
+  } || return
+  debug_programs && CIRO_TEST_TRAINER_PYTHON=$prefix/bin/python scripts/python.sh test -k heavy
+}

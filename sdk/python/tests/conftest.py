@@ -94,7 +94,7 @@ def cli(devnet):
     def run(*arguments, code=0, node=None, **options):
         command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), "--node", node or url, *arguments]
         done = subprocess.run(command, capture_output=True, text=True, timeout=300, **options)
-        assert done.returncode == code, done.stderr
+        assert code in (None, done.returncode), done.stderr
         return done
 
     url = devnet.urls()[0]

@@ -45,6 +45,21 @@ def test_what_a_program_saves_when_it_is_cancelled_starts_another_job(script):
     assert (continued.result().extract("result") / "state").read_text() == "last\nmore\n"
 
 
+@pytest.mark.parametrize(
+    ("handler", "expected"),
+    [
+        ("echo rest >&3; exit 1", {"model": "half\nrest\n"}),
+        ("sleep 3; echo last >state; exit 143", {"state": "last\n"}),
+        ("echo last >state; sleep 600", {}),
+    ],
+)
+def test_the_last_save_has_what_the_program_has_finished_in_its_grace(script, handler, expected):
+    text = f"cd $OUT; trap '{handler}' TERM; touch old; exec 3>model; echo half >&3; sleep 600 & wait"
+    job = script(text, save_every=600, save_grace=5, timeout_secs=2)
+    assert job.wait() == "failed"
+    assert saved(job) == {"old": "", **expected}
+
+
 def test_an_open_file_keeps_its_last_version_while_the_others_go_on(script):
     first = script("echo whole >$OUT/model; exit 1", save_every=1)
     first.wait()
@@ -55,6 +70,7 @@ def test_an_open_file_keeps_its_last_version_while_the_others_go_on(script):
         counts.add(files.pop("count", None))
         assert files == {"model": "whole\n"} and "" not in counts
     assert any("open for writing" in line for line in job.logs())
+    assert job.info()["saved"]["left_out"] == '"model", "new"'
     job.cancel()
 
 

@@ -22,7 +22,7 @@ READ = {
     "Checkpoint": ["sha256", "size"],
     "Currency": ["symbol", "decimals"],
     "FileList": ["max_file_bytes"],
-    "Job": ["id", "state", "attempt", "redundancy", "error", "saved", "save_every_secs", "owed", "worker_trusted"],
+    "Job": ["id", "state", "attempt", "redundancy", "error", "saved", "given_up", "save_failure", "save_every_secs", "owed", "worker_trusted"],
     "JobType": ["type", "images"],
     "JobTypes": ["job_types"],
     "JobResult": [

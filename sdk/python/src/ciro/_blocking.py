@@ -202,9 +202,12 @@ class Job(JobId):
         """Waits as `wait` does. Raises JobFailed unless the job has completed."""
         return Result(self._client, self._client._loop.run(self._twin.result(timeout)))
 
-    def saved(self, directory: str | os.PathLike[str]) -> Path:
-        """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist."""
-        return self._client._loop.run(self._twin.saved(directory))
+    def saved(self, directory: str | os.PathLike[str], *, given_up: bool = False) -> Path:
+        """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist.
+
+        With `given_up`, it is the newest one that the job has given up, because attempts failed to start from it.
+        """
+        return self._client._loop.run(self._twin.saved(directory, given_up=given_up))
 
     def logs(self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None) -> Iterator[str]:
         """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""

@@ -77,11 +77,17 @@ class AsyncJob(JobId):
             if job["state"] in ("failed", "cancelled"):
                 raise await self._failure(job)
 
-    async def saved(self, directory: str | os.PathLike[str]) -> Path:
-        """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist."""
+    async def saved(self, directory: str | os.PathLike[str], *, given_up: bool = False) -> Path:
+        """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist.
+
+        With `given_up`, it is the newest one that the job has given up, because attempts failed to start from it.
+        """
         tried = None
         while True:
-            saved = (await with_checkpoint(self, self._transport))["saved"]
+            job = await with_checkpoint(self, self._transport)
+            if given_up and "given_up" not in job:
+                raise CiroError("no_checkpoint", f"job {self.id} has given up no checkpoint")
+            saved = job["given_up"][0] if given_up else job["saved"]
             download = Download(self._transport, f"/files/{saved['sha256']}", saved["sha256"], saved["size"])
             try:
                 return await download.extract(directory)

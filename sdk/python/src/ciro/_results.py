@@ -138,6 +138,8 @@ class AsyncResult(ResultFields, Download):
             self._check(hashlib.sha256(self._inline).hexdigest())
         if answer.get("check_state") == "unchecked":
             warnings.warn("a result is not checked, because its batch is not repeatable: name a judge", stacklevel=1)
+        for warning in answer.get("checkpoint_warnings", []):
+            log.warning("job %s: %r", job_id, warning)
         warn_of_unused_time(transport, job_id, answer)
 
 

@@ -36,12 +36,13 @@ Input: TypeAlias = bytes | bytearray | memoryview | str | os.PathLike[str] | Job
 
 
 class JobOptions(TypedDict, total=False):
-    """Except for the first six, these are the fields of `POST /jobs`."""
+    """Except for the first seven, these are the fields of `POST /jobs`."""
 
     files: Mapping[str, bytes | os.PathLike[str] | JobId | Sequence[JobId]]
     exclude: str | Sequence[str]
     shared: Mapping[str, bytes | os.PathLike[str]]
     save_every: int | str | datetime.timedelta
+    save_grace: int | str | datetime.timedelta
     resume_from: JobId
     after: JobId | Sequence[JobId] | None
     allow_failed_parents: bool
@@ -61,6 +62,7 @@ class JobOptions(TypedDict, total=False):
     priority: int
     timeout_secs: int
     save_every_secs: int
+    save_grace_secs: int
     disconnect_grace_secs: int
     deadline: datetime.datetime | str
     max_price: int | str
@@ -92,8 +94,8 @@ async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transp
         fields["args"] = [_text(argument) for argument in args]
     if "after" in fields:
         fields["after"] = _ids("after", options["after"])
-    if "save_every" in fields:
-        fields["save_every_secs"] = _seconds(fields.pop("save_every"))
+    for name in {"save_every", "save_grace"} & fields.keys():
+        fields[f"{name}_secs"] = _seconds(fields.pop(name))
     if earlier := options.get("resume_from"):
         job = await with_checkpoint(earlier, transport)
         fields["resume_from"] = {name: job["saved"][name] for name in ("sha256", "size")}
@@ -115,9 +117,9 @@ async def with_checkpoint(job: JobId, transport: Transport) -> Any:
     (job_id,) = _ids("resume_from", job)
     fields = await transport.call("GET", f"/jobs/{job_id}", {"consistency": "linearizable"})
     if "saved" not in fields:
-        raise CiroError(
-            "no_checkpoint", f"job {job_id} has no checkpoint", "It needs save_every, and files in outputs."
-        )
+        failure = fields.get("save_failure")
+        hint = f"Its last save failed: {failure['detail']}." if failure else "It needs save_every, and files in outputs."
+        raise CiroError("no_checkpoint", f"job {job_id} has no checkpoint", hint)
     return fields
 
 
