@@ -46,7 +46,7 @@ pub struct SharedKey {
     #[prost(uint64, tag = "3")]
     pub ends_ms: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenJob {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
@@ -98,6 +98,26 @@ pub struct OpenJob {
     /// of the checkpoint that the attempt would start from
     #[prost(uint64, tag = "20")]
     pub checkpoint_size: u64,
+    /// absent for a job without files
+    #[prost(message, optional, tag = "21")]
+    pub disk: ::core::option::Option<DiskNeed>,
+}
+/// The room that a job's files take on a worker, in bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiskNeed {
+    #[prost(message, repeated, tag = "1")]
+    pub cached: ::prost::alloc::vec::Vec<CachedFiles>,
+    /// beside the cache
+    #[prost(uint64, tag = "2")]
+    pub copies: u64,
+}
+/// Files in the worker's cache. Jobs that name the same id need them once, unless it is 0.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CachedFiles {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
 }
 /// How a job pays.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -322,6 +342,15 @@ pub struct Standing {
     /// medians
     #[prost(message, optional, tag = "13")]
     pub others_ask: ::core::option::Option<super::super::job::v1::HourlyPrices>,
+    /// absent if the node does not know them, or they are too many
+    #[prost(message, optional, tag = "14")]
+    pub needed_outputs: ::core::option::Option<NeededOutputs>,
+}
+/// The digests of the worker's outputs that the cluster does not store yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NeededOutputs {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub sha256: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Jobs of this type wait, and the worker does not meet this requirement of theirs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -330,6 +359,9 @@ pub struct UnsuitableJobs {
     pub r#type: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub requirement: ::prost::alloc::string::String,
+    /// that they ask, if any
+    #[prost(string, tag = "3")]
+    pub model: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Earnings {
@@ -491,7 +523,7 @@ pub struct ItemReply {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CoordinatorRequest {
-    #[prost(oneof = "coordinator_request::Body", tags = "1, 2, 3")]
+    #[prost(oneof = "coordinator_request::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<coordinator_request::Body>,
 }
 /// Nested message and enum types in `CoordinatorRequest`.
@@ -504,7 +536,19 @@ pub mod coordinator_request {
         Stop(super::Stop),
         #[prost(message, tag = "3")]
         Renew(super::Renew),
+        /// only for workers with the feature appraise; answered with an Appraisal
+        #[prost(message, tag = "4")]
+        Appraise(super::OpenJob),
     }
+}
+/// Why the worker does not bid for a job now. Both are empty if it does.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Appraisal {
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// completes the words "jobs that"
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assign {
@@ -587,6 +631,8 @@ pub struct Assignment {
     /// about the checkpoint, for the job's log
     #[prost(string, repeated, tag = "28")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "29")]
+    pub disk: ::core::option::Option<DiskNeed>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

@@ -24,6 +24,7 @@ pub mod graphite;
 mod histogram;
 pub mod history;
 mod job_times;
+mod journal;
 mod kafka;
 mod log;
 mod metric;
@@ -39,7 +40,7 @@ pub mod traces;
 
 pub use log::flush as flush_log;
 pub use process::raise_file_limit;
-pub use service_manager::notify_ready;
+pub use service_manager::{extend_stop, notify_ready};
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -104,7 +105,7 @@ pub fn init(level: &str, format: Format) -> Result<(), Error> {
     };
     let log = log::start().map_err(Error::Thread)?;
     let colours = wants_colours(std::io::stderr().is_terminal(), |name| std::env::var_os(name));
-    subscriber(filter, format, colours, move || log.clone()).try_init().map_err(Error::Install)
+    subscriber(filter, format, colours, journal::Prioritized::new(log)).try_init().map_err(Error::Install)
 }
 
 fn subscriber<W>(filter: EnvFilter, format: Format, colours: bool, writer: W) -> Dispatch

@@ -6,6 +6,7 @@
 mod convert;
 mod files;
 mod mesh;
+mod open_job;
 mod resources;
 pub mod wasm;
 
@@ -21,6 +22,7 @@ pub use mesh::{
     GROUPS, attempt_ref, bids_head, bids_tree, decode, encode, group, is_asked, parse_attempt, payment, ping, reach,
     refused, signed_bids, signed_result, token_limits,
 };
+pub use open_job::{disk_need, open_job};
 pub use resources::{
     container_from_proto, container_to_proto, image_options_from_proto, resources_from_proto, resources_to_proto,
 };
@@ -57,9 +59,13 @@ pub const RESULT_UNPAID: &str = "result_unpaid";
 /// The reason in a `Stop` that tells a worker of a pause after failures in a row.
 pub const KEEPS_FAILING: &str = "keeps_failing";
 
+/// The feature of workers that say why they do not bid for a job.
+pub const APPRAISE: &str = "appraise";
+
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 8] = [
+pub const FEATURES: [&str; 9] = [
     "logs",
+    APPRAISE,
     ciro_domain::resources::FEATURE,
     ciro_domain::files::TREES,
     ciro_domain::container::IMAGE_OPTIONS,

@@ -96,7 +96,7 @@ pub struct BlobStore(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     directory: PathBuf,
-    max_bytes: u64,
+    max_bytes: AtomicU64,
     max_age: Duration,
     drafts: AtomicU64,
     index: Mutex<Index>,
@@ -161,7 +161,13 @@ impl BlobStore {
             index.insert(found.digest, found.size, found.since, found.condition);
         }
         let directory = directory.to_owned();
-        let inner = Inner { directory, max_bytes, max_age, drafts: AtomicU64::new(0), index: Mutex::new(index) };
+        let inner = Inner {
+            directory,
+            max_bytes: max_bytes.into(),
+            max_age,
+            drafts: AtomicU64::new(0),
+            index: Mutex::new(index),
+        };
         let blobs = Self(Arc::new(inner));
         blobs.sweep();
         Ok(blobs)
@@ -171,7 +177,7 @@ impl BlobStore {
     pub fn sweep(&self) {
         let age = u64::try_from(self.0.max_age.as_millis()).unwrap_or(u64::MAX);
         let oldest = Timestamp(clock::now().0.saturating_sub(age));
-        let most = self.0.max_bytes;
+        let most = self.limit();
         let mut index = self.lock();
         let gone = index.forget(|index, since| since < oldest || index.used > most);
         self.unlink(&index, &gone);
@@ -184,7 +190,14 @@ impl BlobStore {
     /// The file cannot be created, or there is no space for even the smallest file.
     pub async fn draft(&self) -> Result<BlobWriter, Error> {
         let path = self.draft_path();
-        let file = File::create(&path).await?;
+        let file = match File::create(&path).await {
+            // An owner may have removed the directory to free its space.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.limit() < u64::MAX => {
+                ciro_base::files::make_directory(&self.0.directory)?;
+                File::create(&path).await?
+            }
+            created => created?,
+        };
         let (whole, block) = (Sha256::new(), blake3::Hasher::new());
         let blocks = Vec::new();
         let mut draft = BlobWriter { blobs: self.clone(), path, file, size: 0, counted: 0, whole, block, blocks };
@@ -261,7 +274,7 @@ impl BlobStore {
 
     /// Makes room for `more` bytes of an unfinished file, and counts them.
     fn grow(&self, more: u64) -> Result<(), Error> {
-        let most = self.0.max_bytes;
+        let most = self.limit();
         let mut index = self.lock();
         let fits = |index: &Index| index.used.saturating_add(more) <= most;
         let gone = if fits(&index) { Vec::new() } else { index.forget(|index, _| !fits(index)) };

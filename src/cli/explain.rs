@@ -140,12 +140,13 @@ fn leader(answer: &Value) -> Option<String> {
 fn worker(worker: &Value) -> Value {
     let lack = |lack: &Value| {
         let [requirement, wanted, offered] = ["requirement", "wanted", "offered"].map(|key| cell(&lack[key]));
-        if requirement == "ready" {
+        if requirement == "ready" || requirement == "own_rules" {
             return offered;
         }
         format!("{requirement}: needs {wanted}, has {offered}")
     };
-    let lacks: Vec<String> = items(worker, "misfits").iter().map(lack).collect();
+    let unknown = (worker["own_answer"] == "not_known").then(|| "not known".to_owned());
+    let lacks: Vec<String> = items(worker, "misfits").iter().map(lack).chain(unknown).collect();
     json!({
         "id": worker["worker_id"],
         "state": worker["state"],

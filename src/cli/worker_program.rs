@@ -1,6 +1,7 @@
 //! The program `ciro-worker`: its arguments, signals and exit codes. The work is done in [`ciro_worker`].
 
 mod control;
+mod package_service;
 mod places;
 mod questions;
 mod service;
@@ -40,6 +41,8 @@ pub fn main() -> ExitCode {
         Some(Command::Pause { now: false }) => Ok(exit_code(control::set_paused(&args, true))),
         Some(Command::Pause { now: true }) => Ok(exit_code(control::pause_now(&args))),
         Some(Command::Resume) => Ok(exit_code(control::set_paused(&args, false))),
+        Some(Command::Reload) => Ok(exit_code(control::reload(&args))),
+        Some(Command::ClearCache) => Ok(exit_code(control::clear_cache(&args))),
         Some(Command::Stop { when_idle }) => Ok(exit_code(control::stop(&args, *when_idle))),
         Some(Command::GenerateConfig { path }) => generate_config(path).map(|()| ExitCode::SUCCESS),
         Some(Command::Completions { shell }) => {
@@ -100,7 +103,7 @@ fn start(args: &Args) -> anyhow::Result<ExitCode> {
         Err(problem) => return Ok(complain(&anyhow!(problem), WRONG_USAGE)),
     };
     let mut settings = match Settings::check(&layered) {
-        Ok(settings) => Settings { leave: args.leave, invitation, ..settings },
+        Ok(settings) => Settings { leave: args.leave, invitation, args: Some(args.clone().into()), ..settings },
         Err(error) => return Ok(complain(&error.into(), WRONG_USAGE)),
     };
     settings.detach_commands_from_terminal();

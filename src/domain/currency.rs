@@ -39,7 +39,9 @@ pub enum Amount {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not an amount: expected a whole number below 2^128, or a number with the token's symbol, such as 0.5 STRK")]
+#[error(
+    "not an amount: expected a whole number below 2^128, or a number with the token's symbol, such as 0.5 STRK; a comma is not allowed"
+)]
 pub struct NotAnAmount;
 
 impl Currency {

@@ -222,6 +222,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         checkpoint: job.spec.start_checkpoint().map(wire::file_to_proto),
         save_grace_secs: job.spec.save_grace_secs().unwrap_or(0),
         takes_parts: *takes_parts,
+        disk: wire::disk_need(&job.spec),
         notes: job.notes_on_start(*attempt),
         shared: job.spec.shared().iter().map(wire::attachment_to_proto).collect(),
         lease_ms: u32::try_from(*lease_ms).unwrap_or(u32::MAX),

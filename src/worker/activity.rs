@@ -25,6 +25,10 @@ pub(super) struct Activity {
     pub bids: BTreeMap<String, BidsOfType>,
     pub running: BTreeMap<Key, Running>,
     pub unavailable: Vec<UnavailableType>,
+    /// Why GPUs are not offered.
+    pub gpu_problems: Vec<String>,
+    /// Why the machine may suspend although the owner does not want that.
+    pub awake_problem: Option<String>,
     /// For each job type, the leader's last pause of this worker for one client, and when it ends.
     pub pauses: BTreeMap<String, (Pause, Instant)>,
     pub held: HeldResults,
@@ -72,6 +76,8 @@ pub(super) struct Running {
     pub price: Price,
     pub payment: Payment,
     pub saves: bool,
+    /// The GPUs that it may use. `None`: all.
+    pub cards: Option<Vec<String>>,
     pub since: Instant,
 }
 

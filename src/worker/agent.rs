@@ -8,6 +8,7 @@ mod bidding;
 mod coordinator_gossip;
 mod coordinator_requests;
 mod pay;
+mod room;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::tasks::Tasks;
-use ciro_base::wire::proto::mesh::v1::{Announcement, CoordinatorReply, Register, SharedKey};
-use ciro_base::{clock, wire};
+use ciro_base::wire::proto::mesh::v1::{Announcement, Register, SharedKey};
+use ciro_base::{clock, telemetry, wire};
 use ciro_domain::PeerId;
 use ciro_domain::currency::Currency;
 use ciro_mesh::{Gossip, Handle, Inbox, Lane, Request, Topic};
@@ -42,11 +43,16 @@ use super::run_times::RunTimes;
 use super::running_attempts::{Cause, Key, RunningAttempts};
 use super::slots::LastOffer;
 use super::unpaid::UnpaidTime;
+use crate::disk::Disk;
+use crate::disk_room::DiskRoom;
 use crate::heartbeat_sender::HeartbeatSender;
 
 /// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
 /// outbox until the next start.
 const STOP_LIMIT: Duration = Duration::from_secs(3);
+
+/// The time that a service manager is asked for, again and again while the last checkpoints are stored.
+const STOP_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Time between the last message and the end of the mesh.
 const FAREWELL: Duration = Duration::from_millis(200);
@@ -63,7 +69,7 @@ pub(super) struct Parts {
     pub registration: watch::Sender<Registration>,
     pub mesh: Handle,
     pub gauge: Gauge,
-    /// Changes when a failed detection has worked.
+    pub disk: Arc<Disk>,
     pub gpus: watch::Receiver<Gpus>,
     pub register: watch::Sender<Register>,
     pub monitor: Arc<Monitor>,
@@ -74,6 +80,9 @@ pub(super) struct Agent {
     pub(super) parts: Parts,
     settings: Settings,
     pool: ResourcePool,
+    disk_room: DiskRoom,
+    /// The jobs whose files did not fit, and when that was.
+    without_room: std::collections::BTreeMap<ciro_domain::JobId, Instant>,
     heartbeat_timer: HeartbeatTimer,
     bid_hook: Option<BidHook>,
     failure_pauses: FailurePauses,
@@ -110,9 +119,14 @@ impl Agent {
         pool.sells_gpus = settings.price_list.sells_gpus();
         let mut currency = parts.monitor.currency.subscribe();
         currency.mark_changed();
+        let mut disk_room = DiskRoom::UNLIMITED;
+        disk_room.cache_max = settings.transfers.cache_limit();
+        disk_room.for_jobs = parts.disk.measured().usage.for_jobs_bytes;
         Self {
             parts,
             pool,
+            disk_room,
+            without_room: Default::default(),
             currency,
             unpaid: UnpaidTime::default(),
             settings,
@@ -151,16 +165,15 @@ impl Agent {
         info!(running = self.parts.running_attempts.running().len(), "stopping");
         self.parts.attempt_runner.stop.cancel();
         self.send_heartbeat();
-        let grace_ends = clock::instant() + grace;
+        telemetry::extend_stop(grace + STOP_EXTENSION);
+        let (grace_ends, give_up) = (clock::instant() + grace, clock::instant() + self.settings.owner.stop_max);
         let finished = self.steps_until(inputs, grace_ends, |agent| agent.parts.running_attempts.is_idle()).await;
         self.steps_until(inputs, grace_ends, |agent| !agent.parts.output_server.is_being_read()).await;
         self.parts.running_attempts.stop_all(Cause::Stopping);
         if !self.parts.attempt_runner.checkpoints.is_idle() {
             info!("storing the last checkpoints of the running jobs");
         }
-        while !self.parts.attempt_runner.checkpoints.is_idle() && !self.displaced {
-            self.step(inputs).await;
-        }
+        self.until_saved(inputs, give_up.max(grace_ends)).await;
         let end = clock::instant() + self.settings.longest_stop_grace() + STOP_LIMIT;
         if !finished {
             self.steps_until(inputs, end, |agent| agent.parts.running_attempts.is_idle()).await;
@@ -173,6 +186,19 @@ impl Agent {
         // Gossip has no acknowledgement: the last messages need a moment to be sent.
         self.steps_until(inputs, clock::instant() + FAREWELL, |_| false).await;
         end
+    }
+
+    /// A copy that makes no progress is given up by its node or by its worker, so only the owner's limit is needed here.
+    async fn until_saved(&mut self, inputs: &mut AgentInputs, give_up: Instant) {
+        let is_saved = |agent: &Self| agent.parts.attempt_runner.checkpoints.is_idle() || agent.displaced;
+        loop {
+            telemetry::extend_stop(self.settings.longest_stop_grace() + STOP_EXTENSION);
+            if self.steps_until(inputs, give_up.min(clock::instant() + STOP_EXTENSION / 6), is_saved).await {
+                return;
+            } else if clock::instant() >= give_up {
+                return warn!("a checkpoint was not stored within worker.max_stop_secs");
+            }
+        }
     }
 
     /// Runs until `is_done`; false if `until` came first.
@@ -203,8 +229,8 @@ impl Agent {
             self.parts.coordinators.note_ping(peer, clock::instant());
             self.heartbeat_timer.wake(clock::instant());
         }
-        match wire::decode(body).and_then(|order| coordinator_requests::handle(self, order)) {
-            Some(items) => reply.send(wire::encode(&CoordinatorReply { items })),
+        match wire::decode(body).and_then(|order| coordinator_requests::handle(self, peer, order)) {
+            Some(answer) => reply.send(answer),
             None => {
                 self.parts.mesh.penalise(peer, "malformed_order");
                 reply.refuse("malformed order");
@@ -270,6 +296,7 @@ impl Agent {
         running.into_iter().for_each(|running| self.count_pay(running, &done));
         self.parts.running_attempts.finish(done.key);
         self.pool.release(done.key);
+        self.disk_room.release(done.key);
         self.heartbeat_timer.changed(clock::instant());
         if let Some(failure) = &done.failure {
             self.on_failure(done.key, done.kind, done.model.as_deref(), failure);
@@ -294,6 +321,8 @@ impl Agent {
             }
         }
         self.hand_back_if_due();
+        self.follow_disk();
+        self.follow_reload();
         self.redial(now);
         self.offer_new_cards();
         self.declare_image_gpus();
@@ -314,6 +343,7 @@ impl Agent {
         let gpus = self.parts.gpus.borrow_and_update().clone();
         gpus.declare(&mut self.settings.capabilities);
         self.pool.set_cards(&gpus);
+        self.parts.monitor.activity.lock().gpu_problems = gpus.problems();
         self.parts.register.send_replace(register(&self.settings));
     }
 

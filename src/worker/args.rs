@@ -159,9 +159,14 @@ pub enum Command {
     },
     /// Take jobs again after `pause` or `stop --when-idle`
     Resume,
+    /// Take new prices and hours from the configuration, without ending a job
+    Reload,
+    /// Remove cached files, pulled images, and outputs that the cluster has. Running jobs keep what they need
+    ClearCache,
     /// Stop a running worker as SIGTERM does, and wait until it has ended
     Stop {
-        /// Take no new jobs, and stop when the running ones have ended, however long they take
+        /// Take no new jobs, and stop when the running ones have ended, however long they take. A worker that is started
+        /// again, also after a crash, takes jobs again: use `pause` too if it must not
         #[arg(long)]
         when_idle: bool,
     },
@@ -192,7 +197,8 @@ pub enum Command {
 /// Each option answers one question.
 #[derive(Clone, Debug, clap::Args)]
 #[command(
-    after_help = "By default it writes ~/.config/ciro/worker.toml, and keeps the data in ~/.local/share/ciro/worker."
+    after_help = "By default it writes ~/.config/ciro/worker.toml, and keeps the data in ~/.local/share/ciro/worker. \
+                  With --service, these are /etc/ciro-coordinator/worker.toml and /var/lib/ciro-worker."
 )]
 pub struct Setup {
     /// Address of a coordinator; repeat the option for several
@@ -237,6 +243,15 @@ pub struct Setup {
     /// Images that the type container allows, with commas between them; by default docker.io/library/
     #[arg(long)]
     pub images: Option<String>,
+    /// The container engine; by default the first one that works
+    #[arg(long, value_parser = ["podman", "docker"])]
+    pub engine: Option<String>,
+    /// Disk space for all that the worker stores, such as 50g; by default half of what is free
+    #[arg(long, value_name = "SIZE")]
+    pub disk: Option<String>,
+    /// As root: configure and start the package's service, which has its own account, and try each job type
+    #[arg(long)]
+    pub service: bool,
     /// Ask nothing, and take the default for each missing option
     #[arg(long, short)]
     pub yes: bool,
@@ -258,6 +273,7 @@ finish; the rest is returned to the cluster. A second signal exits at once. RUST
 Exit codes: 0 stopped by a signal or by `stop`, 1 failed, 2 wrong usage or configuration, 130 second signal.
 
 Examples:
+  sudo ciro-worker setup --service
   ciro-worker setup
   ciro-worker --coordinator 127.0.0.1
   ciro-worker generate-config worker.toml

@@ -28,6 +28,9 @@ use crate::shared_files::SharedFiles;
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
 const DETAIL_MAX: usize = 3 * 1024;
 
+/// The code of an attempt whose files did not fit.
+pub(super) const NO_ROOM: &str = "input_no_room";
+
 /// Exit codes of processes that SIGHUP, SIGINT or SIGTERM ended.
 const TOLD_TO_STOP: [i32; 3] = [129, 130, 143];
 
@@ -246,7 +249,7 @@ fn is_billed(ended: &AttemptResult, is_metered: bool) -> Option<bool> {
     match ended {
         AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. } => Some(true),
         AttemptResult::Failed(Failure { code, .. })
-            if *code == wire::NOT_READY || FailureKind::of(code).loses_worker =>
+            if [wire::NOT_READY, NO_ROOM].contains(code) || FailureKind::of(code).loses_worker =>
         {
             None
         }
@@ -286,7 +289,8 @@ fn failure_to_proto(failure: Failure, duration_ms: u64) -> proto::Failure {
         detail.truncate(detail.trim_end().len());
     }
     proto::Failure {
-        code: failure.code.to_owned(),
+        // A lack of room is not the fault of the job, so it uses no attempt.
+        code: if failure.code == NO_ROOM { wire::NOT_READY } else { failure.code }.to_owned(),
         detail,
         exit_code: failure.exit_code,
         retryable: failure.retryable,

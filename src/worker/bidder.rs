@@ -23,6 +23,7 @@ use ciro_domain::worker::Capabilities;
 use ciro_domain::{Price, WorkerId, files};
 use prost::Message;
 
+use super::disk_room::DiskRoom;
 use super::inputs::LOADED_MAX;
 use super::pricing::Rates;
 use super::resource_pool::{ResourcePool, Wanted};
@@ -97,6 +98,7 @@ pub struct WorkerCapacity<'a> {
     pub hands_back: bool,
     /// The largest checkpoint that a job may start from, in bytes.
     pub checkpoint_max: u64,
+    pub disk: &'a DiskRoom,
     /// The clients with too much [unpaid time](crate::unpaid).
     pub unpaid_clients: &'a [String],
     /// Random for each answer: selects which of the later jobs get bids.
@@ -226,6 +228,8 @@ fn cost_of_tokens(
 }
 
 fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity<'_>) -> Result<(), Skip> {
+    let stored_input = if job.input_scheme == files::SCHEME { job.input_size } else { 0 };
+    require(job.attachments_size.saturating_add(stored_input) <= capacity.stored_max, Skip::Cache)?;
     require(takes_input(job, terms, capacity) && has_module(job, terms), Skip::Input)?;
     require(
         job.image.is_empty() && terms.images.is_empty() || is_image_allowed(&terms.images, &job.image),
@@ -233,13 +237,14 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
     )?;
     let gpus = job.resources.as_ref().map_or(0, |asked| asked.gpus);
     require(!capacity.unavailable.iter().any(|it| it.covers_image(&job.image, gpus)), Skip::Unavailable)?;
-    require(job.model.is_empty() || capacity.capabilities.models().names.contains(&job.model), Skip::Requirements)?;
+    require(job.model.is_empty() || capacity.capabilities.models().names.contains(&job.model), Skip::Model)?;
     require(!capacity.unavailable.iter().any(|it| it.is_of_model(&job.model)), Skip::Unavailable)?;
     require(job.timeout_secs <= terms.max_run_secs, Skip::Timeout)?;
     let interval = Some(job.save_every_secs).filter(|secs| capacity.hands_back && *secs > 0);
     let needed_secs = job.timeout_secs.min(interval.unwrap_or(u32::MAX));
     require(capacity.secs_left.is_none_or(|left| u64::from(needed_secs) <= left), Skip::PastHours)?;
-    require(job.checkpoint_size <= capacity.checkpoint_max, Skip::Input)?;
+    require(job.checkpoint_size <= capacity.checkpoint_max, Skip::Checkpoints)?;
+    capacity.disk.check(job.disk.as_ref())?;
     require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;
     require(job.resources.as_ref().is_none_or(|asked| capacity.pool.could_hold(asked)), Skip::Requirements)?;
     let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
@@ -252,9 +257,7 @@ fn require(holds: bool, otherwise: Skip) -> Result<(), Skip> {
 
 fn takes_input(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity<'_>) -> bool {
     let is_stored = job.input_scheme == files::SCHEME;
-    if job.attachments_size.saturating_add(if is_stored { job.input_size } else { 0 }) > capacity.stored_max {
-        return false;
-    } else if job.input_scheme.is_empty() {
+    if job.input_scheme.is_empty() {
         return job.input_size <= terms.max_input_bytes;
     }
     let most = if is_stored { capacity.stored_max } else { capacity.fetched_max };

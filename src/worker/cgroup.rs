@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 mod memory_group;
+pub(crate) mod weight;
 
 pub(super) use memory_group::MemoryGroup;
 

@@ -14,10 +14,12 @@ use ciro_base::{operator_files, text_input};
 
 use ciro_domain::worker::Tee;
 pub use containers::Containers;
+pub use limits::{Inputs, Limits};
 pub use prices::{Amount, Prices};
 use values::{from_variable, in_words, model, optional_word, typed, word};
 
 mod containers;
+mod limits;
 mod prices;
 mod servers;
 mod values;
@@ -74,6 +76,8 @@ pub struct Worker {
     pub heartbeat_ms: u64,
     pub shutdown_grace_secs: u64,
     pub max_save_grace_secs: u64,
+    pub max_stop_secs: u64,
+    pub keep_awake: bool,
 }
 
 impl Default for Worker {
@@ -90,6 +94,8 @@ impl Default for Worker {
             heartbeat_ms: 1_000,
             shutdown_grace_secs: 10,
             max_save_grace_secs: 60,
+            max_stop_secs: 1_800,
+            keep_awake: false,
         }
     }
 }
@@ -110,6 +116,7 @@ pub struct Capabilities {
     pub ram_mb: u64,
     /// False: the worker does not offer its GPUs.
     pub use_gpus: bool,
+    pub yield_gpus: bool,
     pub gpu_count: u32,
     pub gpu_model: String,
     pub gpu_memory_mb: u64,
@@ -128,6 +135,7 @@ impl Default for Capabilities {
             cpu_cores: 0,
             ram_mb: 0,
             use_gpus: true,
+            yield_gpus: false,
             gpu_count: 0,
             gpu_model: String::new(),
             gpu_memory_mb: 0,
@@ -165,68 +173,6 @@ pub struct Bidding {
 impl Default for Bidding {
     fn default() -> Self {
         Self { command: vec![], timeout_ms: 100, parallel: 2 }
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Limits {
-    pub max_input_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_output_bytes: Option<u64>,
-    pub max_run_secs: u32,
-    pub refused_clients: Vec<String>,
-    pub refuse_checked: bool,
-    pub max_unpaid_percent: u32,
-    pub unpaid_allowance_secs: u32,
-    pub low_priority: bool,
-    pub enforce_share: bool,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            max_input_bytes: 512 * 1024,
-            max_output_bytes: None,
-            max_run_secs: 86_400,
-            refused_clients: vec![],
-            refuse_checked: false,
-            max_unpaid_percent: 100,
-            unpaid_allowance_secs: 600,
-            low_priority: false,
-            enforce_share: false,
-        }
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Inputs {
-    pub schemes: Vec<String>,
-    pub file_roots: Vec<PathBuf>,
-    pub allow_private: bool,
-    pub ca_file: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_bytes: Option<u64>,
-    pub cache_bytes: u64,
-    pub connect_secs: u64,
-    pub idle_secs: u64,
-    pub total_secs: u64,
-}
-
-impl Default for Inputs {
-    fn default() -> Self {
-        Self {
-            schemes: vec![],
-            file_roots: vec![],
-            allow_private: false,
-            ca_file: PathBuf::new(),
-            max_bytes: None,
-            cache_bytes: 8 << 30,
-            connect_secs: 10,
-            idle_secs: 30,
-            total_secs: 600,
-        }
     }
 }
 

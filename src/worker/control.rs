@@ -7,11 +7,12 @@ use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::files;
+use ciro_base::tasks::Tasks;
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,7 +22,8 @@ use tracing::debug;
 
 use super::gate::pause_file;
 use super::monitor::Monitor;
-use super::status::Status;
+use super::status::{Outcome, Status};
+use super::{Settings, trial};
 
 const SOCKET: &str = "control.sock";
 const ORDER_BYTES_MAX: u64 = 1_024;
@@ -42,6 +44,10 @@ pub enum Order {
     Resume,
     /// While the worker is paused, it saves its jobs with checkpoints and gives them back.
     HandBack,
+    /// These two have an [`Outcome`].
+    Reload,
+    Trial,
+    ClearCache,
     Stop,
     StopWhenIdle,
 }
@@ -96,7 +102,8 @@ fn address(data_dir: &File) -> String {
 }
 
 pub(super) struct Server {
-    pub data_dir: PathBuf,
+    /// As they were at the start.
+    pub settings: Arc<Settings>,
     pub monitor: Arc<Monitor>,
     pub stop: CancellationToken,
 }
@@ -104,9 +111,9 @@ pub(super) struct Server {
 impl Server {
     /// Replaces the socket of an earlier process. The caller must hold the lock on the data directory.
     pub fn bind(&self) -> io::Result<UnixListener> {
-        let path = self.data_dir.join(SOCKET);
+        let path = self.settings.data_dir.join(SOCKET);
         files::remove(&path)?;
-        let listener = UnixListener::bind(address(&File::open(&self.data_dir)?))?;
+        let listener = UnixListener::bind(address(&File::open(&self.settings.data_dir)?))?;
         std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
         Ok(listener)
     }
@@ -129,17 +136,40 @@ impl Server {
         (&mut stream).take(ORDER_BYTES_MAX).read_to_end(&mut order).await?;
         let order = serde_json::from_slice(&order)?;
         self.obey(order);
-        let status = self.monitor.status(order == Order::Status).await;
+        let outcome = self.carry_out(order).await;
+        let status = Status { outcome, ..self.monitor.status(order == Order::Status).await };
         stream.write_all(&serde_json::to_vec(&status)?).await
     }
 
+    async fn carry_out(&self, order: Order) -> Option<Outcome> {
+        let (settings, started) = (Arc::clone(&self.settings), self.monitor.started_parts.get());
+        match order {
+            Order::Reload => {
+                let read = Tasks::new().spawn_blocking(move || settings.read_again()).await.ok()?;
+                Some(Outcome::Reloaded(read.map(|(new, need_restart)| {
+                    self.monitor.reload(new);
+                    need_restart
+                })))
+            }
+            Order::Trial => {
+                let (executor, kinds) = (&started?.1.executor, &settings.capabilities.job_types);
+                Some(Outcome::Tried(trial::run(executor, kinds, &self.monitor.share).await))
+            }
+            Order::ClearCache => {
+                started?.0.clear().await;
+                None
+            }
+            _ => None,
+        }
+    }
+
     fn obey(&self, order: Order) {
-        let is_paused = pause_file(&self.data_dir).exists();
+        let is_paused = pause_file(&self.settings.data_dir).exists();
         let mut gate = self.monitor.gate.lock();
         gate.is_paused = is_paused;
         gate.hands_back = is_paused && (gate.hands_back || order == Order::HandBack);
         match order {
-            Order::Status | Order::HandBack => {}
+            Order::Status | Order::HandBack | Order::Reload | Order::Trial | Order::ClearCache => {}
             Order::Resume => gate.stops_when_idle = false,
             Order::StopWhenIdle => gate.stops_when_idle = true,
             Order::Stop => self.stop.cancel(),
@@ -155,6 +185,6 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         // A socket that stays does no harm.
-        let _ = std::fs::remove_file(self.data_dir.join(SOCKET));
+        let _ = std::fs::remove_file(self.settings.data_dir.join(SOCKET));
     }
 }

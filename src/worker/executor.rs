@@ -33,7 +33,8 @@ mod tests;
 mod wasm;
 mod workspace;
 
-pub use container::{ContainerType, Engine, EngineSettings, Images};
+pub(crate) use container::tree_bytes;
+pub use container::{ContainerType, Engine, EngineSettings, FIRST_PROBE, Images, session_directory};
 pub(crate) use extras::allow_running;
 pub use extras::{ClientVariables, Extras};
 pub use http::{ModelRules, Offer, Served, Server};
@@ -159,6 +160,10 @@ impl Action {
         matches!(self, Self::Wasm(_) | Self::Http(_))
     }
 
+    pub(crate) fn container(&self) -> Option<&ContainerType> {
+        if let Self::Container(container) = self { Some(container) } else { None }
+    }
+
     /// The images that clients may name.
     pub fn images(&self) -> &[String] {
         if let Self::Container(container) = self { &container.images } else { &[] }
@@ -197,6 +202,10 @@ impl AttemptResult {
             Cause::Cancelled => "cancelled",
             Cause::LeaseLost => "lease_lost",
             Cause::Stopping => "worker_stopping",
+            Cause::TooLarge => {
+                let detail = "the job's files have outgrown the disk space that this worker's owner offers";
+                return Self::Failed(Failure::retryable("output_too_large", detail));
+            }
             Cause::Replaced => return Self::Abandoned,
         };
         Self::Failed(Failure::retryable(code, ""))
@@ -315,6 +324,11 @@ impl Executor {
         container.engine.why_no_gpus().map(UnavailableType::of_image_gpus).into_iter().chain(images).collect()
     }
 
+    /// What the owner should know about the container engine.
+    pub fn engine_warning(&self) -> Option<String> {
+        self.any_container_type()?.engine.warning()
+    }
+
     /// What the server of the type `model` offers, and the job types that post to a fixed URL.
     pub fn models(&self) -> (Served, Vec<String>) {
         let (mut served, mut types) = (Served::default(), Vec::new());
@@ -330,13 +344,10 @@ impl Executor {
 
     /// All such types share their engine and their images.
     fn any_container_type(&self) -> Option<&ContainerType> {
-        self.job_type_configs.values().find_map(|config| match &config.action {
-            Action::Container(container) => Some(container),
-            _ => None,
-        })
+        self.job_type_configs.values().find_map(|config| config.action.container())
     }
 
-    fn action(&self, kind: &str) -> Option<&Action> {
+    pub(crate) fn action(&self, kind: &str) -> Option<&Action> {
         self.job_type_configs.get(kind).map(|job_type_config| &job_type_config.action)
     }
 

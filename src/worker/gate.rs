@@ -31,6 +31,10 @@ impl Gate {
         Self { is_paused: pause_file(data_dir).exists(), hours, has_prices, ..Self::default() }
     }
 
+    pub fn set_hours(&mut self, hours: Hours) {
+        (self.hours, self.period) = (hours, None);
+    }
+
     pub fn is_closed(&mut self, now: Timestamp) -> bool {
         self.stops_when_idle || self.is_paused || !self.has_prices || self.is_outside_hours(now)
     }

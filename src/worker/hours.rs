@@ -9,11 +9,15 @@ use ciro_domain::Timestamp;
 
 const DAY_MINUTES: u32 = 24 * 60;
 const WEEK_MINUTES: u32 = 7 * DAY_MINUTES;
+const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 pub(super) const MINUTE_MS: u64 = 60_000;
 
 /// Minutes since Monday 00:00. A range may reach into the next week. Without ranges, all hours count.
 #[derive(Clone, Debug, Default)]
-pub struct Hours(Vec<Range<u32>>);
+pub struct Hours {
+    ranges: Vec<Range<u32>>,
+    warnings: Vec<String>,
+}
 
 /// A time that is either all within the hours or all outside them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +37,39 @@ impl Hours {
             let expected = "expected days, times or both, such as \"mon-fri 18:00-08:00\" or \"sat\"";
             all.extend(ranges(entry).ok_or_else(|| format!("{entry:?} is not valid: {expected}"))?);
         }
-        Ok(Self(all))
+        let unknown_zone = zone().err().filter(|_| !all.is_empty());
+        Ok(Self { ranges: all, warnings: doubts(entries).chain(unknown_zone).collect() })
+    }
+
+    /// The entries that are valid, and probably mean something else than their owner thinks.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// The week as it is understood, such as `mon-fri 00:00-08:00 18:00-24:00; sat 00:00-08:00 (78 h a week, UTC)`.
+    pub fn describe(&self) -> String {
+        if self.ranges.is_empty() {
+            return "always".to_owned();
+        }
+        let hours = (0..WEEK_MINUTES).filter(|minute| self.contains(*minute)).count() / 60;
+        format!("{} ({hours} h a week, {})", self.week(), zone().unwrap_or_else(|_| "UTC".to_owned()))
+    }
+
+    fn week(&self) -> String {
+        let days: Vec<(&str, String)> = (0..).zip(DAYS).map(|(day, name)| (name, self.times_of(day))).collect();
+        let alike = days.chunk_by(|a, b| a.1 == b.1).filter_map(|days| match days {
+            [(_, times), ..] if times.is_empty() => None,
+            [(day, times)] => Some(format!("{day} {times}")),
+            _ => Some(format!("{}-{} {}", days.first()?.0, days.last()?.0, days.first()?.1)),
+        });
+        alike.collect::<Vec<_>>().join("; ")
+    }
+
+    fn times_of(&self, day: u32) -> String {
+        let open: Vec<u32> = (0..DAY_MINUTES).filter(|minute| self.contains(day * DAY_MINUTES + minute)).collect();
+        let time = |minute: u32| format!("{:02}:{:02}", minute / 60, minute % 60);
+        let times = open.chunk_by(|a, b| a + 1 == *b).filter_map(|run| Some((*run.first()?, run.last()? + 1)));
+        times.map(|(start, end)| format!("{}-{}", time(start), time(end))).collect::<Vec<_>>().join(" ")
     }
 
     pub(super) fn period(&self, now: Timestamp) -> Period {
@@ -45,7 +81,7 @@ impl Hours {
 
     /// Walks through real minutes, so a change to or from daylight saving time counts.
     fn period_in(&self, now: Timestamp, minute_of_week: impl Fn(Timestamp) -> u32) -> Period {
-        if self.0.is_empty() {
+        if self.ranges.is_empty() {
             return Period { is_open: true, end: None };
         }
         let is_open = self.contains(minute_of_week(now));
@@ -55,7 +91,7 @@ impl Hours {
     }
 
     fn contains(&self, minute: u32) -> bool {
-        self.0.iter().any(|range| range.contains(&minute) || range.contains(&(minute + WEEK_MINUTES)))
+        self.ranges.iter().any(|range| range.contains(&minute) || range.contains(&(minute + WEEK_MINUTES)))
     }
 }
 
@@ -68,21 +104,59 @@ fn local(at: Timestamp) -> DateTime<Local> {
     DateTime::from_timestamp_millis(at.0.cast_signed()).unwrap_or_default().into()
 }
 
+/// The name of the time zone. The error says that `TZ` names none, in which case the time is UTC.
+fn zone() -> Result<String, String> {
+    let named = std::env::var("TZ").unwrap_or_default().trim_start_matches(':').to_owned();
+    let linked = std::fs::read_link("/etc/localtime").unwrap_or_default().display().to_string();
+    let is_rule = named.contains(|letter: char| letter.is_ascii_digit()) || named == "UTC";
+    match named.as_str() {
+        "" => Ok(linked.split_once("zoneinfo/").map_or("local time", |(_, name)| name).to_owned()),
+        _ if is_rule || std::path::Path::new("/usr/share/zoneinfo").join(&named).is_file() => Ok(named),
+        _ => Err(format!("TZ names the unknown time zone {named:?}, so worker.hours are not in that zone")),
+    }
+}
+
+fn doubts(entries: &[String]) -> impl Iterator<Item = String> {
+    let pairs = entries.iter().zip(entries.iter().skip(1)).filter_map(|(first, second)| {
+        match (days_and_times(first), days_and_times(second)) {
+            ((Some(_), None), (_, Some(_))) => Some(format!(
+                "worker.hours: {first:?} is the whole day, because the times of {second:?} do not hold for it. For those \
+                 times, write the days into one entry with spaces between them; else name it last"
+            )),
+            ((Some(_), _), (None, Some(_))) => {
+                Some(format!("worker.hours: {second:?} holds for all seven days, and not only for those of {first:?}"))
+            }
+            _ => None,
+        }
+    });
+    let of_twelve_hours = entries.iter().filter(|entry| {
+        let hours = days_and_times(entry).1.and_then(|times| times.split_once('-'));
+        let hours = hours.and_then(|(start, end)| start.trim().parse::<u8>().ok().zip(end.trim().parse::<u8>().ok()));
+        hours.is_some_and(|(start, end)| (1..start).contains(&end) && start <= 12)
+    });
+    pairs.chain(of_twelve_hours.map(|entry| format!("worker.hours: {entry:?} ends the next morning; 5 pm is 17:00")))
+}
+
+fn days_and_times(entry: &str) -> (Option<&str>, Option<&str>) {
+    let (days, times) = entry.split_at(entry.find(|letter: char| letter.is_ascii_digit()).unwrap_or(entry.len()));
+    let given = |text| Some(str::trim(text)).filter(|text| !text.is_empty());
+    (given(days), given(times))
+}
+
 fn ranges(entry: &str) -> Option<Vec<Range<u32>>> {
-    let entry = entry.trim().replace('–', "-");
-    let (days, times) = match entry.find(|letter: char| letter.is_ascii_digit()) {
-        None => (entry.as_str(), "0-24"),
-        Some(0) => ("mon-sun", entry.as_str()),
-        Some(at) => entry.split_at(at),
-    };
-    let (first, last) = days.split_once('-').unwrap_or((days, days));
-    let first: Weekday = first.trim().parse().ok()?;
-    let last: Weekday = last.trim().parse().ok()?;
-    let (start, end) = times.split_once('-')?;
+    let entry = entry.replace('–', "-").split('-').map(str::trim).collect::<Vec<_>>().join("-");
+    let (days, times) = Some(days_and_times(&entry)).filter(|given| *given != (None, None))?;
+    let (start, end) = times.unwrap_or("0-24").split_once('-')?;
     let start = minute_of_day(start)?;
     let end = minute_of_day(end).map(|end| if end <= start { end + DAY_MINUTES } else { end })?;
-    let midnights = (0..=last.days_since(first)).map(|day| (first.num_days_from_monday() + day) % 7 * DAY_MINUTES);
-    Some(midnights.map(|midnight| midnight + start..midnight + end).collect())
+    let mut ranges = Vec::new();
+    for days in days.unwrap_or("mon-sun").split([',', ' ', '\t']).filter(|days| !days.is_empty()) {
+        let (first, last) = days.split_once('-').unwrap_or((days, days));
+        let (first, last): (Weekday, Weekday) = (first.parse().ok()?, last.parse().ok()?);
+        let midnights = (0..=last.days_since(first)).map(|day| (first.num_days_from_monday() + day) % 7 * DAY_MINUTES);
+        ranges.extend(midnights.map(|midnight| midnight + start..midnight + end));
+    }
+    Some(ranges).filter(|ranges| !ranges.is_empty())
 }
 
 fn minute_of_day(time: &str) -> Option<u32> {
@@ -98,6 +172,20 @@ mod tests {
     use super::*;
 
     const HOUR_MS: u64 = 60 * MINUTE_MS;
+
+    #[test]
+    fn the_week_is_shown_as_it_is_understood_and_likely_mistakes_are_named() {
+        let understood = |entries: &[&str]| {
+            let entries: Vec<String> = entries.iter().map(|entry| (*entry).to_owned()).collect();
+            (Hours::parse(&entries).unwrap().week(), doubts(&entries).count())
+        };
+        let bare = "mon 00:00-24:00; wed 00:00-24:00; fri 18:00-24:00; sat 00:00-08:00";
+        assert_eq!(understood(&["mon", "wed", "fri 18:00-08:00"]), (bare.to_owned(), 1));
+        assert_eq!(understood(&["mon,wed - thu 8-12"]), ("mon 08:00-12:00; wed-thu 08:00-12:00".to_owned(), 0));
+        let afternoons = "mon-fri 08:00-12:00 14:00-18:00; sat-sun 14:00-18:00";
+        assert_eq!(understood(&["mon-fri 08:00-12:00", "14:00-18:00"]), (afternoons.to_owned(), 1));
+        assert_eq!([understood(&["mon-fri 9-5"]).1, understood(&["mon-fri 22-6", "sat-sun"]).1], [1, 0]);
+    }
 
     /// Whether it is open `hour` hours after Monday 00:00, and for how many hours that lasts. The clocks go forward
     /// on the second Sunday at 02:00.

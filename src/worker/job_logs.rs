@@ -162,6 +162,11 @@ impl JobLogs {
         }
     }
 
+    /// The disk space of the logs of ended attempts.
+    pub fn bytes(&self) -> u64 {
+        self.index.lock().bytes
+    }
+
     /// Up to `length` bytes of a stream, from `offset` on or from the next offset that is kept. `None` if there is no
     /// log of this attempt.
     ///

@@ -19,6 +19,7 @@ mod activity;
 mod agent;
 pub mod args;
 mod attempt;
+mod awake;
 pub mod bid_hook;
 pub mod bidder;
 mod cgroup;
@@ -27,6 +28,8 @@ pub mod config;
 pub mod control;
 mod coordinator_client;
 mod coordinators;
+mod disk;
+pub mod disk_room;
 mod exec_error;
 pub mod executor;
 mod failure_pause;
@@ -63,16 +66,19 @@ mod slots;
 mod start;
 pub mod status;
 mod stored_files;
+mod stores;
 pub mod survey;
 #[cfg(test)]
 mod tests;
 pub mod transfer_settings;
+mod trial;
 pub mod unpaid;
 pub mod wasm;
 
+pub use cgroup::weight::WEIGHT as LOW_CPU_WEIGHT;
 pub use running_attempts::{AssignmentAnswer, Cause, RunningAttempts};
 pub use settings::Settings;
-pub use start::{kill_commands, run};
+pub use start::{clear_caches, kill_commands, run};
 
 use std::path::PathBuf;
 

@@ -139,12 +139,15 @@ fn memory_usage() -> u32 {
     permille(total.saturating_sub(meminfo("MemAvailable:").unwrap_or(total)), total)
 }
 
-/// Share of the space available to users, as in `df`: space reserved for root counts neither as used nor as free.
 fn disk_usage(path: &Path) -> u32 {
-    statvfs(path).map_or(0, |disk| {
-        let used = disk.blocks().saturating_sub(disk.blocks_free());
-        permille(used, used + disk.blocks_available())
-    })
+    used_and_free_bytes(path).map_or(0, |(used, free)| permille(used, used + free))
+}
+
+/// The blocks that are reserved for root count as neither.
+pub(super) fn used_and_free_bytes(path: &Path) -> Option<(u64, u64)> {
+    let disk = statvfs(path).ok()?;
+    let used = disk.blocks().saturating_sub(disk.blocks_free());
+    Some((used * disk.fragment_size(), disk.blocks_available() * disk.fragment_size()))
 }
 
 /// A field of `/proc/meminfo`, in KiB.

@@ -18,7 +18,9 @@ use tokio::sync::watch;
 
 use self::changes::ChangeLog;
 use super::activity::Activity;
+use super::attempt::AttemptRunner;
 use super::coordinator_client::CoordinatorClient;
+use super::disk::Cleaner;
 use super::gate::Gate;
 use super::price_list::PriceList;
 use super::settings::Settings;
@@ -39,10 +41,28 @@ pub(super) struct Monitor {
     /// The fields that never change.
     fixed: Status,
     job_types: Vec<String>,
-    price_list: PriceList,
+    /// Settings that the owner has reloaded, until the agent takes them.
+    pub reloaded: Mutex<Option<Settings>>,
+    /// Set when the agent starts.
+    pub started_parts: OnceLock<(Cleaner, Arc<AttemptRunner>)>,
+    typed: Mutex<Typed>,
     started: Instant,
     client: OnceLock<CoordinatorClient>,
     log: Mutex<ChangeLog>,
+}
+
+/// What the owner has typed, as it is understood. A reload changes it.
+struct Typed {
+    price_list: PriceList,
+    hours: String,
+    warnings: Vec<String>,
+}
+
+impl Typed {
+    fn of(settings: &Settings) -> Self {
+        let (price_list, hours) = (settings.price_list.clone(), settings.owner.hours.describe());
+        Self { price_list, hours, warnings: settings.all_warnings() }
+    }
 }
 
 impl Monitor {
@@ -52,27 +72,50 @@ impl Monitor {
             worker_id: Some(id),
             name: capabilities.name().map(str::to_owned),
             slots: capabilities.max_parallel_jobs,
-            prices: price_list.describe(),
             payout_address: capabilities.payout_address,
-            warnings: [settings.all_warnings(), share.problems.clone()].concat(),
             ..Status::default()
         };
+        let mut activity = Activity::default();
+        activity.gpu_problems = settings.gpus.problems();
         Arc::new(Self {
             gate: Mutex::new(Gate::new(data_dir, owner.hours.clone(), !price_list.needs_currency())),
-            activity: Mutex::default(),
+            activity: Mutex::new(activity),
             share: Arc::new(share),
             currency: watch::Sender::new(None),
             fixed,
             job_types: capabilities.job_types.clone(),
-            price_list: price_list.clone(),
+            reloaded: Mutex::default(),
+            started_parts: OnceLock::new(),
+            typed: Mutex::new(Typed::of(settings)),
             started: clock::instant(),
             client: OnceLock::new(),
             log: Mutex::default(),
         })
     }
 
-    pub fn warnings(&self) -> &[String] {
-        &self.fixed.warnings
+    pub fn warnings(&self) -> Vec<String> {
+        let typed = self.typed.lock();
+        let of_unit = typed.price_list.unit_warning(self.currency.borrow().as_ref());
+        let of_engine = self.started_parts.get().and_then(|(_, runner)| runner.executor.engine_warning());
+        let others = [of_unit, self.share.weight_problem(), of_engine, self.activity.lock().awake_problem.clone()];
+        typed.warnings.iter().chain(&self.share.problems).cloned().chain(others.into_iter().flatten()).collect()
+    }
+
+    pub fn reload(&self, settings: Settings) {
+        let typed = Typed::of(&settings);
+        tracing::info!(prices = typed.price_list.describe(), hours = typed.hours, "configuration reloaded");
+        self.gate.lock().set_hours(settings.owner.hours.clone());
+        *self.typed.lock() = typed;
+        *self.reloaded.lock() = Some(settings);
+    }
+
+    /// Whether a running job may be using this GPU.
+    pub fn has_card(&self, id: &str) -> bool {
+        self.activity
+            .lock()
+            .running
+            .values()
+            .any(|job| job.cards.as_ref().is_none_or(|ids| ids.iter().any(|it| it == id)))
     }
 
     /// False while the worker still looks for its first coordinator, and so has no agent.
@@ -103,6 +146,11 @@ impl Monitor {
         let mut market = Market::of(&standing);
         market.currency = self.learn_currency(market.currency);
         let blocking = self.blocking_causes(&answer);
+        let warnings = self.warnings();
+        let (prices, hours) = {
+            let typed = self.typed.lock();
+            (typed.price_list.describe(), typed.hours.clone())
+        };
         let activity = self.activity.lock();
         let now = clock::instant();
         let others = if blocking.is_empty() {
@@ -129,6 +177,10 @@ impl Monitor {
             rejected: activity.held.rejected,
             jobs: job_counts(&activity, &market),
             market,
+            prices,
+            hours,
+            warnings,
+            disk: self.started_parts.get().map(|(cleaner, _)| cleaner.disk.measured().usage),
             ..self.fixed.clone()
         }
     }
@@ -136,6 +188,7 @@ impl Monitor {
     /// A node that is still starting may know no token, so the last one stays.
     fn learn_currency(&self, told: Option<Currency>) -> Option<Currency> {
         if told.is_some() && told != *self.currency.borrow() {
+            self.typed.lock().price_list.unit_warning(told.as_ref()).inspect(|warning| tracing::warn!("{warning}"));
             self.currency.send_replace(told);
         }
         self.currency.borrow().clone()
@@ -147,7 +200,7 @@ impl Monitor {
         match answer {
             Err(why) => all.push(Cause::new("no_coordinator", format!("no coordinator answers: {why}"))),
             Ok(standing) => {
-                let problem = self.price_list.problem(self.currency.borrow().as_ref());
+                let problem = self.typed.lock().price_list.problem(self.currency.borrow().as_ref());
                 all.extend(problem.map(|problem| Cause::new("invalid_price", format!("the price {problem}"))));
                 all.extend(standing.as_ref().and_then(causes::of_standing));
             }

@@ -90,6 +90,13 @@ impl PriceList {
         (!free.is_empty()).then(|| format!("jobs of these types are free if they reserve no GPU or memory: {free}"))
     }
 
+    /// Says what the first price without a symbol comes to, in a cluster that has a token.
+    pub fn unit_warning(&self, currency: Option<&Currency>) -> Option<String> {
+        let bare = self.all().find(|amount| amount.0.symbol().is_none() && !amount.0.is_zero())?;
+        let (symbol, shown) = (currency?.symbol(), ciro_domain::currency::show(units(bare, currency), currency));
+        Some(format!("the price {} has no symbol, so it is {shown}: write such as \"0.5 {symbol}\"", bare.0))
+    }
+
     /// The prices for people, such as `2 STRK per GPU hour, 0.1 STRK per job`.
     pub fn describe(&self) -> String {
         let hourly = self.hourly().into_iter().zip(["per GPU hour", "per CPU hour", "per GB hour of memory"]);

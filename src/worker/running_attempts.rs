@@ -32,6 +32,8 @@ pub enum Cause {
     Replaced,
     /// The worker is shutting down, or hands the job back.
     Stopping,
+    /// Its files have taken the worker beyond its limit for the disk.
+    TooLarge,
 }
 
 /// The answer to an assignment.

@@ -19,6 +19,8 @@ pub struct Share {
     /// Empty if commands may use all CPUs.
     cpus: Vec<usize>,
     memory: Option<MemoryGroup>,
+    /// The limit of that group.
+    pub(super) memory_mb: Option<u64>,
     /// The limits that the system does not allow, as sentences.
     pub(super) problems: Vec<String>,
 }
@@ -33,12 +35,18 @@ impl Share {
             Err(error) => share.problems.push(format!("the CPUs of commands are not limited: {error}")),
         }
         match MemoryGroup::create(data_dir, offered.ram_mb << 20) {
-            Ok(group) => share.memory = Some(group),
+            Ok(group) => (share.memory, share.memory_mb) = (Some(group), Some(offered.ram_mb)),
             Err(reason) => share.problems.push(format!(
-                "the memory of commands is not limited: {reason}. Run the worker as a systemd service with Delegate=yes"
+                "the memory of commands is not limited: {reason}. Run the worker as a systemd service with Delegate=yes \
+                 and ProtectControlGroups=no, as `ciro-worker setup` does"
             )),
         }
         share
+    }
+
+    /// Why the low priority gives the owner nothing now, and what helps.
+    pub(super) fn weight_problem(&self) -> Option<String> {
+        self.low_priority.then(cgroup::weight::problem)?
     }
 
     /// The options of [`super::rlimits::Args`] that put a command into the share.

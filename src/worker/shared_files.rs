@@ -92,7 +92,7 @@ impl SharedFiles {
         // Cached files are pinned first, or the download of another could displace them.
         let _cached: Vec<_> = items.iter().map(|item| self.cache.pin(&item.file.sha256)).collect();
         let copies =
-            |item: &Attachment| u64::from(self.cache.size(&item.file.sha256).is_none()) + 2 * u64::from(item.unpack);
+            |item: &Attachment| u64::from(self.cache.size(&item.file.sha256).is_none()) + u64::from(item.unpack);
         self.make_room(items.iter().map(|item| footprint(item.file.size) * copies(item)).sum());
         let mut fetched = Vec::new();
         for item in items {
@@ -105,12 +105,15 @@ impl SharedFiles {
         Ok(Arc::clone(known.insert(Arc::new(tree))))
     }
 
-    fn make_room(&self, bytes: u64) {
+    /// Also removes the files beyond the cache's limit, which may have fallen.
+    pub fn make_room(&self, bytes: u64) {
         let mut slots = self.slots.lock();
         while !slots.is_empty() && !self.cache.could_take(bytes) {
             let unused = slots.iter().filter(|(_, (slot, _))| is_unused(slot));
-            let Some((&oldest, _)) = unused.min_by_key(|(_, (_, used))| *used) else { return };
+            let Some((&oldest, _)) = unused.min_by_key(|(_, (_, used))| *used) else { break };
             slots.remove(&oldest);
         }
+        drop(slots);
+        self.cache.sweep();
     }
 }

@@ -34,11 +34,11 @@ fn no_room(error: impl std::fmt::Display) -> Failure {
 impl SharedTree {
     /// Creates `directory`. The first item is the top one.
     pub fn build(directory: PathBuf, items: Vec<(Attachment, Pin)>, cache: &BlobStore) -> Result<Self, Failure> {
-        fs::create_dir(&directory).map_err(no_room)?;
+        ciro_base::files::make_directory(&directory).map_err(no_room)?;
         let mut tree = Self { directory, stamp: 0, was_exposed: false.into(), pins: vec![], reserved: None };
         for (item, pin) in items {
             if item.unpack {
-                tree.unpack(&item, &pin, cache)?;
+                tree.unpack(&item, pin, cache)?;
             } else {
                 tree.link(&item, pin)?;
             }
@@ -54,11 +54,13 @@ impl SharedTree {
         Ok(tree)
     }
 
-    fn unpack(&mut self, item: &Attachment, pin: &Pin, cache: &BlobStore) -> Result<(), Failure> {
+    fn unpack(&mut self, item: &Attachment, pin: Pin, cache: &BlobStore) -> Result<(), Failure> {
         archive::unpack(&pin.path(), &self.path()).map_err(|error| match error.is_of_the_disk() {
             true => no_room(error),
             false => Failure::permanent("input_refused", format!("unpack {}: {error}", item.name)),
         })?;
+        // The tree may take the archive's room.
+        drop(pin);
         let mut bytes = 0;
         let count = |_: &fs::DirEntry, about: &Metadata| {
             bytes += about.len().max(1).next_multiple_of(4_096);

@@ -29,7 +29,8 @@ use super::machine::Gauge;
 use super::monitor::Monitor;
 use super::outbox::Outbox;
 use super::running_attempts::RunningAttempts;
-use super::start::{Resources, Stores, lock, mesh_options, open_stores, with_network, work_directory};
+use super::start::{Resources, lock, mesh_options, with_network, work_directory};
+use super::stores::{Stores, open_stores};
 use super::{Error, Settings};
 
 pub use args::Dishonest;

@@ -7,7 +7,11 @@ pub(super) enum Skip {
     WrongType,
     TooExpensive,
     Requirements,
+    Model,
+    Checkpoints,
     Input,
+    Cache,
+    Disk,
     Image,
     Timeout,
     PastHours,
@@ -45,7 +49,9 @@ impl Skip {
             Some(R::PayoutAddress) => Self::NoPayoutAddress,
             Some(R::Metered) => Self::Metered,
             Some(R::Check) => Self::Checked,
-            Some(R::Workers | R::Shared | R::SaveEverySecs | R::Model | R::Secrets | R::Resources | R::GpuModel)
+            Some(R::Model) => Self::Model,
+            Some(R::SaveEverySecs) => Self::Checkpoints,
+            Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel)
             | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
             | Some(R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
             | None => Self::Requirements,
@@ -58,6 +64,14 @@ impl Skip {
             Self::TooExpensive => ("too_expensive", "offer less than this worker asks"),
             Self::Requirements => ("requirements", "need more hardware or reputation, or other frameworks"),
             Self::Input => ("input", "have inputs which this worker does not accept"),
+            Self::Model => ("model", "ask for a model which this worker does not serve"),
+            Self::Checkpoints => {
+                ("checkpoints", "need checkpoints = true for their type, or a higher outputs.store_bytes")
+            }
+            Self::Cache => {
+                ("cache", "have files which do not fit into the cache now (inputs.cache_bytes, inputs.max_bytes)")
+            }
+            Self::Disk => ("disk", "have files which do not fit on the disk now (its free space, or limits.disk_mb)"),
             Self::Image => ("image", "need an image which this worker does not allow"),
             Self::Timeout => ("timeout", "have a timeout above max_run_secs"),
             Self::PastHours => {

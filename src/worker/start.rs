@@ -21,9 +21,7 @@ use super::agent::{Agent, AgentInputs, Parts};
 use super::attempt::{AttemptRunner, interrupted};
 use super::coordinator_client::CoordinatorClient;
 use super::coordinators::Coordinators;
-use super::executor::{self, Action, Executor, OutputPolicy, Workspace};
-use super::inputs::Inputs;
-use super::job_logs::JobLogs;
+use super::executor::{self, Action, Executor, Workspace};
 use super::machine::Gauge;
 use super::monitor::Monitor;
 use super::outbox::Outbox;
@@ -35,16 +33,13 @@ use super::share::Share;
 use super::slots::Slots;
 use super::stored_files::StoredFiles;
 use super::{Error, Settings, cgroup, control, gpu};
-use crate::checkpoints::{self, Checkpoints};
+use crate::checkpoints::Checkpoints;
+use crate::disk::{self, Cleaner};
 use crate::heartbeat_sender::HeartbeatSender;
-use crate::shared_files::SharedFiles;
-use ciro_blobs::blob_store::{self, BlobStore};
+use crate::stores::{Stores, open_stores};
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
 const DONE_MAX: usize = 1_024;
-
-/// Interval of removing expired inputs, outputs and logs.
-const SWEEP_EVERY: Duration = Duration::from_secs(600);
 
 /// Time for tasks to end after everything was delivered.
 const JOIN_LIMIT: Duration = Duration::from_secs(1);
@@ -91,12 +86,15 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
     // The caller takes a cancelled token for a signal, and the owner's order is none.
     let stop = stop.child_token();
     let control = Tasks::new();
-    let server = control::Server { data_dir: settings.data_dir.clone(), monitor: monitor.clone(), stop: stop.clone() };
+    let server = control::Server { settings: settings.clone().into(), monitor: monitor.clone(), stop: stop.clone() };
     match server.bind() {
         Ok(listener) => control.spawn_until_stopped("control", server.run(listener)),
         Err(error) => {
             warn!(%error, "cannot create the control socket, so `ciro-worker status` and `pause` do not work")
         }
+    }
+    if settings.owner.keeps_awake {
+        control.spawn_until_stopped("awake", crate::awake::while_jobs_run(monitor.clone()));
     }
     // A service manager must not wait for the cluster, which may be started later.
     telemetry::notify_ready();
@@ -122,7 +120,12 @@ fn open_monitor(settings: &Settings) -> Result<Arc<Monitor>, Error> {
     info!(data_dir = %data_dir.canonicalize().unwrap_or_default().display(), "{which} in the data directory");
     let id = Identity::load_or_create(&key)?.id();
     let payout_address = capabilities.payout_address.map(|address| address.to_string());
-    info!(prices = settings.price_list.describe(), payout_address, "offering this machine");
+    info!(
+        prices = settings.price_list.describe(),
+        hours = owner.hours.describe(),
+        payout_address,
+        "offering this machine"
+    );
     let share = Share::new(owner.low_priority, owner.enforce_share.then_some(capabilities), data_dir);
     let monitor = Monitor::new(settings, id, share);
     for warning in monitor.warnings() {
@@ -221,6 +224,16 @@ pub fn kill_commands(data_dir: &Path) {
     executor::kill_everything(&work_directory(data_dir));
 }
 
+/// Removes the caches of a worker that does not run.
+///
+/// # Errors
+///
+/// It runs after all, or a directory cannot be removed.
+pub async fn clear_caches(data_dir: &Path) -> Result<(), Error> {
+    let _lock = lock(data_dir).await?;
+    disk::remove_caches(data_dir).map_err(|source| Error::File { path: data_dir.to_owned(), action: "clear", source })
+}
+
 pub(super) fn work_directory(data_dir: &Path) -> PathBuf {
     data_dir.join("work")
 }
@@ -259,7 +272,9 @@ async fn open(settings: Settings, monitor: Arc<Monitor>, tasks: &Tasks) -> Resul
     tasks.spawn_until_stopped("hosts", coordinators.clone().follow_hosts(settings.hosts.clone(), mesh.0.clone()));
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
     let (detected, gpus) = watch::channel(settings.gpus.clone());
-    tasks.spawn_until_stopped("graphics cards", gpu::watch(detected, gauge.clone(), tasks.clone()));
+    let own = Arc::clone(&monitor);
+    let watch = gpu::watch(detected, gauge.clone(), tasks.clone(), move |id| own.has_card(id));
+    tasks.spawn_until_stopped("graphics cards", watch);
     let resources = Resources {
         monitor,
         identity,
@@ -290,22 +305,12 @@ pub(super) struct Resources {
     pub gpus: watch::Receiver<gpu::Gpus>,
 }
 
-/// The cache of fetched inputs, the store of large outputs, and the logs of jobs.
-#[derive(Clone)]
-pub(super) struct Stores {
-    checkpoints: checkpoints::Store,
-    shared_files: Arc<SharedFiles>,
-    inputs: Arc<Inputs>,
-    output_policy: OutputPolicy,
-    logs: JobLogs,
-}
-
 impl Resources {
     pub fn start(self, settings: Settings, (mesh, inbox): (Handle, Inbox), tasks: &Tasks) -> RunningWorker {
         let Self {
             identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, gpus, ..
         } = self;
-        let has = &settings.capabilities;
+        let (has, is_simulated) = (&settings.capabilities, worker_file.is_none());
         info!(worker = %identity.id(), types = ?has.job_types, slots = has.max_parallel_jobs, gpus = has.gpu_count, "started");
         let register = watch::Sender::new(register(&settings));
         let coordinator_client =
@@ -327,8 +332,8 @@ impl Resources {
         tasks.spawn_until_stopped("reporter", reporter.run());
 
         let (done, ended) = mpsc::channel(DONE_MAX);
-        let Stores { inputs, output_policy, logs, checkpoints, shared_files } = stores;
-
+        let Stores { inputs, output_policy, logs, checkpoints, shared_files, disk } = stores;
+        let cleaner = Cleaner { disk: Arc::clone(&disk), client: coordinator_client.clone(), outbox: outbox.clone() };
         let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
         let executor =
             Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
@@ -349,6 +354,11 @@ impl Resources {
             done,
             stop,
         });
+        // Simulated workers share one disk, and have no owner to answer.
+        if !is_simulated {
+            tasks.spawn_until_stopped("disk", cleaner.clone().watch());
+            self.monitor.started_parts.get_or_init(|| (cleaner, Arc::clone(&attempt_runner)));
+        }
         let registered = registration.subscribe();
         let parts = Parts {
             monitor: self.monitor,
@@ -360,6 +370,7 @@ impl Resources {
             registration,
             mesh,
             gauge,
+            disk,
             gpus,
             register,
             tasks: tasks.clone(),
@@ -368,46 +379,6 @@ impl Resources {
         let (agent_inputs, agent) = (AgentInputs::new(inbox, ended, settings.tick), Agent::new(settings, parts));
         RunningWorker { agent, agent_inputs, coordinator_client, registration: registered, leave, grace }
     }
-}
-
-pub(super) fn open_stores(settings: &Settings, tasks: &Tasks) -> Result<Stores, Error> {
-    let transfers = &settings.transfers;
-    let open = |name: &str, bytes| {
-        let path = settings.data_dir.join(name);
-        BlobStore::open(&path, bytes, transfers.keep).map_err(|source| Error::File { path, action: "open", source })
-    };
-    // The largest allowed input must fit, including its block digests.
-    let cache_bytes =
-        transfers.cache_bytes.max(blob_store::footprint(transfers.inputs.max_bytes.max(transfers.stored_max_bytes)));
-    let (cache, store) = (open("inputs", cache_bytes)?, open("outputs", transfers.store_bytes)?);
-    let path = settings.data_dir.join("logs");
-    let logs =
-        JobLogs::open(&path, transfers.job_logs).map_err(|source| Error::File { path, action: "open", source })?;
-    let (blob_stores, swept_logs) = ([cache.clone(), store.clone()], logs.clone());
-    let path = settings.data_dir.join("shared");
-    let shared_files = Arc::new(SharedFiles::open(&path, cache.clone()).map_err(|source| Error::File {
-        path,
-        action: "open",
-        source,
-    })?);
-    let (trees, keep) = (Arc::clone(&shared_files), transfers.keep);
-    tasks.spawn_until_stopped("sweep", async move {
-        loop {
-            tokio::time::sleep(SWEEP_EVERY).await;
-            trees.sweep(keep);
-            blob_stores.iter().for_each(BlobStore::sweep);
-            swept_logs.sweep(clock::now()).await;
-        }
-    });
-    let output_policy = OutputPolicy { blobs: store, inline_max: transfers.inline_bytes };
-    let path = settings.data_dir.join("checkpoints");
-    Ok(Stores {
-        inputs: Arc::new(Inputs::new(transfers.inputs.clone(), cache)?),
-        output_policy,
-        logs,
-        checkpoints: checkpoints::Store::open(&path).map_err(|source| Error::File { path, action: "open", source })?,
-        shared_files,
-    })
 }
 
 /// Recovers the state of an earlier process: undelivered reports, and attempts that it did not finish.

@@ -28,6 +28,12 @@ pub struct Status {
     /// Oldest first.
     pub reputation_changes: Vec<ReputationChange>,
     pub prices: String,
+    /// The week as it is understood, with its time zone.
+    pub hours: String,
+    pub disk: Option<DiskUsage>,
+    /// Only in the answer to an order that has an outcome.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
     pub payout_address: Option<Felt>,
     /// `None` if no coordinator reports them now.
     pub earnings: Option<Earnings>,
@@ -35,6 +41,39 @@ pub struct Status {
     pub rejected: crate::held_results::Rejected,
     pub jobs: JobCounts,
     pub market: Market,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// The changed keys that need a restart, or why the configuration was refused.
+    Reloaded(Result<Vec<String>, String>),
+    /// For each job type, why it does not work.
+    Tried(BTreeMap<String, Option<String>>),
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct DiskUsage {
+    pub cache_bytes: u64,
+    /// The directories and checkpoints of running jobs.
+    pub jobs_bytes: u64,
+    pub outputs_bytes: u64,
+    pub images_bytes: u64,
+    /// Logs, modules and undelivered results.
+    pub other_bytes: u64,
+    pub limit_bytes: Option<u64>,
+    /// What the cache and the running jobs may take together.
+    pub for_jobs_bytes: u64,
+}
+
+impl DiskUsage {
+    pub fn total(&self) -> u64 {
+        self.cache_bytes + self.jobs_bytes + self.outputs_bytes + self.images_bytes + self.other_bytes
+    }
+
+    pub(super) fn excess(&self) -> u64 {
+        self.limit_bytes.map_or(0, |limit| self.total().saturating_sub(limit))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

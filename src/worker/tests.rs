@@ -74,6 +74,9 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         data_dir: directory.path().to_owned(),
         network: "worker-test".to_owned(),
         warnings: vec![],
+        shortfalls: vec![],
+        file: Default::default(),
+        args: None,
         token_prices: Default::default(),
         hosts: vec![],
         coordinators: coordinators.iter().map(|coordinator| (coordinator.id(), coordinator.address())).collect(),
@@ -87,7 +90,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         location: Location::default(),
         terms: BTreeMap::from([(SCRIPT.to_owned(), terms)]),
         job_type_configs: BTreeMap::from([(SCRIPT.to_owned(), job_type_config)]),
-        transfers: transfers(),
+        transfers: freight::transfers(),
         heartbeat: Duration::from_millis(200),
         price_list: Default::default(),
         owner: Default::default(),
@@ -97,30 +100,6 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         leave: false,
         invitation: None,
         log_format: LogFormat::Text,
-    }
-}
-
-/// Settings under which outputs over 1000 bytes stay with the worker.
-fn transfers() -> TransferSettings {
-    let long = Duration::from_secs(3_600);
-    TransferSettings {
-        inputs: Policy {
-            schemes: vec![],
-            roots: vec![],
-            roots_named: vec![],
-            allow_private: false,
-            authorities: vec![],
-            max_bytes: 1 << 20,
-            connect: long,
-            idle: long,
-            total: long,
-        },
-        cache_bytes: 1 << 20,
-        stored_max_bytes: 1 << 20,
-        inline_bytes: 1_000,
-        store_bytes: 2 << 20,
-        keep: long,
-        job_logs: crate::job_logs::LogLimits { store_bytes: 1 << 20, keep: long },
     }
 }
 

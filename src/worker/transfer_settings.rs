@@ -36,11 +36,17 @@ pub struct TransferSettings {
 }
 
 impl TransferSettings {
+    /// The largest allowed input must fit into the cache, including its block digests.
+    pub(super) fn cache_limit(&self) -> u64 {
+        self.cache_bytes
+            .max(ciro_blobs::blob_store::footprint(self.inputs.max_bytes.max(self.stored_max_bytes)) + (4 << 10))
+    }
+
     /// # Errors
     ///
     /// The first invalid key.
     pub(super) fn check(layered: &Layered) -> Result<Self, config::Error> {
-        let config::File { inputs, outputs, job_logs, .. } = &layered.file;
+        let config::File { inputs, outputs, job_logs, limits, .. } = &layered.file;
         let max_bytes = inputs.max_bytes.unwrap_or(USUAL_MAX);
         let numbers = [
             ("inputs.max_bytes", max_bytes, 1..=BYTES_MAX),
@@ -62,10 +68,10 @@ impl TransferSettings {
             cache_bytes: inputs.cache_bytes,
             stored_max_bytes: inputs.max_bytes.unwrap_or(inputs.cache_bytes),
             inline_bytes: outputs.inline_bytes,
-            store_bytes: outputs.store_bytes,
+            store_bytes: limits.within_disk(outputs.store_bytes, 1),
             keep: Duration::from_secs(outputs.keep_hours * 3_600),
             job_logs: LogLimits {
-                store_bytes: job_logs.store_bytes,
+                store_bytes: limits.within_disk(job_logs.store_bytes, 10),
                 keep: Duration::from_secs(job_logs.keep_hours * 3_600),
             },
         })

@@ -23,6 +23,8 @@ use tokio::sync::Mutex;
 /// Queues of waiting jobs, and recently ended jobs, that one answer examines.
 const QUEUES_MAX: usize = 64;
 const RECENT_JOBS: usize = 512;
+/// Most digests of outputs in an answer.
+const NEEDED_MAX: usize = 1_000;
 
 /// After a full answer, the next one waits this many times as long as it took.
 const REST_FACTOR: u32 = 20;
@@ -74,6 +76,7 @@ fn standing(state: &State, id: WorkerId) -> proto::Standing {
 
 fn add_details(answer: &mut proto::Standing, state: &State, worker: WorkerId) {
     answer.earnings = (state.level() >= MARKET).then(|| earnings(state, worker));
+    answer.needed_outputs = needed_outputs(state, worker).filter(|_| answer.has_leader);
     for change in state.worker(worker).iter().flat_map(|worker| &worker.changes) {
         let fact = change.fact.as_str().to_owned();
         answer.reputation_changes.push(proto::ReputationChange { fact, times: change.times, value: change.value });
@@ -82,6 +85,14 @@ fn add_details(answer: &mut proto::Standing, state: &State, worker: WorkerId) {
         answer.going_prices = going_prices(state);
         answer.others_ask = Some(wire::hourly_to_proto(others_ask(state, worker)));
     }
+}
+
+fn needed_outputs(state: &State, worker: WorkerId) -> Option<proto::NeededOutputs> {
+    let unstored = state.files().unstored_after(None).filter(|(_, output)| output.worker == worker);
+    let produced = state.files().produced().filter(|result| result.worker == worker).map(|it| it.output_sha256);
+    let needed = unstored.map(|(key, _)| key.sha256).chain(produced).take(NEEDED_MAX + 1);
+    let sha256: Vec<_> = needed.map(|digest| digest.0.to_vec().into()).collect();
+    (state.level() >= MARKET && sha256.len() <= NEEDED_MAX).then_some(proto::NeededOutputs { sha256 })
 }
 
 fn earnings(state: &State, worker: WorkerId) -> proto::Earnings {
@@ -113,7 +124,8 @@ fn unsuitable(state: &State, worker: &Worker) -> Vec<proto::UnsuitableJobs> {
         let first =
             obstacles(&job.spec, worker, None).into_iter().next().or_else(|| places.obstacle(&job.spec, worker));
         let requirement = first?.requirement.as_str().to_owned();
-        Some(proto::UnsuitableJobs { requirement, r#type: job.spec.kind.clone() })
+        let model = job.spec.model().map(|request| request.name.clone()).unwrap_or_default();
+        Some(proto::UnsuitableJobs { requirement, r#type: job.spec.kind.clone(), model })
     });
     found.collect()
 }

@@ -56,6 +56,9 @@ worker:
   image: ""
   # Give each type a max_memory_mb: Kubernetes kills the worker and all its jobs if together they exceed the limit below.
   config: |
+    [limits]
+    disk_mb = 8192
+
     [jobs.sha256]
     command = ["sha256sum"]
     max_memory_mb = 512
@@ -64,9 +67,17 @@ worker:
     command = ["wc", "-w"]
     max_memory_mb = 512
   env: []
-  # The worker offers what its limits allow.
+  # The worker offers what its limits allow, so it requests as much. Keep the storage above limits.disk_mb in `config`.
   resources:
-    requests: {cpu: 250m, memory: 256Mi}
+    requests: {cpu: "2", memory: 2Gi, ephemeral-storage: 10Gi}
     limits: {cpu: "2", memory: 2Gi}
+  dataSize: 10Gi
+  # Well above worker.shutdown_grace_secs. The last checkpoints of jobs must be sent within it.
+  terminationGracePeriodSeconds: 60
+  # Such as nvidia, which k3s needs for GPUs.
+  runtimeClassName: ""
+  # Further volumes, and where the worker has them.
+  volumes: []
+  volumeMounts: []
   nodeSelector: {}
   tolerations: []

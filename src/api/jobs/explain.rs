@@ -10,6 +10,7 @@
 //! says what it left out. Only a [`JobView`] is taken under the state's lock, so the state is not copied for an answer.
 
 mod ask_leader;
+mod ask_workers;
 mod attempts;
 mod bids;
 mod candidates;
@@ -131,17 +132,23 @@ pub struct Explanation {
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    if let Some(told) = ask_leader::explanation(&api.context, id).await {
-        return Ok(respond::written(told));
-    }
+    let told = ask_leader::explanation(&api.context, id).await.and_then(|json| serde_json::from_slice(&json).ok());
     let context = Arc::clone(&api.context);
-    // On a blocking thread, because the explanation looks at every worker.
-    match api.run_blocking(move || respond::json(&here(&context, id)?)).await? {
+    let explanation = match told {
+        Some(told) => Ok(told),
+        // On a blocking thread, because the explanation looks at every worker.
+        None => api.run_blocking(move || here(&context, id).map(|it| serde_json::json!(it))).await?,
+    };
+    match explanation {
         Err(problem) if problem.code == Code::UnknownJob => {
             let (old, _) = read_any_job(&api, id, |state, _| JobView::of(state, None, id, clock::now())).await?;
             respond::json(&explain(&old.ok_or(problem)?, &api.context))
         }
-        answer => answer,
+        explanation => {
+            let mut explanation = explanation?;
+            ask_workers::add_answers(&api.context, id, &mut explanation).await;
+            respond::json(&explanation)
+        }
     }
 }
 

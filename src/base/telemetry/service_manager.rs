@@ -1,4 +1,4 @@
-//! Tells systemd that the program has started, for units with `Type=notify`. See sd_notify(3).
+//! Tells systemd that the program has started, or still stops, for units with `Type=notify`. See sd_notify(3).
 
 use std::ffi::OsStr;
 use std::io;
@@ -8,8 +8,17 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Does nothing if no service manager waits for the message.
 pub fn notify_ready() {
+    notify("READY=1\n");
+}
+
+/// Asks the service manager not to kill this stopping program within `time` from now.
+pub fn extend_stop(time: std::time::Duration) {
+    notify(&format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()));
+}
+
+fn notify(message: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
-        && let Err(error) = send(&socket, b"READY=1\n")
+        && let Err(error) = send(&socket, message.as_bytes())
     {
         tracing::warn!(%error, "notify the service manager");
     }

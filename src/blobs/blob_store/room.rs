@@ -1,4 +1,8 @@
-//! Room in a store for files that lie elsewhere.
+//! The room in a store: its limit, and room for files that lie elsewhere.
+
+use std::sync::atomic::Ordering;
+
+use ciro_domain::{Digest, Timestamp};
 
 use super::{BlobStore, Error, footprint};
 
@@ -10,6 +14,24 @@ pub struct Reserved {
 }
 
 impl BlobStore {
+    pub fn limit(&self) -> u64 {
+        self.0.max_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Files beyond a lower limit go at the next write or sweep.
+    pub fn set_limit(&self, bytes: u64) {
+        self.0.max_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The disk space of all files and reservations.
+    pub fn used(&self) -> u64 {
+        self.lock().used
+    }
+
+    pub fn stored_before(&self, time: Timestamp) -> Vec<Digest> {
+        self.lock().by_age.iter().take_while(|(since, _)| *since < time).map(|(_, digest)| *digest).collect()
+    }
+
     /// # Errors
     ///
     /// The store is full.
@@ -20,7 +42,7 @@ impl BlobStore {
     /// Whether this many bytes fit, if necessary in place of files that are not pinned.
     pub fn could_take(&self, bytes: u64) -> bool {
         let index = self.lock();
-        let mut lacking = index.used.saturating_add(bytes).saturating_sub(self.0.max_bytes);
+        let mut lacking = index.used.saturating_add(bytes).saturating_sub(self.limit());
         let mut removable = index.files.values().filter(|entry| entry.pins == 0);
         while lacking > 0 {
             let Some(entry) = removable.next() else { return false };

@@ -1,4 +1,4 @@
-//! `status`, `pause`, `resume` and `stop`, which reach a worker through the socket in its data directory.
+//! The owner's commands, such as `status` and `pause`, which reach a worker through the socket in its data directory.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ciro_worker::args::Args;
 use ciro_worker::control::{self, Order};
-use ciro_worker::status::Status;
+use ciro_worker::status::{Outcome, Status};
 
 use super::places;
 use crate::error::{Failure, Kind, printable};
@@ -24,12 +24,18 @@ pub(super) fn status(args: &Args, as_json: bool) -> Result<(), Failure> {
     output::table(&[], super::status::rows(&status))
 }
 
-/// Returns the data directory.
-fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
+/// The data directory, if a worker has ever run in it.
+fn worker_directory(args: &Args) -> Result<PathBuf, Failure> {
     let data_dir = places::data_dir(args)?;
     if !data_dir.join("worker.key").try_exists().map_err(|error| failure(&data_dir, &error))? {
         return Err(not_running(&data_dir));
     }
+    Ok(data_dir)
+}
+
+/// Returns the data directory.
+fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
+    let data_dir = worker_directory(args)?;
     control::set_paused(&data_dir, is_paused).map_err(|error| failure(&data_dir, &error))?;
     Ok(data_dir)
 }
@@ -37,7 +43,7 @@ fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
 pub(super) fn pause_now(args: &Args) -> Result<(), Failure> {
     let data_dir = store_pause(args, true)?;
     let saving = |status: Option<Status>| status.map_or(0, |it| it.running.iter().filter(|job| job.saves).count());
-    let jobs = saving(send(&data_dir, Order::HandBack)?) as u64;
+    let jobs = saving(send_new(&data_dir, Order::HandBack)?) as u64;
     if jobs > 0 {
         output::say(&format!("saving {}; the worker also does that if you end this command", counted(jobs, "job")));
     }
@@ -66,6 +72,43 @@ pub(super) fn set_paused(args: &Args, is_paused: bool) -> Result<(), Failure> {
         },
     };
     output::line(&format!("{done}; {outcome}"))
+}
+
+pub(super) fn reload(args: &Args) -> Result<(), Failure> {
+    let data_dir = places::data_dir(args)?;
+    let status = send_new(&data_dir, Order::Reload)?.ok_or_else(|| not_running(&data_dir))?;
+    let Some(Outcome::Reloaded(reloaded)) = status.outcome else { return Err(not_running(&data_dir)) };
+    let refused = |why: String| Failure::usage(printable(&why)).hint("the worker keeps its prices and hours");
+    let need_restart = reloaded.map_err(refused)?;
+    status.warnings.iter().for_each(|warning| output::say(&format!("warning: {}", printable(warning))));
+    if !need_restart.is_empty() {
+        output::say(&format!("warning: these keys change only at a restart: {}", printable(&need_restart.join(", "))));
+    }
+    output::line(&printable(&format!("reloaded. Prices: {}. Hours: {}", status.prices, status.hours)))
+}
+
+pub(super) fn clear_cache(args: &Args) -> Result<(), Failure> {
+    let data_dir = worker_directory(args)?;
+    if let Some(status) = send_new(&data_dir, Order::ClearCache)? {
+        let usage = status.disk.ok_or_else(|| Failure::new(Kind::Failed, "the worker has not reached its cluster yet"));
+        return output::line(&format!(
+            "cleared; {}",
+            super::status::disk(&usage.map_err(|it| it.hint("stop it, and try again"))?)
+        ));
+    }
+    let cleared = tokio::runtime::Runtime::new()?.block_on(ciro_worker::clear_caches(&data_dir));
+    cleared.map_err(|error| Failure::because("clear the caches", &error))?;
+    output::line("cleared the cached files; outputs and images go only while the worker runs")
+}
+
+/// A worker of an earlier version closes the connection at an order that it does not know.
+fn send_new(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
+    match send(data_dir, order)? {
+        None if control::is_running(data_dir) => {
+            Err(Failure::new(Kind::Failed, "the running worker is too old for this command").hint("restart it"))
+        }
+        answer => Ok(answer),
+    }
 }
 
 pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {

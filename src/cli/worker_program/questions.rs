@@ -22,12 +22,14 @@ impl Draft {
         }
     }
 
+    /// Unlike the worker, this refuses more than the machine has.
     pub fn check(&self) -> Result<Settings, String> {
         let layered = Layered::merge(String::new(), self.0.clone(), [], vec![]);
-        layered.and_then(|layered| Settings::check(&layered)).map_err(|error| match error {
+        let settings = layered.and_then(|layered| Settings::check(&layered)).map_err(|error| match error {
             Error::Key { detail, .. } => detail,
             other => other.to_string(),
-        })
+        })?;
+        settings.shortfalls.first().cloned().map_or(Ok(settings), Err)
     }
 }
 
@@ -65,6 +67,12 @@ impl Interview {
             }
         }
     }
+}
+
+/// Only a person at a terminal is asked.
+pub(super) fn confirms(question: &str) -> bool {
+    let is_yes = |answer: String| answer.trim().to_lowercase().starts_with('y');
+    !std::io::stdin().is_terminal() || prompt(question, "no").ok().flatten().is_some_and(is_yes)
 }
 
 /// Returns `None` for an empty answer, and at the end of a pipe.

@@ -14,37 +14,61 @@ use ciro_worker::{Settings, survey};
 use tokio::runtime::Runtime;
 use toml::{Table, Value, toml};
 
-use super::questions::{Draft, Flag, Interview};
-use super::{places, service, status};
+use super::questions::{self, Draft, Flag, Interview};
+use super::{package_service, places, service, status};
 use crate::error::{Failure, Kind, printable};
 use crate::output::{self, say};
 use crate::submit::mebibytes;
 
+const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 const DEFAULT_IMAGES: &str = "docker.io/library/";
 
 pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
-    let config = std::path::absolute(args.config.clone().map_or_else(places::own_config, Ok)?)?;
-    if config.exists() && !flags.overwrite {
-        return Err(Failure::usage(format!("{} exists", config.display())).hint("edit it, or set --overwrite"));
-    }
+    let (config, data_dir) = places(args, flags)?;
     let mut draft = Draft(toml! {
         limits = { low_priority = true, enforce_share = true }
         price = { charge_time_used = true }
         jobs = { wasm = { builtin = "wasm" } }
     });
-    draft.set("worker", "data_dir", data_dir(args, &config)?.display().to_string());
+    draft.set("worker", "data_dir", data_dir.display().to_string());
     let mut interview = Interview { draft, takes_defaults: flags.yes };
     let runtime = Runtime::new()?;
     let cluster = ask_cluster(&mut interview, &[&args.coordinator[..], &flags.coordinator].concat(), &runtime)?;
     ask_owner(&mut interview, flags, &cluster.market)?;
     let gpus = ask_share(&mut interview, flags)?;
     ask_prices(&mut interview, flags, &cluster.market, gpus > 0)?;
-    ask_job_types(&mut interview, flags, &runtime)?;
-    write(&interview.draft, &config)?;
+    let engine = ask_job_types(&mut interview, flags, &runtime)?;
+    ask_disk(&mut interview, flags, &data_dir)?;
+    let settings = interview.draft.check().map_err(Failure::usage)?;
     if cluster.needs_invitation {
         say("The cluster is closed. Ask its operator for an invitation, and start the worker once with --invitation.");
+        flags.service.then(|| say("For the service, set CIRO_WORKER_INVITATION in /etc/ciro-coordinator/worker.env."));
     }
-    Ok(())
+    let text =
+        format!("# `ciro-worker generate-config FILE` explains these keys and all others.\n\n{}", interview.draft.0);
+    if flags.service {
+        summary(&settings, &config)?;
+        return package_service::start(&text, engine);
+    }
+    let unit = write(text, &config, engine)?;
+    let warnings =
+        settings.all_warnings().into_iter().chain(settings.price_list.unit_warning(cluster.market.currency.as_ref()));
+    warnings.for_each(|warning| say(&format!("warning: {warning}")));
+    summary(&settings, &config)?;
+    output::line(&service::instructions(&config, &unit, engine))
+}
+
+/// The configuration and the data directory.
+fn places(args: &Args, flags: &Setup) -> Result<(PathBuf, PathBuf), Failure> {
+    let config = match flags.service {
+        true => package_service::check(args)?,
+        false => std::path::absolute(args.config.clone().map_or_else(places::own_config, Ok)?)?,
+    };
+    if config.exists() && !flags.overwrite && (!flags.service || package_service::has_run()) {
+        return Err(Failure::usage(format!("{} exists", config.display())).hint("edit it, or set --overwrite"));
+    }
+    let data_dir = if flags.service { places::PACKAGE_DATA_DIR.into() } else { data_dir(args, &config)? };
+    Ok((config, data_dir))
 }
 
 /// A configuration that is replaced keeps its directory, because the key in it has the reputation and the earnings.
@@ -83,7 +107,11 @@ fn ask_owner(interview: &mut Interview, flags: &Setup, market: &Market) -> Resul
     let flag = ("--payout-address", &flags.payout_address);
     let has_address = interview.ask("Your account on Starknet, 0x…", flag, "", |draft, answer| {
         draft.set("worker", "payout_address", answer);
-        match draft.check()?.capabilities.payout_address {
+        let settings = draft.check()?;
+        if settings.doubt_about_address().is_some() && flags.payout_address.is_none() && !questions::confirms(DOUBT) {
+            return Err("copy the whole address from your wallet".to_owned());
+        }
+        match settings.capabilities.payout_address {
             None if !answer.is_empty() => {
                 Err("this is too short for Starknet. Is it an address on Ethereum?".to_owned())
             }
@@ -210,11 +238,24 @@ fn ask_price(
     })
 }
 
-fn ask_job_types(interview: &mut Interview, flags: &Setup, runtime: &Runtime) -> Result<(), Failure> {
+/// The last question, so that scripts which pipe the other answers get its default.
+fn ask_disk(interview: &mut Interview, flags: &Setup, data_dir: &Path) -> Result<(), Failure> {
+    let free = data_dir.ancestors().find_map(|path| ciro_blobs::disk::space(path).ok()).map_or(0, |it| it.free_bytes);
+    let usual = format!("{} MiB", (free >> 21).max(1));
+    interview.ask("Disk space to offer", ("--disk", &flags.disk), &usual, |draft, answer| {
+        let size = i64::try_from(mebibytes(answer)?).ok().filter(|size| *size > 0);
+        draft.set("limits", "disk_mb", size.ok_or("expected a size, such as 50g")?);
+        Ok(())
+    })
+}
+
+/// Returns the engine, if the worker runs images.
+fn ask_job_types(interview: &mut Interview, flags: &Setup, runtime: &Runtime) -> Result<Option<&'static str>, Failure> {
     let example: Table = EXAMPLE.parse().unwrap_or_default();
     let mut known = example.get("jobs").and_then(Value::as_table).cloned().unwrap_or_default();
     known.insert("wasm".to_owned(), toml! { builtin = "wasm" }.into());
-    if let Some(engine) = working_engine(&interview.draft, runtime) {
+    let engine = working_engine(&interview.draft, flags, runtime);
+    if let Some(engine) = engine {
         interview.draft.set("containers", "engine", vec![engine]);
         known.insert("container".to_owned(), container_type(DEFAULT_IMAGES));
     }
@@ -228,22 +269,36 @@ fn ask_job_types(interview: &mut Interview, flags: &Setup, runtime: &Runtime) ->
         Ok(list(answer).contains(&"container"))
     })?;
     if !runs_images {
-        return flags.images.as_ref().map_or(Ok(()), |_| Err(Failure::usage("--images needs the job type container")));
+        return flags
+            .images
+            .as_ref()
+            .map_or(Ok(None), |_| Err(Failure::usage("--images needs the job type container")));
     }
     interview.ask("Images to allow", ("--images", &flags.images), DEFAULT_IMAGES, |draft, answer| {
         draft.set("jobs", "container", container_type(answer));
-        Ok(())
+        Ok(engine)
     })
 }
 
-fn working_engine(draft: &Draft, runtime: &Runtime) -> Option<&'static str> {
-    for engine in ["podman", "docker"] {
+/// An engine that cannot be tried as the worker will use it counts if it is installed. The started worker tries it.
+fn working_engine(draft: &Draft, flags: &Setup, runtime: &Runtime) -> Option<&'static str> {
+    for engine in ["podman", "docker"].into_iter().filter(|it| flags.engine.as_deref().is_none_or(|own| own == *it)) {
         let mut draft = draft.clone();
         draft.set("containers", "engine", vec![engine]);
         draft.set("jobs", "container", container_type(DEFAULT_IMAGES));
         let settings = draft
             .check()
             .map_err(|why| if why.contains("was not found") { "it is not installed".to_owned() } else { why });
+        if settings.is_ok() && flags.service {
+            say(&format!("The container engine {engine} is installed."));
+            return Some(engine);
+        } else if settings.is_ok() && engine == "podman" && service::lacks_session() {
+            say(
+                "podman is installed, but this account has no user session, so it cannot be tried now. The commands at \
+                 the end start a session, and `ciro-worker status` then shows whether images run.",
+            );
+            return Some(engine);
+        }
         match settings.and_then(|settings| runtime.block_on(survey::engine(&settings))) {
             Ok(no_gpus) => {
                 say(&format!("The container engine {engine} answers, and can limit jobs."));
@@ -256,20 +311,24 @@ fn working_engine(draft: &Draft, runtime: &Runtime) -> Option<&'static str> {
     None
 }
 
-fn write(draft: &Draft, config: &Path) -> Result<(), Failure> {
-    let settings = draft.check().map_err(Failure::usage)?;
+/// Returns the path of the unit.
+fn write(text: String, config: &Path, engine: Option<&str>) -> Result<PathBuf, Failure> {
     let name =
         config.file_stem().unwrap_or_default().to_string_lossy().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     let unit = config.with_file_name(format!("ciro-{name}.service"));
-    let text = format!("# `ciro-worker generate-config FILE` explains these keys and all others.\n\n{}", draft.0);
-    for (path, text) in [(unit.as_path(), service::unit(&std::env::current_exe()?, config)), (config, text)] {
-        let written = files::make_directory(files::parent(path)).and_then(|()| files::replace(path, text.as_bytes()));
+    let order = if engine == Some("podman") && service::has_systemd() { service::podman_order(&unit)? } else { vec![] };
+    let own = [(unit.clone(), service::unit(&std::env::current_exe()?, config)), (config.to_owned(), text)];
+    for (path, text) in order.into_iter().chain(own) {
+        let written = files::make_directory(files::parent(&path)).and_then(|()| files::replace(&path, text.as_bytes()));
         written.map_err(|error| Failure::new(Kind::Failed, format!("write {}: {error}", path.display())))?;
     }
-    settings.all_warnings().iter().for_each(|warning| say(&format!("warning: {warning}")));
-    output::line(&format!("\nWrote {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
-    output::line(&format!("The worker keeps its key in {}.", settings.data_dir.display()))?;
-    output::line(&service::instructions(config, &unit))
+    Ok(unit)
+}
+
+fn summary(settings: &Settings, config: &Path) -> Result<(), Failure> {
+    output::line(&format!("\nThe configuration is {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
+    output::line(&format!("Hours: {}.", settings.owner.hours.describe()))?;
+    output::line(&format!("The worker keeps its key in {}.", settings.data_dir.display()))
 }
 
 fn container_type(images: &str) -> Value {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ciro_worker::status::{Earnings, JobCounts, Market, NextPayout, Status};
+use ciro_worker::status::{DiskUsage, Earnings, JobCounts, Market, NextPayout, Status};
+
+use indicatif::HumanBytes;
 
 use crate::error::printable;
 use crate::output::duration;
@@ -23,6 +25,8 @@ pub(super) fn rows(status: &Status) -> Vec<Vec<String>> {
         ("Rejected", rejected(status).into_iter().collect()),
         ("Paid to", status.payout_address.iter().map(ToString::to_string).collect()),
         ("Your prices", vec![status.prices.clone()]),
+        ("Your hours", Some(status.hours.clone()).filter(|hours| !hours.is_empty()).into_iter().collect()),
+        ("Disk", status.disk.iter().map(disk).collect()),
         ("Going prices", going_prices(&status.market)),
         ("Jobs", counts(&status.jobs)),
         ("Warnings", status.warnings.clone()),
@@ -44,6 +48,20 @@ pub(super) fn going_prices(market: &Market) -> Vec<String> {
     let hourly = hourly.into_iter().filter(|(price, _)| price.0 > 0).map(|(price, unit)| (price, unit.to_owned()));
     let by_type = market.going_prices.iter().take(ITEMS_MAX).map(|(kind, price)| (*price, format!("{kind} job")));
     hourly.chain(by_type).map(|(price, unit)| format!("{} per {unit}", market.show(price))).collect()
+}
+
+pub(super) fn disk(usage: &DiskUsage) -> String {
+    let parts = [
+        (usage.cache_bytes, "cache"),
+        (usage.jobs_bytes, "running jobs"),
+        (usage.outputs_bytes, "outputs"),
+        (usage.images_bytes, "images"),
+    ];
+    let parts =
+        parts.iter().filter(|(bytes, _)| *bytes > 0).map(|(bytes, what)| format!(", {} {what}", HumanBytes(*bytes)));
+    let limit = usage.limit_bytes.map(|limit| format!(" of {}", HumanBytes(limit))).unwrap_or_default();
+    let (total, room) = (HumanBytes(usage.total()), HumanBytes(usage.for_jobs_bytes));
+    format!("{total}{limit} used{}; {room} for the files of jobs", parts.collect::<String>())
 }
 
 fn state(status: &Status) -> String {

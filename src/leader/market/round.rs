@@ -209,7 +209,7 @@ impl Round {
         let (mut room_again, mut announced) = (room / 2, Vec::with_capacity(self.jobs.len()));
         for (job, JobDetails { module, payment }) in std::mem::take(&mut self.jobs).into_iter().zip(details) {
             let module = module.map(|digest| bytes::Bytes::copy_from_slice(&digest.0)).unwrap_or_default();
-            let open = proto::OpenJob { module, payment: Some(payment), ..open_job(&job, self.at) };
+            let open = proto::OpenJob { module, payment: Some(payment), ..wire::open_job(&job, self.at) };
             let size = prost::Message::encoded_len(&open) + FIELD_BYTES;
             let again = if unwanted(job.id) { size } else { 0 };
             if size <= room && again <= room_again {
@@ -272,37 +272,6 @@ pub(crate) struct JobDetails {
     /// The module that the payload names but does not contain.
     module: Option<Digest>,
     payment: proto::Payment,
-}
-
-/// A job as announced at `now`: the price that it offers may rise while it waits.
-pub(crate) fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
-    let attached = job.spec.attachments().iter().chain(job.spec.shared()).map(|attachment| attachment.file);
-    let outputs = job.spec.output_attachments().map(|(_, output)| output.file);
-    proto::OpenJob {
-        id: bytes::Bytes::copy_from_slice(&job.id.0),
-        r#type: job.spec.kind.clone(),
-        attempt: job.attempt + 1,
-        max_price: job.ceiling(now).map(wire::price_to_bytes).unwrap_or_default(),
-        any_price: job.spec.max_price.is_none(),
-        requirements: Some(wire::requirements_to_proto(&job.spec.requirements)),
-        input_size: job.spec.input.size,
-        timeout_secs: job.spec.timeout_secs,
-        priority: u32::from(job.spec.priority),
-        client: job.spec.client_address.as_deref().unwrap_or_default().to_owned(),
-        input_scheme: job.spec.input.scheme().unwrap_or_default().to_owned(),
-        module: bytes::Bytes::new(),
-        payment: None,
-        attachments_size: attached
-            .chain(outputs)
-            .chain(job.spec.claimed().map(|claimed| claimed.file))
-            .map(|file| file.size)
-            .sum(),
-        resources: wire::resources_to_proto(&job.spec),
-        image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
-        model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
-        save_every_secs: job.spec.save_every_secs().unwrap_or(0),
-        checkpoint_size: job.spec.start_checkpoint().map_or(0, |file| file.size),
-    }
 }
 
 /// Reason for ignoring an answer to a round that this leader never announced. Honest workers never send one.

@@ -233,11 +233,12 @@ impl World {
 
     fn bid(&mut self, worker: usize, message: &proto::Announcement) -> Option<proto::Bids> {
         let turn = self.between(0, 1_000);
-        let hand = &self.crew[worker];
+        let (hand, disk) = (&self.crew[worker], ciro_worker::disk_room::DiskRoom::UNLIMITED);
         let offer = WorkerCapacity {
             secs_left: None,
             hands_back: false,
             checkpoint_max: u64::MAX,
+            disk: &disk,
             unpaid_clients: &[],
             unavailable: &[],
             capabilities: &hand.capabilities,
@@ -296,6 +297,7 @@ impl World {
         let now = self.instant();
         Some(match body {
             Body::Assign(assign) => assign.assignments.iter().map(|one| accepted(self.take(worker, one))).collect(),
+            Body::Appraise(_) => vec![],
             Body::Renew(renew) => {
                 let running_attempts = &mut self.crew[worker].running_attempts;
                 let mut extend = |one: &proto::Renewal| {

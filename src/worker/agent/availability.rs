@@ -26,6 +26,9 @@ const ASKED_PAUSE_MAX_SECS: u32 = 60;
 impl Agent {
     /// Pauses the jobs that would fail in the same way. One model's failures do not pause the others.
     pub(super) fn on_failure(&mut self, key: Key, kind: String, model: Option<&str>, failure: &Failure) {
+        if failure.code == crate::attempt::NO_ROOM {
+            return self.note_lack_of_room(key.0);
+        }
         let of_model = model.map(UnavailableType::kind_of_model);
         let refusal = model.and_then(|_| Refusal::parse(&failure.detail));
         if let Some(secs) = refusal.as_ref().and_then(|refusal| refusal.retry_after_secs) {

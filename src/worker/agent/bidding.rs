@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_base::wire::proto::mesh::v1::{Announcement, Bids, OpenJob};
+use ciro_base::wire::proto::mesh::v1::{Announcement, Appraisal, Bids, OpenJob};
 use ciro_base::{clock, wire};
 use ciro_domain::{PeerId, Price, waiting_slots};
 use ciro_mesh::{Audience, Handle, Topic};
@@ -17,6 +17,7 @@ use crate::skip::Skip;
 
 impl Agent {
     pub(super) fn bid(&mut self, leader: PeerId, announcement: Announcement) {
+        self.follow_reload();
         self.follow_currency();
         let (bids, prices) = self.bids_for(leader, &announcement);
         let monitor = Arc::clone(&self.parts.monitor);
@@ -41,21 +42,62 @@ impl Agent {
 
     /// Converts the prices that are written in tokens, when a coordinator has named the cluster's token.
     pub(super) fn follow_currency(&mut self) {
-        if !self.currency.has_changed().unwrap_or_default() {
-            return;
+        if self.currency.has_changed().unwrap_or_default() && self.settings.price_list.needs_currency() {
+            self.declare_prices();
         }
+    }
+
+    /// Takes the prices and hours of a configuration that the owner has reloaded.
+    pub(super) fn follow_reload(&mut self) {
+        let Some(new) = self.parts.monitor.reloaded.lock().take() else { return };
+        self.settings.take_prices_and_hours(new);
+        self.pool.sells_gpus = self.settings.price_list.sells_gpus();
+        self.declare_prices();
+    }
+
+    fn declare_prices(&mut self) {
         let currency = self.currency.borrow_and_update().clone();
-        if self.settings.price_list.needs_currency() {
-            self.settings.set_prices(currency.as_ref());
-            self.parts.monitor.gate.lock().has_prices = self.settings.price_list.problem(currency.as_ref()).is_none();
-            self.declare_models();
-            self.parts.register.send_replace(register(&self.settings));
-            self.changed();
-        }
+        self.settings.set_prices(currency.as_ref());
+        self.parts.monitor.gate.lock().has_prices = self.settings.price_list.problem(currency.as_ref()).is_none();
+        self.declare_models();
+        self.parts.register.send_replace(register(&self.settings));
+        self.changed();
     }
 
     /// The answer to an announcement, if the leader waits for one, and this worker's price for each job.
     fn bids_for(&self, leader: PeerId, announcement: &Announcement) -> (Option<Bids>, Vec<Result<Price, Skip>>) {
+        self.with_capacity(leader, |capacity| {
+            // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.
+            let has_offered = self.last_offer.may_be_known(clock::instant());
+            let room = self.parts.running_attempts.free_slots_for_leader() + u32::from(has_offered);
+            let as_known = WorkerCapacity { room, terms: &self.settings.terms, ..*capacity };
+            let is_due = bidder::is_due(announcement, self.parts.mesh.id(), &as_known);
+            let prices: Vec<_> = announcement.jobs.iter().map(|job| self.price_of(job, capacity)).collect();
+            let mut bids = is_due.then(|| bidder::answer(announcement, capacity));
+            bids.iter_mut().for_each(|bids| bids.bids.retain(|bid| !self.lacked_room_for(&bid.job)));
+            (bids, prices)
+        })
+    }
+
+    /// Why this worker would not bid for a job now.
+    pub(super) fn appraisal(&self, asker: PeerId, job: &OpenJob) -> Appraisal {
+        let offer = wire::price_from_bytes(&job.max_price).filter(|_| !job.any_price);
+        let skip = match self.with_capacity(asker, |capacity| self.price_of(job, capacity)) {
+            Ok(price) if offer.is_some_and(|offer| price > offer) => Some(Skip::TooExpensive),
+            price => price.err().filter(|skip| *skip != Skip::Busy),
+        };
+        skip.map(|skip| Appraisal { code: skip.code().to_owned(), text: skip.text().to_owned() }).unwrap_or_default()
+    }
+
+    fn price_of(&self, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<Price, Skip> {
+        let price = bidder::appraise(job, capacity);
+        if let (Err(Skip::Disk), Some(need)) = (price, &job.disk) {
+            self.parts.disk.want(self.disk_room.shortfall(need));
+        }
+        price.and_then(|price| if self.lacked_room_for(&job.id) { Err(Skip::Disk) } else { Ok(price) })
+    }
+
+    fn with_capacity<T>(&self, leader: PeerId, decide: impl FnOnce(&WorkerCapacity<'_>) -> T) -> T {
         let (terms, now) = (self.available_terms(), clock::instant());
         let short_ms = waiting_slots::short_ms(self.parts.mesh.rtt_us(leader));
         let is_short = |kind: &&str| self.run_times.is_short(kind, Duration::from_millis(short_ms.into()));
@@ -81,16 +123,12 @@ impl Agent {
             secs_left: secs_left.filter(|_| !owner.run_past_hours),
             hands_back: owner.hands_back_after_hours,
             checkpoint_max: self.settings.transfers.store_bytes,
+            disk: &self.disk_room,
             unpaid_clients: &owner.unpaid_limit.map(|limit| self.unpaid.refused(limit, now)).unwrap_or_default(),
             unavailable: &self.unavailable_within_types(),
             turn: rand::random(),
         };
-        // The leader does not know that this worker pauses, stops or still ends attempts, so it waits for an answer.
-        let room = self.parts.running_attempts.free_slots_for_leader() + u32::from(self.last_offer.may_be_known(now));
-        let as_known = WorkerCapacity { room, terms: &self.settings.terms, ..capacity };
-        let is_due = bidder::is_due(announcement, self.parts.mesh.id(), &as_known);
-        let prices = announcement.jobs.iter().map(|job| bidder::appraise(job, &capacity)).collect();
-        (is_due.then(|| bidder::answer(announcement, &capacity)), prices)
+        decide(&capacity)
     }
 }
 

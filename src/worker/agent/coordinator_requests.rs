@@ -26,9 +26,10 @@ const UNKNOWN_WORKER: &str = "unknown_worker";
 /// Longest URI of an input, in bytes.
 const URI_MAX: usize = 4 * 1024;
 
-/// Handles a request and returns a reply for each item. `None` if the request is malformed.
-pub(super) fn handle(agent: &mut Agent, order: CoordinatorRequest) -> Option<Vec<ItemReply>> {
+/// Handles a request and returns the encoded reply. `None` if the request is malformed.
+pub(super) fn handle(agent: &mut Agent, peer: ciro_domain::PeerId, order: CoordinatorRequest) -> Option<bytes::Bytes> {
     let items: Vec<Result<(), &'static str>> = match order.body? {
+        Body::Appraise(job) => return Some(wire::encode(&agent.appraisal(peer, &job))),
         Body::Assign(assign) => {
             bounded(assign.assignments.len())?;
             assign.assignments.into_iter().map(|assignment| take(agent, assignment)).collect()
@@ -43,7 +44,7 @@ pub(super) fn handle(agent: &mut Agent, order: CoordinatorRequest) -> Option<Vec
         }
     };
     agent.changed();
-    Some(items.into_iter().map(item).collect())
+    Some(wire::encode(&wire::proto::mesh::v1::CoordinatorReply { items: items.into_iter().map(item).collect() }))
 }
 
 fn bounded(items: usize) -> Option<()> {
@@ -63,7 +64,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let (resources, needs_gpu) = (assignment.resources.clone(), assignment.needs_gpu);
     let wait = Duration::from_millis(assignment.wait_ms.into());
     let price = wire::price_from_bytes(&assignment.price).unwrap_or_default();
-    let payment = assignment.payment.clone().unwrap_or_default();
+    let (payment, disk) = (assignment.payment.clone().unwrap_or_default(), assignment.disk.clone());
     let mut work = parse(assignment).ok_or("malformed")?;
     work.extras.share = agent.parts.monitor.share.clone();
     let key @ (job, attempt) = work.key;
@@ -87,6 +88,8 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if agent.takes_none() || agent.is_type_paused(&work.kind) {
         return Err("no_room");
     }
+    // Two jobs of one round may each have fitted alone.
+    agent.disk_room.check(disk.as_ref()).map_err(|_| wire::NOT_READY)?;
     work.extras.grant =
         agent.pool.reserve(key, Wanted { resources: resources.as_ref(), needs_gpu }).ok_or("no_room")?;
     let waiting_slots = if wait.is_zero() { 0 } else { agent.settings.capabilities.waiting_slots() };
@@ -106,8 +109,10 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
                 let price = ciro_domain::currency::show(price, agent.currency.borrow().as_ref());
                 info!(%job, attempt, kind = work.kind, price, settled = payment.settled, metered = payment.metered, "assigned");
             }
-            let saves = work.extras.save_every.is_some();
-            let running = Running { kind: work.kind.clone(), price, payment, saves, since: now };
+            agent.disk_room.hold(key, disk);
+            agent.follow_disk();
+            let (saves, cards) = (work.extras.save_every.is_some(), work.extras.grant.cards.clone());
+            let running = Running { kind: work.kind.clone(), price, payment, saves, cards, since: now };
             agent.parts.monitor.activity.lock().note_win(key, running);
             let attempt_runner = agent.parts.attempt_runner.clone();
             let claim = attempt_runner.slots.claim(must_wait.then_some(wait), short_for.unwrap_or_default());

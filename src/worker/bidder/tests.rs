@@ -13,6 +13,7 @@ struct Shop {
     terms: BTreeMap<String, JobTypeTerms>,
     expected_ms: BTreeMap<String, u32>,
     pool: ResourcePool,
+    disk: DiskRoom,
 }
 
 fn shop() -> Shop {
@@ -28,6 +29,7 @@ fn shop() -> Shop {
         JobTypeTerms { price: Price(10), max_input_bytes: 1_000, max_run_secs: 3_600, ..JobTypeTerms::default() };
     Shop {
         pool: ResourcePool::new(&capabilities, &Default::default()),
+        disk: DiskRoom::UNLIMITED,
         capabilities,
         terms: BTreeMap::from([("sha256".to_owned(), terms)]),
         expected_ms: BTreeMap::from([("sha256".to_owned(), 7)]),
@@ -40,6 +42,7 @@ impl Shop {
             secs_left: None,
             hands_back: false,
             checkpoint_max: u64::MAX,
+            disk: &self.disk,
             unpaid_clients: &[],
             unavailable: &[],
             capabilities: &self.capabilities,
@@ -290,5 +293,5 @@ fn a_worker_that_hands_jobs_back_needs_the_time_for_one_interval_and_the_room_fo
     let skips = [(30, 9), (31, 0), (0, 0), (30, 10)].map(|(save_every_secs, checkpoint_size)| {
         appraise(&OpenJob { timeout_secs: 60, save_every_secs, checkpoint_size, ..job(1) }, &capacity).err()
     });
-    assert_eq!(skips, [None, Some(Skip::PastHours), Some(Skip::PastHours), Some(Skip::Input)]);
+    assert_eq!(skips, [None, Some(Skip::PastHours), Some(Skip::PastHours), Some(Skip::Checkpoints)]);
 }

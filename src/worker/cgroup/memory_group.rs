@@ -1,4 +1,4 @@
-//! A control group below the worker's own that limits the memory of all its commands together.
+//! A control group below the worker's own that limits the memory and the processes of all its commands together.
 
 use std::fmt::Display;
 use std::fs;
@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use ciro_domain::Digest;
 
-use super::{MOUNTED, V1, V2, field, group_of, own, processes};
+use super::{MOUNTED, V1, V2, field, group_of, number, own, processes};
+
+const OWN_THREADS_MIN: u64 = 32;
 
 /// The group is removed when this is dropped. After a crash, the next start uses it again.
 #[derive(Debug)]
@@ -33,6 +35,11 @@ impl MemoryGroup {
         write(&group.path.join(names.limit), limit_bytes)?;
         // Otherwise commands would fill the owner's swap space. A kernel without swap has no such file.
         let _ = write(&group.path.join(if is_v2 { "memory.swap.max" } else { "memory.swappiness" }), 0);
+        if let Some(most) = processes_max(&parent).filter(|_| is_v2) {
+            // Without the controller, commands share the worker's limit.
+            let _ = write(&parent.join("cgroup.subtree_control"), "+pids")
+                .and_then(|()| write(&group.path.join("pids.max"), most));
+        }
         Ok(group)
     }
 
@@ -50,6 +57,12 @@ impl Drop for MemoryGroup {
         // The kernel refuses while a process is in the group.
         let _ = fs::remove_dir(&self.path);
     }
+}
+
+/// The processes and threads that commands may have, so that the worker can still start its own.
+fn processes_max(own: &Path) -> Option<u64> {
+    let most = own.ancestors().filter_map(|group| number(&group.join("pids.max"))).min()?;
+    Some(most - (most / 4).max(OWN_THREADS_MIN).min(most * 3 / 4))
 }
 
 /// In version 2, a group can limit its children only if it has no process itself. So the worker moves into a child.

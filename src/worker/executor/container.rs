@@ -43,8 +43,10 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStderr};
 use tokio::sync::oneshot;
 
+pub use self::engine::{FIRST_PROBE, session_directory};
 use self::options::Creation;
 use self::usage::Usage;
+pub(crate) use self::usage::tree_bytes;
 use super::extras::result_limit;
 use super::output::{Sink, Taken};
 use super::pausable::Pausable as _;
@@ -308,7 +310,7 @@ impl Run<'_> {
     }
 
     fn start(&self) -> io::Result<Attached> {
-        let mut command = self.job_type.engine.command(["start", "--attach", "--interactive", &self.name]);
+        let mut command = self.job_type.engine.start_command(&self.name, &self.ready.info);
         // The monitor of podman leaves a file `oom` in this directory.
         command.current_dir(self.place.scratch(""));
         command.stdin(match process::fetched(self.work) {

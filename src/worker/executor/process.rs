@@ -174,7 +174,10 @@ pub(super) async fn run(
         AttemptResult::Failed(failure)
             if failure.exit_code == KILLED && work.extras.share.killed_for_memory() > killed =>
         {
-            AttemptResult::Failed(Failure { code: "out_of_memory", ..failure })
+            let limit =
+                work.extras.share.memory_mb.map(|mb| format!("the commands on this worker have {mb} MiB of memory\n"));
+            let detail = format!("{}{}", limit.unwrap_or_default(), failure.detail);
+            AttemptResult::Failed(Failure { code: "out_of_memory", detail, ..failure })
         }
         ended => ended,
     }

@@ -65,7 +65,9 @@ impl Workspace {
     pub(super) async fn enter(&self, (job, attempt): Key) -> io::Result<AttemptDir> {
         let directory = self.root.join(format!("{job}-{attempt}"));
         let note = directory.with_extension(orphans::EXTENSION);
-        tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await?;
+        let created = tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await;
+        // An owner may have removed the workspace to free its space.
+        created.or_else(|error| if self.root.exists() { Err(error) } else { files::make_directory(&directory) })?;
         Ok(AttemptDir { directory, note, stop: Arc::default(), writers: Arc::default() })
     }
 }

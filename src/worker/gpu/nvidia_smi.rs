@@ -21,6 +21,9 @@ const WSL_TOOL: &str = "/usr/lib/wsl/lib/nvidia-smi";
 const DETECT_LIMIT: Duration = Duration::from_secs(30);
 const LOAD_LIMIT: Duration = Duration::from_secs(2);
 
+/// The load from which a card is in use. A desktop alone stays below it.
+const BUSY_PERCENT: u32 = 30;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Largest output of the tool in bytes, and most cards in it.
@@ -53,10 +56,27 @@ pub fn load_permille() -> Option<u32> {
     parse_load(&ask(tool(), "utilization.gpu", LOAD_LIMIT).ok()?)
 }
 
-/// The tool's output; empty if it is not installed.
+/// The ids of the cards on which a program computes, or that are busy, as with a game.
+pub fn in_use() -> Vec<String> {
+    let programs = query(tool(), "--query-compute-apps=gpu_uuid", DETECT_LIMIT).unwrap_or_default();
+    parse_in_use(&programs, &ask(tool(), "uuid,utilization.gpu", DETECT_LIMIT).unwrap_or_default())
+}
+
+fn parse_in_use(programs: &str, loads: &str) -> Vec<String> {
+    let cards = loads.lines().filter_map(|line| line.split_once(',')).take(CARDS_MAX);
+    let is_busy = |percent: &str| percent.trim().parse().is_ok_and(|percent: u32| percent >= BUSY_PERCENT);
+    let used = cards.filter(|(id, percent)| is_busy(percent) || programs.lines().any(|line| line.trim() == *id));
+    used.map(|(id, _)| id.to_owned()).collect()
+}
+
 fn ask(tool: &str, fields: &str, limit: Duration) -> Result<String, String> {
+    query(tool, &format!("--query-gpu={fields}"), limit)
+}
+
+/// The tool's output; empty if it is not installed.
+fn query(tool: &str, query: &str, limit: Duration) -> Result<String, String> {
     let mut command = Command::new(tool);
-    command.args([&format!("--query-gpu={fields}"), "--format=csv,noheader,nounits"]).process_group(0);
+    command.args([query, "--format=csv,noheader,nounits"]).process_group(0);
     let mut child = match command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
         spawned => spawned.map_err(|error| error.to_string())?,
@@ -132,6 +152,12 @@ mod tests {
     fn the_load_is_the_average_of_all_cards_that_report_one() {
         let answers = ["37\n", "100\n25\n[N/A]\n", "[Not Supported]\n", ""];
         assert_eq!(answers.map(parse_load), [Some(370), Some(625), None, None]);
+    }
+
+    #[test]
+    fn a_card_is_in_use_if_it_is_busy_or_has_a_program() {
+        let loads = "GPU-aa, 0\nGPU-bb, 99\nGPU-cc, 4\nGPU-dd, [N/A]\n";
+        assert_eq!(parse_in_use("GPU-aa\n", loads), ["GPU-aa", "GPU-bb"]);
     }
 
     #[test]

@@ -49,7 +49,8 @@ pub(super) fn of_types(activity: &Activity, now: Instant) -> Vec<Cause> {
     let details = activity.unavailable.iter().map(|it| format!("the type {} is {}", it.kind, it.describe()));
     let pauses = activity.pauses.values().filter(|(_, until)| *until > now);
     let paused = pauses.map(|(pause, until)| of_pause(pause, until.saturating_duration_since(now)));
-    details.map(|detail| Cause::new("type_unavailable", detail)).chain(paused).collect()
+    let gpus = activity.gpu_problems.iter().map(|problem| Cause::new("gpu_unavailable", problem));
+    details.map(|detail| Cause::new("type_unavailable", detail)).chain(gpus).chain(paused).collect()
 }
 
 fn of_pause(Pause { r#type: kind, failures, last_job, .. }: &Pause, left: Duration) -> Cause {
@@ -77,7 +78,9 @@ pub(super) fn of_market(
         .filter(|(skip, at)| !matches!(skip, Skip::Busy | Skip::Unavailable) && is_recent(**at));
     let mut types: BTreeMap<Skip, BTreeSet<&str>> = skips.map(|(skip, _)| (*skip, BTreeSet::new())).collect();
     for waiting in &standing.unsuitable {
-        types.entry(Skip::of_requirement(&waiting.requirement)).or_default().insert(&waiting.r#type);
+        let skip = Skip::of_requirement(&waiting.requirement);
+        let is_of_model = skip == Skip::Model && !waiting.model.is_empty();
+        types.entry(skip).or_default().insert(if is_of_model { &waiting.model } else { &waiting.r#type });
     }
     // Jobs that other workers take at once never wait, and this worker may not hear of them.
     if !market.going_prices.is_empty()

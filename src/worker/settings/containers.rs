@@ -40,7 +40,7 @@ pub(super) fn engine(layered: &Layered) -> Result<Option<SharedEngine>, config::
     });
     let pulled = Images::new(
         file.worker.data_dir.join("images.json"),
-        keys.image_cache_mb << 20,
+        file.limits.within_disk(keys.image_cache_mb << 20, 1),
         Duration::from_secs(keys.tag_check_secs),
     );
     Ok(Some((Arc::new(engine), Arc::new(pulled))))

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ciro_base::text_input::bare;
 use ciro_domain::checkpoints::GRACE_MAX_SECS;
 use ciro_domain::currency::Currency;
 use ciro_domain::extension::WorkerExtension;
@@ -19,6 +20,8 @@ pub struct OwnerSettings {
     pub run_past_hours: bool,
     pub hands_back_after_hours: bool,
     pub save_grace_max: Duration,
+    pub stop_max: Duration,
+    pub keeps_awake: bool,
     pub low_priority: bool,
     pub enforce_share: bool,
     pub unpaid_limit: Option<UnpaidLimit>,
@@ -28,12 +31,16 @@ pub(super) fn check(layered: &Layered) -> Result<OwnerSettings, config::Error> {
     let config::File { worker, limits, .. } = &layered.file;
     range(layered, "limits.max_unpaid_percent", limits.max_unpaid_percent.into(), 0..=100)?;
     range(layered, "worker.max_save_grace_secs", worker.max_save_grace_secs, 0..=GRACE_MAX_SECS.into())?;
+    range(layered, "worker.max_stop_secs", worker.max_stop_secs, 1..=86_400)?;
+    range(layered, "limits.disk_mb", limits.disk_mb, 0..=1 << 30)?;
     let allowance = Duration::from_secs(limits.unpaid_allowance_secs.into());
     Ok(OwnerSettings {
         hours: Hours::parse(&worker.hours).map_err(|problem| layered.refuse("worker.hours", problem))?,
         run_past_hours: worker.run_past_hours,
         hands_back_after_hours: worker.hand_back_after_hours,
         save_grace_max: Duration::from_secs(worker.max_save_grace_secs),
+        stop_max: Duration::from_secs(worker.max_stop_secs),
+        keeps_awake: worker.keep_awake,
         low_priority: limits.low_priority,
         enforce_share: limits.enforce_share,
         unpaid_limit: Some(UnpaidLimit { percent: limits.max_unpaid_percent, allowance }).filter(|it| it.percent < 100),
@@ -66,6 +73,20 @@ impl Settings {
     pub fn all_warnings(&self) -> Vec<String> {
         let unpaid = "this worker has no payout address, so it gets no paid jobs: set worker.payout_address";
         let unpaid = self.capabilities.payout_address.is_none().then(|| unpaid.to_owned());
-        self.warnings.iter().cloned().chain(self.price_list.warning()).chain(unpaid).collect()
+        let own = self.shortfalls.iter().chain(&self.warnings).chain(self.owner.hours.warnings()).cloned();
+        own.chain(self.price_list.warning()).chain(unpaid).chain(self.doubt_about_address()).collect()
+    }
+
+    /// Wallets show 64 digits, or 63 without a leading 0. Only one address in about a hundred has fewer.
+    pub fn doubt_about_address(&self) -> Option<String> {
+        let digits =
+            bare(&self.file.worker.payout_address).get(2..).filter(|_| self.capabilities.payout_address.is_some())?;
+        (digits.len() < 63 || (digits.len() == 63 && digits.starts_with('0'))).then(|| {
+            format!(
+                "worker.payout_address has {} digits, and wallets usually show 64: check that it is whole, since pay to \
+                 a wrong account is lost. With leading zeros up to 64 digits, this warning ends",
+                digits.len()
+            )
+        })
     }
 }

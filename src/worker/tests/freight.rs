@@ -100,3 +100,27 @@ async fn an_input_by_reference_is_fetched_before_the_job_runs() {
     assert_eq!(failure_code(&leader.hear_report(attempt(3, 1)).await).0, "input_mismatch");
     worker.stop().await;
 }
+
+/// Settings under which outputs over 1000 bytes stay with the worker.
+pub(super) fn transfers() -> TransferSettings {
+    let long = Duration::from_secs(3_600);
+    TransferSettings {
+        inputs: Policy {
+            schemes: vec![],
+            roots: vec![],
+            roots_named: vec![],
+            allow_private: false,
+            authorities: vec![],
+            max_bytes: 1 << 20,
+            connect: long,
+            idle: long,
+            total: long,
+        },
+        cache_bytes: 1 << 20,
+        stored_max_bytes: 1 << 20,
+        inline_bytes: 1_000,
+        store_bytes: 2 << 20,
+        keep: long,
+        job_logs: crate::job_logs::LogLimits { store_bytes: 1 << 20, keep: long },
+    }
+}

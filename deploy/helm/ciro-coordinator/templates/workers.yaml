@@ -16,8 +16,10 @@ spec:
         checksum/config: {{ sha256sum $worker.config | quote }}
     spec:
       {{- include "ciro.pod" (list . $worker) | nindent 6 }}
-      # Well above worker.shutdown_grace_secs.
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ $worker.terminationGracePeriodSeconds }}
+      {{- with $worker.runtimeClassName }}
+      runtimeClassName: {{ . }}
+      {{- end }}
       containers:
         - name: worker
           image: {{ $worker.image | default (include "ciro.image" .) }}
@@ -35,8 +37,16 @@ spec:
             - {name: data, mountPath: /var/lib/ciro-worker}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /app/config, readOnly: true}
+            {{- with $worker.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
-        - {name: data, emptyDir: {}}
+        - name: data
+          emptyDir:
+            sizeLimit: {{ $worker.dataSize }}
+        {{- with $worker.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - {name: tmp, emptyDir: {}}
         - name: config
           configMap:

@@ -30,6 +30,11 @@ pub struct WorkerFit {
     /// Free slots according to the worker's last heartbeat; null if this node received none.
     room: Option<u32>,
     misfits: Vec<MisfitBody>,
+    /// Only for the few eligible workers that were asked. One that skips the job has the misfit own_rules, whose `wanted`
+    /// is the code from its status. not_known: it is older than version 0.4.0, or has not answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false, pattern = "^(bids|skips|not_known)$")]
+    own_answer: Option<&'static str>,
 }
 
 /// A requirement that the worker does not meet.
@@ -180,6 +185,7 @@ impl WorkerFit {
             eligible: takes(state) && lacks.is_empty(),
             room,
             misfits: lacks,
+            own_answer: None,
         }
     }
 }

@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use tracing::info;
 
 use super::gpu_access::GpuAccess;
+use crate::cgroup::weight;
 use crate::executor::Failure;
 use crate::gpu::Gpus;
 
@@ -30,6 +31,14 @@ use crate::running_attempts::Key;
 
 /// Time for one command, which shows no progress. Some storage drivers copy the whole image for each container.
 const COMMAND_LIMIT: Duration = Duration::from_secs(900);
+
+pub const FIRST_PROBE: &str = "the first probe is under way";
+const SESSION: &str = "XDG_RUNTIME_DIR";
+
+/// The directory of this account's service manager, if that runs.
+pub fn session_directory() -> Option<PathBuf> {
+    Some(PathBuf::from(format!("/run/user/{}", nix::unistd::geteuid()))).filter(|path| path.join("bus").exists())
+}
 
 pub(super) const START_FAILED: &str = "container_start";
 
@@ -104,7 +113,7 @@ impl Engine {
             instance: format!("{:016x}", rand::random::<u64>()),
             guard: OnceLock::new(),
             leftovers: Mutex::default(),
-            probed: Mutex::new(Err("the first probe is under way".to_owned())),
+            probed: Mutex::new(Err(FIRST_PROBE.to_owned())),
             failed: Notify::new(),
             gpus: Default::default(),
         }
@@ -126,6 +135,16 @@ impl Engine {
         self.probed.lock().as_ref().ok()?.gpus.as_ref().err().cloned()
     }
 
+    /// Docker's own way to give GPUs is not known to systemd, which takes them away at its next reload.
+    pub fn warning(&self) -> Option<String> {
+        let ready = self.ready().ok()?;
+        (ready.info.uses_systemd && ready.gpus == Ok(GpuAccess::Hook)).then(|| {
+            "containers get GPUs by Docker's --gpus, and lose them at each `systemctl daemon-reload`, as during upgrades: \
+             enable CDI in Docker, and run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`"
+                .to_owned()
+        })
+    }
+
     pub(super) fn note(&self, probed: Result<Ready, String>) {
         let rank = |probed: &Result<Ready, String>| probed.as_ref().ok().map(|ready| ready.gpus.is_ok());
         if rank(&probed) < rank(&std::mem::replace(&mut *self.probed.lock(), probed)) {
@@ -140,7 +159,7 @@ impl Engine {
     }
 
     pub(super) async fn ask_info(&self) -> Result<Info, String> {
-        Info::parse(&self.ask(["info", "--format", "{{json .}}"]).await?)
+        Info::parse(&self.ask(["info", "--format", "{{json .}}"]).await?, weight::delegated().as_deref())
     }
 
     /// Removes the containers of earlier processes, and those whose removal has failed.
@@ -179,8 +198,26 @@ impl Engine {
 
     /// A command with piped outputs, in a process group of its own: a terminal's signals are for the worker.
     pub(super) fn command(&self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
-        let mut command = Command::new(&self.settings.program);
+        self.command_in(Command::new(&self.settings.program), arguments)
+    }
+
+    /// Starts a container, and stays attached to it.
+    pub(super) fn start_command(&self, name: &str, info: &Info) -> Command {
+        let arguments = ["start", "--attach", "--interactive", name];
+        if !(info.is_podman && info.is_rootless && info.uses_systemd && weight::is_system_service()) {
+            return self.command(arguments);
+        }
+        // The user's service manager may only move processes that are in its own groups. podman goes there by itself, but
+        // not from a group that is delegated to its user, as that of the package's service is.
+        let mut scope = Command::new("systemd-run");
+        scope.args(["--user", "--scope", "--quiet", "--collect", "--"]).arg(&self.settings.program);
+        self.command_in(scope, arguments)
+    }
+
+    fn command_in(&self, mut command: Command, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         command.args(&self.settings.global_options).args(arguments).process_group(0).kill_on_drop(true);
+        // After `sudo -i` the account's service manager may run, and the variable is missing.
+        command.envs(session_directory().filter(|_| std::env::var_os(SESSION).is_none()).map(|path| (SESSION, path)));
         // podman would hand the service manager's socket to the container.
         command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
@@ -228,7 +265,7 @@ impl Engine {
     }
 }
 
-async fn answer(mut command: Command) -> Result<String, String> {
+pub(super) async fn answer(mut command: Command) -> Result<String, String> {
     let late = |_| format!("the engine has not answered within {} s", COMMAND_LIMIT.as_secs());
     let output = tokio::time::timeout(COMMAND_LIMIT, command.output()).await.map_err(late)?;
     let output = output.map_err(|error| format!("run the engine: {error}"))?;

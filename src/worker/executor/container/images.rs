@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -83,6 +84,7 @@ struct Pulled {
 pub struct Images {
     file: PathBuf,
     max_bytes: u64,
+    bytes: AtomicU64,
     /// The least recently used first.
     pulled: tokio::sync::Mutex<Vec<Pulled>>,
     pins: parking_lot::Mutex<Vec<Weak<String>>>,
@@ -99,7 +101,8 @@ impl Images {
         let pulled: Vec<_> =
             std::fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let (pins, last_pulls, foreign) = Default::default();
-        Self { file, max_bytes, pulled: pulled.into(), pins, tag_check, last_pulls, foreign }
+        let bytes = AtomicU64::new(pulled.iter().map(|image: &Pulled| image.size).sum());
+        Self { file, max_bytes, bytes, pulled: pulled.into(), pins, tag_check, last_pulls, foreign }
     }
 
     /// The image with this full name. If a pull fails, one that is present is used.
@@ -152,8 +155,14 @@ impl Images {
                 Err(why) => return Err(why),
             }
         }
-        let image = image.ok_or("this worker does not have the image")?;
-        let is_ours = self.note_use(name, &image, id_before.as_ref() != Some(&image.id)).await;
+        let mut image = image.ok_or("this worker does not have the image")?;
+        let (is_new, is_copied) =
+            (id_before.as_ref() != Some(&image.id), engine.ready().is_ok_and(|it| it.info.is_rootless));
+        image.size *= 1 + u64::from(is_copied);
+        let is_ours = self.note_use(name, &image, is_new).await;
+        if is_new && is_copied && image.size <= self.max_bytes {
+            copy_for_user(pull, &image).await;
+        }
         Ok((image, is_ours))
     }
 
@@ -230,11 +239,40 @@ impl Images {
         }
     }
 
+    /// The size of the images that this worker has pulled.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Removes the least recently used images that no attempt needs, until they add up to `bytes`.
+    pub async fn free(&self, engine: &Engine, bytes: u64) {
+        let (mut pulled, wanted) = (self.pulled.lock().await, self.bytes().saturating_sub(bytes));
+        for image in pulled.clone() {
+            if self.bytes() > wanted && !self.is_pinned(&image) && remove(engine, &image).await {
+                pulled.retain(|other| other.id != image.id);
+                self.save(&pulled).await;
+            }
+        }
+    }
+
     async fn save(&self, pulled: &[Pulled]) {
+        self.bytes.store(pulled.iter().map(|image| image.size).sum(), Ordering::Relaxed);
         let (file, json) = (self.file.clone(), serde_json::to_vec(pulled).unwrap_or_default());
         if let Ok(Err(error)) = Tasks::new().spawn_blocking(move || files::replace(&file, &json)).await {
             warn!(%error, "cannot store the list of pulled images: after a restart they are not removed");
         }
+    }
+}
+
+/// Rootless podman copies an image for the worker's user when it first creates a container of it. As a step of the pull,
+/// that is shown and can be cancelled.
+async fn copy_for_user(pull: &Pull<'_>, image: &Image) {
+    pull.show("copying it for the worker's user");
+    let name = format!("{}-copy", pull.engine.container_name(pull.work.key));
+    let arguments = ["--userns=keep-id", "--network=none", "--pull=never", "--", &image.id, "true"].map(str::to_owned);
+    // If this fails, so does the job's own container, which says why.
+    if pull.engine.create(&name, arguments.into()).await.is_ok() {
+        pull.engine.remove(&name).await;
     }
 }
 

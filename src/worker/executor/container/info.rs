@@ -13,7 +13,8 @@ pub struct Info {
     pub store: PathBuf,
     /// Its storage driver is vfs.
     pub copies_layers: bool,
-
+    /// systemd makes the control groups of its containers, on cgroups v2.
+    pub uses_systemd: bool,
     /// The limits that it would ignore.
     pub missing_limits: Vec<&'static str>,
 }
@@ -23,10 +24,13 @@ const LIMITS: [(&str, &str, &str); 3] =
     [("memory", "memory", "MemoryLimit"), ("CPUs", "cpu", "CpuCfsQuota"), ("processes", "pids", "PidsLimit")];
 
 impl Info {
+    /// `delegated` has the controllers of the user's service manager. podman lists those of its caller's group, which on
+    /// cgroups v2 say nothing about its containers.
+    ///
     /// # Errors
     ///
     /// Why this engine can not be used.
-    pub fn parse(json: &str) -> Result<Self, String> {
+    pub fn parse(json: &str, delegated: Option<&str>) -> Result<Self, String> {
         let all: Value = serde_json::from_str(json).map_err(|_| "`info` does not answer as podman or docker do")?;
         if let Some(error) = all["ServerErrors"][0].as_str() {
             return Err(error.to_owned());
@@ -40,8 +44,11 @@ impl Info {
         // Without a user session podman falls back to cgroupfs. It then lists the controllers, and ignores the limits.
         let is_powerless = is_rootless && (host["cgroupVersion"] == "v1" || host["cgroupManager"] == "cgroupfs");
         let copies_layers = all["store"]["graphDriverName"] == "vfs" || all["Driver"] == "vfs";
-
+        let uses_systemd = (host["cgroupVersion"] == "v2" && host["cgroupManager"] == "systemd")
+            || (all["CgroupVersion"] == "2" && all["CgroupDriver"] == "systemd");
+        let is_delegated = |controller| delegated.is_none_or(|all| all.split_whitespace().any(|it| it == controller));
         let holds = |controller, field: &str| match is_podman {
+            true if uses_systemd => !is_rootless || is_delegated(controller),
             true => lists(&host["cgroupControllers"], controller) && !is_powerless,
             false => all[field] == true,
         };
@@ -52,6 +59,7 @@ impl Info {
             is_rootless,
             store,
             copies_layers,
+            uses_systemd,
             missing_limits: missing.map(|(limit, ..)| limit).collect(),
         })
     }
@@ -64,7 +72,7 @@ mod tests {
     use super::*;
 
     fn missing(answer: &Value) -> Result<String, String> {
-        Info::parse(&answer.to_string()).map(|info| info.missing_limits.join(" "))
+        Info::parse(&answer.to_string(), Some("memory pids")).map(|info| info.missing_limits.join(" "))
     }
 
     #[test]
@@ -73,6 +81,9 @@ mod tests {
         assert_eq!(missing(&podman("v2", json!(["cpu", "memory", "pids"]))).unwrap(), "");
         assert_eq!(missing(&podman("v2", json!(["memory", "pids"]))).unwrap(), "CPUs");
         assert_eq!(missing(&podman("v1", json!(["cpu", "memory", "pids"]))).unwrap(), "memory CPUs processes");
+        let mut in_a_terminal = podman("v2", json!(["memory"]));
+        in_a_terminal["host"]["cgroupManager"] = "systemd".into();
+        assert_eq!(missing(&in_a_terminal).unwrap(), "CPUs", "only the user's service manager counts");
         let mut without_session = podman("v2", json!(["cpu", "memory", "pids"]));
         without_session["host"]["cgroupManager"] = "cgroupfs".into();
         assert_eq!(missing(&without_session).unwrap(), "memory CPUs processes");

@@ -17,6 +17,7 @@ use nix::unistd::{getegid, geteuid};
 use super::engine::EngineSettings;
 use super::images::Image;
 use super::info::Info;
+use crate::cgroup::weight;
 use crate::executor::environment;
 use crate::executor::{Attempt, Failure, progress};
 
@@ -109,7 +110,12 @@ impl Creation<'_> {
             format!("--pids-limit={}", self.settings.max_processes),
             format!("--ulimit=fsize={}", self.max_disk_bytes),
         ];
-        limits.extend(self.work.extras.share.low_priority.then(|| "--cpu-shares=2".to_owned()));
+        if self.work.extras.share.low_priority {
+            // The containers of a daemon are outside the worker's own slice.
+            let needs_slice = self.info.uses_systemd && !self.info.is_rootless && weight::has_slice();
+            limits.push("--cpu-shares=2".to_owned());
+            limits.extend(needs_slice.then(|| format!("--cgroup-parent={}", weight::SLICE)));
+        }
         // podman's defaults are above what some machines allow. It lowers its own limit of processes to the kernel's.
         let pid_max = std::fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|max| max.trim().parse().ok());
         for (name, resource, bound) in

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::engine::{Engine, Ready};
+use super::info::Info;
 use super::trial::Trial;
 use crate::gpu::Gpus;
 
@@ -47,7 +48,9 @@ impl Engine {
             self.remove_leftovers().await.map(|()| ready)
         };
         let probed = probed.await;
+        let known = self.warning();
         self.note(probed.clone());
+        self.warning().filter(|_| known.is_none()).inspect(|warning| warn!("{warning}"));
         probed
     }
 
@@ -58,24 +61,43 @@ impl Engine {
 
     async fn examine(&self, gpus: &Gpus) -> Result<Ready, String> {
         let mut info = self.ask_info().await?;
-        self.accept(&info.missing_limits)?;
+        self.accept(&info, &info.missing_limits)?;
         let (ignored, gpus) = {
             let trial = Trial::prepare(self, &info).await?;
             (trial.missing_limits().await?, trial.gpu_access(gpus).await)
         };
-        self.accept(&ignored)?;
+        self.accept(&info, &ignored)?;
         info.missing_limits.retain(|limit| !ignored.contains(limit));
         info.missing_limits.extend(ignored);
         Ok(Ready { info, gpus })
     }
 
-    fn accept(&self, missing_limits: &[&str]) -> Result<(), String> {
+    fn accept(&self, info: &Info, missing_limits: &[&str]) -> Result<(), String> {
         if missing_limits.is_empty() || self.settings.accept_missing_limits {
             return Ok(());
         }
-        let fix =
-            "rootless podman needs cgroups v2 and `loginctl enable-linger`, or see containers.accept_missing_limits";
-        Err(format!("the engine cannot limit {}: {fix}", missing_limits.join(", ")))
+        Err(format!(
+            "the engine cannot limit {}: {}, or see containers.accept_missing_limits",
+            missing_limits.join(", "),
+            fix(info)
+        ))
+    }
+}
+
+fn fix(info: &Info) -> String {
+    let uid = nix::unistd::geteuid();
+    if !info.is_rootless {
+        "enable these controllers of control groups in the kernel".to_owned()
+    } else if info.uses_systemd {
+        format!(
+            "add Delegate=cpu memory pids below [Service] with `sudo systemctl edit user@{uid}.service`, and reboot"
+        )
+    } else if std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
+        format!(
+            "rootless podman needs a user session: install dbus-user-session, and run `sudo loginctl enable-linger {uid}`"
+        )
+    } else {
+        "rootless podman needs cgroups v2: boot with systemd.unified_cgroup_hierarchy=1".to_owned()
     }
 }
 

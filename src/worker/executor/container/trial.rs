@@ -13,7 +13,7 @@ use ciro_domain::container::Container;
 use ciro_domain::resources::Resources;
 use ciro_domain::{Digest, JobId};
 
-use super::engine::Engine;
+use super::engine::{Engine, answer};
 use super::gpu_access::GpuAccess;
 use super::images::{self, Image};
 use super::info::Info;
@@ -24,9 +24,11 @@ use crate::resource_pool::Grant;
 
 const SHELL: &str = "/bin/sh";
 
-/// Prints a word for each finding. A limit whose file it cannot see, as in some sandboxes, counts as `info` says.
+/// Prints a word for each finding. With cgroups v2, a missing file is no limit. Where it sees no control groups, as in
+/// some sandboxes, the limits count as `info` says.
 const SCRIPT: &str = r#"
 unlimited() {
+  [ -e /sys/fs/cgroup/cgroup.controllers ] && [ ! -e "/sys/fs/cgroup/$2" ] && echo "$1"
   for file in "/sys/fs/cgroup/$2" "/sys/fs/cgroup/$3"; do
     [ -r "$file" ] && read -r value _ <"$file" && case $value in max | -1 | 92233720368547*) echo "$1" ;; esac
   done
@@ -116,7 +118,7 @@ impl<'a> Trial<'a> {
         };
         let name = self.engine.container_name(work.key);
         let printed = match self.engine.create(&name, creation.arguments()).await {
-            Ok(_) => self.engine.ask(["start", "--attach", "--interactive", &name]).await,
+            Ok(_) => answer(self.engine.start_command(&name, self.info)).await,
             failed => failed,
         };
         self.engine.remove(&name).await;

@@ -114,7 +114,7 @@ fn disk_bytes(file: &Metadata) -> u64 {
 }
 
 /// The size of trees that may change meanwhile. Counting ends at `most`.
-fn tree_bytes(roots: &[PathBuf], most: u64) -> io::Result<u64> {
+pub(crate) fn tree_bytes(roots: &[PathBuf], most: u64) -> io::Result<u64> {
     let (mut left, mut bytes) = (roots.to_vec(), 0_u64);
     while let Some(directory) = left.pop() {
         for entry in unless_gone(fs::read_dir(directory))?.into_iter().flatten() {

@@ -1,0 +1,31 @@
+//! Applies the measurements of the [disk](crate::disk) to the cache and to the running attempts.
+
+use std::time::Duration;
+
+use ciro_base::{clock, wire};
+use ciro_domain::JobId;
+
+use super::Agent;
+use crate::running_attempts::Cause;
+
+/// How long the worker does not bid for a job whose files did not fit after all.
+const AVOIDED_FOR: Duration = Duration::from_secs(300);
+
+impl Agent {
+    pub(super) fn follow_disk(&mut self) {
+        let measured = self.parts.disk.measured();
+        (self.disk_room.for_jobs, self.disk_room.in_attempts) =
+            (measured.usage.for_jobs_bytes, measured.usage.jobs_bytes);
+        self.parts.disk.cache.set_limit(self.disk_room.cache_limit());
+        measured.too_large.into_iter().for_each(|key| self.parts.running_attempts.stop(key, Cause::TooLarge));
+    }
+
+    pub(super) fn note_lack_of_room(&mut self, job: JobId) {
+        self.without_room.retain(|_, at| at.elapsed() < AVOIDED_FOR);
+        self.without_room.insert(job, clock::instant());
+    }
+
+    pub(super) fn lacked_room_for(&self, job: &[u8]) -> bool {
+        wire::job_id(job).and_then(|job| self.without_room.get(&job)).is_some_and(|at| at.elapsed() < AVOIDED_FOR)
+    }
+}

@@ -1,0 +1,58 @@
+//! Reads the configuration again while the worker runs. Only prices and hours take effect.
+
+use std::collections::BTreeMap;
+
+use ciro_base::operator_files;
+use ciro_domain::extension::WorkerExtension;
+use toml::Value;
+
+use super::Settings;
+use crate::config::{File, Layered};
+
+impl Settings {
+    /// Returns the new settings, and the changed keys that need a restart. Blocks.
+    pub(crate) fn read_again(&self) -> Result<(Self, Vec<String>), String> {
+        let args = self.args.as_ref().ok_or("this worker has no configuration to read")?;
+        let layered = Layered::read(args.config.as_deref(), operator_files::variables(), args.flags());
+        let new = layered.and_then(|layered| Self::check(&layered)).map_err(|error| error.to_string())?;
+        let (before, after) = (keys(&self.file), keys(&new.file));
+        let mut changed: Vec<&String> =
+            before.keys().chain(after.keys().filter(|key| !before.contains_key(*key))).collect();
+        changed.retain(|key| before.get(*key) != after.get(*key) && !is_reloaded(key));
+        Ok((new, changed.into_iter().cloned().collect()))
+    }
+
+    /// [`Self::set_prices`] must follow.
+    pub(crate) fn take_prices_and_hours(&mut self, new: Self) {
+        for (kind, terms) in &mut self.terms {
+            new.terms.get(kind).into_iter().for_each(|new| terms.rates = new.rates.clone());
+        }
+        for extension in &mut self.capabilities.extensions {
+            if let WorkerExtension::Features(features) = extension {
+                features.retain(|feature| self.price_list.features().all(|old| old != feature));
+                features.extend(new.price_list.features().map(str::to_owned));
+            }
+        }
+        self.price_list = new.price_list;
+        self.owner.hours = new.owner.hours;
+        self.owner.run_past_hours = new.owner.run_past_hours;
+        self.owner.hands_back_after_hours = new.owner.hands_back_after_hours;
+    }
+}
+
+fn is_reloaded(key: &str) -> bool {
+    let is_price = key.split('.').any(|part| part.starts_with("price"));
+    is_price || (key.starts_with("worker.") && key.ends_with("hours")) || key == "limits.refused_clients"
+}
+
+/// Each value by its whole key, such as `jobs.sha256.command`.
+fn keys(file: &File) -> BTreeMap<String, Value> {
+    let (mut all, mut left) = (BTreeMap::new(), Vec::from_iter(Value::try_from(file).map(|it| (String::new(), it))));
+    while let Some((key, value)) = left.pop() {
+        match value {
+            Value::Table(table) => left.extend(table.into_iter().map(|(name, value)| (format!("{key}.{name}"), value))),
+            value => _ = all.insert(key.trim_start_matches('.').to_owned(), value),
+        }
+    }
+    all
+}
