@@ -15,6 +15,7 @@ set -uo pipefail
 . "$(dirname "$0")/test/places.sh"
 . "$(dirname "$0")/test/deploy.sh"
 . "$(dirname "$0")/test/examples.sh"
+. "$(dirname "$0")/test/guest.sh"
 . "$(dirname "$0")/test/kubernetes.sh"
 cd "$ROOT" || exit 1
 
@@ -22,7 +23,7 @@ cd "$ROOT" || exit 1
 TIERS=(
   {format,unit,integration,smoke}:quick
   {scripts,go,alerts,clippy,seeds,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
-  {features,proto,stories,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives,places,manifests,kubernetes,packages,image}:all
+  {features,proto,stories,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives,places,manifests,kubernetes,packages,host,image}:all
   {docs,dependencies,advisories,fuzz}:all
 )
 STEPS=("${TIERS[@]%:*}")
