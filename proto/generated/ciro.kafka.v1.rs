@@ -217,6 +217,9 @@ pub struct Attachment {
     /// or a directory with the outputs of these jobs
     #[prost(string, repeated, tag = "6")]
     pub outputs_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// in shared: workers download the file from there; feature level 5
+    #[prost(string, optional, tag = "7")]
+    pub uri: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An input that the worker fetches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -101,6 +101,12 @@ pub struct OpenJob {
     /// absent for a job without files
     #[prost(message, optional, tag = "21")]
     pub disk: ::core::option::Option<DiskNeed>,
+    /// of the shared files that a worker downloads
+    #[prost(string, repeated, tag = "22")]
+    pub shared_schemes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// of the largest of them
+    #[prost(uint64, tag = "23")]
+    pub shared_download_size: u64,
 }
 /// The room that a job's files take on a worker, in bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -633,6 +639,9 @@ pub struct Assignment {
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "29")]
     pub disk: ::core::option::Option<DiskNeed>,
+    /// by the names of the items of shared that the worker downloads
+    #[prost(message, repeated, tag = "30")]
+    pub shared_uris: ::prost::alloc::vec::Vec<super::super::job::v1::Variable>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

@@ -16,6 +16,7 @@ mod events_body;
 mod explain;
 mod filter;
 pub(crate) mod inputs;
+mod keyed;
 mod list;
 mod logs;
 mod narrowing;
@@ -75,7 +76,7 @@ pub fn routes(limits: &Limits) -> Vec<Route> {
         lists(),
         parts(),
         bulk::routes(),
-        vec![results::route(), summary::route(), types::route()],
+        vec![keyed::route(), results::route(), summary::route(), types::route()],
     ]
     .concat()
 }

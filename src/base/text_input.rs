@@ -155,13 +155,24 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 }
 
 /// Reads a whole number as TOML writes it, such as `1_000` or `0x10`. If the key's name ends in a unit of time,
-/// also a duration: `90s` is 90 for `lease_secs`.
+/// also a duration: `90s` is 90 for `lease_secs`. Likewise a size: `16GB` is 16384 for `ram_mb`.
 pub fn parse_integer(key: &str, text: &str) -> Option<i64> {
     let text = bare(text);
-    text.parse().ok().or_else(|| literal(text)?.as_integer()).or_else(|| {
+    text.parse().ok().or_else(|| literal(text)?.as_integer()).or_else(|| parse_size(key, text)).or_else(|| {
         let (_, unit, _) = unit_of(key)?;
         parse_duration(text, unit)?.try_into().ok()
     })
+}
+
+/// Each unit is 1024 times the one before it, however it is written.
+fn parse_size(key: &str, text: &str) -> Option<i64> {
+    let (_, unit) = [("_bytes", 1), ("_mb", 1 << 20), ("_gb", 1 << 30)].into_iter().find(|it| key.ends_with(it.0))?;
+    let (number, name) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
+    let name = name.trim_start().to_ascii_lowercase();
+    let prefix = name.strip_suffix("ib").or(name.strip_suffix('b')).unwrap_or(&name);
+    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == prefix)?;
+    let bytes = number.parse::<i64>().ok()?.checked_mul(1 << (10 * power))?;
+    (bytes % unit == 0).then_some(bytes / unit)
 }
 
 /// What messages call the unit of a key, if its name ends in one.
@@ -270,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_converted_to_the_unit_of_the_key() {
+    fn durations_and_sizes_are_converted_to_the_unit_of_the_key() {
         for (key, text, number) in [
             ("scheduler.lease_secs", "90s", Some(90)),
             ("scheduler.lease_secs", "\"2 m\"", Some(120)),
@@ -280,6 +291,10 @@ mod tests {
             ("outputs.keep_hours", "90m", None),
             ("scheduler.lease_secs", "500ms", None),
             ("scheduler.lease_secs", "1w", None),
+            ("capabilities.ram_mb", "16GB", Some(16_384)),
+            ("inputs.cache_bytes", "100 GiB", Some(100 << 30)),
+            ("capabilities.ram_mb", "100k", None),
+            ("capabilities.cpu_cores", "1k", None),
         ] {
             assert_eq!(parse_integer(key, text), number, "{key} = {text}");
         }

@@ -33,12 +33,32 @@ pub fn parse(text: &[u8], base: &Path) -> Vec<Pattern> {
     text.split(|byte| *byte == b'\n').filter_map(|line| Pattern::parse(line, base)).collect()
 }
 
+/// Also takes a line as a path, as a shell in the directory `from` completes it: `./data`, or an absolute one.
+pub fn parse_typed(text: &[u8], base: &Path, from: &Path) -> Vec<Pattern> {
+    let both = |line| [Pattern::parse(&without_dot(line), base), Pattern::of_path(line, base, from)];
+    text.split(|byte| *byte == b'\n').flat_map(both).flatten().collect()
+}
+
+fn without_dot(line: &[u8]) -> Vec<u8> {
+    let (sign, rest) = line.split_at(usize::from(line.starts_with(b"!")));
+    [sign, &rest[usize::from(rest.starts_with(b"./"))..]].concat()
+}
+
 /// Whether the last pattern that matches `path` leaves it out. `None` if none matches.
 pub fn ignores(patterns: &[Pattern], path: &Path, is_directory: bool) -> Option<bool> {
     patterns.iter().rev().find(|pattern| pattern.matches(path, is_directory)).map(|pattern| !pattern.is_negated)
 }
 
 impl Pattern {
+    /// `None` unless the line has a directory, and that is `base` or below it.
+    fn of_path(line: &[u8], base: &Path, from: &Path) -> Option<Self> {
+        let (sign, rest) = line.trim_ascii_end().split_at_checked(usize::from(line.starts_with(b"!")))?;
+        let path = Path::new(std::ffi::OsStr::from_bytes(rest));
+        let parent = from.join(path.parent().filter(|it| !it.as_os_str().is_empty())?).canonicalize().ok()?;
+        let name = [sign, b"/", path.file_name()?.as_bytes(), if rest.ends_with(b"/") { b"/" } else { b"" }].concat();
+        Self::parse(&name, &parent).filter(|_| parent.starts_with(base))
+    }
+
     fn parse(line: &[u8], base: &Path) -> Option<Self> {
         let mut line = line.strip_suffix(b"\r").unwrap_or(line);
         while line.ends_with(b" ") && !line.ends_with(b"\\ ") {

@@ -74,7 +74,8 @@ impl Tree {
             Purpose::Attachment => (vec![], vec![]),
             Purpose::Inputs => (parse(METADATA), vec![]),
         };
-        let (excluded, private) = (parse(&excluded.join("\n")), parse(PRIVATE));
+        let excluded = ignore::parse_typed(excluded.join("\n").as_bytes(), &root, Path::new("."));
+        let private = parse(PRIVATE);
         let mut walk = Walk { root, purpose, excluded, own, of_git, private, tree: Self::default() };
         walk.list(Path::new(""))?;
         walk.tree.report(directory, purpose);
@@ -158,7 +159,7 @@ impl Walk {
             let many = format!("{} has too many files, the limit is {ENTRIES_MAX}", self.root.display());
             return Err(Failure::usage(many).hint("use --exclude, or send the subdirectories one by one"));
         }
-        let is_key = file.as_ref().is_some_and(|file| file.len() <= KEY_BYTES_MAX && has_private_key(&path));
+        let is_key = file.as_ref().is_some_and(|file| file.len() <= KEY_BYTES_MAX && has_secret(&path));
         if is_key || ignore::ignores(&self.private, &path, is_directory).is_some() {
             self.tree.private.push(name.clone());
         }
@@ -198,13 +199,21 @@ fn patterns_in(directory: &Path, name: &str) -> Result<Vec<Pattern>, Failure> {
     };
     // PowerShell writes UTF-16.
     let text = ciro_base::text_input::decode(&bytes).ok();
-    Ok(ignore::parse(text.as_ref().map_or(&bytes, |text| text.as_bytes()), directory))
+    let text = text.as_ref().map_or(&bytes[..], |text| text.as_bytes());
+    Ok(if name == ".ciroignore" {
+        ignore::parse_typed(text, directory, directory)
+    } else {
+        ignore::parse(text, directory)
+    })
 }
 
-fn has_private_key(path: &Path) -> bool {
+/// A private key, or a token of Hugging Face.
+fn has_secret(path: &Path) -> bool {
     let mut text = String::new();
     let read = fs::File::open(path).and_then(|file| file.take(KEY_BYTES_MAX).read_to_string(&mut text));
-    read.is_ok() && text.contains("PRIVATE KEY-----")
+    let is_token = |word: &str| word.strip_prefix("hf_").is_some_and(|rest| rest.len() >= 30 && !rest.contains('_'));
+    let has_token = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').any(is_token);
+    read.is_ok() && (has_token || text.contains("PRIVATE KEY-----"))
 }
 
 fn named(paths: &[PathBuf]) -> String {

@@ -138,6 +138,8 @@ pub enum JobExtension {
     /// A checkpoint of the job has been above the limit for one file.
     SplitCheckpoint,
     SaveNotes(Box<Notes>),
+    /// By the names of the [shared](super::files::shared) items that workers download, and that the cluster does not store.
+    SharedUris(BTreeMap<String, String>),
 }
 
 /// Who adds an extension to a job.
@@ -197,6 +199,7 @@ impl JobExtension {
             Self::DeliversUnchecked => ("check.deliver_unchecked", BILLS, Client),
             Self::RepeatsFor(_) => ("check", BILLS, Apply),
             Self::UntrustedInputs => ("after", BILLS, Apply),
+            Self::SharedUris(_) => ("shared", BILLS, Client),
             Self::SaveGraceSecs(_) => ("save_grace_secs", BILLS, Client),
             Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
         }
@@ -229,7 +232,7 @@ impl JobExtension {
             Self::Attachments(all) | Self::Shared(all) => {
                 all.iter().map(|attachment| text(&attachment.name) + size_of::<FileRef>()).sum()
             }
-            Self::Env(env) => env.keys().chain(env.values()).map(text).sum(),
+            Self::Env(env) | Self::SharedUris(env) => env.keys().chain(env.values()).map(text).sum(),
             Self::SecretNames(names) => names.iter().map(text).sum(),
             Self::SecretsFile(_) => size_of::<FileRef>(),
             Self::Workers(choice) => (choice.only.len() + choice.except.len()) * size_of::<WorkerId>(),

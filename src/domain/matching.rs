@@ -93,7 +93,8 @@ fn walk(
     if !has.job_types.contains(&spec.kind) {
         visit(Requirement::Type, &|| (spec.kind.clone(), has.job_types.join(", ")))?;
     }
-    if let Some(scheme) = spec.input.scheme().filter(|scheme| !has.input_schemes.iter().any(|known| known == scheme)) {
+    let mut schemes = spec.input.scheme().into_iter().chain(spec.shared_schemes());
+    if let Some(scheme) = schemes.find(|scheme| !has.input_schemes.iter().any(|known| known == scheme)) {
         visit(Requirement::Input, &|| (format!("fetches {scheme} references"), has.input_schemes.join(", ")))?;
     }
     if let Some((wanted, offered)) = spec.objection_to(worker) {
@@ -219,6 +220,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.has_split_checkpoint().then_some(b'p'));
     bytes.extend(spec.save_grace_secs().map(|_| b'g'));
     bytes.extend(spec.shared().first().map(|_| b's'));
+    bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain([b':'])));
     bytes.extend(spec.image_options().map(|_| b'i'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {

@@ -351,6 +351,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::SaveEverySecs(secs) => *secs > 0,
         JobExtension::SaveGraceSecs(secs) => (1..=crate::checkpoints::GRACE_MAX_SECS).contains(secs),
         JobExtension::ResumeFrom(_) | JobExtension::SplitCheckpoint | JobExtension::SaveNotes(_) => true,
+        JobExtension::SharedUris(uris) => crate::files::shared::are_valid_uris(uris),
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),
         JobExtension::EndedParents(all) => {
             (1..=PARENTS_MAX).contains(&all.len()) && all.is_sorted_by(|a, b| a.job < b.job)

@@ -225,6 +225,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         disk: wire::disk_need(&job.spec),
         notes: job.notes_on_start(*attempt),
         shared: job.spec.shared().iter().map(wire::attachment_to_proto).collect(),
+        shared_uris: job.spec.shared_uris().into_iter().flatten().map(wire::variable).collect(),
         lease_ms: u32::try_from(*lease_ms).unwrap_or(u32::MAX),
         request_id: job.id.to_string(),
         traceparent: traces::traceparent(job.id, traces::Name::Run(*attempt)).unwrap_or_default(),

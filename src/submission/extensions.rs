@@ -32,6 +32,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let simple = [name, grace, attachments, env, secrets, metered, exit, factor].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
+    let others = others.chain(files::shared_uris(submission)?);
     saving
         .into_iter()
         .map(Ok)

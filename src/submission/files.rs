@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::secret::Secret;
 use ciro_domain::extension::JobExtension;
-use ciro_domain::files::PROJECT;
 use ciro_domain::files::shared;
 use ciro_domain::files::{ATTACHMENTS_MAX, Attachment, ENV_BYTES, FileRef, is_attachment_name, is_variable_name};
+use ciro_domain::files::{PROJECT, URI};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
-use super::input::{SIZE_MAX, digest};
+use super::input::{SIZE_MAX, check_uri, digest};
 use super::{FieldError, integer, invalid};
 
 /// Most variables of a job, and most secrets.
@@ -39,12 +39,17 @@ pub struct AttachmentDto {
     /// Or a directory with the outputs of these jobs, under their positions: 0000, 0001 and so on.
     #[schema(max_items = 4096)]
     pub(super) outputs_of: Option<Vec<String>>,
+    /// Only in `shared`: workers download the file from there, as they do for `input.uri` (feature level 5).
+    pub(super) uri: Option<String>,
 }
 
 /// Checks the names of all files. Returns the uploaded ones, if there are any.
 pub(super) fn attachments(files: &[AttachmentDto]) -> Result<Option<JobExtension>, FieldError> {
     if files.len() > ATTACHMENTS_MAX {
         return Err(invalid("files", format!("files must have at most {ATTACHMENTS_MAX} items: pack more into one")));
+    }
+    if files.iter().any(|file| file.uri.is_some()) {
+        return Err(invalid("files", "files cannot have a uri: put such an item into shared".to_owned()));
     }
     let mut names = BTreeSet::new();
     let is_valid = |file: &AttachmentDto| is_attachment_name(&file.name) || (file.unpack && file.name == PROJECT);
@@ -84,6 +89,16 @@ pub(super) fn shared(submission: &super::Submission) -> Result<Option<JobExtensi
         return refuse("other names than outputs, and than those in files");
     }
     Ok(Some(JobExtension::Shared(items)))
+}
+
+pub(super) fn shared_uris(submission: &super::Submission) -> Result<Option<JobExtension>, FieldError> {
+    let named = |item: &AttachmentDto| Some((item.name.clone(), item.uri.clone().filter(|uri| uri != URI)?));
+    let uris: BTreeMap<String, String> = submission.shared.iter().flatten().filter_map(named).collect();
+    if uris.len() > ATTACHMENTS_MAX {
+        return Err(invalid("shared", format!("shared must have at most {ATTACHMENTS_MAX} items with a uri")));
+    }
+    uris.values().try_for_each(|uri| check_uri("shared.uri", uri))?;
+    Ok((!uris.is_empty()).then_some(JobExtension::SharedUris(uris)))
 }
 
 /// A number counts as its text.

@@ -41,7 +41,7 @@ pub struct InputDto {
 impl InputDto {
     pub fn check(self) -> Result<Input, FieldError> {
         let uri = self.uri.ok_or_else(|| missing("input.uri", "input.uri is required"))?;
-        check_uri(&uri)?;
+        check_uri("input.uri", &uri)?;
         let sha256 = self.sha256.ok_or_else(|| missing("input.sha256", "input.sha256 is required"))?;
         let size = self.size.ok_or_else(|| missing("input.size", "input.size is required"))?;
         Ok(Input {
@@ -97,8 +97,8 @@ pub(super) fn digest(field: &'static str, text: &str) -> Result<Digest, FieldErr
     bytes.map(Digest).ok_or_else(|| invalid(field, format!("{field} must be 64 hex digits")))
 }
 
-fn check_uri(uri: &str) -> Result<(), FieldError> {
-    let refuse = |what: &str| Err(invalid("input.uri", format!("input.uri {what}")));
+pub(super) fn check_uri(field: &'static str, uri: &str) -> Result<(), FieldError> {
+    let refuse = |what: &str| Err(invalid(field, format!("{field} {what}")));
     if uri == files::URI {
         return Ok(());
     }

@@ -95,7 +95,10 @@ impl Submission {
             E::Name(name) => self.name = Some(name.to_string()),
             E::DisconnectGraceSecs(secs) => self.disconnect_grace_secs = int(*secs),
             E::Attachments(all) => self.files.get_or_insert_default().extend(all.iter().map(upload_dto)),
-            E::Shared(all) => self.shared = Some(all.iter().map(upload_dto).collect()),
+            E::Shared(all) => {
+                let dto = |item| AttachmentDto { uri: spec.uri_of(item).cloned(), ..upload_dto(item) };
+                self.shared = Some(all.iter().map(dto).collect());
+            }
             E::Env(env) => self.env = Some(env.clone()),
             E::Resources(resources) => self.add_resources(*resources),
             E::GpuModel(model) => self.resources.get_or_insert_default().gpu_model = Some(model.to_string()),
@@ -112,7 +115,7 @@ impl Submission {
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::SaveGraceSecs(secs) => self.save_grace_secs = int(*secs),
-            E::SplitCheckpoint | E::SaveNotes(_) => {}
+            E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) => {}
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),
@@ -159,6 +162,7 @@ impl Submission {
             sha256: None,
             size: None,
             unpack: false,
+            uri: None,
             output_of: first.filter(|_| !is_directory),
             outputs_of: is_directory.then(|| jobs.iter().map(ToString::to_string).collect()),
         });
@@ -265,6 +269,7 @@ fn upload_dto(Attachment { name, file, unpack }: &Attachment) -> AttachmentDto {
         unpack: *unpack,
         output_of: None,
         outputs_of: None,
+        uri: None,
     }
 }
 

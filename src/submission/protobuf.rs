@@ -80,9 +80,9 @@ fn input(input: proto::Input) -> InputDto {
 
 fn attachment(file: proto::Attachment) -> AttachmentDto {
     let (size, unpack) = (file.sha256.is_some().then(|| Int(file.size().into())), file.unpack());
-    let proto::Attachment { name, sha256, output_of, outputs_of, .. } = file;
+    let proto::Attachment { name, sha256, output_of, outputs_of, uri, .. } = file;
     let outputs_of = Some(outputs_of).filter(|jobs| !jobs.is_empty());
-    AttachmentDto { name: name.unwrap_or_default(), sha256, size, unpack, output_of, outputs_of }
+    AttachmentDto { name: name.unwrap_or_default(), sha256, size, unpack, output_of, outputs_of, uri }
 }
 
 fn escalation(escalation: proto::PriceEscalation) -> EscalationDto {

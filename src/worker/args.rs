@@ -249,6 +249,9 @@ pub struct Setup {
     /// Disk space for all that the worker stores, such as 50g; by default half of what is free
     #[arg(long, value_name = "SIZE")]
     pub disk: Option<String>,
+    /// yes: download the files of jobs from public https addresses that clients name; by default no
+    #[arg(long, value_name = "yes|no")]
+    pub downloads: Option<String>,
     /// As root: configure and start the package's service, which has its own account, and try each job type
     #[arg(long)]
     pub service: bool,

@@ -184,7 +184,7 @@ impl AttemptRunner {
         if loads {
             inputs::check_loadable(work.input_source.size())?;
         }
-        self.shared_files.bring(work, &self.stored_files).await?;
+        self.shared_files.bring(work, &self.stored_files, &self.inputs).await?;
         self.stored_files.bring_extras(work).await?;
         self.stored_files.bring_checkpoint(work, &self.checkpoints.store.fetched).await?;
         let pin = match work.input_source.clone() {

@@ -231,6 +231,8 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
     let stored_input = if job.input_scheme == files::SCHEME { job.input_size } else { 0 };
     require(job.attachments_size.saturating_add(stored_input) <= capacity.stored_max, Skip::Cache)?;
     require(takes_input(job, terms, capacity) && has_module(job, terms), Skip::Input)?;
+    let has_schemes = job.shared_schemes.iter().all(|scheme| capacity.capabilities.input_schemes.contains(scheme));
+    require(has_schemes && job.shared_download_size <= capacity.fetched_max, Skip::Input)?;
     require(
         job.image.is_empty() && terms.images.is_empty() || is_image_allowed(&terms.images, &job.image),
         Skip::Image,

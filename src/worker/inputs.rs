@@ -113,6 +113,13 @@ impl Inputs {
         Ok(pin)
     }
 
+    /// Fetches a shared file, within the same rules.
+    pub(super) async fn bring_shared(&self, uri: &str, file: FileRef) -> Result<Pin, Failure> {
+        let reference = Reference { uri: uri.to_owned(), size: file.size };
+        let late = |_| unreachable(format!("a file was not downloaded within {} s", self.policy.total.as_secs()));
+        tokio::time::timeout(self.policy.total, self.fetch(&reference, Some(file.sha256))).await.map_err(late)?
+    }
+
     async fn fetch(&self, reference: &Reference, wanted: Option<Digest>) -> Result<Pin, Failure> {
         let wanted = wanted.ok_or_else(|| Failure::permanent("input_refused", "the reference has no digest"))?;
         if reference.size > self.policy.max_bytes {

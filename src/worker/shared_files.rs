@@ -17,11 +17,19 @@ use ciro_domain::files::Attachment;
 use parking_lot::Mutex;
 
 use crate::executor::{Attempt, Failure, remove_tree};
+use crate::inputs::Inputs;
 use crate::shared_tree::SharedTree;
 use crate::stored_files::StoredFiles;
 
 /// Attempts that need the same tree take turns.
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<SharedTree>>>>;
+
+/// Where the items of one attempt come from.
+struct Sources<'a> {
+    files: &'a StoredFiles,
+    inputs: &'a Inputs,
+    uris: BTreeMap<String, String>,
+}
 
 pub(super) struct SharedFiles {
     root: PathBuf,
@@ -53,16 +61,17 @@ impl SharedFiles {
     }
 
     /// Gives the attempt its trees, and leaves room for its other files.
-    pub async fn bring(&self, work: &mut Attempt, files: &StoredFiles) -> Result<(), Failure> {
+    pub async fn bring(&self, work: &mut Attempt, files: &StoredFiles, inputs: &Inputs) -> Result<(), Failure> {
+        let sources = Sources { files, inputs, uris: work.extras.shared_uris.clone() };
         let mut groups: BTreeMap<&str, Vec<Attachment>> = BTreeMap::new();
         for item in &work.extras.shared {
             groups.entry(item.top_and_rest().0).or_default().push(item.clone());
         }
         groups.values_mut().for_each(|items| items.sort_by(|a, b| a.name.cmp(&b.name)));
         // All slots are taken first, so that no tree of this job makes room for another.
-        let slots: Vec<Slot> = groups.values().map(|items| self.slot(items)).collect();
+        let slots: Vec<Slot> = groups.values().map(|items| self.slot(items, &sources)).collect();
         for ((name, items), slot) in groups.into_iter().zip(slots) {
-            work.extras.shared_trees.push((name.to_owned(), self.tree(&slot, items, files).await?));
+            work.extras.shared_trees.push((name.to_owned(), self.tree(&slot, items, &sources).await?));
         }
         let attached = work.extras.attachments.iter().chain(&work.extras.parent_outputs).map(|(item, _)| item.file);
         let checkpoint = work.extras.checkpoint.filter(|file| file.size <= work.extras.file_max_bytes);
@@ -71,8 +80,17 @@ impl SharedFiles {
         Ok(())
     }
 
-    fn slot(&self, items: &[Attachment]) -> Slot {
-        let line = |item: &Attachment| format!("{} {} {}\n", item.file.sha256, item.unpack, item.top_and_rest().1);
+    /// The URIs are part of the key, because knowing a digest gives no right to another client's file.
+    fn slot(&self, items: &[Attachment], sources: &Sources<'_>) -> Slot {
+        let line = |item: &Attachment| {
+            format!(
+                "{} {} {:?} {}\n",
+                item.file.sha256,
+                item.unpack,
+                sources.uris.get(&item.name),
+                item.top_and_rest().1
+            )
+        };
         let key = Digest::of(items.iter().map(line).collect::<String>().as_bytes());
         let mut slots = self.slots.lock();
         let slot = slots.remove(&key).map(|(slot, _)| slot).unwrap_or_default();
@@ -80,7 +98,12 @@ impl SharedFiles {
         slot
     }
 
-    async fn tree(&self, slot: &Slot, items: Vec<Attachment>, files: &StoredFiles) -> Result<Arc<SharedTree>, Failure> {
+    async fn tree(
+        &self,
+        slot: &Slot,
+        items: Vec<Attachment>,
+        sources: &Sources<'_>,
+    ) -> Result<Arc<SharedTree>, Failure> {
         let mut known = slot.lock().await;
         if let Some(tree) = known.clone() {
             if let Ok(Some(tree)) = Tasks::new().spawn_blocking(|| tree.is_unchanged().then_some(tree)).await {
@@ -96,7 +119,10 @@ impl SharedFiles {
         self.make_room(items.iter().map(|item| footprint(item.file.size) * copies(item)).sum());
         let mut fetched = Vec::new();
         for item in items {
-            let pin = files.file(item.file).await?;
+            let pin = match sources.uris.get(&item.name) {
+                Some(uri) => sources.inputs.bring_shared(uri, item.file).await?,
+                None => sources.files.file(item.file).await?,
+            };
             fetched.push((item, pin));
         }
         let (directory, cache) = (self.root.join(format!("{:016x}.tree", rand::random::<u64>())), self.cache.clone());

@@ -84,6 +84,7 @@ impl Things {
         let path = path.replace("{file}", "app.js").replace("{model}", "tiny").replace("/upload", "/upload?size=0");
         match pattern {
             "/jobs/cancel" | "/jobs/retry" => path + "?tag=none",
+            "/jobs/keyed" => path + "?key=none",
             "/jobs/results" => format!("{path}?ids={id}"),
             _ => path,
         }

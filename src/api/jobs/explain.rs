@@ -36,6 +36,7 @@ use attempts::AttemptBody;
 use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};
 use ciro_base::clock;
+use ciro_domain::job::Cause;
 use ciro_domain::phase::Phase;
 use ciro_domain::queue_position::QueuePosition;
 use ciro_domain::unplaced::UnplacedRound;
@@ -250,6 +251,13 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         detail.push_str(&room::notes(job, context.lost_bids.set_aside_for(job.id).filter(|_| leads)));
     }
     detail.push_str(&notes_on_runs(glance));
+    if job.spec.check().is_some_and(|check| check.judge.is_some())
+        && job.history.iter().any(|line| line.cause == Cause::Rejected)
+    {
+        detail.push_str(
+            "; if the judge prints more than its verdict, the check fails with no_verdict, which rejects too",
+        );
+    }
     let changes = if pending && crowd.fitting == 0 { relaxations::find(&glance.workers, live, job) } else { vec![] };
     let told = if wanting { crowd.told } else { vec![] };
     Explanation {

@@ -35,6 +35,8 @@ pub fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
             .map(|it| it.size)
             .sum(),
         disk: disk_need(&job.spec),
+        shared_schemes: job.spec.shared_schemes().into_iter().map(str::to_owned).collect(),
+        shared_download_size: job.spec.shared_downloads().map(|item| item.file.size).max().unwrap_or(0),
         resources: super::resources_to_proto(&job.spec),
         image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),

@@ -68,9 +68,11 @@ fn named_jobs(text: &str) -> Result<(String, Jobs), String> {
 
 fn named_id(text: &str) -> Result<(String, String), String> {
     match named_jobs(text)? {
-        (name, Jobs::Tag(short)) if names::is_short_job_id(&short) => Ok((name, short)),
+        (name, Jobs::Tag(short_or_name)) => Ok((name, short_or_name)),
         (name, Jobs::Ids(mut ids)) if ids.len() == 1 => Ok((name, ids.remove(0))),
-        _ => Err("expected the whole id of one job; --outputs-of takes several, or a tag".to_owned()),
+        (_, Jobs::Ids(_)) => {
+            Err("expected the id or the name of one job; --outputs-of takes several, or a tag".to_owned())
+        }
     }
 }
 
@@ -127,6 +129,9 @@ async fn resolve(all: &[Jobs], client: &Client) -> Result<Vec<Parent>, Failure> 
                         parents.push((names::job(client, short).await?, None));
                     }
                 }
+                Err(no_tag) if no_tag.kind == crate::error::Kind::Usage => {
+                    parents.push((names::job(client, text).await.map_err(|_| no_tag)?, None));
+                }
                 found => parents.extend(found?),
             },
         }
@@ -149,7 +154,7 @@ async fn tagged(tag: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
         }
     }
     if found.is_empty() {
-        return Err(Failure::usage(format!("{tag} is not the whole id of a job, and no job has it as a tag")));
+        return Err(Failure::usage(format!("{tag} is not the id or the name of one job, and no job has it as a tag")));
     }
     found.sort();
     Ok(found.into_iter().map(|(name, _, id)| (id, name)).collect())

@@ -39,6 +39,7 @@ pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
     ask_prices(&mut interview, flags, &cluster.market, gpus > 0)?;
     let engine = ask_job_types(&mut interview, flags, &runtime)?;
     ask_disk(&mut interview, flags, &data_dir)?;
+    ask_downloads(&mut interview, flags)?;
     let settings = interview.draft.check().map_err(Failure::usage)?;
     if cluster.needs_invitation {
         say("The cluster is closed. Ask its operator for an invitation, and start the worker once with --invitation.");
@@ -124,12 +125,7 @@ fn ask_owner(interview: &mut Interview, flags: &Setup, market: &Market) -> Resul
         ("--only-settled", &flags.only_settled),
         usual,
         |draft, answer| {
-            let answer = match answer {
-                "y" | "Y" => "yes",
-                "n" | "N" => "no",
-                word => word,
-            };
-            draft.set("price", "only_settled", text_input::parse_bool(answer).ok_or("expected yes or no")?);
+            draft.set("price", "only_settled", is_yes(answer)?);
             Ok(())
         },
     )
@@ -238,7 +234,7 @@ fn ask_price(
     })
 }
 
-/// The last question, so that scripts which pipe the other answers get its default.
+/// This question and the next come last, so that scripts which pipe the other answers get their defaults.
 fn ask_disk(interview: &mut Interview, flags: &Setup, data_dir: &Path) -> Result<(), Failure> {
     let free = data_dir.ancestors().find_map(|path| ciro_blobs::disk::space(path).ok()).map_or(0, |it| it.free_bytes);
     let usual = format!("{} MiB", (free >> 21).max(1));
@@ -247,6 +243,22 @@ fn ask_disk(interview: &mut Interview, flags: &Setup, data_dir: &Path) -> Result
         draft.set("limits", "disk_mb", size.ok_or("expected a size, such as 50g")?);
         Ok(())
     })
+}
+
+fn ask_downloads(interview: &mut Interview, flags: &Setup) -> Result<(), Failure> {
+    let question = "Download files from public https addresses that clients name?";
+    interview.ask(question, ("--downloads", &flags.downloads), "no", |draft, answer| {
+        draft.set("inputs", "schemes", Vec::from_iter(is_yes(answer)?.then_some("https")));
+        Ok(())
+    })
+}
+
+fn is_yes(answer: &str) -> Result<bool, &'static str> {
+    match answer {
+        "y" | "Y" => Ok(true),
+        "n" | "N" => Ok(false),
+        word => text_input::parse_bool(word).ok_or("expected yes or no"),
+    }
 }
 
 /// Returns the engine, if the worker runs images.

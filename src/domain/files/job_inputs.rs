@@ -117,7 +117,7 @@ impl JobSpec {
         let files = self
             .attachments()
             .iter()
-            .chain(self.shared())
+            .chain(self.shared().iter().filter(|item| self.uri_of(item).is_none()))
             .map(|attachment| attachment.file)
             .chain(outputs.map(|output| output.file));
         input.into_iter().chain(files).chain(self.secrets_file()).chain(self.start_checkpoint())
@@ -130,7 +130,11 @@ impl JobSpec {
         let sizes =
             self.input_files().map(|file| file.size).chain(inline.map(|output| output.file.size + REQUEST_BYTES));
         let claimed = self.claimed().map(|claimed| claimed.file.size);
-        sizes.chain(claimed).map(|size| size / RATE_MIN).fold(pull_ms, u64::saturating_add)
+        sizes
+            .chain(claimed)
+            .chain(self.shared_downloads().map(|item| item.file.size))
+            .map(|size| size / RATE_MIN)
+            .fold(pull_ms, u64::saturating_add)
     }
 }
 
@@ -155,6 +159,7 @@ impl Capabilities {
             (Requirement::Files, TREES, spec.needs_trees()),
             (Requirement::Image, IMAGE_OPTIONS, spec.image_options().is_some()),
             (Requirement::Shared, super::shared::FEATURE, !spec.shared().is_empty()),
+            (Requirement::Shared, super::shared::URIS, spec.shared_uris().is_some()),
             (Requirement::SaveEverySecs, checkpoints::FEATURE, spec.saves()),
             (Requirement::SaveEverySecs, checkpoints::PARTS, spec.has_split_checkpoint()),
             (Requirement::SaveEverySecs, checkpoints::GRACE, spec.save_grace_secs().is_some()),

@@ -42,6 +42,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::Check(Box::default()), E::Checking(Checking { needs_trusted: is_other, ..Checking::default() }.into())],
         vec![E::CheckOf(check_of.into())],
         vec![E::Metered],
+        vec![E::SharedUris([("a".to_owned(), if is_other { "http://a" } else { "https://a" }.to_owned())].into())],
         vec![E::SaveEverySecs(1), E::ResumeFrom(FILE)],
         vec![E::SaveEverySecs(1), if is_other { E::SaveGraceSecs(1) } else { E::SplitCheckpoint }],
         vec![E::Model(ModelRequest { name, path: ModelPath::Chat }.into())],

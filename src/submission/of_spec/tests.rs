@@ -136,7 +136,8 @@ fn file_options(random: &mut Random) -> Value {
     json!({
         "after": [random.job(), random.job()],
         "allow_failed_parents": random.flag(),
-        "shared": [random.upload("model/part-1.bin", false), random.upload("model", true)],
+        "shared": [random.upload("model/part-1.bin", false), random.upload("model", true),
+            {"name": "data", "uri": "https://a.example/d", "sha256": "ab".repeat(32), "size": 1}],
         "files": [
             {"name": "parts", "outputs_of": [random.job(), random.job()]},
             random.upload("data", false),

@@ -51,6 +51,8 @@ pub struct Extras {
     pub model: Option<ciro_domain::models::ModelRequest>,
     pub token_limits: Option<ciro_domain::tokens::Tokens>,
     pub shared: Vec<Attachment>,
+    /// By the names of the shared items that are not stored in the cluster.
+    pub shared_uris: std::collections::BTreeMap<String, String>,
     /// By their names, once they were fetched.
     pub shared_trees: Vec<(String, Arc<SharedTree>)>,
     pub save_every: Option<std::time::Duration>,

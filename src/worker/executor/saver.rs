@@ -28,6 +28,8 @@ use crate::running_attempts::Cause;
 
 /// The exit code of a program that SIGTERM has ended, or whose handler says so.
 const TERMINATED: i32 = 143;
+/// The file in `outputs` by which a program that succeeds asks for a last checkpoint.
+const ASKS_TO_SAVE: &str = ".ciro-save";
 /// How often a save looks for a moment in which no file is being rewritten.
 const LOOKS: u32 = 10;
 /// The longest wait for that moment before SIGTERM: an owner wants the machine back.
@@ -167,13 +169,16 @@ impl<'a> Saver<'a> {
         self.save_now(doubtful, false).await;
     }
 
-    /// Stores the outputs of a job that has succeeded, if a result of `result_max` bytes cannot have all of them.
+    /// Stores the outputs of a job that has succeeded, if a result of `result_max` bytes cannot have all of them, or if
+    /// the program asks for it.
     pub async fn save_unless_in_result(mut self, result_max: u64) {
         let (root, seen_as) = self.outputs.clone();
-        let is_too_large = move |_: &AtomicBool| {
-            Outputs { root: &root, seen_as: &seen_as, max_bytes: result_max, leaves_out_large: true }.is_too_large()
+        let is_needed = move |_: &AtomicBool| {
+            root.join(ASKS_TO_SAVE).is_file()
+                || Outputs { root: &root, seen_as: &seen_as, max_bytes: result_max, leaves_out_large: true }
+                    .is_too_large()
         };
-        if self.work.extras.takes_parts && self.place.write(is_too_large).await.unwrap_or(false) {
+        if self.work.extras.takes_parts && self.place.write(is_needed).await.unwrap_or(false) {
             self.until_copied().await;
             self.save_now(BTreeSet::new(), true).await;
             self.until_copied().await;
