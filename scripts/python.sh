@@ -3,6 +3,7 @@
 #
 #   scripts/python.sh check               ruff on source, tests and examples; mypy --strict on source and examples
 #   scripts/python.sh test [OPTION...]    pytest with these options, against development networks; without -k, the examples too
+#   scripts/python.sh newest              the quick tests with the newest dependencies that pip resolves
 #   scripts/python.sh install             installs the directory, a wheel and a git URL, each into a new environment
 #   scripts/python.sh bench               jobs per second of `map`, beside `bench e2e`
 #
@@ -11,7 +12,7 @@ set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 SDK=$ROOT/sdk/python
-PACKAGES=(uv==0.9.5 cloudpickle==3.1.1 openai==2.6.1 numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1
+PACKAGES=(pandas==2.3.3 uv==0.9.5 cloudpickle==3.1.1 openai==2.6.1 numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1
   typing_extensions==4.15.0 pytest==8.4.2 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
 
 use_tools() {
@@ -32,8 +33,17 @@ check() {
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
-  "${mypy[@]}" src
+  ruff check --no-cache --config pyproject.toml "$ROOT/examples/project"
+  MYPYPATH=src "${mypy[@]}" --ignore-missing-imports --allow-untyped-calls "$ROOT/examples/project/main.py"
+  "${mypy[@]}" src --exclude on_worker
+  (cd src/ciro/_functions/on_worker && "${mypy[@]}" --config-file "$SDK/pyproject.toml" ciro_runner.py stand_in.py)
   for example in "${examples[@]}"; do MYPYPATH=src "${mypy[@]}" "$example"; done
+}
+
+newest() {
+  WORK=$(mktemp -d) && trap 'rm -rf "$WORK"' EXIT && python3 -m venv "$WORK" && cd "$SDK"
+  "$WORK/bin/pip" install --quiet --disable-pip-version-check . pytest numpy pandas pyarrow openai
+  PATH=$WORK/bin:$PATH PYTHONDONTWRITEBYTECODE=1 pytest -p no:cacheprovider -m 'not long' "$@"
 }
 
 install() {
@@ -71,7 +81,11 @@ case ${1:-} in
     (cd "$SDK" && pytest -p no:cacheprovider "${@:2}")
     [ "${2:-}" = -k ] || "$ROOT/examples/pipeline/run.sh" "$ROOT/run/pipeline"
     ;;
+  newest)
+    PROFILE=debug
+    use_programs && newest "${@:2}"
+    ;;
   install) install ;;
   bench) use_tools && use_programs && bench ;;
-  *) sed -n '2,9s/^# \?//p' "$0" ;;
+  *) sed -n '2,10s/^# \?//p' "$0" ;;
 esac

@@ -10,7 +10,7 @@ from ._functions.function import AsyncFunction
 from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs
 from ._results import AsyncResult
-from ._submission import Input, JobOptions
+from ._submission import Input, JobOptions, Url
 
 __all__ = [
     "ApiError",
@@ -37,5 +37,6 @@ __all__ = [
     "Result",
     "SubmissionRefused",
     "Unreachable",
+    "Url",
     "VerificationError",
 ]

@@ -27,7 +27,7 @@ from ._results import AsyncResult, ResultFields
 from ._submission import Input, JobId, JobOptions
 
 if TYPE_CHECKING:
-    from ._functions.blocking import Function
+    from ._functions.blocking import Calls, Function
 
 T = TypeVar("T")
 
@@ -116,11 +116,22 @@ class Client:
         """What a client has for its prepaid jobs; by default the client of the token."""
         return self._loop.run(self._twin.balance(client))
 
-    def function(self, **options: Unpack[FunctionOptions]) -> "Callable[[Callable[P, R]], Function[P, R]]":
+    @overload
+    def function(self, function: Callable[P, R], /) -> "Function[P, R]": ...
+    @overload
+    def function(self, /, **options: Unpack[FunctionOptions]) -> "Callable[[Callable[P, R]], Function[P, R]]": ...
+    def function(self, function: Any = None, /, **options: Unpack[FunctionOptions]) -> Any:
         """A decorator that gives a function the methods `remote`, `submit` and `map`."""
         from ._functions.blocking import Function
 
-        return lambda function: Function(self, function, options)
+        wrap = functools.partial(Function, self, options=options)
+        return wrap if function is None else wrap(function)
+
+    def calls(self, wanted: str | JobId | Sequence[JobId], /, **options: Unpack[FunctionOptions]) -> "Calls[Any]":
+        """Waits for the calls of a function by their key or their jobs. See `AsyncClient.calls`."""
+        from ._functions.blocking import Calls
+
+        return Calls(self, self._loop.run(self._twin.calls(wanted, **options)))
 
     def run(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Result":
         """Submits a job and waits for its result."""
@@ -167,6 +178,11 @@ def _unpickle_job(name: _ClientName, job_id: str) -> "Job":
 def _unpickle_jobs(name: _ClientName, ids: list[str], label: str) -> "Jobs":
     client = _client_of(name, os.getpid())
     return Jobs(client, AsyncJobs([client._twin.job(job_id) for job_id in ids], label, None))
+
+
+def _unpickle_result(name: _ClientName, job_id: str, answer: object) -> "Result":
+    client = _client_of(name, os.getpid())
+    return Result(client, AsyncResult(client._twin._transport, job_id, answer))
 
 
 class Job(JobId):
@@ -255,6 +271,9 @@ class Result(ResultFields):
         self._client, self._twin = client, twin
         for name in ResultFields.__annotations__:
             setattr(self, name, getattr(twin, name))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickle_result, (self._client._name, self.job_id, self._twin._answer)
 
     @functools.cached_property
     def content(self) -> bytes:

@@ -1,24 +1,27 @@
 """The client for asyncio. The blocking client is a thin layer over it."""
 
 import contextlib
+import functools
 import hashlib
 import re
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, overload
 
 from typing_extensions import Self, Unpack
 
 from ._balance import Balance, read_balance
 from ._ends import Ends
-from ._errors import JobFailed, Unreachable
+from ._errors import CiroError, JobFailed, Unreachable
+from ._functions.calls import AsyncCalls, fetched
 from ._functions.function import AsyncFunction, P, R
 from ._functions.launcher import Launcher
 from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs
-from ._map import Mapper, groups, name_jobs
+from ._map import Mapper, groups, ids_of_map, name_jobs
 from ._results import AsyncResult
 from ._settings import find_nodes
-from ._submission import Input, JobOptions, common_fields, submission
+from ._submission import Input, JobId, JobOptions, common_fields, job_ids, submission
 from ._transport import Transport
 from ._uploads import Uploads
 
@@ -57,9 +60,27 @@ class AsyncClient:
         """What a client has for its prepaid jobs; by default the client of the token."""
         return await read_balance(self._transport, client)
 
-    def function(self, **options: Unpack[FunctionOptions]) -> Callable[[Callable[P, R]], AsyncFunction[P, R]]:
+    @overload
+    def function(self, function: Callable[P, R], /) -> AsyncFunction[P, R]: ...
+    @overload
+    def function(self, /, **options: Unpack[FunctionOptions]) -> Callable[[Callable[P, R]], AsyncFunction[P, R]]: ...
+    def function(self, function: Any = None, /, **options: Unpack[FunctionOptions]) -> Any:
         """A decorator that gives a function the methods `remote`, `submit` and `map`."""
-        return lambda function: AsyncFunction(self._launcher, function, options)
+        wrap = functools.partial(AsyncFunction, self._launcher, options=options)
+        return wrap if function is None else wrap(function)
+
+    async def calls(
+        self, wanted: str | JobId | Sequence[JobId], /, **options: Unpack[FunctionOptions]
+    ) -> AsyncCalls[Any]:
+        """Waits for the calls of a function by their key or their jobs, and returns them without the function.
+
+        Of the options, `max_result_bytes`, `pickle_results` and `prints` count. Dataclasses come as dicts.
+        """
+        ids = await ids_of_map(self._transport, wanted) if isinstance(wanted, str) else job_ids("calls", wanted)
+        if not ids:
+            raise CiroError("unknown_key", f"the cluster has no calls of this client with the key {wanted!r}")
+        jobs = AsyncJobs([self.job(job_id) for job_id in ids], "calls", None)
+        return await fetched(jobs, wanted if isinstance(wanted, str) else "", options)
 
     async def run(
         self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]

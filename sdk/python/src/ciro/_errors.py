@@ -52,7 +52,7 @@ class RemoteError(CiroError):
     traceback: str = ""
 
     def __str__(self) -> str:
-        return f"in job {self.job_id}:\n{self.traceback}"
+        return f"in job {self.job_id}:\n{self.traceback}" + (f"\n{self.hint}" if self.hint else "")
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RemoteError, (self.code, self.detail), vars(self)

@@ -3,7 +3,7 @@
 import codecs
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,13 +21,27 @@ class Pattern(NamedTuple):
     needs_directory: bool
 
 
-def parse(text: bytes, base: Path) -> list[Pattern]:
-    """The patterns of a file that applies below `base`."""
+def parse(text: bytes, base: Path, typed_in: Path | None = None) -> list[Pattern]:
+    """The patterns of a file that applies below `base`.
+
+    With `typed_in`, a line is also taken as a path, as a shell in that directory completes it.
+    """
     if text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         text = text.decode("utf-16", "replace").encode()
     lines = (line.removesuffix(b"\r") for line in text.removeprefix(codecs.BOM_UTF8).split(b"\n"))
     trimmed = (re.sub(rb"(?<!\\) +$", b"", line) for line in lines)
-    return [_pattern(line, base) for line in trimmed if line and not line.startswith(b"#")]
+    rules = [line for line in trimmed if line and not line.startswith(b"#")]
+    if typed_in is None:
+        return [_pattern(line, base) for line in rules]
+    return [pattern for line in rules for pattern in _typed(line, base, typed_in)]
+
+
+def _typed(line: bytes, base: Path, directory: Path) -> Iterator[Pattern]:
+    yield _pattern(re.sub(rb"^(!?)\./", rb"\1/", line), base)
+    if path := re.fullmatch(rb"(!?)(.*/)([^/]+/?)", line):
+        parent = (directory / os.fsdecode(path[2])).resolve()
+        if os.path.isdir(parent) and parent.is_relative_to(base):
+            yield _pattern(path[1] + b"/" + path[3], parent)
 
 
 def ignores(patterns: Sequence[Pattern], path: Path, is_directory: bool) -> bool | None:

@@ -6,7 +6,6 @@ import itertools
 import os
 import time
 import uuid
-import warnings
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 from typing import Any, Literal, NoReturn, TypeVar, overload
@@ -14,15 +13,11 @@ from typing import Any, Literal, NoReturn, TypeVar, overload
 from . import _logs
 from ._ends import End, Ends
 from ._errors import ApiError, CiroError, JobFailed
+from ._progress import tqdm
 from ._results import AsyncResult, Download, warn_of_unused_time
 from ._submission import JobId, with_checkpoint
 from ._tasks import in_order
 from ._transport import Transport
-
-with warnings.catch_warnings():
-    # In a notebook without ipywidgets, tqdm warns and then shows a bar of text.
-    warnings.simplefilter("ignore")
-    from tqdm.auto import tqdm
 
 # However short the timeout, a node gets this long to tell whether the job has ended.
 _LOOK_SECS = 5
@@ -90,7 +85,7 @@ class AsyncJob(JobId):
             saved = job["given_up"][0] if given_up else job["saved"]
             download = Download(self._transport, f"/files/{saved['sha256']}", saved["sha256"], saved["size"])
             try:
-                return await download.extract(directory)
+                return _without_answer(await download.extract(directory))
             except ApiError as error:
                 # The next checkpoint may have replaced it.
                 if error.code != "unknown_file" or saved == tried:
@@ -159,6 +154,13 @@ async def _first_results(jobs: list[AsyncJob]) -> list[AsyncResult]:
         # Nodes of version 0.2.0 lack the route. Any other error comes again.
         return []
     return [AsyncResult(job._transport, job.id, it) for job, it in zip(completed, answer["results"], strict=False)]
+
+
+def _without_answer(directory: Path) -> Path:
+    """The checkpoint of a function that has raised an exception also has the files of its runner."""
+    for name in (".ciro-results", ".ciro-bytes", ".ciro-save"):
+        (directory / name).unlink(missing_ok=True)
+    return directory
 
 
 class JobList(Sequence[J]):

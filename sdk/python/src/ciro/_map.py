@@ -37,6 +37,8 @@ _SMALL_BYTES = 4096
 # How long an interrupted map waits for the answer to its last request.
 _LAST_ANSWER_SECS = 10
 
+CONFLICT = "idempotency_conflict"
+
 
 def groups(inputs: Iterable[Input]) -> Iterator[list[Input]]:
     """The inputs in portions, each of which must be read before the next is taken."""
@@ -105,6 +107,10 @@ class Mapper:
             await asyncio.wait_for(asyncio.gather(self._request, return_exceptions=True), _LAST_ANSWER_SECS)
         except asyncio.TimeoutError:
             log.warning("the last batch was not answered, so its jobs may exist too")
+        if isinstance(error, ApiError) and error.status < 500 and (not self._jobs or error.code == CONFLICT):
+            # A repeat would be refused too.
+            vars(error).update(accepted=[job.id for job in self._accepted()], key=self._key)
+            return
         name_jobs(error, [job.id for job in self._accepted()], self._key)
 
     def _accepted(self) -> list[AsyncJob]:
@@ -127,7 +133,7 @@ class Mapper:
         return []
 
     def _key_at(self, position: int) -> str:
-        return f"{hashlib.sha256(self._key.encode()).hexdigest()}-{position}"
+        return _key_at(self._key, position)
 
     async def _submit(self, lines: list[bytes], start: int, first: int) -> None:
         """Submits the lines from `first` on of the batch at `start`, in halves if they are too many for a proxy."""
@@ -169,6 +175,20 @@ class Mapper:
                     end = self._ends.expect(job["id"], job["state"], answer["applied_index"]) if is_unbroken() else None
                     self._jobs[start + first + item["index"]] = AsyncJob(self._transport, self._ends, job["id"], end)
         return [item for item in answer["results"] if item["status"] >= 400]
+
+
+def _key_at(key: str, position: int) -> str:
+    return f"{hashlib.sha256(key.encode()).hexdigest()}-{position}"
+
+
+async def ids_of_map(transport: Transport, key: str) -> list[str]:
+    """The jobs that a map with this key has submitted."""
+    ids: list[str] = []
+    while True:
+        query = {"key": _key_at(key, len(ids)), "consistency": "linearizable"}
+        if not (found := (await transport.call("GET", "/jobs/keyed", query))["ids"]):
+            return ids
+        ids += found
 
 
 def _refusal(item: Any, index: int) -> SubmissionRefused:

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import dataclasses
 import datetime
 import json
 import numbers
@@ -31,16 +32,28 @@ class JobId:
         return f"<{type(self).__name__} {self.id}>"
 
 
-Input: TypeAlias = bytes | bytearray | memoryview | str | os.PathLike[str] | JobId
-"""Bytes, a text, the path of a file, or a job, which stands for its output."""
+@dataclasses.dataclass(frozen=True)
+class Url:
+    """A file that workers download themselves. With `unpack`, it is a tar archive, and becomes a directory."""
+
+    url: str
+    sha256: str
+    size: int
+    unpack: bool = False
 
 
-class JobOptions(TypedDict, total=False):
-    """Except for the first seven, these are the fields of `POST /jobs`."""
+Input: TypeAlias = bytes | bytearray | memoryview | str | os.PathLike[str] | Url | JobId
+"""Bytes, a text, the path or URL of a file, or a job, which stands for its output."""
 
-    files: Mapping[str, bytes | os.PathLike[str] | JobId | Sequence[JobId]]
+WorkerRequirements: TypeAlias = Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
+
+
+class CommonOptions(TypedDict, total=False):
+    """Of jobs and functions. Except for the first seven, these are the fields of `POST /jobs`."""
+
+    files: Mapping[str, bytes | os.PathLike[str] | Url | JobId | Sequence[JobId]]
     exclude: str | Sequence[str]
-    shared: Mapping[str, bytes | os.PathLike[str]]
+    shared: Mapping[str, bytes | os.PathLike[str] | Url]
     save_every: int | str | datetime.timedelta
     save_grace: int | str | datetime.timedelta
     resume_from: JobId
@@ -58,7 +71,6 @@ class JobOptions(TypedDict, total=False):
     model_path: str
     model_limits: Mapping[str, int]
     resources: Mapping[str, float | str]
-    requirements: Mapping[str, float | Sequence[str] | Mapping[str, bool | Sequence[str]]]
     priority: int
     timeout_secs: int
     save_every_secs: int
@@ -81,6 +93,12 @@ class JobOptions(TypedDict, total=False):
     settlement: str | Mapping[str, str]
 
 
+class JobOptions(CommonOptions, total=False):
+    """The options of a job."""
+
+    requirements: WorkerRequirements
+
+
 async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transport: Transport) -> dict[str, Any]:
     """A submission without its input."""
     fields: dict[str, Any] = {"type": kind, **{name: value for name, value in options.items() if value is not None}}
@@ -93,19 +111,25 @@ async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transp
     if isinstance(args := fields.get("args"), list | tuple):
         fields["args"] = [_text(argument) for argument in args]
     if "after" in fields:
-        fields["after"] = _ids("after", options["after"])
+        fields["after"] = job_ids("after", options["after"])
     for name in {"save_every", "save_grace"} & fields.keys():
         fields[f"{name}_secs"] = _seconds(fields.pop(name))
     if earlier := options.get("resume_from"):
         job = await with_checkpoint(earlier, transport)
         fields["resume_from"] = {name: job["saved"][name] for name in ("sha256", "size")}
         fields.setdefault("save_every_secs", job["save_every_secs"])
-    patterns = [exclude] if isinstance(exclude, str) else exclude
-    for name, source in fields.pop("shared", {}).items():
+    patterns = patterns_of(exclude)
+    urls = {name: it for name, it in fields.get("files", {}).items() if isinstance(it, Url)}
+    for name, source in {**fields.pop("shared", {}), **urls}.items():
         fields.setdefault("shared", []).extend(await shared_items(name, source, patterns, uploads))
     if "files" in fields:
-        fields["files"] = [await _file(name, content, patterns, uploads) for name, content in options["files"].items()]
+        others = {name: it for name, it in options["files"].items() if name not in urls}
+        fields["files"] = [await _file(name, content, patterns, uploads) for name, content in others.items()]
     return fields
+
+
+def patterns_of(exclude: Any) -> list[str]:
+    return [os.fspath(it) for it in ([exclude] if isinstance(exclude, str | os.PathLike) else exclude)]
 
 
 async def submission(common: dict[str, Any], content: Input, uploads: Uploads) -> bytes:
@@ -114,11 +138,13 @@ async def submission(common: dict[str, Any], content: Input, uploads: Uploads) -
 
 async def with_checkpoint(job: JobId, transport: Transport) -> Any:
     """The fields of a job that must have a checkpoint."""
-    (job_id,) = _ids("resume_from", job)
+    (job_id,) = job_ids("resume_from", job)
     fields = await transport.call("GET", f"/jobs/{job_id}", {"consistency": "linearizable"})
     if "saved" not in fields:
         failure = fields.get("save_failure")
-        hint = f"Its last save failed: {failure['detail']}." if failure else "It needs save_every, and files in outputs."
+        hint = (
+            f"Its last save failed: {failure['detail']}." if failure else "It needs save_every, and files in outputs."
+        )
         raise CiroError("no_checkpoint", f"job {job_id} has no checkpoint", hint)
     return fields
 
@@ -162,7 +188,7 @@ def _plain(value: object) -> object:
     raise TypeError(f"an option cannot have a value of type {type(value).__name__}")
 
 
-def _ids(option: str, jobs: object) -> list[str]:
+def job_ids(option: str, jobs: object) -> list[str]:
     jobs = [jobs] if isinstance(jobs, JobId) else jobs
     if isinstance(jobs, str) or not isinstance(jobs, Sequence) or not all(isinstance(job, JobId) for job in jobs):
         hint = "Path(…) names a file, and client.job(…) a job"
@@ -173,19 +199,23 @@ def _ids(option: str, jobs: object) -> list[str]:
 async def _file(name: str, content: object, exclude: Sequence[str], uploads: Uploads) -> dict[str, Any]:
     if isinstance(content, JobId):
         return {"name": name, "output_of": content.id}
+    if isinstance(content, Url):
+        return {"name": name, "unpack": content.unpack, **_reference(content)}
     if isinstance(content, bytes | bytearray | memoryview):
         return {"name": name, **await uploads.upload(bytes(content))}
     if isinstance(content, os.PathLike):
         path = Path(content)
         tree = await asyncio.to_thread(Tree, path, name == ".", exclude) if path.is_dir() else None
         return {"name": name, "unpack": tree is not None, **await uploads.upload(tree or path)}
-    return {"name": name, "outputs_of": _ids(f"files[{name!r}]", content)}
+    return {"name": name, "outputs_of": job_ids(f"files[{name!r}]", content)}
 
 
 async def _input_fields(content: Input, uploads: Uploads) -> dict[str, Any]:
     """The input, and the name of a job whose input is a file."""
     if isinstance(content, JobId):
         return {"input_of": content.id}
+    if isinstance(content, Url):
+        return {"input": _reference(content)}
     if isinstance(content, os.PathLike):
         path = Path(content)
         read = await asyncio.to_thread(_read_if_small, path)
@@ -201,6 +231,10 @@ async def _input_fields(content: Input, uploads: Uploads) -> dict[str, Any]:
     if len(data) > _INLINE_BYTES:
         return {"input": {"uri": "ciro:", **await uploads.upload(data)}}
     return {"payload": base64.b64encode(data).decode()}
+
+
+def _reference(file: Url) -> dict[str, Any]:
+    return {"uri": file.url, "sha256": file.sha256, "size": file.size}
 
 
 def _read_if_small(path: Path) -> bytes | IO[bytes]:

@@ -11,7 +11,7 @@ import re
 import shutil
 import stat
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -23,7 +23,8 @@ from ._transport import log
 _PRIVATE = b".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519"
 _LOCAL = b".venv\n__pycache__\n.DS_Store\n._*"
 
-# Larger files are not searched for a private key.
+# A private key, or a token of Hugging Face. Larger files are not searched for one.
+_SECRET = re.compile(rb"PRIVATE KEY-----|\bhf_[A-Za-z0-9]{30,}\b")
 _KEY_BYTES_MAX = 16 << 10
 
 _ENTRIES_MAX = 100_000
@@ -41,7 +42,7 @@ class Tree:
     def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str], reports: bool = True) -> None:
         self.size = 0
         self._root, self._is_project = directory.resolve(), is_project
-        self._excluded = _ignore.parse(os.fsencode("\n".join(exclude)), self._root)
+        self._excluded = _parse_exclude(exclude, self._root)
         self._private_names = _ignore.parse(_PRIVATE, self._root)
         self._entries: list[Path] = []
         self._ignored: list[Path] = []
@@ -55,11 +56,11 @@ class Tree:
     def files(self) -> list[Path]:
         return [path.relative_to(self._root) for path in self._entries if path.is_file()]
 
-    def take_large(self, top: str) -> list[tuple[str, Path]]:
+    def take_large(self, top: str, keeps: Callable[[Path], bool] = lambda _: False) -> list[tuple[str, Path]]:
         """Removes the largest files, and returns them with their names below `top`."""
         large = []
         for path in self._entries:
-            if (size := path.stat().st_size) >= _LARGE_BYTES and path.is_file():
+            if (size := path.stat().st_size) >= _LARGE_BYTES and path.is_file() and not keeps(path):
                 name = f"{top}/{path.relative_to(self._root).as_posix()}"
                 if not re.search("[\\x00-\\x1f\\x7f-\\x9f\\ud800-\\udfff]", name) and len(name.encode()) <= 255:
                     large.append((size, name, path))
@@ -108,7 +109,7 @@ class Tree:
             raise ValueError(f"{self._root} has more than {_ENTRIES_MAX} files and directories: use exclude=")
         self._entries.append(path)
         self.size += size
-        is_key = 0 < size <= _KEY_BYTES_MAX and b"PRIVATE KEY-----" in path.read_bytes()
+        is_key = 0 < size <= _KEY_BYTES_MAX and _SECRET.search(path.read_bytes())
         if is_key or _ignore.ignores(self._private_names, path, False):
             self._private.append(path)
 
@@ -128,6 +129,28 @@ class Tree:
         return ", ".join(str(path.relative_to(self._root)) for path in first) + more
 
 
+def is_excluded(path: Path, root: Path, exclude: Sequence[str]) -> bool:
+    """Whether `exclude`, which applies below `root`, or a `.ciroignore` above the file leaves it out."""
+    path = path.parent.resolve() / path.name
+    patterns = [pattern for above in reversed(path.parents) for pattern in _patterns_in(above, ".ciroignore")]
+    # A path may name the whole package.
+    as_paths = _parse_exclude([it for it in exclude if "/" in it], root.resolve().parent)
+    return _leave_out(patterns + as_paths + _parse_exclude(exclude, root.resolve()), path)
+
+
+def is_ignored_by_git(path: Path) -> bool:
+    directory = path.parent.resolve()
+    return _leave_out(_patterns_of_repository(directory) + _patterns_in(directory, ".gitignore"), directory / path.name)
+
+
+def _leave_out(patterns: list[Pattern], file: Path) -> bool:
+    return bool(patterns) and any(_ignore.ignores(patterns, it, it != file) for it in [file, *file.parents])
+
+
+def _parse_exclude(exclude: Sequence[str], root: Path) -> list[Pattern]:
+    return _ignore.parse(b"\n".join(map(os.fsencode, exclude)), root, Path())
+
+
 def _patterns_of_repository(root: Path) -> list[Pattern]:
     """The patterns that a git repository has above `root`."""
     top = next((above for above in [root, *root.parents] if (above / ".git").exists()), None)
@@ -142,7 +165,7 @@ def _patterns_of_repository(root: Path) -> list[Pattern]:
 
 def _patterns_in(directory: Path, name: str) -> list[Pattern]:
     try:
-        return _ignore.parse((directory / name).read_bytes(), directory)
+        return _ignore.parse((directory / name).read_bytes(), directory, directory if name == ".ciroignore" else None)
     except (FileNotFoundError, NotADirectoryError):
         return []
 

@@ -9,10 +9,12 @@ import hashlib
 import io
 import tempfile
 import weakref
+from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
 from ._errors import ApiError
+from ._progress import tqdm
 from ._transport import Retries, Transport
 from ._tree import Tree
 
@@ -70,11 +72,18 @@ class Uploads:
             await self._transport.call("POST", f"/files/{'0' * 64}/upload", {"size": size})
 
     async def _send(self, file: IO[bytes], sha256: str, size: int) -> None:
+        if size <= _ASK_ABOVE:
+            return await self._send_parts(file, sha256, size, lambda _: None)
+        with tqdm(total=size, desc="uploading", unit="B", unit_scale=True, delay=1, leave=False, disable=None) as bar:
+            return await self._send_parts(file, sha256, size, bar.update)
+
+    async def _send_parts(self, file: IO[bytes], sha256: str, size: int, advance: Callable[[int], object]) -> None:
         call, path, retries = self._transport.call, f"/files/{sha256}", Retries(self._transport.patience)
         upload, furthest = await call("POST", f"{path}/upload", {"size": size}), 0
         while not upload["stored"]:
             offset = upload["offset"]
             if offset > furthest:
+                advance(offset - furthest)
                 furthest = offset
                 retries.note_progress()
             part = await asyncio.to_thread(_read, file, offset, min(self._part_bytes, size - offset))

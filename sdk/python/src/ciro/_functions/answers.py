@@ -2,24 +2,22 @@
 
 Invariants
 
-* Nothing is unpickled unless the caller allows it, and no module or class is looked up by a name in the answer.
+* Nothing is unpickled unless the caller allows it, and no module is imported by a name in the answer. A name can
+  only choose among the classes that this client has sent.
 * Each byte of the answer is used once, so its size bounds the memory and the disk space.
 """
 
-import importlib
-import io
 import json
 import linecache
-import operator
-import pickle
+import os
 import re
 import tarfile
-import tempfile
-from pathlib import Path
 from typing import IO, Any
 
 from .._errors import RemoteError, VerificationError
-from .pickling import source_paths
+from .advice import advice_on
+from .decoding import Decoder
+from .pickling import Sent
 
 # A remote exception is also an instance of the first of these classes that it was one of.
 _BUILT_IN: list[type[Exception]] = [
@@ -28,6 +26,8 @@ _BUILT_IN: list[type[Exception]] = [
     *(FileNotFoundError, OSError, PermissionError, ZeroDivisionError),
 ]
 _ERRORS = {kind.__name__: type("RemoteError", (RemoteError, kind), {"__module__": "ciro"}) for kind in _BUILT_IN}
+# The ends of calls that are no exceptions.
+_CODES = {f"ciro.{code}": code for code in ("crash", "timeout", "python_version")}
 # Parsed JSON takes many times the memory of its text.
 _JSON_SHARE = 16
 
@@ -42,17 +42,21 @@ def too_large(job_id: str, what: str) -> VerificationError:
     return VerificationError("result_too_large", f"the result of job {job_id} has {what}", hint)
 
 
-def read(archive: IO[bytes], job_id: str, calls: int, max_bytes: int, may_unpickle: bool) -> list[Any]:
-    """The value or the RemoteError of each call. Blocks."""
+def read(
+    archive: IO[bytes], job_id: str, calls: int | None, max_bytes: int, may_unpickle: bool, sent: Sent | None = None
+) -> list[Any]:
+    """The value or the RemoteError of each call. `calls` and `sent` are None for fetched calls. Blocks."""
     try:
         with tarfile.open(fileobj=archive, mode="r:") as tar:
             text = _member(tar, ".ciro-results").read(max_bytes // _JSON_SHARE + 1)
             if len(text) > max_bytes // _JSON_SHARE:
                 raise too_large(job_id, f"more than {len(text) - 1} bytes of JSON")
-            results = json.loads(text, object_hook=_Decoder(_member(tar, ".ciro-bytes"), may_unpickle).decode)
-        if type(results) is not list or len(results) != calls:
+            if (size := tar.getmember(".ciro-bytes").size) > max_bytes:
+                raise too_large(job_id, f"{size} bytes")
+            results = json.loads(text, object_hook=Decoder(_member(tar, ".ciro-bytes"), may_unpickle, sent).decode)
+        if type(results) is not list or len(results) != (calls or len(results) or 1):
             raise ValueError(f"it does not answer {calls} calls")
-        return [result["value"] if "value" in result else _error(job_id, *result["error"]) for result in results]
+        return [it["value"] if "value" in it else _error(job_id, sent, *it["error"]) for it in results]
     except (VerificationError, ImportError):
         raise
     except Exception as error:
@@ -67,61 +71,21 @@ def _member(tar: tarfile.TarFile, name: str) -> IO[bytes]:
     return content
 
 
-def _error(job_id: str, classes: list[str], summary: str, traceback: str) -> RemoteError:
+def _error(job_id: str, sent: Sent | None, classes: list[str], summary: str, traceback: str) -> RemoteError:
     kind: type[RemoteError] = next((_ERRORS[name] for name in classes if name in _ERRORS), RemoteError)
-    error = kind("exception", printable(summary[:65536]))
-    frames = re.compile(r'^  File "([^"\n]+)", line (\d{1,9}), in .*(?=\n(?!    ))', re.MULTILINE)
-    error.job_id, error.traceback = job_id, frames.sub(_with_source, printable(traceback[:65536]))
+    code, summary = _CODES.get(classes[0], "exception"), printable(summary[:65536])
+    error = kind(code, summary, advice_on(code, summary))
+    frames = re.compile(r'^( *(?:\| )?)  File "([^"\n]+)", line (\d{1,9}), (in .*)', re.MULTILINE)
+    error.job_id, error.traceback = job_id, frames.sub(lambda it: _at_home(it, sent), printable(traceback[:65536]))
     return error
 
 
-def _with_source(frame: re.Match[str]) -> str:
-    """The worker does not have the source of a script or a notebook."""
-    line = linecache.getline(source_paths.get(frame[1]) or "", int(frame[2])).strip()
-    return f"{frame[0]}\n    {line}" if line else frame[0]
-
-
-class _Unpickler(pickle.Unpickler):
-    def persistent_load(self, name: Any) -> object:
-        return operator.attrgetter(name[1])(importlib.import_module(name[0]))
-
-
-class _Decoder:
-    def __init__(self, file: IO[bytes], may_unpickle: bool) -> None:
-        self._file, self._may_unpickle = file, may_unpickle
-        self._left, self._files_left = file.seek(0, io.SEEK_END), 10_000
-        file.seek(0)
-
-    def decode(self, fields: dict[str, Any]) -> object:
-        match fields.get("$"):
-            case None:
-                return fields
-            case ["int", str(digits)]:
-                return int(digits, 16)
-            case ["tuple", list(items)]:
-                return tuple(items)
-            case ["dict", list(pairs)]:
-                return dict(pairs)
-            case ["bytes", int(size)]:
-                return self._take(size)
-            case ["array", int(size)]:
-                from numpy.lib.format import read_array
-
-                return read_array(io.BytesIO(self._take(size)), allow_pickle=False)  # type: ignore[no-untyped-call]
-            case ["file", int(size), str(name)] if self._files_left:
-                return self._save(self._take(size), name)
-            case ["pickle", int(size)] if self._may_unpickle:
-                return _Unpickler(io.BytesIO(self._take(size))).load()
-        raise ValueError("it has a pickle, an unknown kind of value, or too many files")
-
-    def _take(self, size: int) -> bytes:
-        if not 0 <= size <= self._left:
-            raise ValueError("bytes are missing")
-        self._left -= size
-        return self._file.read(size)
-
-    def _save(self, content: bytes, name: str) -> Path:
-        self._files_left -= 1
-        path = Path(tempfile.mkdtemp(prefix="ciro-"), re.sub(r"[^\w .+-]", "_", name).strip(". ") or "result")
-        path.write_bytes(content)
-        return path
+def _at_home(frame: re.Match[str], sent: Sent | None) -> str:
+    """The worker does not know where a function stands in its script or notebook."""
+    if sent is None or frame[2] not in sent.places:
+        return frame[0]
+    path, lines_before = sent.places[frame[2]]
+    number = int(frame[3]) + lines_before
+    head = f'{frame[1]}  File "{os.path.basename(path)}", line {number}, {frame[4]}'
+    line = linecache.getline(path, number).strip()
+    return f"{head}\n{frame[1]}    {line}" if line else head

@@ -37,6 +37,9 @@ class Calls(Generic[R]):
     def __len__(self) -> int:
         return len(self._twin)
 
+    def __iter__(self) -> Iterator[R]:
+        return self.results()
+
     @overload
     def results(self) -> Iterator[R]: ...
     @overload

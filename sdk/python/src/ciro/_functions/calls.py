@@ -3,17 +3,20 @@
 import asyncio
 import contextlib
 import io
+import itertools
 import tempfile
 from collections.abc import AsyncGenerator, Iterator
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
-from .._errors import CiroError, JobFailed, VerificationError
+from .._errors import CiroError, JobFailed, RemoteError, VerificationError
 from .._jobs import AsyncJob, AsyncJobs
 from .._results import AsyncResult
 from .._tasks import in_order
 from .._transport import log
 from . import answers
-from .options import FunctionOptions, is_checked
+from .advice import advice_on
+from .options import FunctionOptions, is_compared
+from .pickling import Sent
 
 R = TypeVar("R")
 
@@ -22,7 +25,7 @@ _RESULT_BYTES = 256 << 20
 _FOLLOWED = 16
 # A result waits this long for the last prints, whose worker may be gone.
 _PRINTS_SECS = 10
-# After this time without a worker, the reason is logged.
+# So often, a few of the jobs are asked why they wait.
 _EXPLAIN_SECS = 10
 
 
@@ -60,14 +63,23 @@ class AsyncCalls(Generic[R]):
     """The calls of a `map`. They continue without this object, and `key` finds them again."""
 
     def __init__(
-        self, jobs: AsyncJobs, key: str, parameters: list[dict[str, Any]], size: int, options: FunctionOptions
+        self,
+        jobs: AsyncJobs,
+        key: str,
+        parameters: list[dict[str, Any]],
+        size: int,
+        options: FunctionOptions,
+        sent: Sent | None,
     ) -> None:
-        self.jobs, self.key = jobs, key
+        self.jobs, self.key, self._sent, self._reasons = jobs, key, sent, set[str]()
         self._parameters, self._size, self._options = parameters, size, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
 
     def __len__(self) -> int:
         return len(self._parameters)
+
+    def __aiter__(self) -> AsyncGenerator[R, None]:
+        return self.results()
 
     @overload
     def results(self) -> AsyncGenerator[R, None]: ...
@@ -118,11 +130,7 @@ class AsyncCalls(Generic[R]):
         """A large result is downloaded only when its turn has come."""
         places = {job.id: place for place, job in enumerate(self.jobs)}
         # The prints of a checked or compared job are hidden until it has ended.
-        is_live = (
-            self._options.get("prints", True)
-            and not is_checked(self._options)
-            and self._options.get("redundancy", 1) == 1
-        )
+        is_live = self._options.get("prints", True) and not is_compared(self._options)
         followers = {job.id: asyncio.create_task(self._follow(job)) for job in self.jobs if is_live}
         tasks = [*followers.values(), asyncio.create_task(self._explain_wait())]
         try:
@@ -181,27 +189,62 @@ class AsyncCalls(Generic[R]):
                         print(answers.printable(line), flush=True)
 
     async def _explain_wait(self) -> None:
-        await asyncio.sleep(_EXPLAIN_SECS)
-        if (first := await self.jobs[0].explain())["state"] == "pending":
-            log.warning("job %s waits: %s", self.jobs[0].id, answers.printable(first["detail"]))
-            if first["reason"] == "price_too_low":
+        """Tells each reason once. It asks the first and the last unfinished job, and the others in turn."""
+        for turn in itertools.count():
+            await asyncio.sleep(_EXPLAIN_SECS)
+            left = [job for job in self.jobs if not (job._end and job._end.done())]
+            for job in dict.fromkeys([left[0], left[-1], left[turn % len(left)]] if left else []):
+                with contextlib.suppress(CiroError):
+                    self._tell(job, await job.explain())
+
+    def _tell(self, job: AsyncJob, explanation: dict[str, Any]) -> None:
+        if explanation["state"] == "pending" and explanation["reason"] not in self._reasons:
+            self._reasons.add(explanation["reason"])
+            log.warning("job %s waits: %s", job.id, answers.printable(explanation["detail"]))
+            if explanation["reason"] == "price_too_low":
                 log.warning("workers with hourly prices bid for the whole timeout: a shorter timeout_secs lowers that")
 
     async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
-        count, most = min(self._size, len(self) - first), self._options.get("max_result_bytes", _RESULT_BYTES)
+        count = min(self._size, len(self) - first)
         if isinstance(result, JobFailed):
+            result.hint = f"{advice_on(result.code, '')} {result.hint}".strip()
             return Group(job, first, [result] * count, None)
         try:
-            if result.size > most:
-                raise answers.too_large(job.id, f"{result.size} bytes")
-            may_unpickle = self._options.get("pickle_results", False) and (await job.info())["worker_trusted"]
-            with io.BytesIO() if result.size < 1 << 20 else tempfile.TemporaryFile() as archive:
-                await result._write(archive)
-                archive.seek(0)
-                outcomes = await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle)
+            outcomes = await _outcomes(job, result, count, self._options, self._sent)
         except VerificationError as error:
             outcomes = [error] * count
+        for place, outcome in enumerate(outcomes, first):
+            if isinstance(outcome, RemoteError) and outcome.code == "crash":
+                given = ", ".join(f"{name}={_cell(repr(value))}" for name, value in self._parameters[place].items())
+                outcome.detail = outcome.traceback = f"call {place} ({given}): {outcome.detail}"
         return Group(job, first, outcomes, result.duration_ms)
+
+
+async def _outcomes(
+    job: AsyncJob, result: AsyncResult, count: int | None, options: FunctionOptions, sent: Sent | None
+) -> list[Any]:
+    """The whole result is downloaded, with the function's outputs, because only that proves its digest."""
+    may_unpickle = options.get("pickle_results", False) and (await job.info())["worker_trusted"]
+    most = options.get("max_result_bytes", _RESULT_BYTES)
+    with io.BytesIO() if result.size < 1 << 20 else tempfile.TemporaryFile() as archive:
+        await result._write(archive)
+        archive.seek(0)
+        return await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle, sent)
+
+
+async def fetched(jobs: AsyncJobs, key: str, options: FunctionOptions) -> AsyncCalls[Any]:
+    """The calls that another client has submitted. It waits for them, since only results say how many there are."""
+
+    async def count_of(candidates: list[AsyncJob]) -> int:
+        for job in candidates:
+            with contextlib.suppress(JobFailed, VerificationError):
+                return len(await _outcomes(job, await job.result(), None, options, None))
+        return 1
+
+    await jobs.wait()
+    last = await count_of(jobs[-1:])
+    size = max(await count_of(jobs[:-1]), last)
+    return AsyncCalls(jobs, key, [{}] * (size * (len(jobs) - 1) + last), size, {"prints": False, **options}, None)
 
 
 class AsyncCall(Generic[R]):

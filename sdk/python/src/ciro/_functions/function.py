@@ -5,6 +5,7 @@ import contextlib
 import functools
 import inspect
 import operator
+import types
 import uuid
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from typing import Any, Generic, ParamSpec, TypeVar
@@ -23,6 +24,11 @@ P = ParamSpec("P")
 R = TypeVar("R")
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
+_ITEMS = (
+    "In a map, an item that is a dict has the keyword arguments of its call, and any other item is the only argument: "
+    'pass {"row": row} for f(row), and {"a": 1, "b": 2} for f(a, b)'
+)
+
 
 def arguments_of(items: Iterable[Any]) -> Iterable[Arguments]:
     """A mapping has the keyword arguments of a call. Any other item is its only argument."""
@@ -36,6 +42,8 @@ class Wrapper(Generic[P, R]):
 
     def __init__(self, launcher: Launcher, function: Callable[P, R], options: FunctionOptions) -> None:
         check(options)
+        if inspect.isasyncgenfunction(function):
+            raise TypeError("an asynchronous generator cannot run on a worker: return a list")
         functools.update_wrapper(self, function, updated=())
         self._launcher, self._function, self._options = launcher, function, options
         # A decorator runs before its module has the name. A function of a library is imported as usual.
@@ -48,6 +56,14 @@ class Wrapper(Generic[P, R]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here."""
         return self._function(*args, **kwargs)
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        """A decorated method is sent with its object."""
+        if instance is None:
+            return self
+        bound = self.with_options()
+        vars(bound).update(_function=types.MethodType(self._function, instance))
+        return bound
 
     def __reduce__(self) -> tuple[Any, ...]:
         """On a worker, a function that calls this one gets it without the wrapper."""
@@ -70,7 +86,7 @@ class Wrapper(Generic[P, R]):
     ) -> Coroutine[Any, Any, AsyncCalls[R]]:
         """Pickles everything now, in the caller's thread. The coroutine submits the jobs."""
         pickling, options, name = Pickling(), self._options, getattr(self._function, "__name__", "function")
-        function, frozen, parameters, names = pickling.dumps(self._function), [], [], None
+        function, frozen, parameters, names = pickling.dump_function(self._function), [], [], None
         for args, kwargs in calls:
             names = names or self._positional_names(args, kwargs)
             frozen.append(pickling.freeze(args, kwargs))
@@ -79,7 +95,7 @@ class Wrapper(Generic[P, R]):
         work = Work(
             name,
             function,
-            pickling.modules,
+            pickling,
             [frozen[at : at + size] for at in range(0, len(frozen), size)],
             options,
             budget,
@@ -87,7 +103,7 @@ class Wrapper(Generic[P, R]):
 
         async def submit() -> AsyncCalls[R]:
             jobs = AsyncJobs(await self._launcher.launch(work, chosen), name, progress)
-            return AsyncCalls(jobs, chosen, parameters, size, options)
+            return AsyncCalls(jobs, chosen, parameters, size, options, pickling)
 
         return submit()
 
@@ -97,7 +113,10 @@ class Wrapper(Generic[P, R]):
             signature = inspect.signature(self._function, follow_wrapped=False)
         except ValueError:
             return ["argument"]
-        signature.bind(*args, **kwargs)
+        try:
+            signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{error}. {_ITEMS}") from None
         return [*signature.parameters, "argument"]
 
 

@@ -5,26 +5,32 @@ import hashlib
 import json
 import pickle
 import platform
+from collections.abc import Mapping
 from typing import Any, NamedTuple, cast
 
 from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CiroError
 from .._jobs import AsyncJob
-from .._map import Mapper, groups
-from .._submission import JobOptions, common_fields
+from .._map import CONFLICT, Mapper, groups
+from .._submission import JobOptions, common_fields, patterns_of
 from .._tasks import in_order
-from .._transport import Transport
+from .._transport import Transport, log
 from .._uploads import Uploads
-from . import modules, packages
-from .options import FunctionOptions, OwnOptions, is_checked, price_within
+from . import installed, modules, packages
+from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within
+from .pickling import Sent
 
 _IMAGE = f"docker.io/library/python:{packages.VERSION}-slim"
 # The job type of workers that run functions without a container.
 _COMMAND = "python" + packages.VERSION.replace(".", "_")
-_PIN = (
-    f'Add image="{_IMAGE}@sha256:DIGEST". After "docker pull {_IMAGE}", the line "Digest:" shows it.'
-)
+_PIN = f'Add image="{_IMAGE}@sha256:DIGEST". After "docker pull {_IMAGE}", the line "Digest:" shows it.'
+_TIMEOUT_SECS = 3600
+# The part of a job's timeout that is left for its start and its result, and the least and the most seconds of that.
+_MARGIN = 0.02
+_MARGIN_SECS = (1, 30)
+# A larger upload of packages is announced.
+_LARGE_BYTES = 32 << 20
 
 
 class Work(NamedTuple):
@@ -32,7 +38,7 @@ class Work(NamedTuple):
 
     name: str
     function: bytes
-    modules: set[str]
+    sent: Sent
     groups: list[list[object]]
     options: FunctionOptions
     budget: int | str | None = None
@@ -43,7 +49,7 @@ class Launcher:
         self._transport, self._ends, self._uploads = transport, ends, uploads
         # The digests of packages that the cluster had when this client last asked.
         self._stored: set[str] = set()
-        self._installing = asyncio.Lock()
+        self._installing, self._told = asyncio.Lock(), set[str]()
 
     async def launch(self, work: Work, key: str) -> list[AsyncJob]:
         try:
@@ -51,6 +57,8 @@ class Launcher:
         except ApiError as error:
             if "image" not in work.options and "@sha256:DIGEST" in str(error):
                 raise CiroError(error.code, "results can be compared only if the image has a digest", _PIN) from None
+            if error.code == CONFLICT:
+                error.hint = f"The key has another function, other arguments or options. calls({key!r}) fetches them."
             if error.code != "unknown_file":
                 raise
         self._stored.clear()
@@ -89,18 +97,32 @@ class Launcher:
 
     async def _shared(self, work: Work, machine: str) -> list[dict[str, Any]]:
         async with self._installing:
-            installed = await asyncio.to_thread(packages.prepare, work.options.get("packages", []), machine)
-            missing = [(path, item) for path, item in installed if item["sha256"] not in self._stored]
+            prepared = await asyncio.to_thread(self._prepare, work, machine)
+            missing = [(path, item) for path, item in prepared.files if item["sha256"] not in self._stored]
+            if (size := sum(item["size"] for _, item in missing)) > _LARGE_BYTES:
+                log.warning("the packages have %d MB; those that the cluster lacks are uploaded", size // 10**6)
             async for _ in in_order((self._uploads.upload_known(path, item["sha256"]) for path, item in missing), 4):
                 pass
             self._stored.update(item["sha256"] for _, item in missing)
         items = [{"name": ".ciro-function", **await self._uploads.upload(work.function)}]
-        exclude = work.options.get("exclude", [])
-        if own := await asyncio.to_thread(
-            modules.pack, work.modules, [exclude] if isinstance(exclude, str) else exclude
-        ):
+        if own := await asyncio.to_thread(modules.pack, work.sent, patterns_of(work.options.get("exclude", []))):
             items.append({"name": ".ciro-modules", "unpack": True, **await self._uploads.upload_file(own)})
-        return items + [item for _, item in installed]
+        return items + [item for _, item in prepared.files]
+
+    def _prepare(self, work: Work, machine: str) -> packages.Packages:
+        """Adds the packages that values need, such as pyarrow for a DataFrame, and names other missing ones. Blocks."""
+        wanted = packages_of(work.options)
+        prepared = packages.prepare(wanted, machine)
+        if "image" in work.options:
+            return prepared
+        lacking = {it for it in work.sent.modules if it.partition(".")[0] not in prepared.modules}
+        if wanted and (needed := installed.providers(lacking & work.sent.modules_of_values)):
+            prepared = packages.prepare([*wanted, *sorted(set(needed.values()))], machine)
+        for module, name in installed.providers(lacking).items():
+            if module not in prepared.modules and module not in self._told:
+                self._told.add(module)
+                log.warning("%s uses %s, which workers may lack: add packages=[%r]", work.name, module, name)
+        return prepared
 
     async def _limit_price(self, fields: dict[str, Any], work: Work, key: str) -> None:
         price = price_within(int(await resolve_amount(work.budget, self._transport)), len(work.groups), work.options)
@@ -122,6 +144,8 @@ def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
     options = work.options
     job: dict[str, Any] = {name: value for name, value in options.items() if name not in OwnOptions.__annotations__}
     env, secrets = job.pop("env", None) or {}, job.get("secrets") or {}
+    if not isinstance(job.get("requirements"), Mapping):
+        job.pop("requirements", None)
     if options.get("trusted"):
         needs = job.get("requirements") or {}
         job["requirements"] = {**needs, "workers": {**needs.get("workers", {}), "trusted": True}}
@@ -133,10 +157,18 @@ def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
     elif secrets:
         # A command takes only the names that its worker lists.
         job["secrets"] = {"FUNCTION_SECRETS": json.dumps(dict(secrets))}
-    machine = f"on {_platform(options, kind)}" if options.get("packages") else ""
+    machine = f"on {_platform(options, kind)}" if packages_of(options) else ""
     return cast(JobOptions, {"name": work.name, **job}), {
         "needs": f"Python {packages.VERSION} {machine}",
         "env": {name: str(value) for name, value in env.items()},
         "secrets": sorted(secrets),
         "pickles": bool(options.get("pickle_results")),
+        "has_image": kind != _COMMAND,
+        "saves": any(map(options.get, ["save_every", "save_every_secs", "resume_from"])),
+        "seconds": None if is_compared(options) else _seconds_for_calls(options.get("timeout_secs") or _TIMEOUT_SECS),
     }
+
+
+def _seconds_for_calls(timeout: float) -> float:
+    least, most = _MARGIN_SECS
+    return float(timeout - min(max(timeout * _MARGIN, least), most, timeout / 4))

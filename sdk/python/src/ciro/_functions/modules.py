@@ -1,61 +1,109 @@
 """Finds the project's own modules that a function needs: those that it names, and all that they import.
 
 A module is the project's own if it belongs neither to Python nor to an installed distribution. A package goes whole,
-by the rules for a project's directory. Nothing else that lies beside the script is sent.
+by the rules for a project's directory. A file that git ignores goes only if it is imported, and with a warning. Nothing
+else that lies beside the script is sent.
 """
 
+import ast
 import contextlib
 import functools
+import importlib.machinery
 import importlib.util
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
-from .._tree import Tree
+from .._transport import log
+from .._tree import Tree, is_excluded, is_ignored_by_git
 from .._uploads import seekable
-from .pickling import defining_modules, imports_of
+from . import installed
+from .pickling import Sent, defining_modules
 
 _NEVER = sys.stdlib_module_names | {"", "__main__", "ciro", "cloudpickle"}
 
 
-def pack(names: Iterable[str], exclude: Sequence[str]) -> IO[bytes] | None:
-    """An archive of the modules, or None if there are none. Blocks."""
-    left, seen = [name for name in names if name not in defining_modules or "." in name], set(_NEVER)
+def pack(sent: Sent, exclude: Sequence[str]) -> IO[bytes] | None:
+    """An archive of the modules, or None if there are none. Notes them in `sent`. Blocks."""
+    files = _collect([name for name in sent.modules if name not in defining_modules or "." in name], exclude)
+    if not files:
+        return None
+    sent.own_modules.update(name.parts[0].partition(".")[0] for name in files)
     with tempfile.TemporaryDirectory() as directory:
-        while left:
-            top = left.pop().partition(".")[0]
-            for name, path in [] if top in seen else _files_of(top, exclude):
-                Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy(path, Path(directory, name))
-                left.extend(_imports_in(path.read_bytes()) if path.suffix == ".py" else [])
-            seen.add(top)
-        return seekable(Tree(Path(directory), False, [])) if any(Path(directory).iterdir()) else None
+        for name, path in files.items():
+            Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, Path(directory, name))
+        installed.write_metadata(list(files.values()), Path(directory))
+        return seekable(Tree(Path(directory), False, []))
 
 
-def _files_of(module: str, exclude: Sequence[str]) -> Iterator[tuple[Path, Path]]:
-    """The name in the archive, and the path, of each file."""
-    try:
-        spec = importlib.util.find_spec(module)
-    except (ImportError, ValueError):
-        return
-    places = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
-    for place in (Path(place) for place in places if place):
-        if {"site-packages", "dist-packages"} & set(place.parts):
+def _collect(left: list[str], exclude: Sequence[str]) -> dict[Path, Path]:
+    """The path of each file, by its name in the archive."""
+    files, seen = dict[Path, Path](), set(_NEVER)
+    while left:
+        module = left.pop()
+        top = module.partition(".")[0]
+        if module in seen or top in _NEVER:
             continue
-        if place.is_file():
+        seen.add(module)
+        left.append(module.rpartition(".")[0])
+        found = [*_package_files(top, exclude)] if module == top else []
+        for name, path in [*found, *_imported_file(module)]:
+            if name in files or is_excluded(path, _root_of(name, path), exclude):
+                continue
+            if (name, path) not in found and is_ignored_by_git(path):
+                log.warning(
+                    "%s is sent although git ignores it, because it is imported; .ciroignore keeps it here", path
+                )
+            files[name] = path
+            left.extend(_imports_in(path.read_bytes(), name.parent.parts) if path.suffix == ".py" else [])
+    return files
+
+
+def _root_of(name: Path, path: Path) -> Path:
+    """The directory of the top-level package, or the one that a single module is in."""
+    return path.parents[max(len(name.parts) - 2, 0)]
+
+
+def _places_of(top: str) -> list[Path]:
+    """The file of a module of the project, or the directories of its package."""
+    try:
+        spec = importlib.util.find_spec(top)
+    except (ImportError, ValueError):
+        return []
+    places = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
+    return [Path(it).absolute() for it in places if it and not installed.is_installed_path(Path(it))]
+
+
+def _package_files(top: str, exclude: Sequence[str]) -> Iterator[tuple[Path, Path]]:
+    for place in filter(Path.is_dir, _places_of(top)):
+        # Without __init__.py, this may be a directory of data that only has a module's name, such as datasets.
+        is_package = (place / "__init__.py").exists()
+        names = Tree(place, True, exclude if is_package else ["*", "!*/", "!*.py", *exclude]).files()
+        yield from ((top / name, place / name) for name in names if is_package or not is_ignored_by_git(place / name))
+
+
+def _imported_file(module: str) -> Iterator[tuple[Path, Path]]:
+    top, *below = module.split(".")
+    endings = importlib.machinery.SOURCE_SUFFIXES + importlib.machinery.EXTENSION_SUFFIXES
+    for place in _places_of(top):
+        if place.is_file() and not below:
             yield Path(place.name), place
-        elif place.is_dir():
-            # Without __init__.py, this may be a directory of data that only has a module's name, such as datasets.
-            is_package = (place / "__init__.py").exists()
-            names = Tree(place, True, exclude if is_package else ["*", "!*/", "!*.py", *exclude]).files()
-            yield from ((module / name, place / name) for name in names)
+        names = [Path(*below, "__init__.py"), *(Path("/".join(below) + ending) for ending in endings if below)]
+        yield from ((top / name, place / name) for name in names if (place / name).is_file())
 
 
 @functools.lru_cache(4096)
-def _imports_in(source: bytes) -> list[str]:
+def _imports_in(source: bytes, package: tuple[str, ...]) -> list[str]:
+    names: list[str] = []
     with contextlib.suppress(SyntaxError, ValueError):
-        return list(imports_of(compile(source, "", "exec")))
-    return []
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Import):
+                names.extend(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom):
+                above = package[: len(package) - node.level + 1] if node.level else ()
+                names.extend(".".join(filter(None, [*above, node.module, alias.name])) for alias in node.names)
+    return names

@@ -1,11 +1,13 @@
 """The options of a function, and the rules for grouping its calls and sharing a budget among their jobs."""
 
 import math
+import os
 from collections.abc import Mapping, Sequence
 from fractions import Fraction
+from pathlib import Path
 from typing import Literal, TypedDict
 
-from .._submission import JobOptions
+from .._submission import CommonOptions, WorkerRequirements
 
 # A map makes about so many jobs, unless one would get more than so many calls.
 _JOBS = 64
@@ -17,9 +19,19 @@ _CHECKS_MAX = 5
 # With a judge, more strangers may get the job.
 _JUDGED_MAX = 21
 
+_RESOURCES = ("cpus", "ram_mb", "gpus", "gpu_model")
+# The names that other tools have for our options.
+_INSTEAD = {
+    **dict.fromkeys(["gpu", "gpus", "num_gpus"], 'resources={"gpus": 1}'),
+    **dict.fromkeys(["cpu", "cpus", "num_cpus"], 'resources={"cpus": 1}'),
+    "memory": 'resources={"ram_mb": 4096}',
+    "timeout": "timeout_secs",
+    "retries": 'retry={"max_attempts": 3}',
+}
+
 
 class OwnOptions(TypedDict, total=False):
-    packages: Sequence[str]
+    packages: Sequence[str | os.PathLike[str]]
     platform: Literal["x86_64", "aarch64"]
     type: str
     key: str
@@ -29,17 +41,32 @@ class OwnOptions(TypedDict, total=False):
     prints: bool
 
 
-class FunctionOptions(OwnOptions, JobOptions, total=False):
+class FunctionOptions(OwnOptions, CommonOptions, total=False):
     """The options of a job, and those in docs/guides/functions.md."""
+
+    # A file with packages, or else what a job requires of its worker.
+    requirements: str | os.PathLike[str] | WorkerRequirements
 
 
 def check(options: FunctionOptions) -> None:
     if unknown := options.keys() - (FunctionOptions.__annotations__.keys() - {"args", "outputs", "workdir"}):
-        raise TypeError(f"a function has no option {min(unknown)}")
+        instead = _INSTEAD.get(min(unknown))
+        raise TypeError(f"a function has no option {min(unknown)}" + (f": use {instead}" if instead else ""))
+    if unknown := (options.get("resources") or {}).keys() - set(_RESOURCES):
+        raise TypeError(f"resources has no key {min(unknown)}, only {', '.join(_RESOURCES)}")
     if isinstance(options.get("packages"), str):
         raise TypeError('packages is a list, such as ["numpy"]')
     if options.get("pickle_results") and not options.get("trusted"):
         raise ValueError("pickle_results needs trusted=True: a pickle can run any code on this machine")
+
+
+def packages_of(options: FunctionOptions) -> list[str | os.PathLike[str]]:
+    file = options.get("requirements")
+    return [*options.get("packages", []), *([Path(file)] if isinstance(file, str | os.PathLike) else [])]
+
+
+def is_compared(options: FunctionOptions) -> bool:
+    return is_checked(options) or (options.get("redundancy") or 1) > 1
 
 
 def is_checked(options: FunctionOptions) -> bool:

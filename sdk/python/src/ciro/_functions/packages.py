@@ -1,12 +1,12 @@
 """Installs a function's packages on the client, for the workers' platform, and keeps them ready for upload.
 
-uv does it, because pip would choose the dependencies of the client's own system. Only wheels are taken, so no code of
-a package runs here. The directory also gets the runner and cloudpickle.
+uv does it, because pip would choose the dependencies of the client's own system. The directory also gets the runner and
+cloudpickle. It has no trace of the client: no path, no time, and no URL of an index.
 """
 
 import contextlib
+import functools
 import hashlib
-import importlib.metadata
 import json
 import os
 import re
@@ -16,89 +16,115 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import cloudpickle
-from uv import find_uv_bin
 
 from .._errors import CiroError
-from .._transport import log
 from .._tree import Tree
 from .._uploads import digest_of
+from . import installed
+from .indexes import Uv, UvFailed
+from .requirements import Requirements
+from .resolver import Resolver
 
 NAME = ".ciro-packages"
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-_RUNNER = Path(__file__).with_name("runner.py")
+_ON_WORKER = Path(__file__).with_name("on_worker")
+# The start of a script that names the client's Python. A long path needs the second form.
+_SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
 
 
-def prepare(packages: Sequence[str], platform: str) -> list[tuple[Path, dict[str, Any]]]:
-    """The items of `shared`, each with its file in the user's cache. Blocks."""
-    wanted = sorted(map(_pinned, packages))
-    key = json.dumps([wanted, platform, VERSION, cloudpickle.__version__, _RUNNER.read_text("utf-8")])
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
-    home = cache / hashlib.sha256(key.encode()).hexdigest()[:32]
-    if not home.exists():
-        cache.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=cache) as draft:
-            _install(wanted, platform, Path(draft, "tree"))
-            _pack(Path(draft, "tree"), Path(draft, "items"))
-            # Another process may have been faster.
-            with contextlib.suppress(OSError):
-                Path(draft, "items").rename(home)
-    return [(home / item["sha256"], item) for item in json.loads((home / "items.json").read_text())]
+class Packages(NamedTuple):
+    # The items of `shared`, each with its file in the user's cache.
+    files: list[tuple[Path, dict[str, Any]]]
+    # The names of the top-level modules.
+    modules: list[str]
 
 
-def _pinned(package: str) -> str:
-    """A bare name gets the version that the client has, because pickled arguments depend on it."""
-    if bare := re.fullmatch(r"([\w.-]+)(\[.*\])?", package):
-        with contextlib.suppress(importlib.metadata.PackageNotFoundError):
-            return f"{package}=={importlib.metadata.version(bare[1]).partition('+')[0]}"
-    return package
-
-
-def _install(packages: list[str], platform: str, tree: Path) -> None:
-    if packages:
-        log.warning("installing %s for the workers; this is done once", ", ".join(packages))
-        _run_uv(packages, platform, tree)
-    # Scripts name the client's Python, and pickles need the client's cloudpickle.
-    for unwanted in ["bin", "cloudpickle"]:
-        shutil.rmtree(tree / unwanted, ignore_errors=True)
-    shutil.copytree(
-        Path(cloudpickle.__file__).parent, tree / "cloudpickle", ignore=shutil.ignore_patterns("__pycache__")
-    )
-    shutil.copyfile(_RUNNER, tree / "ciro_runner.py")
-    # An archive has no times. Some packages have files that do not compile, which is no error.
-    compiler = [
-        sys.executable,
-        "-m",
-        "compileall",
-        "-qq",
-        "-j0",
-        "--invalidation-mode=unchecked-hash",
-        "-d",
-        NAME,
-        str(tree),
-    ]
-    subprocess.run(compiler, env={**os.environ, "PYTHONPYCACHEPREFIX": ""}, capture_output=True)
-
-
-def _run_uv(packages: list[str], platform: str, tree: Path) -> None:
-    target = ["--python", sys.executable, "--python-platform", f"{platform}-manylinux_2_34", "--target", str(tree)]
-    index = {"UV_DEFAULT_INDEX": os.environ["PIP_INDEX_URL"]} if "PIP_INDEX_URL" in os.environ else {}
-    command = [find_uv_bin(), "pip", "install", "--quiet", "--only-binary=:all:", *target, "--", *packages]
-    done = subprocess.run(command, env={**index, **os.environ}, capture_output=True, encoding="utf-8", errors="replace")
-    if done.returncode:
+def prepare(packages: Sequence[str | os.PathLike[str]], platform: str) -> Packages:
+    """Blocks."""
+    wanted = Requirements(packages)
+    try:
+        home = _installed(wanted, platform)
+    except UvFailed as error:
         raise CiroError(
             "packages",
-            f"the packages cannot be installed for Python {VERSION} on Linux {platform}:\n{done.stderr.strip()}",
+            f"the packages cannot be installed for Python {VERSION} on Linux {platform}:\n{error}",
             "Each needs a wheel. Name a version that has one, or the path of a wheel that you have built with "
             "`pip wheel`, or install the package in an image of your own and pass image=.",
-        )
+        ) from None
+    items, modules = json.loads((home / "items.json").read_text())
+    return Packages([(home / item["sha256"], item) for item in items], modules)
+
+
+def _installed(wanted: Requirements, platform: str) -> Path:
+    """The cache has two steps, so that a new package on the client does not install the same versions again."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
+    cache.mkdir(parents=True, exist_ok=True)
+    uv = Uv(wanted.directory()) if wanted else None
+    sources = [sorted(wanted.lines), wanted.stamp, uv and uv.stamp, platform, VERSION]
+    with tempfile.TemporaryDirectory(dir=cache) as name:
+        draft, choice = Path(name), list[Any]()
+        resolver = uv and Resolver(wanted, uv, platform, draft)
+        if resolver:
+            chosen = cache / _key(sources, {name: it.version for name, it in installed.everything().items()})
+            if not chosen.exists():
+                (draft / "choice").write_text(json.dumps(resolver.resolve()))
+                (draft / "choice").replace(chosen)
+            choice = json.loads(chosen.read_text())
+        home = cache / _key(sources, choice, cloudpickle.__version__, _runner_texts())
+        if not home.exists():
+            if resolver:
+                resolver.install(choice[0], choice[1], draft / "tree")
+            _complete(draft / "tree")
+            _pack(draft / "tree", draft / "items")
+            # Another process may have been faster.
+            with contextlib.suppress(OSError):
+                (draft / "items").rename(home)
+    return home
+
+
+def _key(*parts: object) -> str:
+    return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
+
+
+@functools.cache
+def _runner_texts() -> list[str]:
+    return [path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))]
+
+
+def _complete(tree: Path) -> None:
+    _remove_traces(tree)
+    # Pickles need the client's cloudpickle.
+    shutil.rmtree(tree / "cloudpickle", ignore_errors=True)
+    compiled = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(Path(cloudpickle.__file__).parent, tree / "cloudpickle", ignore=compiled)
+    shutil.copytree(_ON_WORKER, tree, ignore=compiled, dirs_exist_ok=True)
+    # A real package of that name wins over this module.
+    (tree / "stand_in.py").rename(tree / "ciro.py")
+    # An archive has no times. Some packages have files that do not compile, which is no error.
+    options = ["-qq", "-j0", "--invalidation-mode=unchecked-hash", "-d", NAME, str(tree)]
+    env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}
+    subprocess.run([sys.executable, "-m", "compileall", *options], env=env, capture_output=True)
+
+
+def _remove_traces(tree: Path) -> None:
+    for script in filter(Path.is_file, tree.glob("bin/*")):
+        if start := _SHEBANG.match(content := script.read_bytes()):
+            script.write_bytes(b"#!/usr/bin/env python3\n" + content[start.end() :])
+    for path in [*tree.glob("*.dist-info/direct_url.json"), *tree.glob("*.dist-info/uv_*.json")]:
+        path.unlink()
+    for record in tree.glob("*.dist-info/RECORD"):
+        text = re.sub(rb"(?m)^.*\.dist-info/(direct_url|uv_\w+)\.json,.*\n", b"", record.read_bytes())
+        record.write_bytes(re.sub(rb"(?m)^((?:\.\./)*bin/[^,]*),.*", rb"\1,,", text))
 
 
 def _pack(directory: Path, to: Path) -> None:
+    modules = sorted({path.name.partition(".")[0] for path in directory.iterdir()})
     tree, archive, items = Tree(directory, False, [], reports=False), directory.with_suffix(".tar"), []
-    large = tree.take_large(NAME)
+    # A file that is sent by itself is not executable.
+    large = tree.take_large(NAME, keeps=lambda path: path.parent.name == "bin")
     with archive.open("wb") as written:
         tree.pack(written)
     to.mkdir()
@@ -107,4 +133,4 @@ def _pack(directory: Path, to: Path) -> None:
             sha256, size = digest_of(file)
         path.replace(to / sha256)
         items.append({"name": name, "sha256": sha256, "size": size, "unpack": name == NAME})
-    (to / "items.json").write_text(json.dumps(items))
+    (to / "items.json").write_text(json.dumps([items, modules]))

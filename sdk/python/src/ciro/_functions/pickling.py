@@ -1,13 +1,14 @@
-"""Pickles a function and its arguments, and notes which modules they need.
+"""Pickles a function and its arguments, and notes which modules and classes they need.
 
-The same script gives the same bytes in every process, so that `key=` finds its jobs again. For that, sets of texts are
-sorted, classes have no random ids, and code has no directory in its file name.
+The same function gives the same bytes in every process and at every place of its script, so that `key=` finds its jobs
+again. For that, sets of texts are sorted, classes have no random ids, and code has neither its file nor its first line.
 """
 
 import contextlib
 import dis
+import functools
 import io
-import os
+import operator
 import re
 import sys
 import threading
@@ -17,33 +18,55 @@ from typing import Any
 
 import cloudpickle
 
-# The modules that define remote functions. They make a Client, so a worker must not import them.
+# The modules that define remote functions. They may be scripts, so a worker imports them only if other modules do.
 defining_modules: set[str] = set()
-# The whole paths of pickled code by its file name, for tracebacks. None: several files have that name.
-source_paths: dict[str, str | None] = {}
 
 _IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
+_CACHED = type(functools.cache(abs))
 _registry = threading.RLock()
 
 
-class Pickling:
-    """For the function and all arguments of one submission."""
+class Sent:
+    """What the client knows about the code of one submission."""
 
     def __init__(self) -> None:
+        # The modules that the code imports or uses, and those among them that its values come from.
         self.modules: set[str] = set()
+        self.modules_of_values: set[str] = set()
+        # The top-level names of the project's modules that were sent.
+        self.own_modules: set[str] = set()
         self.classes: dict[type, int] = {}
+        # The real path and the lines before a function, by the name of its file on the worker.
+        self.places: dict[str, tuple[str, int]] = {}
 
-    def dumps(self, value: object) -> bytes:
+    def class_named(self, module: str, name: str) -> type | None:
+        """Imports nothing."""
+        is_own = module.partition(".")[0] in self.own_modules and module in sys.modules
+        candidates = [*self.classes, vars(sys.modules[module]).get(name) if is_own else None]
+        kinds = (it for it in candidates if isinstance(it, type) and it.__module__ == module)
+        return next((it for it in kinds if name in (it.__qualname__, it.__name__)), None)
+
+
+class Pickling(Sent):
+    """For the function and all arguments of one submission."""
+
+    def dump_function(self, function: object) -> bytes:
+        """Two pickles: the function, and the list of the functions and classes that have gone with it."""
         file = io.BytesIO()
         with _by_value():
-            Pickler(file, self).dump(value)
+            pickler = Pickler(file, self)
+            pickler.dump(function)
+            pickler.dump([helper for helper in pickler.by_value if helper is not function])
         return file.getvalue()
 
     def freeze(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
         """The arguments as they are now: the caller may change them for its next call."""
         if _IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
             return args, kwargs
-        return self.dumps((args, kwargs))
+        file = io.BytesIO()
+        with _by_value():
+            Pickler(file, self).dump((args, kwargs))
+        return file.getvalue()
 
 
 @contextlib.contextmanager
@@ -57,10 +80,20 @@ def _by_value() -> Iterator[None]:
         yield
 
 
+class _Call:
+    """Is unpickled as the result of a call."""
+
+    def __init__(self, function: object, *args: object) -> None:
+        self._reduced = function, args
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduced
+
+
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, pickling: Pickling) -> None:
+    def __init__(self, file: io.BytesIO, sent: Sent) -> None:
         super().__init__(file)
-        self._pickling = pickling
+        self._sent, self.by_value = sent, list[object]()
         # Each set is kept, so that no other gets its id.
         self._sets: dict[int, tuple[int, object]] = {}
 
@@ -73,30 +106,68 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, types.CodeType):
             return self._reduce_code(value)
+        if isinstance(value, functools.cached_property):
+            # Before Python 3.12 it has a lock.
+            return type(value), (value.func,), {"attrname": value.attrname}
         if isinstance(value, types.ModuleType):
-            self._pickling.modules.add(value.__name__)
+            self._sent.modules.add(value.__name__)
         elif isinstance(module := getattr(value, "__module__", None), str):
-            self._pickling.modules.add(module)
-        reduced = super().reducer_override(value)
-        if not isinstance(value, type) or reduced is NotImplemented:
+            self._sent.modules.add(module)
+            self._sent.modules_of_values.add(module)
+        reduced = _reduce_cached(value) if isinstance(value, _CACHED) else super().reducer_override(value)
+        number = self._sent.classes.setdefault(value, len(self._sent.classes)) if isinstance(value, type) else None
+        if reduced is NotImplemented or not isinstance(value, type | types.FunctionType | _CACHED):
             return reduced
-        number = self._pickling.classes.setdefault(value, len(self._pickling.classes))
-        args = (
-            f"class-{number}" if isinstance(it, str) and re.fullmatch("[0-9a-f]{32}", it) else it for it in reduced[1]
-        )
-        return reduced[0], tuple(args), *reduced[2:]
+        self.by_value.append(value)
+        return reduced if number is None else _without_chance(reduced, number)
 
     def _reduce_code(self, code: types.CodeType) -> Any:
-        self._pickling.modules.update(imports_of(code))
-        name = os.path.basename(code.co_filename)
-        if source_paths.setdefault(name, code.co_filename) != code.co_filename:
-            source_paths[name] = None
-        return self.dispatch_table[types.CodeType](code.replace(co_filename=name))
+        if code.co_filename not in self._sent.places:
+            self._sent.modules.update(imports_of(code))
+            code = _moved(code, self._file_name_for(code), code.co_firstlineno - 1)
+        make, args = self.dispatch_table[types.CodeType](code)
+        # cloudpickle 3.1.3 replaces the name.
+        return make, tuple(code.co_filename if type(it) is str and it == "<dynamic-code>" else it for it in args)
+
+    def _file_name_for(self, code: types.CodeType) -> str:
+        place, name = (code.co_filename, code.co_firstlineno - 1), f"<{code.co_name.strip('<>')}>"
+        while self._sent.places.setdefault(name, place) != place:
+            name = name[:-1] + "'>"
+        return name
+
+
+def _reduce_cached(cached: Any) -> Any:
+    """The worker gets a cached function of the script with an empty cache."""
+    is_importable = getattr(sys.modules.get(cached.__module__), cached.__qualname__.partition(".")[0], None) is not None
+    if is_importable and cached.__module__ not in {"__main__", *defining_modules} and "<" not in cached.__qualname__:
+        return NotImplemented
+    parameters = cached.cache_parameters()
+    decorator = _Call(functools.lru_cache, parameters["maxsize"], parameters["typed"])
+    return operator.methodcaller("__call__", cached.__wrapped__), (decorator,)
+
+
+def _without_chance(reduced: Any, number: int) -> Any:
+    """A class without its random id, and without its place in the script."""
+    args = (f"class-{number}" if isinstance(it, str) and re.fullmatch("[0-9a-f]{32}", it) else it for it in reduced[1])
+    for state in reduced[2:3]:
+        state[0].pop("__firstlineno__", None)
+    return reduced[0], tuple(args), *reduced[2:]
+
+
+def _moved(code: types.CodeType, file_name: str, lines: int) -> types.CodeType:
+    inner = (_moved(it, file_name, lines) if isinstance(it, types.CodeType) else it for it in code.co_consts)
+    first = max(code.co_firstlineno - lines, 1)
+    return code.replace(co_filename=file_name, co_firstlineno=first, co_consts=tuple(inner))
 
 
 def imports_of(code: types.CodeType) -> Iterator[str]:
-    """The modules that code and its inner functions import."""
-    yield from (step.argval for step in dis.get_instructions(code) if step.opname == "IMPORT_NAME")
+    """The modules that code and its inner functions may import. `from a import b` gives `a` and `a.b`."""
+    module = ""
+    for step in dis.get_instructions(code):
+        if step.opname == "IMPORT_NAME":
+            yield (module := step.argval)
+        elif step.opname == "IMPORT_FROM":
+            yield f"{module}.{step.argval}"
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
             yield from imports_of(constant)

@@ -1,0 +1,22 @@
+"""What helps when a function works at home, and fails on a worker."""
+
+import re
+
+_BY_CODE = {
+    "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
+    "out_of_memory": 'Reserve more memory, such as resources={"ram_mb": 4096}.',
+}
+_BY_SUMMARY = {
+    r"^ModuleNotFoundError": "Name its package in packages=[…] or in the file of requirements=.",
+    r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
+    r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
+    r"name resolution|Name or service not known|Network is unreachable": (
+        "A container has no network. Pass the data in shared=, as a Path or a ciro.Url."
+    ),
+    r"^FileNotFoundError": "A worker does not have your files, unless you pass them in shared= or files=.",
+}
+
+
+def advice_on(code: str, summary: str) -> str:
+    """Empty if nothing is known."""
+    return _BY_CODE.get(code) or next((text for sign, text in _BY_SUMMARY.items() if re.search(sign, summary)), "")

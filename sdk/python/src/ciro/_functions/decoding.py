@@ -1,0 +1,191 @@
+"""Turns the JSON and the bytes of an answer into values. `on_worker/_ciro/encoding.py` writes them.
+
+It keeps the invariants of `answers.py`. No name in the answer reaches a library unless it is on a list here, and a file
+is written only below a new temporary directory.
+"""
+
+import dataclasses
+import datetime
+import decimal
+import enum
+import functools
+import importlib
+import io
+import operator
+import pickle
+import re
+import tempfile
+import uuid
+import zoneinfo
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, Any
+
+from .pickling import Sent
+
+_FILES_MAX = 10_000
+_FROM_TEXT: dict[str, Callable[[str], object]] = {
+    "int": lambda digits: int(digits, 16),
+    "date": datetime.date.fromisoformat,
+    "time": datetime.time.fromisoformat,
+    "decimal": decimal.Decimal,
+    "uuid": uuid.UUID,
+}
+_FROM_LIST: dict[str, Callable[[Any], object]] = {"tuple": tuple, "set": set, "frozenset": frozenset, "dict": dict}
+_COLUMN_TYPES = re.compile("str|string|boolean|U?Int(8|16|32|64)|Float(32|64)")
+
+
+class _Unpickler(pickle.Unpickler):
+    def persistent_load(self, name: Any) -> object:
+        return operator.attrgetter(name[1])(importlib.import_module(name[0]))
+
+
+class Decoder:
+    """Without `sent`, no class is known: a dataclass becomes a dict, and a member of an enum its name."""
+
+    def __init__(self, file: IO[bytes], may_unpickle: bool, sent: Sent | None) -> None:
+        self._file, self._may_unpickle, self._sent = file, may_unpickle, sent
+        self._left, self._files_left = file.seek(0, io.SEEK_END), _FILES_MAX
+        file.seek(0)
+
+    def decode(self, fields: dict[str, Any]) -> object:
+        match fields.get("$"):
+            case None:
+                return fields
+            case [str(kind), str(text)] if kind in _FROM_TEXT:
+                return _FROM_TEXT[kind](text)
+            case [str(kind), list(items)] if kind in _FROM_LIST:
+                return _FROM_LIST[kind](items)
+            case ["complex", float(real), float(imaginary)]:
+                return complex(real, imaginary)
+            case ["datetime", str(text), zone]:
+                moment = datetime.datetime.fromisoformat(text)
+                return moment.astimezone(_zone(zone)) if _zone(zone) else moment
+            case ["timedelta", int(days), int(seconds), int(microseconds)]:
+                return datetime.timedelta(days, seconds, microseconds)
+            case ["bytes", int(size)]:
+                return self._take(size)
+            case ["array", int(size)]:
+                from numpy.lib.format import read_array
+
+                return read_array(io.BytesIO(self._take(size)), allow_pickle=False)  # type: ignore[no-untyped-call]
+            case ["scalar", array]:
+                return _plain(array)[0]
+            case ["file", int(size), str(name)]:
+                return self._save(self._new_path(name), size, False)
+            case ["directory", str(name), list(entries)]:
+                return self._directory(self._new_path(name), entries)
+            case ["object", str(module), str(name), dict() | str() as content]:
+                return self._object(module, name, content)
+            case ["pickle", int(size)] if self._may_unpickle:
+                return _Unpickler(io.BytesIO(self._take(size))).load()
+            case ["frame" | "series" | "index" | "timestamp" | "na", *_] as parts:
+                return _of_pandas(importlib.import_module("pandas"), parts)
+        raise ValueError("it has a pickle, or an unknown kind of value")
+
+    def _take(self, size: int) -> bytes:
+        if not 0 <= size <= self._left:
+            raise ValueError("bytes are missing")
+        self._left -= size
+        return self._file.read(size)
+
+    def _count_file(self) -> None:
+        self._files_left -= 1
+        if self._files_left < 0:
+            raise ValueError(f"it has more than {_FILES_MAX} files")
+
+    def _new_path(self, name: str) -> Path:
+        self._count_file()
+        return Path(tempfile.mkdtemp(prefix="ciro-"), re.sub(r"[^\w .+-]", "_", name).strip(". ") or "result")
+
+    def _save(self, path: Path, size: int, is_executable: bool) -> Path:
+        content = self._take(size)
+        with path.open("xb") as file:
+            file.write(content)
+        path.chmod(path.stat().st_mode | 0o100 * bool(is_executable))
+        return path
+
+    def _directory(self, root: Path, entries: list[Any]) -> Path:
+        root.mkdir()
+        for name, size, is_executable in entries:
+            self._count_file()
+            path = root / name
+            if ".." in Path(name).parts or not path.is_relative_to(root):
+                raise ValueError("a name leads out of its directory")
+            if size is None:
+                path.mkdir()
+            else:
+                self._save(path, size, is_executable)
+        return root
+
+    def _object(self, module: str, name: str, content: Any) -> object:
+        """Runs no `__init__`. A class that only the worker has made or imported is not rebuilt."""
+        if self._sent is None:
+            return content
+        kind = self._sent.class_named(module, name)
+        if kind is None and (module.partition(".")[0] in self._sent.own_modules or "<locals>" in name):
+            return content
+        if kind and issubclass(kind, enum.Enum):
+            return kind[content]
+        if not (kind and dataclasses.is_dataclass(kind)) or {*content} != {it.name for it in dataclasses.fields(kind)}:
+            raise ValueError("it names a class that this client has not sent")
+        rebuilt = object.__new__(kind)
+        for field, value in content.items():
+            object.__setattr__(rebuilt, field, value)
+        return rebuilt
+
+
+@functools.cache
+def _zones() -> set[str]:
+    return zoneinfo.available_timezones()
+
+
+def _zone(name: str | None) -> datetime.tzinfo | None:
+    if offset := re.fullmatch(r"UTC([+-]\d\d:\d\d)?", name or ""):
+        return datetime.time.fromisoformat(f"00:00{offset[1] or '+00:00'}").tzinfo
+    return zoneinfo.ZoneInfo(name) if name and name in _zones() else None
+
+
+def _plain(array: Any) -> Any:
+    """An array of numbers or times. With items of no size, a few bytes could stand for any number of rows."""
+    if array.ndim != 1 or array.dtype.kind not in "biufcmM":
+        raise ValueError("a column is no array of numbers")
+    return array
+
+
+def _of_pandas(pandas: Any, parts: list[Any]) -> object:
+    match parts:
+        case ["frame", pandas.Index() as index, pandas.Index() as names, list(columns)]:
+            series = {place: _column(pandas, column, len(index)) for place, column in enumerate(columns)}
+            return pandas.DataFrame(series, pandas.RangeIndex(len(index))).set_axis(index).set_axis(names, axis=1)
+        case ["series", pandas.Index() as index, name, column]:
+            series = _column(pandas, column, len(index))
+            return pandas.Series(series, name=name).set_axis(index)
+        case ["index", [name], [column]]:
+            level = _column(pandas, column, None)
+            return pandas.Index(level, level.dtype, name=name)
+        case ["index", list(names), list(columns)]:
+            return pandas.MultiIndex.from_arrays([_column(pandas, it, None) for it in columns], names=names)
+        case ["timestamp", str(text), zone] if len(text) < 64:
+            return pandas.Timestamp(text).tz_convert(_zone(zone)) if _zone(zone) else pandas.Timestamp(text)
+        case ["na"]:
+            return pandas.NA
+    raise ValueError("it has a damaged table")
+
+
+def _column(pandas: Any, column: Any, rows: int | None) -> Any:
+    """A column must have all rows itself: pandas would fill it up, with memory that no bytes of the answer bound."""
+    match column:
+        case ["plain", array]:
+            series = pandas.Series(_plain(array))
+        case ["category", codes, pandas.Index() as categories, bool(is_ordered)]:
+            series = pandas.Series(pandas.Categorical.from_codes(_plain(codes), categories, is_ordered))
+        case ["zoned", array, str(zone)]:
+            series = pandas.Series(_plain(array)).dt.tz_localize("UTC").dt.tz_convert(_zone(zone) or "UTC")
+        case ["list", list(items), str(kind)]:
+            series = pandas.Series(items, dtype=kind if _COLUMN_TYPES.fullmatch(kind) else object)
+        case _:
+            raise ValueError("it has a damaged column")
+    if rows not in (None, len(series)):
+        raise ValueError("a column lacks rows")
+    return series

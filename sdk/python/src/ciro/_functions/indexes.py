@@ -1,0 +1,134 @@
+"""Runs uv with the user's indexes: uv's own settings, or else pip's.
+
+Invariants
+
+* The credentials of an index reach no message.
+* A package comes from the first index that has its name, and PyPI is the last. So a stranger's package with a higher
+  version does not replace a private one.
+"""
+
+import configparser
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from uv import find_uv_bin
+
+from .._transport import log
+
+_UV_VARIABLES = (
+    "UV_INDEX",
+    "UV_DEFAULT_INDEX",
+    "UV_INDEX_URL",
+    "UV_EXTRA_INDEX_URL",
+    "UV_FIND_LINKS",
+    "UV_CONFIG_FILE",
+)
+_UV_KEYS = re.compile(r"^\s*(\[\[(tool\.uv\.)?index\]\]|(no-|extra-)?index(-url)?\s*=|find-links\s*=)", re.MULTILINE)
+_PIP_KEYS = ("index-url", "extra-index-url", "find-links", "no-index", "trusted-host", "cert")
+
+
+class UvFailed(Exception):
+    """Has uv's message."""
+
+
+class Uv:
+    """For the settings that hold in `directory`."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        texts = [path.read_text("utf-8", "replace") for path in _uv_files(directory) if path.is_file()]
+        own = [*filter(_UV_KEYS.search, texts), *(os.environ[name] for name in _UV_VARIABLES if name in os.environ)]
+        # PIP_INDEX_URL holds also beside uv's files.
+        pip = _pip_variables(["index-url"]) if own else _pip_settings()
+        self._env, self._flags = {**_uv_variables(pip), **os.environ}, _uv_flags(pip)
+        # What decides on the source of a package.
+        self.stamp = [
+            own,
+            pip,
+            [stamp_of(Path(place)) for place in self._env.get("UV_FIND_LINKS", "").split(",") if place],
+        ]
+
+    def run(self, *arguments: str | Path) -> str:
+        """Returns standard output, and passes on the announcements of large downloads."""
+        command = [find_uv_bin(), *map(str, arguments[:2]), *self._flags, *map(str, arguments[2:])]
+        with tempfile.TemporaryFile("w+", encoding="utf-8") as output:
+            with subprocess.Popen(
+                command,
+                cwd=self._directory,
+                env=self._env,
+                stdout=output,
+                stderr=subprocess.PIPE,
+                encoding="utf-8",
+                errors="replace",
+            ) as process:
+                lines = [_relay(without_credentials(line)) for line in process.stderr or []]
+            if process.returncode:
+                raise UvFailed("".join(lines).strip())
+            output.seek(0)
+            return output.read()
+
+
+def without_credentials(text: str) -> str:
+    return re.sub(r"(?<=://)[^/\s]*@", "", text)
+
+
+def stamp_of(directory: Path) -> Sequence[object]:
+    """Changes when a wheel in the directory does."""
+    return sorted((it.name, it.stat().st_size, it.stat().st_mtime_ns) for it in directory.glob("*.whl"))
+
+
+def _relay(line: str) -> str:
+    if line.startswith("Downloading "):
+        log.warning("%s", line.strip().replace("D", "d", 1))
+    return line
+
+
+def _config_home() -> Path:
+    return Path(os.environ.get("XDG_CONFIG_HOME") or os.environ.get("APPDATA") or Path.home() / ".config")
+
+
+def _uv_files(directory: Path) -> list[Path]:
+    near = [above / name for above in [directory, *directory.parents] for name in ("uv.toml", "pyproject.toml")]
+    return [*near, _config_home() / "uv/uv.toml", Path("/etc/uv/uv.toml")]
+
+
+def _pip_settings() -> dict[str, str]:
+    """Later files win, as in pip."""
+    name, named = "pip.ini" if os.name == "nt" else "pip.conf", os.environ.get("PIP_CONFIG_FILE")
+    of_system = [Path("/etc/xdg/pip"), Path("/etc"), Path("/Library/Application Support/pip")]
+    of_user = [Path.home() / ".pip", Path.home() / "Library/Application Support/pip", _config_home() / "pip"]
+    places = [*of_system, *([] if named and os.path.exists(named) else of_user), Path(sys.prefix)]
+    files = configparser.RawConfigParser(strict=False)
+    files.read([] if named == os.devnull else [*(place / name for place in places), named or ""], "utf-8-sig")
+    items = [item for section in ("global", "install") if section in files for item in files[section].items()]
+    settings = {key.lstrip("-").replace("_", "-"): value for key, value in items}
+    return {**{key: settings[key] for key in _PIP_KEYS if key in settings}, **_pip_variables(_PIP_KEYS)}
+
+
+def _pip_variables(keys: Sequence[str]) -> dict[str, str]:
+    values = {key: os.environ.get("PIP_" + key.upper().replace("-", "_")) for key in keys}
+    return {key: value for key, value in values.items() if value}
+
+
+def _uv_variables(pip: dict[str, str]) -> dict[str, str]:
+    """Variables, because other users can read the arguments of a process."""
+    urls = [*pip.get("extra-index-url", "").split(), pip.get("index-url", "https://pypi.org/simple")]
+    *first, last = sorted(urls, key=lambda url: "//pypi.org/" in url)
+    links = [it if "://" in it else os.path.abspath(os.path.expanduser(it)) for it in pip.get("find-links", "").split()]
+    variables = {
+        "UV_INDEX": " ".join(first),
+        "UV_DEFAULT_INDEX": last if first or "index-url" in pip else "",
+        "UV_FIND_LINKS": ",".join(it for it in links if "://" in it or os.path.exists(it)),
+        "UV_INSECURE_HOST": " ".join(pip.get("trusted-host", "").split()),
+        "SSL_CERT_FILE": pip.get("cert", ""),
+    }
+    return {name: value for name, value in variables.items() if value}
+
+
+def _uv_flags(pip: dict[str, str]) -> list[str]:
+    return ["--no-index"] if pip.get("no-index", "").lower() in ("1", "true", "yes", "on") else []

@@ -1,0 +1,76 @@
+"""The distributions that are installed on the client."""
+
+import functools
+import importlib.metadata
+import json
+import re
+import sys
+import urllib.parse
+import urllib.request
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Installed(NamedTuple):
+    version: str
+    # It did not come from an index, so an index's package of that name may be a stranger's.
+    is_direct: bool
+    # Where an editable one has its source.
+    directory: Path | None
+    distribution: importlib.metadata.Distribution
+
+
+def normalized(name: str) -> str:
+    return re.sub("[-_.]+", "-", name).lower()
+
+
+def is_installed_path(path: Path) -> bool:
+    return bool({"site-packages", "dist-packages"} & set(path.parts))
+
+
+def everything() -> dict[str, Installed]:
+    """By their normalized names. They are read again when a directory of `sys.path` has changed."""
+    return _read(tuple((path, Path(path).stat().st_mtime_ns) for path in sys.path if Path(path).is_dir()))
+
+
+@functools.lru_cache(1)
+def _read(_stamp: object) -> dict[str, Installed]:
+    found: dict[str, Installed] = {}
+    for distribution in importlib.metadata.distributions():
+        head = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
+        name, version = (re.search(rf"^{field}: (\S+)", head, re.MULTILINE) for field in ("Name", "Version"))
+        origin = json.loads(distribution.read_text("direct_url.json") or "{}")
+        is_editable = origin.get("dir_info", {}).get("editable")
+        source = Path(urllib.request.url2pathname(urllib.parse.urlparse(origin["url"]).path)) if is_editable else None
+        # A build may have left metadata beside the source, which does not say where that is.
+        if name and version and (source or normalized(name[1]) not in found):
+            found[normalized(name[1])] = Installed(version[1], bool(origin), source, distribution)
+    return found
+
+
+def write_metadata(sent_files: list[Path], to: Path) -> None:
+    """Writes the version and the entry points of the editable projects that these files belong to."""
+    for name, project in everything().items():
+        source = project.directory
+        if source and any(path.resolve().is_relative_to(source.resolve()) for path in sent_files):
+            directory = to / f"{name.replace('-', '_')}-{project.version}.dist-info"
+            directory.mkdir()
+            # The whole file may have the credentials of a dependency's URL.
+            (directory / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: {project.version}\n")
+            (directory / "entry_points.txt").write_text(
+                project.distribution.read_text("entry_points.txt") or "", "utf-8"
+            )
+
+
+def providers(modules: Iterable[str]) -> dict[str, str]:
+    """The name of the distribution of each top-level module that has one from an index."""
+    tops = {module.partition(".")[0] for module in modules} - {"", "ciro", "cloudpickle"} - sys.stdlib_module_names
+    by_module = _by_module(tuple(everything())) if tops else {}
+    names = {top: normalized(by_module[top][0]) for top in tops if len(set(by_module.get(top, []))) == 1}
+    return {top: name for top, name in names.items() if name in everything() and not everything()[name].is_direct}
+
+
+@functools.lru_cache(1)
+def _by_module(_names: object) -> dict[str, list[str]]:
+    return dict(importlib.metadata.packages_distributions())

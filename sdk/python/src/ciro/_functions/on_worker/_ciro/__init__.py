@@ -1,0 +1,1 @@
+"""The part of the client that runs on workers."""

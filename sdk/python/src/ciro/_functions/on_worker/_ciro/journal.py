@@ -1,0 +1,55 @@
+"""The results of a job's calls so far, in files that outlive the process that made them.
+
+They are outside OUTPUTS until the end, so that checkpoints have only the function's own files. Each line has the size
+of the bytes after its call, and the call's result.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+
+RESULTS = ".ciro-results"
+BYTES = ".ciro-bytes"
+
+
+class Journal:
+    def __init__(self, directory: str) -> None:
+        self._lines = open(f"{directory}/{RESULTS}", "a+b", buffering=0)
+        self.bytes, self._size = open(f"{directory}/{BYTES}", "w+b"), 0
+        self._to_json = json.JSONEncoder(separators=(",", ":")).encode
+
+    def add(self, result: object) -> None:
+        self.bytes.flush()
+        self._size = self.bytes.tell()
+        line = f"{self._size} {self._to_json(result)}\n".encode()
+        if self._lines.write(line) != len(line):
+            raise OSError("the disk is full")
+
+    def add_failure(self, code: str, text: str) -> None:
+        """For a call that has not ended by an exception."""
+        self.add({"error": [[f"ciro.{code}"], text, text]})
+
+    def drop_bytes(self) -> None:
+        """Drops the bytes of a call that has no result."""
+        self.bytes.seek(0, os.SEEK_END)
+        self.bytes.truncate(self.bytes.seek(self._size))
+
+    def has_results(self) -> bool:
+        return os.fstat(self._lines.fileno()).st_size > 0
+
+    def results(self) -> list[bytes]:
+        """Also drops what a process had half written at its end."""
+        self._lines.seek(0)
+        whole = self._lines.readall().rpartition(b"\n")[0]
+        self._lines.truncate(len(whole) + bool(whole))
+        lines = [line.partition(b" ") for line in whole.splitlines()]
+        self._size = int(lines[-1][0]) if lines else 0
+        self.drop_bytes()
+        return [result for _, _, result in lines]
+
+    def deliver(self, outputs: str, results: list[bytes]) -> None:
+        self.bytes.close()
+        os.replace(self.bytes.name, f"{outputs}/{BYTES}")
+        with open(f"{outputs}/{RESULTS}", "wb") as file:
+            file.write(b"[" + b",".join(results) + b"]")
