@@ -151,7 +151,7 @@ step_ui() {
 step_python() {
   debug_programs && scripts/python.sh check || return
   [ "$ALL" = yes ] || { scripts/python.sh test -m 'not long'; return; }
-  scripts/python.sh test && scripts/python.sh install
+  scripts/python.sh test && scripts/python.sh newest && scripts/python.sh install
 }
 
 step_s3() {

@@ -47,7 +47,7 @@ step_engines() {
     some_tests --test cluster -- --ignored images::foreign::slow_ images::hosts::slow_ || return
   # Debian's Python stands in for the official image. It must have the client's minor version.
   command podman import --quiet "$CIRO_TEST_MODEL_TREE" localhost/python:3 >/dev/null && debug_programs || return
-  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_functions.py
+  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results}.py
 }
 
 # Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from ciro import Client
 
 ROOT = Path(__file__).parents[3]
+PYTHON_IMAGE = os.environ.get("CIRO_TEST_PYTHON_IMAGE")
 IMAGE = os.environ.get("CIRO_TEST_IMAGE")
 
 
@@ -85,6 +87,20 @@ def script(request, ciro):
         return ciro.submit("container", image=IMAGE, args=args, outputs=True, **options)
 
     return submit
+
+
+@pytest.fixture(params=["container"] if PYTHON_IMAGE else ["command"])
+def function(ciro):
+    return lambda **options: ciro.function(**options, **({"image": PYTHON_IMAGE} if PYTHON_IMAGE else {}))
+
+
+@pytest.fixture
+def python(devnet):
+    def run(*arguments, **options):
+        env = {**os.environ, "CIRO_NODE": devnet.urls()[0]}
+        return subprocess.check_output([sys.executable, *arguments], env=env, text=True, timeout=900, **options)
+
+    return run
 
 
 @pytest.fixture

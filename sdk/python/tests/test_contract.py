@@ -22,7 +22,19 @@ READ = {
     "Checkpoint": ["sha256", "size"],
     "Currency": ["symbol", "decimals"],
     "FileList": ["max_file_bytes"],
-    "Job": ["id", "state", "attempt", "redundancy", "error", "saved", "given_up", "save_failure", "save_every_secs", "owed", "worker_trusted"],
+    "Job": [
+        "id",
+        "state",
+        "attempt",
+        "redundancy",
+        "error",
+        "saved",
+        "given_up",
+        "save_failure",
+        "save_every_secs",
+        "owed",
+        "worker_trusted",
+    ],
     "JobType": ["type", "images"],
     "JobTypes": ["job_types"],
     "JobResult": [
@@ -36,19 +48,20 @@ READ = {
         "paid_for_ms",
     ],
     "JobStatus": ["id", "state", "applied_index"],
+    "KeyedJobs": ["ids"],
     "LogPart": ["data", "offset", "next_offset", "size", "ended"],
     "OutputRef": ["size"],
     "Problem": ["code", "detail", "hint", "field"],
     "Upload": ["stored", "offset"],
 }
 WRITTEN = {
-    "AttachmentIn": ["name", "sha256", "size", "unpack", "output_of", "outputs_of"],
+    "AttachmentIn": ["name", "sha256", "size", "unpack", "output_of", "outputs_of", "uri"],
     "Submission": [
         "type",
         "payload",
         "input",
         "input_of",
-        *ciro.JobOptions.__annotations__.keys() - {"exclude", "save_every"},
+        *ciro.JobOptions.__annotations__.keys() - {"exclude", "save_every", "save_grace"},
     ],
 }
 # The description has no schema of events. The other names are keys of the package's own dictionaries.

@@ -8,8 +8,6 @@ import os
 import pickle
 import random
 import re
-import subprocess
-import sys
 import tarfile
 import time
 import tracemalloc
@@ -18,23 +16,11 @@ from pathlib import Path
 
 import numpy
 import pytest
+from conftest import PYTHON_IMAGE as IMAGE
 from conftest import ROOT, running, until
 
 from ciro import AsyncClient, CiroError, Client, JobFailed, RemoteError, VerificationError
 from ciro._functions import answers, packages
-
-IMAGE = os.environ.get("CIRO_TEST_PYTHON_IMAGE")
-
-
-@pytest.fixture(params=["container"] if IMAGE else ["command"])
-def function(ciro):
-    return lambda **options: ciro.function(**options, **({"image": IMAGE} if IMAGE else {}))
-
-
-@pytest.fixture
-def python(devnet):
-    env = {**os.environ, "CIRO_NODE": devnet.urls()[0]}
-    return lambda *arguments: subprocess.check_output([sys.executable, *arguments], env=env, text=True, timeout=900)
 
 
 @dataclasses.dataclass
@@ -49,7 +35,7 @@ def test_values_come_back_as_they_were(function):
     array = numpy.arange(300_000, dtype="f4").reshape(3, -1).T
     same, number = echo.remote([array, numpy.int8(3)])
     assert same.dtype == array.dtype and (same == array).all() and number == 3
-    refused = [[b"first", {1}], numpy.array([None]), numpy.ma.array([1], mask=[True]), b"last"]
+    refused = [[b"first", range(1)], numpy.array([None]), numpy.ma.array([1], mask=[True]), b"last"]
     *errors, last = echo.map(refused, batch=4).results(return_exceptions=True)
     assert all(isinstance(error, TypeError) and "pickle_results" in str(error) for error in errors) and last == b"last"
 

@@ -156,7 +156,7 @@ def test_a_checkpoint_that_no_attempt_can_load_gives_way_to_the_one_before_it(ci
 
 
 def six_files(devnet, ciro, worker, tmp_path, size):
-    """One of six files changes three times, with a stop before the last. Returns the job and the worker's most bytes."""
+    """One of six files changes three times, with a stop before the last. Returns the job and its most bytes."""
     script = f"""cd $2; write() {{ head -c {size} /dev/urandom >../next && mv ../next $1; }}
         for n in 1 2 3 4 5 6; do [ -e $n ] || write $n; done; touch ready
         for n in 1 2 3; do

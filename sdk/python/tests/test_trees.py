@@ -136,3 +136,21 @@ def test_two_slips_get_a_warning(ciro, cli):
     assert "warning" not in cli("job", "run", "--type", "sum", "n/b", "--attach", "n/a").stderr
     with pytest.warns(UserWarning, match="name of a file"):
         ciro.map("wordcount", ["n/a", "n/b"])
+
+
+@pytest.mark.parametrize("typed", ["p/data", "./p/data/", "./data", "{here}/p/data"])
+def test_paths_are_excluded_as_shells_complete_them_and_a_token_is_named(ciro, cli, typed):
+    write(
+        {"p/data/a": "", "p/lib/data": "", "p/lib/b": "", "p/token": "hf_" + "x" * 34, "p/.ciroignore": "./lib/b\n.*"}
+    )
+    typed = typed.format(here=Path.cwd())
+    done = cli("job", "run", "--type", "sh", "--payload", LIST, "--attach", "p", "--exclude", typed)
+    assert done.stdout.split() == ["p/lib/data", "p/token"] and "names them: token" in done.stderr
+    with pytest.warns(UserWarning, match="names them: token"):
+        assert ciro.run("sh", LIST, files={"p": Path("p")}, exclude=typed).text == done.stdout
+
+
+def test_a_parent_can_be_given_by_its_name(ciro, cli):
+    ciro.submit("cat", "text", name="the-parent")
+    options = ["--after", "the-parent", "--output-of", "x=the-parent"]
+    assert cli("job", "run", "--type", "sh", "--payload", "cat $1/x", *options).stdout == "text"
