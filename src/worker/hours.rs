@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn other_notations_are_refused() {
-        for entry in ["", "nights", "18:00", "6pm-8am", "8-25", "8:60-9", "mon,tue 8-9"] {
+        for entry in ["", "nights", "18:00", "6pm-8am", "8-25", "8:60-9", "mon+tue 8-9"] {
             assert!(ranges(entry).is_none(), "{entry}");
         }
     }

@@ -42,7 +42,7 @@ fn capabilities_may_be_configured_lower_than_detected_but_not_higher() {
 
 #[test]
 fn an_address_on_ethereum_is_not_offered_for_pay() {
-    let with = |digits| check(vec![("worker.payout_address", text(&format!("0x{}", "a".repeat(digits))))]).unwrap();
+    let with = |digits| check(vec![("worker.payout_address", text(&format!("0x{}", "7".repeat(digits))))]).unwrap();
     assert_eq!(with(40).capabilities.payout_address, None);
     assert!(with(40).warnings.concat().contains("Ethereum") && with(62).capabilities.payout_address.is_some());
     assert_eq!([62, 63].map(|digits| with(digits).all_warnings().concat().contains("digits")), [true, false]);
