@@ -91,9 +91,9 @@ runs_jobs() {
 
 # with_shell SCRIPT FLAG...: gives the running worker the job type `sh`, and submits a job of it.
 with_shell() {
-  local user=root config=/etc/ciro-coordinator/worker.toml restart='systemctl restart ciro-worker'
-  as root 'systemctl is-active --quiet ciro-worker' || user=earner config=.config/ciro/worker.toml restart=${restart/ / --user }
-  as $user "grep -q jobs.sh.$ $config || {
+  local account=root config=/etc/ciro-coordinator/worker.toml restart='systemctl restart ciro-worker'
+  as root 'systemctl is-active --quiet ciro-worker' || account=earner config=.config/ciro/worker.toml restart=${restart/ / --user }
+  as $account "grep -q jobs.sh.$ $config || {
     printf '[jobs.sh]\ncommand = [\"sh\", \"{input}\", \"{outputs}\"]\ncheckpoints = true\n' >>$config; $restart; }" &&
     on_node job submit --type sh --timeout 1h --payload "$1" "${@:2}"
 }

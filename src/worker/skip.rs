@@ -89,7 +89,9 @@ impl Skip {
             Self::RefusedClient => ("refused_client", "are from a client in limits.refused_clients"),
             Self::UnpaidClient => ("unpaid_client", "are from a client above limits.max_unpaid_percent"),
             Self::BidHook => ("bid_hook", "the [bidding] command has not accepted"),
-            Self::Unavailable => ("unavailable", "came while this worker or their type was paused"),
+            Self::Unavailable => {
+                ("unavailable", "came outside this worker's hours, or while it or their type was paused")
+            }
             Self::Busy => ("busy", "came while this worker was full or not asked"),
         }
     }

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+from pathlib import Path
 
 import pytest
 from conftest import running, until
@@ -33,7 +34,7 @@ def status(worker):
 def with_shared_file(ciro, size):
     with open("data", "wb") as file:
         file.write(os.urandom(size))
-    return ciro.submit("train", "wc -c <$1/data >$2/size", shared={"data": "data"}, retry={"max_attempts": 1})
+    return ciro.submit("train", "wc -c <$1/data >$2/size", shared={"data": Path("data")}, retry={"max_attempts": 1})
 
 
 def own_answer(job, worker):
@@ -78,7 +79,7 @@ def test_a_reload_takes_prices_and_hours_and_ends_no_job(devnet, ciro, tmp_path)
         config.write_text(text.replace("[price]", 'hours = ["mon 03:00-03:01"]\n[price]'))
         worker.order("reload")
         second = ciro.submit("train", "true", timeout_secs=100)
-        assert "hours" in until(lambda: own_answer(second, worker))["misfits"][0]["wanted"]
+        assert "outside this worker's hours" in until(lambda: own_answer(second, worker))["misfits"][0]["offered"]
         assert status(worker)["hours"].startswith("mon 03:00-03:01")
 
         config.write_text(text.replace("3600000", "36000"))

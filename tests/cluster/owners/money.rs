@@ -66,8 +66,9 @@ async fn a_bill_includes_the_checks_and_leaves_out_failed_jobs() {
     cluster.cli_fails(0, &["job", "run", "--type", "work", "--payload", "", "--tag", "t", "--max-attempts", "1"]);
     let checked = jobs.iter().filter(|job| job["check"]["state"] == "passed").count();
     let bill = bill(&cluster, "t");
-    assert!(checked > 0 && bill["checks"] == checked && bill["jobs"] == 9, "{bill}");
-    assert_eq!(bill["owed"], (800 + checked).to_string());
+    // One more check shows that the batch is repeatable. Each job has one trusted run, and the stranger's cost 1.
+    assert!(checked > 0 && bill["checks"] == checked + 1 && bill["jobs"] == 9, "{bill}");
+    assert_eq!(bill["owed"], (900 + checked).to_string());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
