@@ -98,6 +98,7 @@ pub fn gauges(context: &Context) -> Gauges {
         },
         storage_used_bytes: storage.used_bytes,
         storage_free_bytes: storage.free_bytes,
+        syncs: storage.sync.barriers,
         sync_p50_us: storage.sync.p50_us,
         sync_p99_us: storage.sync.p99_us,
         uptime_secs: clock::now().since(context.info.started) / 1_000,

@@ -1,4 +1,6 @@
-//! Processor time: of the nodes and of this machine for each job of a load, and of processes at rest.
+//! What each job of a load costs: CPU time, log entries, auction rounds and disk syncs. Also the CPU time at rest.
+//!
+//! The counts depend less on the machine than the times do.
 
 use std::time::Duration;
 
@@ -13,6 +15,9 @@ use super::report::Report;
 use super::scrape::{self, Scrape, growth, whole};
 
 const NODE_CPU: &str = "process_cpu_seconds_total";
+const ENTRIES: &str = "ciro_raft_applied_index";
+const ROUNDS: &str = "ciro_auction_seconds_count";
+const SYNCS: &str = "ciro_storage_syncs_total";
 
 /// The unit of `/proc/stat` is a hundredth of a second.
 const MICROS_PER_TICK: f64 = 10_000.0;
@@ -35,14 +40,18 @@ impl CpuMeter {
         Ok(Self { jobs, nodes, busy_ticks })
     }
 
-    /// Adds the processor time for each job that was submitted since the start: of the given nodes together, and of all
-    /// processes on this machine.
+    /// Adds the costs of each job that was submitted since the start. CPU time and syncs are those of the given nodes
+    /// together.
     pub(super) async fn add_to(self, mut report: Report, cluster: &Cluster) -> anyhow::Result<Report> {
         let end = Self::start(cluster).await?;
         let jobs = end.jobs.saturating_sub(self.jobs).max(1) as f64;
-        let nodes = growth(NODE_CPU, &self.nodes, &end.nodes);
-        if !nodes.is_empty() {
-            report = report.count("nodes_cpu_us_per_job", whole(nodes.iter().sum::<f64>() * 1e6 / jobs));
+        let per_job = |name| growth(name, &self.nodes, &end.nodes).into_iter().map(|grown| grown / jobs);
+        if let Some(entries) = per_job(ENTRIES).reduce(f64::max) {
+            report = report
+                .ratio("entries_per_job", entries)
+                .ratio("rounds_per_job", per_job(ROUNDS).sum())
+                .ratio("syncs_per_job", per_job(SYNCS).sum())
+                .count("nodes_cpu_us_per_job", whole(per_job(NODE_CPU).sum::<f64>() * 1e6));
         }
         if let Some((begin, end)) = self.busy_ticks.zip(end.busy_ticks) {
             let micros = end.saturating_sub(begin) as f64 * MICROS_PER_TICK;

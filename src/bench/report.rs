@@ -23,6 +23,7 @@ enum Figure {
     Count(&'static str, u64),
     Rate(&'static str, f64),
     Seconds(&'static str, f64),
+    Ratio(&'static str, f64),
     Text(&'static str, String),
     Latency(&'static str, Summary),
 }
@@ -44,6 +45,11 @@ impl Report {
 
     pub(super) fn seconds(mut self, name: &'static str, value: f64) -> Self {
         self.figures.push(Figure::Seconds(name, value));
+        self
+    }
+
+    pub(super) fn ratio(mut self, name: &'static str, value: f64) -> Self {
+        self.figures.push(Figure::Ratio(name, value));
         self
     }
 
@@ -85,7 +91,9 @@ impl Report {
         for figure in &self.figures {
             let (name, value) = match figure {
                 Figure::Count(name, value) => ((*name).to_owned(), json!(value)),
-                Figure::Rate(name, value) | Figure::Seconds(name, value) => ((*name).to_owned(), rounded(*value)),
+                Figure::Rate(name, value) | Figure::Seconds(name, value) | Figure::Ratio(name, value) => {
+                    ((*name).to_owned(), rounded(*value))
+                }
                 Figure::Text(name, value) => ((*name).to_owned(), json!(value)),
                 Figure::Latency(name, value) => (format!("{name}_latency"), serde_json::to_value(value)?),
             };
@@ -182,6 +190,7 @@ impl Figure {
             Self::Count(name, value) => vec![(words(name), value.to_string())],
             Self::Rate(name, value) => vec![(words(name), format!("{value:.0}"))],
             Self::Seconds(name, value) => vec![(words(name), format!("{value:.2}"))],
+            Self::Ratio(name, value) => vec![(words(name), format!("{value:.3}"))],
             Self::Text(name, value) => vec![(words(name), value.clone())],
             Self::Latency(name, summary) => {
                 let name = words(name);

@@ -36,6 +36,7 @@ pub struct Gauges {
     pub retained: Retained,
     pub storage_used_bytes: u64,
     pub storage_free_bytes: u64,
+    pub syncs: u64,
     pub sync_p50_us: u64,
     pub sync_p99_us: u64,
     pub uptime_secs: u64,

@@ -87,11 +87,13 @@ fn local(g: &Gauges) -> Vec<Metric> {
         (vec![("quantile", quantile.to_owned())], Value::Gauge(histogram::micros_to_secs(micros)))
     };
     let syncs = vec![sync("0.5", g.sync_p50_us), sync("0.99", g.sync_p99_us)];
+    let count = vec![(vec![], Value::Counter(histogram::as_f64(g.syncs)))];
     let mut metrics = vec![
         gauge("ciro_peers_connected", Unit::None, "Peers connected to this node", g.peers_connected),
         gauge("ciro_storage_used", Unit::Bytes, "Disk space used by the store", g.storage_used_bytes),
         gauge("ciro_storage_free", Unit::Bytes, "Free disk space for the store", g.storage_free_bytes),
         Metric::new("ciro_storage_sync", Unit::Seconds, "Duration of recent disk syncs", syncs),
+        Metric::new("ciro_storage_syncs", Unit::None, "Disk syncs of the store", count),
         gauge("ciro_uptime", Unit::Seconds, "Time since this node started", g.uptime_secs),
         gauge(
             "ciro_tls_expires_timestamp",
