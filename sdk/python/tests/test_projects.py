@@ -220,6 +220,20 @@ print(*Model().predict.map(["fork", "spawn", "forkserver"], batch=3))
     assert python("script.py") == " ".join(["(1, 1, 20, 10, 20)"] * 3) + "\n"
 
 
+def test_a_submodule_that_only_inner_code_names_is_imported(python):
+    write(
+        {
+            "script.py": """
+import ciro, xml.dom.minidom
+@ciro.Client().function(OPTIONS)
+def tag(text): return (lambda: xml.dom.minidom.parseString(text).firstChild.tagName)()
+print(tag.remote("<a/>"))
+"""
+        }
+    )
+    assert python("script.py") == "a\n"
+
+
 def test_workers_that_allow_it_download_a_file_once_for_each_url(server, tmp_path, monkeypatch, ciro):
     Path("www/a").write_bytes(b"data")
     Path("www/b").write_bytes(b"else")

@@ -119,6 +119,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if reduced is NotImplemented or not isinstance(value, type | types.FunctionType | _CACHED):
             return reduced
         self.by_value.append(value)
+        if isinstance(value, types.FunctionType):
+            _add_submodules(value, reduced[2][1])
         return reduced if number is None else _without_chance(reduced, number)
 
     def _reduce_code(self, code: types.CodeType) -> Any:
@@ -144,6 +146,32 @@ def _reduce_cached(cached: Any) -> Any:
     parameters = cached.cache_parameters()
     decorator = _Call(functools.lru_cache, parameters["maxsize"], parameters["typed"])
     return operator.methodcaller("__call__", cached.__wrapped__), (decorator,)
+
+
+def _add_submodules(function: types.FunctionType, state: dict[str, Any]) -> None:
+    """cloudpickle imports `a.b` for a function that uses `a.b.c`, but not if it does so only in inner code."""
+    cells = [cell for cell in function.__closure__ or () if cell != types.CellType()]
+    used = [*state["__globals__"].values(), *(cell.cell_contents for cell in cells)]
+    names = set(_names_in(function.__code__))
+    found = {module.__name__: module for it in used for module in _submodules(it, names)}
+    known = state["_cloudpickle_submodules"]
+    known += [found[name] for name in sorted(found) if found[name] not in known]
+
+
+def _submodules(package: object, names: set[str]) -> Iterator[types.ModuleType]:
+    """The imported modules below a package that these attribute names lead to."""
+    for name in names if isinstance(package, types.ModuleType) else ():
+        path = f"{vars(package).get('__name__')}.{name}"
+        if (module := sys.modules.get(path)) and module.__name__ == path:
+            yield module
+            yield from _submodules(module, names)
+
+
+def _names_in(code: types.CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _names_in(constant)
 
 
 def _without_chance(reduced: Any, number: int) -> Any:
