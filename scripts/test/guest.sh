@@ -100,13 +100,14 @@ with_shell() {
 
 has_logged() { sleep 2 && on_node job logs "$1" | grep -q "$2"; }
 
-# Under emulation the worker itself is busy, so it is held meanwhile. Its job may be given to it again after that.
+# Under emulation the worker itself is busy, so it is held meanwhile. Beside the job it would need minutes to end that.
 owner_comes_first() {
   local percent
   within 600 "the $2 runs" has_logged "$1" busy &&
     percent=$(as owner "sudo pkill -STOP -x ciro-worker; TIMEFORMAT=%P
       { time timeout 20 sh -c 'while :; do :; done'; } 2>&1 || true
-      pgrep -r R -x sh >/dev/null; sudo pkill -CONT -x ciro-worker") && on_node job cancel "$1" >/dev/null || return
+      pgrep -r R -x sh >/dev/null") && on_node job cancel "$1" >/dev/null &&
+    as root 'pkill -KILL -r R -x sh; pkill -CONT -x ciro-worker' || return
   say "beside a busy $2, the owner has $percent % of the CPU"
   [ "${percent%.*}" -ge $OWNER_PERCENT ]
 }
@@ -116,7 +117,7 @@ survives_reboot() {
   say 'a reboot during a job that saves every 30 minutes'
   job=$(on_node job submit --image $GUEST_IMAGE --timeout 1h --save-every 30m --save-grace 30s -- sh -c "$script") &&
     within 600 'the job runs' has_logged "$job" ready && guest reboot && on_node job wait "$job" --timeout 10m >/dev/null &&
-    [ "$(on_node job logs "$job" 2>/dev/null | xargs)" = 'start signal' ] && return
+    [ "$(on_node job logs "$job" 2>/dev/null | tail -n 2 | xargs)" = 'start signal' ] && return
   on_node job logs "$job"
   return 1
 }

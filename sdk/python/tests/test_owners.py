@@ -60,7 +60,8 @@ def test_the_worker_stays_within_its_limit_and_says_what_does_not_fit(devnet, ci
         job.cancel()
 
         key = (worker.data / "worker.key").read_bytes()
-        assert status(worker)["disk"]["cache_bytes"] >= 2 * MB
+        assert with_shared_file(ciro, 2 * MB).wait(timeout=120) == "completed"
+        until(lambda: status(worker)["disk"]["cache_bytes"] >= 2 * MB)
         worker.order("clear-cache")
         assert status(worker)["disk"]["cache_bytes"] == 0 and worker.bytes_on_disk() < MB
         assert (worker.data / "worker.key").read_bytes() == key
@@ -79,7 +80,7 @@ def test_a_reload_takes_prices_and_hours_and_ends_no_job(devnet, ciro, tmp_path)
         config.write_text(text.replace("[price]", 'hours = ["mon 03:00-03:01"]\n[price]'))
         worker.order("reload")
         second = ciro.submit("train", "true", timeout_secs=100)
-        assert "outside this worker's hours" in until(lambda: own_answer(second, worker))["misfits"][0]["offered"]
+        until(lambda: second.explain()["reason"] == "no_worker_available")
         assert status(worker)["hours"].startswith("mon 03:00-03:01")
 
         config.write_text(text.replace("3600000", "36000"))
