@@ -90,6 +90,8 @@ pub struct Gossip {
     pub topic: Topic,
     pub source: PeerId,
     pub body: Bytes,
+    /// Whether its topic has no other subscriber than this peer, so that there is nobody to forward it to.
+    pub is_only_for_us: bool,
     pub validation: Validation,
 }
 

@@ -1,7 +1,8 @@
 //! Takes the heartbeats of workers.
 //!
 //! In a small cluster every node gets every heartbeat by gossip. In a [crowd](ciro_domain::State::is_crowd) a worker
-//! sends them to one node, without a signature, and that node passes them on to the other members in batches.
+//! sends them to one node, without a signature, and that node passes them on to the other members in batches. So it does
+//! with a heartbeat from gossip whose worker does not reach all members.
 //!
 //! A lost batch is not repeated: the leader pings a silent worker, which then sends its heartbeats to the leader.
 
@@ -15,7 +16,7 @@ use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
-use ciro_domain::{NodeId, PeerId, Timestamp, WorkerId};
+use ciro_domain::{NodeId, PeerId, State, Timestamp, WorkerId};
 use ciro_mesh::{Handle, Lane, Topic};
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{debug, warn};
@@ -70,8 +71,17 @@ impl HeartbeatIntake {
         has_leader
             && body.len() <= DIRECT_BYTES_MAX
             && wire::decode(body.clone()).and_then(|beat| self.record(worker, beat)).is_some()
-            // A slice would keep the whole request in memory.
-            && self.queue.try_send((worker, Bytes::copy_from_slice(&body))).is_ok()
+            && self.enqueue(worker, &body)
+    }
+
+    /// Takes a recorded heartbeat from gossip that other members may lack. False if gossip must forward it.
+    pub fn passes_on(&self, worker: WorkerId, body: &[u8]) -> bool {
+        body.len() <= DIRECT_BYTES_MAX && self.client.read(State::is_crowd) && self.enqueue(worker, body)
+    }
+
+    fn enqueue(&self, worker: WorkerId, body: &[u8]) -> bool {
+        // A slice would keep the whole request in memory.
+        self.queue.try_send((worker, Bytes::copy_from_slice(body))).is_ok()
     }
 
     /// Takes the heartbeats that another member has passed on. `None` if they are malformed.

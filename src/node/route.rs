@@ -213,6 +213,8 @@ fn is_due(last: Option<Instant>, now: Instant, peers: impl Fn() -> u32) -> bool 
 /// after some seconds, and claims to reach all members until then; so the leader asks a silent worker before it
 /// counts as offline. Bids of workers that are not in the log are not forwarded. A worker that is connected only to
 /// this node has registered here, so this node knows it at once.
+///
+/// For each accepted message gossipsub reads all connected peers, even if it then forwards it to none.
 fn on_gossip(
     intake: &HeartbeatIntake,
     bid_inbox: &BidInbox,
@@ -220,14 +222,14 @@ fn on_gossip(
     registered: impl Fn(WorkerId) -> bool,
     message: Gossip,
 ) {
-    let Gossip { topic, source, body, validation } = message;
+    let Gossip { topic, source, body, is_only_for_us, validation } = message;
     match topic {
         Topic::Heartbeats => {
-            let beat = wire::decode::<proto::Heartbeat>(body);
+            let beat = wire::decode::<proto::Heartbeat>(body.clone());
             let reaches_all = beat.as_ref().is_some_and(|beat| reach_tracker.reaches_all(beat.reach));
             match beat.and_then(|beat| intake.record(source, beat)) {
                 None => validation.reject(),
-                Some(true) if reaches_all => validation.ignore(),
+                Some(true) if reaches_all || intake.passes_on(source, &body) => validation.ignore(),
                 Some(true) => validation.accept(),
                 Some(false) => validation.ignore(),
             }
@@ -238,7 +240,11 @@ fn on_gossip(
             Some(bids) => {
                 let reaches_all = reach_tracker.reaches_all(bids.reach);
                 bid_inbox.deliver(BidMessage { worker: source, bids });
-                if reaches_all || !registered(source) { validation.ignore() } else { validation.accept() }
+                if is_only_for_us || reaches_all || !registered(source) {
+                    validation.ignore()
+                } else {
+                    validation.accept()
+                }
             }
         },
         Topic::Announcements => match wire::decode::<proto::Announcement>(body) {

@@ -252,7 +252,7 @@ impl Agent {
 
     /// Handles gossip of a coordinator. Returns it with its sender if it announces a round.
     fn on_announcement(&mut self, gossip: Gossip) -> Option<(PeerId, Announcement)> {
-        let Gossip { topic, source, body, validation } = gossip;
+        let Gossip { topic, source, body, validation, .. } = gossip;
         if topic != Topic::Announcements {
             return None;
         }

@@ -40,6 +40,13 @@ async fn a_resting_crowd_stays_online_when_the_leader_dies_and_a_dead_worker_los
     let jobs: Value = (0..100).map(|_| json!({"type": "noop", "payload": "", "tags": ["all"]})).collect();
     cluster.client.post(node, "/jobs/batch", "batch", &jobs).await.unwrap();
     cluster.cli(node, &["job", "wait", "--tag", "all"]);
+    let leader = cluster.leader().await;
+    until(secs(30), "no bid was left to gossipsub, which would read all peers", async || {
+        let stats = cluster.client.get(leader, "/network/stats").await?.body;
+        let bids = stats["topics"].as_array()?.iter().find(|topic| topic["topic"] == "bids")?;
+        (bids["ignored"].as_u64()? > bids["messages_in"].as_u64()? * 9 / 10).then_some(())
+    })
+    .await;
     for worker in &before {
         assert_eq!(health(&cluster, node, worker).await["verdict_at"], worker["registered_at"], "it was offline");
     }

@@ -268,6 +268,7 @@ impl EventLoop {
             topic,
             source,
             body: message.data.into(),
+            is_only_for_us: crate::gossip::addressee(&message.topic).is_some(),
             validation: Validation::new(judged, id, from, topic),
         });
         if !handed_out {
