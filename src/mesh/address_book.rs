@@ -54,6 +54,8 @@ struct Entry {
     connected_at: Option<Instant>,
     /// Transport of the last connection.
     over: Option<&'static str>,
+    /// Whether a connection over QUIC was closed once in order to try TCP.
+    has_left_quic: bool,
     failures: u32,
     /// Consecutive connections that did not last: a peer at its connection limit, or without use for this one, closes
     /// them.
@@ -138,6 +140,19 @@ impl AddressBook {
         let by_quic = (entry.over.unwrap_or(first) == "quic") == entry.failures.is_multiple_of(2);
         let chosen = if tcp.is_empty() || (by_quic && !quic.is_empty()) { quic } else { tcp };
         chosen.into_iter().cloned().collect()
+    }
+
+    /// A peer whose connection is to be closed, because it uses QUIC and the next dial can use TCP. If that dial fails,
+    /// the peer is connected over QUIC again, and stays so. `None` while any wanted peer is not connected.
+    pub fn leave_quic(&mut self) -> Option<PeerId> {
+        if self.has_dials_left() {
+            return None;
+        }
+        let has_tcp = |entry: &Entry| entry.addresses.iter().any(|address| transport(address) == Some("tcp"));
+        let can_move = |entry: &Entry| entry.over == Some("quic") && !entry.has_left_quic && has_tcp(entry);
+        let (peer, entry) = self.entries.iter_mut().find(|(_, entry)| entry.wanted() && can_move(entry))?;
+        (entry.over, entry.failures, entry.has_left_quic) = (Some("tcp"), 0, true);
+        Some(*peer)
     }
 
     /// Peers to dial now.
@@ -303,6 +318,28 @@ mod tests {
 
     fn address(port: u16) -> Multiaddr {
         format!("/ip4/127.0.0.1/tcp/{port}").parse().unwrap()
+    }
+
+    #[test]
+    fn connections_leave_quic_one_at_a_time_and_only_once() {
+        let (mut book, now) = (AddressBook::new(PeerId::default()), clock::instant());
+        let quic: Multiaddr = "/ip4/127.0.0.1/udp/1/quic-v1".parse().unwrap();
+        let peers = [1, 2].map(|number| PeerId([number; 32]));
+        for peer in peers {
+            book.keep(peer, quic.clone());
+            book.connected(peer, "quic", now);
+        }
+        assert_eq!(book.leave_quic(), None, "no address for TCP is known");
+        peers.iter().for_each(|peer| book.learn(*peer, address(1)));
+        for _ in peers {
+            let peer = book.leave_quic().unwrap();
+            book.disconnected(peer, now, 0.0);
+            assert_eq!((book.one_way(peer, "tcp"), book.leave_quic()), (vec![address(1)], None));
+            book.failed(peer, now, 0.0);
+            assert_eq!(book.one_way(peer, "tcp"), from_ref(&quic));
+            book.connected(peer, "quic", now);
+        }
+        assert_eq!(book.leave_quic(), None);
     }
 
     #[test]

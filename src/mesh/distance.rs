@@ -25,6 +25,11 @@ impl Pings {
         self.0.push_front(round_trip);
     }
 
+    /// The answer to a request includes the peer's work, so it only corrects pings that took longer.
+    pub fn limit(&mut self, exchange: Duration) {
+        self.0.iter_mut().for_each(|ping| *ping = exchange.min(*ping));
+    }
+
     /// The shortest one, because the others include queues and busy processors. Zero before the first ping.
     pub fn round_trip(&self) -> Duration {
         self.0.iter().min().copied().unwrap_or_default()
@@ -53,5 +58,10 @@ mod tests {
             pings.round_trip().as_millis()
         };
         assert_eq!([20, 3_000, 20, 300, 300, 300, 300].map(&mut ping), [20, 20, 20, 20, 20, 20, 300]);
+        let mut answer = |ms| {
+            pings.limit(Duration::from_millis(ms));
+            pings.round_trip().as_millis()
+        };
+        assert_eq!([900, 40].map(&mut answer), [300, 40]);
     }
 }

@@ -76,6 +76,8 @@ pub(super) enum Command {
     Block(PeerId),
     /// Dials without waiting for the back-off.
     Redial,
+    /// Moves one connection from QUIC to TCP.
+    LeaveQuic,
     /// The peer's present process has run for this long only.
     Restarted(PeerId, Duration),
 }
@@ -267,6 +269,12 @@ impl EventLoop {
             Command::Admitted => self.on_admitted(),
             Command::Block(peer) => self.block(peer),
             Command::Redial => self.address_book.end_pauses(),
+            Command::LeaveQuic => {
+                if let Some(peer) = self.address_book.leave_quic() {
+                    debug!(%peer, "connection over QUIC closed, to use TCP");
+                    let _ = self.swarm.disconnect_peer_id(to_libp2p(peer));
+                }
+            }
             Command::Restarted(peer, uptime) => self.close_older(peer, uptime),
         }
     }

@@ -348,6 +348,13 @@ impl Handle {
         let _ = self.commands.try_send(Command::Redial);
     }
 
+    /// Replaces one connection over QUIC by one over TCP, if the peer has such an address. An idle connection over TCP
+    /// needs no keep-alive packets. The peer is not connected for a moment.
+    pub fn leave_quic(&self) {
+        // If the command queue is full, a later call does it.
+        let _ = self.commands.try_send(Command::LeaveQuic);
+    }
+
     /// The distance to a peer, also if its connection has ended. Zero if it was never measured.
     pub fn round_trip(&self, peer: PeerId) -> Duration {
         self.shared.round_trip(peer)

@@ -118,8 +118,10 @@ impl Lanes {
         if body.len() > max {
             return Err(Error::TooLarge { size: body.len(), limit: max });
         }
+        let began = ciro_base::clock::instant();
         let result = self.exchange(peer, lane, body, limit).await;
         match &result {
+            Ok(_) if lane == Lane::Worker => self.shared.note_answer(peer, began.elapsed()),
             Ok(_) => {}
             Err(Error::Refused { .. }) => count(&self.shared.lane(lane).refused, 1),
             Err(_) => count(&self.shared.lane(lane).errors, 1),

@@ -1,8 +1,8 @@
 //! Pings: frequent between members, rare to and from workers.
 //!
 //! A member that no longer answers must be noticed within seconds, since a majority depends on it. Workers are far more
-//! numerous and show by heartbeats that they are online; their pings only measure the round-trip time. The interval is
-//! chosen when a connection is made: a peer that becomes a member later is pinged rarely until it reconnects.
+//! numerous and show by heartbeats that they are online; their pings only measure the round-trip time. Each ping wakes
+//! a connection, which costs a node as much as a heartbeat. The interval is chosen when a connection is made: a peer that becomes a member later is pinged rarely until it reconnects.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -21,10 +21,10 @@ use super::shared::{CONNECTIONS_FEW, Shared};
 
 const MEMBERS_EVERY: Duration = Duration::from_secs(1);
 const OTHERS_EVERY: Duration = Duration::from_secs(10);
-const CROWD_EVERY: Duration = Duration::from_secs(30);
+const CROWD_EVERY: Duration = Duration::from_secs(120);
 
-/// Workers ping too, so that they notice a dead coordinator over TCP.
-const BY_WORKERS_EVERY: Duration = Duration::from_secs(15);
+/// A worker notices a dead TCP connection when it sends. Its heartbeats do that, but in a crowd only for one connection.
+const BY_WORKERS_EVERY: Duration = Duration::from_secs(60);
 
 /// A peer that does not answer for this long counts as dead.
 const TIMEOUT: Duration = Duration::from_secs(4);

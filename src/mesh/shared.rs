@@ -197,6 +197,14 @@ impl Shared {
         Some(u32::try_from(rtt).unwrap_or(u32::MAX))
     }
 
+    /// Notes how long an answer took. Pings are rare in a crowd, and the first one often waits for a busy CPU.
+    pub fn note_answer(&self, peer: PeerId, took: Duration) {
+        if let Some(record) = self.lock().get_mut(&peer) {
+            record.pings.limit(took);
+            record.rtt_us = record.rtt_us.min(Some(u64::try_from(took.as_micros()).unwrap_or(u64::MAX)));
+        }
+    }
+
     pub fn round_trip(&self, peer: PeerId) -> Duration {
         self.lock().get(&peer).map(|record| record.pings.round_trip()).unwrap_or_default()
     }

@@ -19,12 +19,13 @@ const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct HeartbeatSender {
     client: CoordinatorClient,
-    latest: watch::Sender<Bytes>,
+    /// The heartbeat, and whether the worker is idle.
+    latest: watch::Sender<(Bytes, bool)>,
 }
 
 impl HeartbeatSender {
     pub fn start(client: CoordinatorClient) -> Self {
-        let (latest, changes) = watch::channel(Bytes::new());
+        let (latest, changes) = watch::channel((Bytes::new(), false));
         client.tasks.spawn_until_stopped("heartbeats", send_directly(client.clone(), changes));
         Self { client, latest }
     }
@@ -33,17 +34,20 @@ impl HeartbeatSender {
         let body = wire::encode(heartbeat);
         // The leader must know at once that a worker stops.
         if self.client.coordinators.is_crowd() && !heartbeat.stopping && body.len() <= DIRECT_BYTES_MAX {
-            self.latest.send_replace(body);
+            self.latest.send_replace((body, heartbeat.rests));
         } else {
             publish(&self.client.mesh, body);
         }
     }
 }
 
-async fn send_directly(client: CoordinatorClient, mut latest: watch::Receiver<Bytes>) {
+async fn send_directly(client: CoordinatorClient, mut latest: watch::Receiver<(Bytes, bool)>) {
     while latest.changed().await.is_ok() {
-        let body = latest.borrow_and_update().clone();
+        let (body, rests) = latest.borrow_and_update().clone();
         if client.send_heartbeat(body.clone()).await {
+            if rests {
+                client.mesh.leave_quic();
+            }
             continue;
         }
         publish(&client.mesh, body.clone());
