@@ -34,6 +34,9 @@ pub struct Announcement {
     /// if set, this message has no jobs
     #[prost(message, optional, tag = "12")]
     pub shared_key: ::core::option::Option<SharedKey>,
+    /// Not 0: many more jobs are queued, so a worker may let this much work wait for each of its slots.
+    #[prost(uint32, tag = "13")]
+    pub backlog_ms: u32,
 }
 /// Two processes use the key of one worker: a copy of its data directory runs. They are told apart by started_ms of
 /// their heartbeats.
@@ -597,7 +600,8 @@ pub struct Assignment {
     /// the job requires a card's memory
     #[prost(bool, tag = "14")]
     pub needs_gpu: bool,
-    /// Without a free slot the attempt may wait this long, and is then given back as not_ready. 0: it is refused.
+    /// Without a free slot the attempt may wait this long, and longer while slots keep coming free. It is then given back as
+    /// not_ready. 0: it is refused.
     #[prost(uint32, tag = "15")]
     pub wait_ms: u32,
     /// Outputs of earlier jobs. A name may have one directory in it. An output that is a directory is unpacked.
@@ -642,6 +646,12 @@ pub struct Assignment {
     /// by the names of the items of shared that the worker downloads
     #[prost(message, repeated, tag = "30")]
     pub shared_uris: ::prost::alloc::vec::Vec<super::super::job::v1::Variable>,
+    /// among the waiting attempts of one client, a higher one runs first
+    #[prost(uint32, tag = "31")]
+    pub priority: u32,
+    /// the job has another attempt if a crash of the worker loses this one's report
+    #[prost(bool, tag = "32")]
+    pub may_repeat: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

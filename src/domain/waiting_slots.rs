@@ -21,11 +21,17 @@ const SHORT_MAX_MS: u32 = 4_000;
 /// From a result to the next assignment there are two round trips, and two commits.
 const ROUND_TRIPS: u32 = 4;
 
-/// A job is given back when it has waited this many times [`short_ms`].
+/// The most waiting work for each slot while many more jobs are queued. Every report and every award costs a log entry,
+/// however few jobs it has.
+pub const BACKLOG_MS: u32 = 500;
+
+/// A job is given back when no slot has come free for this many times [`short_ms`], or when it has waited this many
+/// times [`BACKLOG_MS`].
 pub const WAIT_FACTOR: u32 = 3;
 
-/// Most bytes of a job that may wait. At 1 Mbit/s, 64 such jobs arrive within their first lease.
+/// Most bytes of a job that may wait, and of all that wait on one worker. At 1 Mbit/s, they arrive within their first lease.
 const JOB_MAX_BYTES: u64 = 16 << 10;
+const WORKER_MAX_BYTES: u64 = 1 << 20;
 
 /// The longest run that is short for a worker at this distance, and the most waiting work for each of its slots.
 pub fn short_ms(rtt_us: Option<u32>) -> u32 {
@@ -48,15 +54,24 @@ impl Job {
     /// has not run.
     pub fn may_wait(&self) -> bool {
         let spec = &self.spec;
-        let extended: usize = spec.extensions.iter().map(JobExtension::client_bytes).sum();
         let needs_files = spec.input.uri.is_some() || spec.has_files() || spec.secrets_file().is_some();
         spec.deadline.is_none()
             && spec.redundancy <= 1
             && !spec.needs_more_than_a_slot()
             && !needs_files
             && !spec.saves()
-            && spec.input.size.saturating_add(extended as u64) <= JOB_MAX_BYTES
+            && self.assignment_bytes() <= JOB_MAX_BYTES
             && self.failures.saturating_add(1) < self.failures_max()
+    }
+
+    /// How many jobs of this size may wait on one worker.
+    pub fn waiting_max(&self) -> u32 {
+        u32::try_from(WORKER_MAX_BYTES / self.assignment_bytes().max(1)).unwrap_or(u32::MAX)
+    }
+
+    fn assignment_bytes(&self) -> u64 {
+        let extended: usize = self.spec.extensions.iter().map(JobExtension::client_bytes).sum();
+        self.spec.input.size.saturating_add(extended as u64)
     }
 }
 

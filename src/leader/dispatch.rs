@@ -23,7 +23,7 @@ use ciro_base::{clock, wire};
 use ciro_domain::extension::JobExtension;
 use ciro_domain::feature_level::{EXTENSIONS, Rule};
 use ciro_domain::run::Run;
-use ciro_domain::waiting_slots::SHORT_MIN_MS;
+use ciro_domain::waiting_slots::{BACKLOG_MS, SHORT_MIN_MS, WAIT_FACTOR};
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::FutureExt as _;
 use futures::StreamExt;
@@ -34,8 +34,8 @@ use tracing::{debug, info};
 use super::TermContext;
 use super::market::pauses;
 
-/// Pause before an assignment that was not answered is sent again.
-const RESEND_AFTER: Duration = Duration::from_millis(500);
+/// Pause before an assignment is sent again whose answer was not recorded. By then a short job has left its waiting slot.
+const RESEND_AFTER: Duration = Duration::from_millis((BACKLOG_MS * WAIT_FACTOR) as u64);
 
 /// Back-off for a worker that could not be reached: the first pause, doubled each time up to the longest.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -237,6 +237,8 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         container: wire::container_to_proto(&job.spec),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
         wait_ms: *wait_ms,
+        priority: job.spec.priority.into(),
+        may_repeat: job.may_wait(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
         model_path: job.spec.model().map_or("", |request| request.path.as_str()).to_owned(),
 
@@ -326,7 +328,7 @@ fn ends_soon(state: &State, job: &Job, run: &Run, at: Timestamp) -> bool {
 /// Deliveries so far, and workers that get none for now.
 #[derive(Default)]
 pub(super) struct DeliveryLog {
-    /// Assigned attempts: `None` while a delivery is under way, else when the last one ended.
+    /// Assigned attempts: `None` while a delivery is under way, else when the next one is due.
     attempts: BTreeMap<Key, Option<Instant>>,
     /// Unreachable workers: until when they get no deliveries, and the length of that pause.
     silent: BTreeMap<WorkerId, (Instant, Duration)>,
@@ -348,7 +350,9 @@ impl DeliveryLog {
     /// Notes that a delivery has ended.
     pub(super) fn end(&mut self, completed: CompletedDelivery, now: Instant) {
         let CompletedDelivery { worker, keys, doubtful, answered } = completed;
-        self.attempts.extend(keys.into_iter().map(|key| (key, Some(now))));
+        // Without an answer, the worker's back-off applies.
+        let again = if answered { now + RESEND_AFTER } else { now };
+        self.attempts.extend(keys.into_iter().map(|key| (key, Some(again))));
         self.doubtful -= usize::from(doubtful);
         if answered {
             self.silent.remove(&worker);
@@ -371,14 +375,14 @@ impl DeliveryLog {
         match self.attempts.get(&key) {
             None if self.answered.get(&worker).is_some_and(lately) => Due::Yes,
             None => Due::Doubtful,
-            Some(Some(ended)) if now.saturating_duration_since(*ended) >= RESEND_AFTER => Due::Doubtful,
+            Some(Some(again)) if now >= *again => Due::Doubtful,
             Some(_) => Due::No,
         }
     }
 
     /// Forgets attempts that no longer wait, and back-offs that ended long ago.
     fn forget(&mut self, waiting: &BTreeSet<Key>, now: Instant) {
-        self.attempts.retain(|key, ended| ended.is_none() || waiting.contains(key));
+        self.attempts.retain(|key, again| again.is_none() || waiting.contains(key));
         self.silent.retain(|_, (until, _)| *until + 2 * BACKOFF_MAX > now);
         if self.answered.len() >= ANSWERED_MAX {
             self.answered.retain(|_, at| now.saturating_duration_since(*at) < ANSWERED_LATELY);

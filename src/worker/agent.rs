@@ -178,6 +178,7 @@ impl Agent {
         if !finished {
             self.steps_until(inputs, end, |agent| agent.parts.running_attempts.is_idle()).await;
         }
+        self.parts.attempt_runner.outbox.save().await;
         let until = if grace.is_zero() { clock::instant() } else { end };
         let delivered = self.steps_until(inputs, until, |agent| agent.parts.attempt_runner.outbox.is_empty()).await;
         if !delivered {

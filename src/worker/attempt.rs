@@ -20,7 +20,7 @@ use super::inputs::{self, Inputs};
 use super::job_logs::JobLogs;
 use super::outbox::Outbox;
 use super::running_attempts::{Cause, Key};
-use super::slots::{Claim, Slot, Slots};
+use super::slots::{Claim, Slot, Slots, Turn};
 use super::stored_files::StoredFiles;
 use crate::checkpoints::Checkpoints;
 use crate::shared_files::SharedFiles;
@@ -71,7 +71,7 @@ pub(super) struct Done {
 impl AttemptRunner {
     /// Runs an attempt when it has a slot. One that gets none goes to another worker, and no attempt is used up.
     pub async fn run(&self, work: Attempt, claim: Claim, mut stop: oneshot::Receiver<Cause>) {
-        let (key @ (job, attempt), is_short) = (work.key, !claim.short_for.is_zero());
+        let (key @ (job, attempt), is_short, turn) = (work.key, !claim.short_for.is_zero(), claim.turn.clone());
         let slot = tokio::select! {
             biased;
             slot = self.slots.enter(key, claim) => slot,
@@ -79,7 +79,8 @@ impl AttemptRunner {
             () = self.stop.cancelled() => None,
         };
         let done = if let Some(slot) = slot {
-            self.run_in(slot, work, stop, is_short).await
+            // Most attempts of a batch wait, and need no memory for their run until then.
+            Box::pin(self.run_in(slot, work, stop, is_short, &turn)).await
         } else {
             info!(%job, attempt, "given back before it had a slot");
             self.outbox.put(not_run(key, wire::NOT_READY)).await;
@@ -97,9 +98,16 @@ impl AttemptRunner {
         let _ = self.done.send(done).await;
     }
 
-    async fn run_in(&self, slot: Slot<'_>, work: Attempt, stop: oneshot::Receiver<Cause>, is_short: bool) -> Done {
+    async fn run_in(
+        &self,
+        slot: Slot<'_>,
+        work: Attempt,
+        stop: oneshot::Receiver<Cause>,
+        is_short: bool,
+        turn: &Turn,
+    ) -> Done {
         let started = clock::instant();
-        let (key, kind, log) = (work.key, work.kind.clone(), work.log.clone());
+        let (key, kind, log, may_repeat) = (work.key, work.kind.clone(), work.log.clone(), work.extras.may_repeat);
         let (is_metered, model) =
             (work.extras.is_metered, work.extras.model.as_ref().map(|request| request.name.clone()));
         let is_result = self.executor.takes_result_from_stdout(&work);
@@ -127,11 +135,23 @@ impl AttemptRunner {
         drop(slot);
         let report = async {
             if let Some(report) = self.report(&done, ended, is_short) {
-                self.outbox.put(report).await;
+                self.hand_in(report, turn, may_repeat).await;
             }
         };
         tokio::join!(report, self.logs.end(key, &log, is_result));
         done
+    }
+
+    /// Within a batch, reports share a sync. A crash before it repeats their jobs, so each must have another attempt.
+    async fn hand_in(&self, report: Report, turn: &Turn, may_repeat: bool) {
+        let is_last = !self.slots.has_waiting(turn);
+        if may_repeat && !is_last {
+            return self.outbox.put_unsaved(report);
+        }
+        self.outbox.put(report).await;
+        if is_last {
+            self.slots.note_last_report();
+        }
     }
 
     /// Service managers signal all processes of a worker, including its jobs. A job that such a signal ended did not

@@ -19,6 +19,7 @@ use ciro_base::wire::proto::job::v1::Requirements;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob, Payment};
 use ciro_domain::container::is_image_allowed;
 use ciro_domain::resources::nominal_mb;
+use ciro_domain::waiting_slots::BACKLOG_MS;
 use ciro_domain::worker::Capabilities;
 use ciro_domain::{Price, WorkerId, files};
 use prost::Message;
@@ -67,7 +68,7 @@ pub struct JobTypeTerms {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WaitingTerms<'a> {
     pub slots_max: u32,
-    /// The longest short run, and the most waiting work for each short slot.
+    /// The longest short run, and the most waiting work for each short slot unless the leader has a backlog.
     pub short_ms: u32,
     /// The job types whose runs are reliably short.
     pub short_types: &'a [&'a str],
@@ -169,7 +170,8 @@ fn waiting_slots(announcement: &Announcement, capacity: &WorkerCapacity<'_>) -> 
             expected_ms => slowest_ms = slowest_ms.max(expected_ms.copied().unwrap_or(0)),
         }
     }
-    short_slots.saturating_mul(short_ms).checked_div(slowest_ms).unwrap_or(0).min(slots_max)
+    let work_ms = short_ms.max(announcement.backlog_ms.min(BACKLOG_MS));
+    short_slots.saturating_mul(work_ms).checked_div(slowest_ms).unwrap_or(0).min(slots_max)
 }
 
 /// With `expensive`, bids only if the price is above the job's maximum, else only if it is not.

@@ -86,7 +86,7 @@ impl Default for Worker {
             name: String::new(),
             data_dir: "./data/worker".into(),
             max_parallel_jobs: 0,
-            waiting_slots: 64,
+            waiting_slots: 256,
             payout_address: String::new(),
             hours: vec![],
             run_past_hours: false,

@@ -2,6 +2,7 @@
 //!
 //! A writer thread appends all waiting reports with one write and one fdatasync, and only then passes them to the
 //! reporter. So after a restart the worker still knows every report that a coordinator may have received.
+//! The report of a job that may run again can wait in memory for the next request, and share that request's sync.
 //! Acknowledgements are appended without a sync; if one is lost, the report is sent again, which coordinators refuse
 //! harmlessly.
 //!
@@ -32,7 +33,7 @@ const REPORTS_MAX: usize = 100_000;
 /// Writes that wait for the disk. When the queue is full, finishing attempts wait.
 const QUEUE_MAX: usize = 4_096;
 
-/// Most entries in one write and sync.
+/// Most queued writes that share one write and sync.
 const BATCH_MAX: usize = 1_024;
 
 /// Consecutive batches after which the reporter is notified, even if more writes wait.
@@ -55,8 +56,8 @@ pub struct Outbox {
 }
 
 struct Write {
-    entry: Entry,
-    /// For reports: signalled when the report is durable or the disk has failed.
+    entries: Vec<Entry>,
+    /// For reports: signalled when they are durable or the disk has failed.
     done: Option<oneshot::Sender<()>>,
 }
 
@@ -64,6 +65,8 @@ struct Write {
 struct Pending {
     reports: BTreeMap<u64, Report>,
     by_key: HashMap<Key, u64>,
+    /// The reports that wait for [`Outbox::save`]. They are not picked before.
+    unsaved: BTreeMap<Key, Report>,
     bytes: usize,
     next: u64,
     #[cfg(test)]
@@ -102,12 +105,31 @@ impl Outbox {
 
     /// Adds a report. It is durable on return, unless the disk failed.
     pub async fn put(&self, report: Report) {
+        self.write(vec![report]).await;
+    }
+
+    /// Adds a report that a crash loses until the next [`Self::save`].
+    pub fn put_unsaved(&self, report: Report) {
+        let keyed = wire::parse_attempt(report.attempt.as_ref()).map(|key| (key, report));
+        self.lock().unsaved.extend(keyed);
+        self.changed.notify_one();
+    }
+
+    /// Makes all reports durable, unless the disk fails.
+    pub async fn save(&self) {
+        let unsaved: Vec<Report> = self.lock().unsaved.values().cloned().collect();
+        if !unsaved.is_empty() {
+            self.write(unsaved).await;
+        }
+    }
+
+    async fn write(&self, reports: Vec<Report>) {
         let Some(writes) = &self.writes else {
-            self.lock().add(report);
+            reports.into_iter().for_each(|report| self.lock().add(report));
             return self.changed.notify_one();
         };
         let (done, durable) = oneshot::channel();
-        let write = Write { entry: Entry::Report(report), done: Some(done) };
+        let write = Write { entries: reports.into_iter().map(Entry::Report).collect(), done: Some(done) };
         // The writer thread ends only after the last sender was dropped.
         if writes.send(write).await.is_ok() {
             let _ = durable.await;
@@ -128,12 +150,11 @@ impl Outbox {
 
     /// Removes reports that a coordinator has acknowledged.
     pub async fn answered(&self, keys: &[Key]) {
-        for key in keys {
-            let known = self.lock().remove(*key).is_some();
-            if let Some(writes) = self.writes.as_ref().filter(|_| known) {
-                // Fails only if the writer has ended; then the report is sent again after a restart.
-                let _ = writes.send(Write { entry: Entry::Answered(*key), done: None }).await;
-            }
+        let known = keys.iter().filter(|key| self.lock().remove(**key).is_some());
+        let entries: Vec<Entry> = known.map(|key| Entry::Answered(*key)).collect();
+        if let Some(writes) = self.writes.as_ref().filter(|_| !entries.is_empty()) {
+            // Fails only if the writer has ended; then the reports are sent again after a restart.
+            let _ = writes.send(Write { entries, done: None }).await;
         }
     }
 
@@ -147,11 +168,13 @@ impl Outbox {
 
     /// Attempts with an undelivered report.
     pub fn keys(&self) -> HashSet<Key> {
-        self.lock().by_key.keys().copied().collect()
+        let pending = self.lock();
+        pending.by_key.keys().chain(pending.unsaved.keys()).copied().collect()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lock().reports.is_empty()
+        let pending = self.lock();
+        pending.reports.is_empty() && pending.unsaved.is_empty()
     }
 
     /// Whether the worker must take no more jobs until reports were delivered.
@@ -174,6 +197,7 @@ impl Pending {
     fn add(&mut self, report: Report) {
         let Some(key) = wire::parse_attempt(report.attempt.as_ref()) else { return };
         self.remove(key);
+        self.unsaved.remove(&key);
         self.next += 1;
         self.bytes += report.encoded_len();
         self.by_key.insert(key, self.next);
@@ -221,7 +245,8 @@ impl Writer {
 
     /// Writes a batch. True if it contained reports.
     fn write(&mut self, batch: Vec<Write>) -> bool {
-        let (entries, done): (Vec<Entry>, Vec<_>) = batch.into_iter().map(|write| (write.entry, write.done)).unzip();
+        let (entries, done): (Vec<_>, Vec<_>) = batch.into_iter().map(|write| (write.entries, write.done)).unzip();
+        let entries: Vec<Entry> = entries.into_iter().flatten().collect();
         let reports = entries.iter().any(|entry| matches!(entry, Entry::Report(_)));
         if let Err(error) = self.log.append(&entries, reports) {
             tracing::error!(%error, "cannot write outbox: reports are only in memory and get lost if the worker stops");
@@ -307,6 +332,18 @@ mod tests {
                 .expect("the reporter is notified of both");
             outbox.answered(&keys(&pair)).await;
         }
+    }
+
+    #[tokio::test]
+    async fn unsaved_reports_share_one_sync_and_are_not_sent_before_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(directory.path()).unwrap();
+        (0..3).for_each(|job| outbox.put_unsaved(report(job, b"output")));
+        assert_eq!((outbox.pick(9, usize::MAX).len(), outbox.keys().len(), outbox.is_empty()), (0, 3, false));
+        outbox.save().await;
+        let syncs = outbox.lock().syncs;
+        assert_eq!((outbox.pick(9, usize::MAX).len(), syncs), (3, 1));
+        assert_eq!(Outbox::open(directory.path()).unwrap().keys().len(), 3);
     }
 
     #[tokio::test]

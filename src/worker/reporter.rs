@@ -17,6 +17,7 @@ use super::coordinator_client::{CoordinatorClient, NoAnswer, backoff};
 use super::outbox::Outbox;
 use super::registrar::Registration;
 use super::running_attempts::Key;
+use super::slots::Waiting;
 
 /// Reports and bytes in one request.
 const BATCH_REPORTS: usize = 256;
@@ -31,12 +32,14 @@ const REGISTER_LIMIT: Duration = Duration::from_secs(5);
 /// Longest wait for more reports: less than half of the work that waits on a busy worker.
 const GATHER: Duration = Duration::from_millis(40);
 
+/// The same in the middle of batches, where no client waits for a single result.
+const GATHER_IN_BATCH: Duration = Duration::from_millis(200);
+
 pub(super) struct Reporter {
     pub coordinator_client: CoordinatorClient,
     pub outbox: Outbox,
     pub registration: watch::Sender<Registration>,
-    /// The number of attempts that wait for a slot.
-    pub waiting: watch::Receiver<u32>,
+    pub waiting: watch::Receiver<Waiting>,
 }
 
 impl Reporter {
@@ -44,7 +47,7 @@ impl Reporter {
         coordinator_client: CoordinatorClient,
         outbox: Outbox,
         registration: watch::Sender<Registration>,
-        waiting: watch::Receiver<u32>,
+        waiting: watch::Receiver<Waiting>,
     ) -> Self {
         Self { coordinator_client, outbox, registration, waiting }
     }
@@ -54,10 +57,12 @@ impl Reporter {
         let mut backoff = backoff();
         let mut size = Size(BATCH_REPORTS);
         loop {
+            let last_reports = self.waiting.borrow().last_reports;
+            self.outbox.save().await;
             let batch = self.outbox.pick(size.0, BATCH_BYTES);
             if batch.is_empty() {
                 self.outbox.changed().await;
-                gather(&mut self.waiting).await;
+                gather(&mut self.waiting, last_reports).await;
                 continue;
             }
             match self.deliver(&batch).await {
@@ -66,7 +71,7 @@ impl Reporter {
                     if settled {
                         backoff.reset();
                         if batch.len() < BATCH_REPORTS / 4 {
-                            gather(&mut self.waiting).await;
+                            gather(&mut self.waiting, last_reports).await;
                         }
                     } else {
                         self.await_registration().await;
@@ -112,9 +117,13 @@ impl Reporter {
 
 /// Waits until half of the waiting attempts have started, so not at all if there are none. Each request costs the cluster
 /// a log entry, an auction and another entry, however few reports it has.
-async fn gather(waiting: &mut watch::Receiver<u32>) {
-    let half = *waiting.borrow() / 2;
-    let _ = tokio::time::timeout(GATHER, waiting.wait_for(|count| *count <= half)).await;
+///
+/// `last_reports` is from before the last request: see [`Waiting::last_reports`].
+async fn gather(waiting: &mut watch::Receiver<Waiting>, last_reports: u64) {
+    let half = waiting.borrow().count / 2;
+    let _ = tokio::time::timeout(GATHER, waiting.wait_for(|now| now.count <= half)).await;
+    let is_due = |now: &Waiting| now.count <= half || now.last_reports != last_reports;
+    let _ = tokio::time::timeout(GATHER_IN_BATCH - GATHER, waiting.wait_for(is_due)).await;
 }
 
 /// Most reports in the next request. It grows no faster than it shrinks: deferred reports are still in the queue and
@@ -158,16 +167,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reports_gather_only_while_enough_attempts_wait() {
-        let (count, mut waiting) = watch::channel(0);
-        assert!(gather(&mut waiting).now_or_never().is_some());
-        count.send_replace(8);
-        let mut gathering = Box::pin(gather(&mut waiting));
+        let (state, mut waiting) = watch::channel(Waiting::default());
+        assert!(gather(&mut waiting, 0).now_or_never().is_some());
+        state.send_modify(|it| it.count = 8);
+        let mut gathering = Box::pin(gather(&mut waiting, 0));
         for (left, has_ended) in [(8, false), (5, false), (4, true)] {
-            count.send_replace(left);
+            state.send_modify(|it| it.count = left);
             assert_eq!((&mut gathering).now_or_never().is_some(), has_ended, "{left} wait");
         }
-        drop(gathering);
-        assert!(tokio::time::timeout(GATHER * 2, gather(&mut waiting)).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_report_of_a_lone_job_waits_less_than_those_of_a_batch() {
+        for (last_reports, limit) in [(0, GATHER_IN_BATCH), (1, GATHER)] {
+            let (_state, mut waiting) = watch::channel(Waiting { count: 8, last_reports });
+            // The deadline of an empty sleep is the time on tokio's paused clock.
+            let begun = tokio::time::sleep(Duration::ZERO).deadline();
+            gather(&mut waiting, 0).await;
+            assert_eq!(begun.elapsed(), limit);
+        }
     }
 
     #[test]

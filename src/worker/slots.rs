@@ -1,90 +1,164 @@
 //! The slots in which attempts run, and the wait for one.
 //!
-//! An attempt holds its slot only while it runs, so the next one starts while the last result is synced. Waiting
-//! attempts get slots in the order of their arrival.
+//! An attempt holds its slot only while it runs, so the next one starts while the last result is synced. [`line`]
+//! says which waiting attempt is next.
+//!
+//! Invariant: a slot is free only while no attempt waits.
+
+mod line;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_domain::waiting_slots::{BACKLOG_MS, WAIT_FACTOR};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::timeout;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout_at;
 
+use self::line::Line;
+pub(super) use self::line::Turn;
 use super::running_attempts::Key;
+
+/// How long an attempt waits while slots keep coming free, unless its assignment allows more.
+const WAIT_MAX: Duration = Duration::from_millis((BACKLOG_MS * WAIT_FACTOR) as u64);
 
 /// How long a worker answers announcements after its last offer of waiting slots: longer than its answers travel.
 const OFFER_ECHO: Duration = Duration::from_secs(2);
 
 pub(super) struct Slots {
     count: u32,
-    permits: Arc<Semaphore>,
+    queue: Arc<Mutex<Queue>>,
     /// When each running attempt stops counting as short.
     short_until: Mutex<BTreeMap<Key, Instant>>,
-    give_back: Notify,
-    waiting: watch::Sender<u32>,
 }
 
-/// Counts an attempt as waiting until it is dropped.
-struct Counted<'a>(&'a watch::Sender<u32>);
+struct Queue {
+    free: u32,
+    line: Line<oneshot::Sender<Permit>>,
+    /// When a slot last came free.
+    moved_at: Instant,
+    waiting: watch::Sender<Waiting>,
+}
 
-impl<'a> Counted<'a> {
-    fn new(waiting: &'a watch::Sender<u32>) -> Self {
-        waiting.send_modify(|count| *count += 1);
-        Self(waiting)
+impl Queue {
+    fn change<T>(&mut self, change: impl FnOnce(&mut Line<oneshot::Sender<Permit>>) -> T) -> T {
+        let outcome = change(&mut self.line);
+        let count = self.line.len();
+        self.waiting.send_if_modified(|waiting| std::mem::replace(&mut waiting.count, count) != count);
+        outcome
     }
 }
 
-impl Drop for Counted<'_> {
+#[derive(Clone, Copy, Default)]
+pub(super) struct Waiting {
+    /// The attempts that wait for a slot.
+    pub count: usize,
+    /// The reports so far after which no attempt with the same [`Turn`] waited: a lone job, or the end of a batch.
+    pub last_reports: u64,
+}
+
+/// Passes its slot on when it is dropped.
+struct Permit(Arc<Mutex<Queue>>);
+
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
+        let mut queue = self.0.lock();
+        queue.moved_at = clock::instant();
+        let Some(next) = queue.change(Line::pop) else { return queue.free += 1 };
+        drop(queue);
+        // If the attempt has just given up, the permit is dropped again.
+        drop(next.send(Self(Arc::clone(&self.0))));
     }
 }
 
-/// An attempt's place in the line for a slot.
+/// An attempt's right to a slot.
 pub(super) struct Claim {
-    permit: Option<OwnedSemaphorePermit>,
-    wait: Option<Duration>,
+    permit: Option<Permit>,
+    place: Option<Place>,
+    pub turn: Turn,
     /// How long the run counts as short; zero for a type that is not.
     pub short_for: Duration,
+}
+
+/// A place in the line, which is left when this is dropped.
+struct Place {
+    queue: Arc<Mutex<Queue>>,
+    turn: Turn,
+    arrival: u64,
+    granted: oneshot::Receiver<Permit>,
+    wait: Duration,
+}
+
+impl Place {
+    /// `None` if no slot has come free for too long, or the attempt has waited too long in all.
+    async fn until_granted(mut self) -> Option<Permit> {
+        let began = clock::instant();
+        loop {
+            let stalled = self.queue.lock().moved_at.max(began) + self.wait;
+            let until = stalled.min(began + self.wait.max(WAIT_MAX));
+            let is_last_try = clock::instant() >= until;
+            match timeout_at(until.into(), &mut self.granted).await {
+                Ok(granted) => return granted.ok(),
+                Err(_) if is_last_try => return None,
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.queue.lock().change(|line| line.remove(&self.turn, self.arrival));
+    }
 }
 
 /// Frees the slot when it is dropped.
 pub(super) struct Slot<'a> {
     slots: &'a Slots,
     key: Key,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<Permit>,
 }
 
 impl Slots {
     pub fn new(count: u32) -> Self {
-        let permits = Arc::new(Semaphore::new(count as usize));
-        Self { count, permits, short_until: Mutex::default(), give_back: Notify::new(), waiting: watch::Sender::new(0) }
+        let queue = Queue { free: count, line: Line::new(), moved_at: clock::instant(), waiting: Default::default() };
+        Self { count, queue: Arc::new(Mutex::new(queue)), short_until: Mutex::default() }
     }
 
-    /// The number of attempts that wait for a slot.
-    pub fn waiting(&self) -> watch::Receiver<u32> {
-        self.waiting.subscribe()
+    pub fn waiting(&self) -> watch::Receiver<Waiting> {
+        self.queue.lock().waiting.subscribe()
+    }
+
+    /// Whether an attempt with this turn waits.
+    pub fn has_waiting(&self, turn: &Turn) -> bool {
+        self.queue.lock().line.has(turn)
+    }
+
+    /// See [`Waiting::last_reports`].
+    pub fn note_last_report(&self) {
+        self.queue.lock().waiting.send_modify(|waiting| waiting.last_reports += 1);
     }
 
     /// Without `wait` the attempt runs at once in any case: its slot may be held by one that it replaces.
-    pub fn claim(&self, wait: Option<Duration>, short_for: Duration) -> Claim {
-        Claim { permit: Arc::clone(&self.permits).try_acquire_owned().ok(), wait, short_for }
+    pub fn claim(&self, turn: Turn, wait: Option<Duration>, short_for: Duration) -> Claim {
+        let mut queue = self.queue.lock();
+        let permit = (queue.free > 0).then(|| Permit(Arc::clone(&self.queue)));
+        queue.free = queue.free.saturating_sub(1);
+        let place = wait.filter(|_| permit.is_none()).map(|wait| {
+            let (grant, granted) = oneshot::channel();
+            let arrival = queue.change(|line| line.push(&turn, grant));
+            Place { queue: Arc::clone(&self.queue), turn: turn.clone(), arrival, granted, wait }
+        });
+        Claim { permit, place, turn, short_for }
     }
 
     /// `None` if the attempt must be given back.
     pub async fn enter(&self, key: Key, claim: Claim) -> Option<Slot<'_>> {
-        let permit = match (claim.permit, claim.wait) {
-            (None, Some(wait)) => {
-                let _counted = Counted::new(&self.waiting);
-                tokio::select! {
-                    biased;
-                    () = self.give_back.notified() => return None,
-                    permit = timeout(wait, Arc::clone(&self.permits).acquire_owned()) => Some(permit.ok()?.ok()?),
-                }
-            }
-            (permit, _) => permit,
+        let permit = match claim.place {
+            Some(place) => Some(place.until_granted().await?),
+            None => claim.permit,
         };
         self.short_until.lock().insert(key, clock::instant() + claim.short_for);
         Some(Slot { slots: self, key, _permit: permit })
@@ -92,7 +166,7 @@ impl Slots {
 
     /// Ends the wait of all attempts that have no slot.
     pub fn give_back_waiting(&self) {
-        self.give_back.notify_waiters();
+        self.queue.lock().change(Line::clear);
     }
 
     /// Number of the slots that are free or have a short run.
@@ -137,7 +211,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     async fn enter(slots: &Slots, job: u8, wait: Duration, short_for: Duration) -> Option<Slot<'_>> {
-        slots.enter((JobId([job; 16]), 1), slots.claim(Some(wait), short_for)).await
+        slots.enter((JobId([job; 16]), 1), slots.claim(Turn::default(), Some(wait), short_for)).await
     }
 
     #[tokio::test]
@@ -145,7 +219,7 @@ mod tests {
         let slots = Slots::new(1);
         let first = enter(&slots, 1, HOUR, HOUR).await;
         assert!(enter(&slots, 2, Duration::from_millis(1), HOUR).await.is_none());
-        assert_eq!(*slots.waiting().borrow(), 0);
+        assert_eq!(slots.waiting().borrow().count, 0);
         let [mut next, mut last] = [3, 4].map(|job| Box::pin(enter(&slots, job, HOUR, HOUR)));
         assert!(poll!(&mut next).is_pending() && poll!(&mut last).is_pending());
         drop(first);
@@ -154,6 +228,16 @@ mod tests {
         slots.give_back_waiting();
         drop(next);
         assert!(last.await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_slot_that_was_granted_to_a_cancelled_attempt_goes_to_the_next() {
+        let slots = Slots::new(1);
+        let first = enter(&slots, 1, HOUR, HOUR).await;
+        let [cancelled, last] = [(); 2].map(|()| slots.claim(Turn::default(), Some(HOUR), HOUR));
+        drop((first, cancelled));
+        assert!(slots.enter((JobId([3; 16]), 1), last).await.is_some());
+        assert_eq!(slots.queue.lock().free, 1);
     }
 
     #[tokio::test]

@@ -68,3 +68,51 @@ async fn a_worker_that_is_killed_with_waiting_jobs_loses_none_and_is_not_banned(
     let worker = cluster.client.get(0, &format!("/workers/{}", worker["id"].as_str().unwrap())).await.unwrap().body;
     assert_ne!(worker["state"], "banned", "{worker}");
 }
+
+/// One slot for the type `work`, which adds the id of each job that it runs to a file.
+async fn start_noting() -> (Cluster, impl Fn() -> Vec<String>) {
+    let mut cluster = Cluster::start(1, 0).await;
+    let file = cluster.file("runs", b"");
+    let command = format!("['sh', '-c', 'echo $CIRO_JOB_ID >>{file}']");
+    cluster.add_worker_with(&format!("[worker]\nmax_parallel_jobs = 1\n[jobs.work]\ncommand = {command}"));
+    cluster.workers_online(1).await;
+    (cluster, move || std::fs::read_to_string(&file).unwrap().lines().map(str::to_owned).collect())
+}
+
+/// Submits batches until jobs wait on the worker.
+async fn keep_busy(cluster: &Cluster) {
+    until(secs(120), "jobs wait on the worker", async || {
+        if cluster.list("state=pending").await.len() < 100 {
+            cluster.submit_batch(&format!("batch-{}", rand::random::<u32>()), 300, json!({})).await;
+        }
+        (cluster.read("/workers").await["workers"][0]["jobs_running"].as_u64()? > 8).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_urgent_job_passes_those_that_wait_on_the_worker() {
+    let (cluster, runs) = start_noting().await;
+    until(secs(180), "an urgent job runs before one that was awarded earlier", async || {
+        keep_busy(&cluster).await;
+        let tag = format!("urgent-{}", rand::random::<u32>());
+        let urgent = cluster.run_batch(&tag, 1, json!({"priority": 10})).await.remove(0);
+        let next = runs().into_iter().skip_while(|id| urgent["id"] != **id).nth(1)?;
+        let next = cluster.read(&format!("/jobs/{next}")).await;
+        (next["assigned_at"].as_str()? < urgent["assigned_at"].as_str()?).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_within_a_batch_repeats_no_job_that_has_one_attempt() {
+    let (mut cluster, runs) = start_noting().await;
+    keep_busy(&cluster).await;
+    cluster.submit_batch("once", 1, json!({"priority": 10, "retry": {"max_attempts": 1}})).await;
+    let id = cluster.list("tag=once").await[0]["id"].as_str().unwrap().to_owned();
+    until(secs(120), "the job has run", async || runs().contains(&id).then_some(())).await;
+    cluster.kill_worker(0);
+    cluster.launch_worker(0);
+    until(secs(180), "all jobs have ended", async || cluster.list("").await.is_empty().then_some(())).await;
+    assert_eq!(runs().iter().filter(|run| **run == id).count(), 1);
+}

@@ -13,6 +13,7 @@ use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, PackedEvidence, Win};
 use ciro_domain::unplaced::UnplacedRound;
+use ciro_domain::waiting_slots::BACKLOG_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::{debug, info};
 
@@ -143,7 +144,7 @@ impl Auctioneer {
             window_ms: u32::try_from(self.window.as_millis()).unwrap_or(u32::MAX),
             jobs: vec![],
             coordinators,
-
+            backlog_ms: if self.planner.has_backlog { BACKLOG_MS } else { 0 },
             ..Default::default()
         };
         let room = ANNOUNCEMENT_BYTES.saturating_sub(prost::Message::encoded_len(&message));

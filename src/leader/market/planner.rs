@@ -42,7 +42,7 @@ use super::tailoring::Tailor;
 use super::track_record::TrackRecord;
 use super::vetting::Vetting;
 use super::waiting::{Awaited, Passes};
-use super::waiting_slots::Offers;
+use super::waiting_slots::{Offers, is_queue_long};
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -112,6 +112,8 @@ pub(crate) struct RoundPlanner {
     left_at: BTreeMap<WorkerId, Instant>,
     /// Whether the last scan saw a job that needs more than a slot.
     has_large: bool,
+    /// Whether the last scan found more jobs than the free workers have use for, in a long queue.
+    pub has_backlog: bool,
     pub backfill: Backfill,
     pub offers: Offers,
     trials: NewcomerTrials,
@@ -170,6 +172,7 @@ impl RoundPlanner {
         let awaited = Awaited::new(state, &fleet, &vetting, &passes, &record.streaks);
         let mut classes = Vec::new();
         let jobs = self.pick(state, &awaited, &mut classes, input);
+        self.has_backlog = jobs.len() == self.jobs_max(&fleet, input) && is_queue_long(state);
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
         (self.passes, self.fleet, self.record) = (passes, fleet, record);
         self.fleet.pool(classes, now);
@@ -251,6 +254,13 @@ impl RoundPlanner {
         list.workers
     }
 
+    /// The number of jobs that the free workers have use for, and that a round may name.
+    fn jobs_max(&self, fleet: &Fleet, input: &PlannerInput<'_>) -> usize {
+        let most = input.announced_max.min(self.congestion_window.jobs());
+        let wanted = |free: &FreeWorker| free.room as usize * JOBS_PER_SLOT + free.free_waiting_slots() as usize;
+        fleet.free.values().map(wanted).take(most).sum::<usize>().min(most)
+    }
+
     fn rounds_without_bids(&self, job: &Job) -> u32 {
         self.backoffs.get(&job.id).map_or(0, |backoff| backoff.rounds_without_bids)
     }
@@ -279,9 +289,9 @@ impl RoundPlanner {
         classes: &mut Vec<(Class, &'a Arc<Job>)>,
         input: &PlannerInput<'_>,
     ) -> Vec<Arc<Job>> {
-        let (now, at, has_large) = (input.now, input.at, &mut self.has_large);
         let (fleet, free_workers) = (awaited.fleet, &awaited.fleet.free);
-        let limit = jobs_for(fleet, input.announced_max.min(self.congestion_window.jobs()));
+        let limit = self.jobs_max(fleet, input);
+        let (now, at, has_large) = (input.now, input.at, &mut self.has_large);
         if limit == 0 {
             return Vec::new();
         }
@@ -454,12 +464,6 @@ impl RoundPlanner {
     pub fn was_unwanted(&self, job: JobId) -> bool {
         self.backoffs.contains_key(&job)
     }
-}
-
-/// The number of jobs that the free workers have use for, up to `most`.
-fn jobs_for(fleet: &Fleet, most: usize) -> usize {
-    let each = fleet.free.values().map(|free| free.room as usize * JOBS_PER_SLOT + free.free_waiting_slots() as usize);
-    each.take(most).sum::<usize>().min(most)
 }
 
 /// Whether one of the workers has no run of the job.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use ciro_domain::auction::{self, Bid, Bidder, Win};
 use ciro_domain::waiting_slots::is_short;
-use ciro_domain::{Job, JobId, Worker, WorkerId};
+use ciro_domain::{Job, JobId, JobState, State, Worker, WorkerId};
 
 use super::room::FreeWorker;
 
@@ -35,17 +35,23 @@ impl Offers {
 
     /// Notes an answer with `bids` for the announced `jobs`. Returns the waiting slots that count.
     pub(super) fn note(&mut self, worker: &Worker, offered: u32, jobs: &[Arc<Job>], bids: &[Bid]) -> u32 {
-        let is_usable = worker.is_proven()
-            && bids.iter().any(|bid| is_short(bid.expected_ms, bid.rtt_us))
-            && jobs.iter().any(|job| job.may_wait());
+        let is_usable = worker.is_proven() && bids.iter().any(|bid| is_short(bid.expected_ms, bid.rtt_us));
+        let most = jobs.iter().filter(|job| is_usable && job.may_wait()).map(|job| job.waiting_max()).min();
         self.changed.insert(worker.id);
-        self.slots.insert(worker.id, if is_usable { offered } else { 0 });
+        self.slots.insert(worker.id, offered.min(most.unwrap_or(0)));
         self.of(worker)
     }
 
     pub(super) fn withdraw(&mut self, worker: WorkerId) {
         self.changed.extend(self.slots.remove(&worker).map(|_| worker));
     }
+}
+
+/// Whether as many jobs are open as workers hold. With fewer, one worker could take the end of a batch from the others.
+pub(super) fn is_queue_long(state: &State) -> bool {
+    let counts = state.job_counts();
+    let held: u64 = [JobState::Assigned, JobState::Running].iter().filter_map(|held| counts.get(held)).sum();
+    state.open_count() as u64 >= held
 }
 
 /// Whether the winner has promised no short run.

@@ -19,6 +19,7 @@ use crate::executor::{Attempt, Extras, InputSource, Reference};
 use crate::registrar::Registration;
 use crate::resource_pool::Wanted;
 use crate::running_attempts::{AssignmentAnswer, Cause, Key};
+use crate::slots::Turn;
 
 /// The reason in a [`Stop`] that tells the worker to register again.
 const UNKNOWN_WORKER: &str = "unknown_worker";
@@ -65,6 +66,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let wait = Duration::from_millis(assignment.wait_ms.into());
     let price = wire::price_from_bytes(&assignment.price).unwrap_or_default();
     let (payment, disk) = (assignment.payment.clone().unwrap_or_default(), assignment.disk.clone());
+    let turn = Turn { client: payment.client.clone(), priority: assignment.priority };
     let mut work = parse(assignment).ok_or("malformed")?;
     work.extras.share = agent.parts.monitor.share.clone();
     let key @ (job, attempt) = work.key;
@@ -115,7 +117,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
             let running = Running { kind: work.kind.clone(), price, payment, saves, cards, since: now };
             agent.parts.monitor.activity.lock().note_win(key, running);
             let attempt_runner = agent.parts.attempt_runner.clone();
-            let claim = attempt_runner.slots.claim(must_wait.then_some(wait), short_for.unwrap_or_default());
+            let claim = attempt_runner.slots.claim(turn, must_wait.then_some(wait), short_for.unwrap_or_default());
             agent.parts.tasks.spawn("attempt", async move { attempt_runner.run(work, claim, stop).await });
         }
     }
@@ -141,6 +143,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         save_every: Some(Duration::from_secs(assignment.save_every_secs.into())).filter(|every| !every.is_zero()),
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
+        may_repeat: assignment.may_repeat,
         takes_parts: assignment.takes_parts,
         checkpoint_notes: assignment.notes,
         directories: Some(assignment.directories)

@@ -146,6 +146,10 @@ fn a_full_worker_offers_waiting_slots_for_a_moment_of_work() {
     assert_eq!(offer(WaitingTerms { short_ms: 1_200, ..terms }), (64, 1));
     assert_eq!(offer(WaitingTerms { short_slots: 0, ..terms }), (0, 0));
     assert_eq!(offer(WaitingTerms { short_types: &[], ..terms }), (0, 0));
+
+    let capacity = WorkerCapacity { waiting: WaitingTerms { slots_max: 256, ..terms }, ..shop.capacity(0) };
+    let with_backlog = |backlog_ms| answer(&Announcement { backlog_ms, ..announce(vec![job(1)]) }, &capacity);
+    assert_eq!([500, 9_000].map(|ms| with_backlog(ms).waiting_slots), [1_000 / 7; 2]);
 }
 
 #[test]

@@ -36,7 +36,8 @@ pub struct Extras {
     pub directories: Vec<String>,
     /// The client's label for the job.
     pub name: Option<String>,
-
+    /// Whether the job has another attempt if a crash loses the report of this one.
+    pub may_repeat: bool,
     pub env: BTreeMap<String, String>,
     pub secrets_file: Option<FileRef>,
     /// Set once they were fetched.
