@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 mod memory_group;
 pub(crate) mod weight;
@@ -49,8 +50,12 @@ pub(super) fn memory() -> Option<Memory> {
 
 /// Number of processes in this control group that the kernel has killed at the memory limit.
 pub(super) fn killed_for_memory() -> u64 {
-    let Some((names, groups)) = groups(Path::new(MOUNTED), &own()) else { return 0 };
-    groups.iter().find_map(|group| field(&group.join(names.events), "oom_kill")).unwrap_or(0)
+    // Every command asks, so the file is searched only once.
+    static EVENTS: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        let (names, groups) = groups(Path::new(MOUNTED), &own())?;
+        groups.iter().map(|group| group.join(names.events)).find(|file| field(file, "oom_kill").is_some())
+    });
+    EVENTS.as_ref().and_then(|file| field(file, "oom_kill")).unwrap_or(0)
 }
 
 /// Whether the kernel kills all processes of this control group when one of them exceeds the memory limit.

@@ -23,7 +23,7 @@ use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::saver::{Saver, is_own_exit};
-use super::workspace::AttemptDir;
+use super::workspace::{AttemptDir, GroupNote};
 use super::{Attempt, AttemptResult, Failure, FailureScope, progress};
 use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
@@ -113,11 +113,10 @@ enum RunEnd {
 /// A command that was started.
 struct Running {
     child: Child,
+    pid: i32,
     processes: JobProcesses,
     stdout: ChildStdout,
     stderr: ChildStderr,
-    /// Whether the worker could not write a small file of its own, as on a full disk.
-    is_disk_broken: bool,
 }
 
 pub(super) async fn run(
@@ -140,16 +139,17 @@ pub(super) async fn run(
     }
     let mut saver = Saver::begin(work, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
     let killed = work.extras.share.killed_for_memory();
-    let mut running = match Running::start(program, work, place).await {
+    let mut running = match Running::start(program, work, place) {
         Ok(running) => running,
         Err(failure) => return AttemptResult::Failed(failure),
     };
-    let mut processes = running.processes.clone();
+    let (mut processes, note) = (running.processes.clone(), GroupNote::new(running.pid, place));
     let run = async {
         tokio::select! {
             end = running.until_output_ends(program, work, sink, place) => end,
             () = late => RunEnd::TimedOut,
             cause = stopped => RunEnd::Stopped(cause),
+            never = note.write_later() => never,
         }
     };
     let end = saver.during(&mut processes, run).await;
@@ -158,7 +158,8 @@ pub(super) async fn run(
     if is_interrupted || matches!(end, RunEnd::Failed(status) if is_own_exit(status.code())) {
         saver.save_before_signal(&mut processes).await;
     }
-    let is_disk_broken = running.is_disk_broken;
+    // The worker cannot write a small file of its own on a full disk.
+    let is_disk_broken = matches!(end, RunEnd::Failed(_)) && !note.write().await;
     let grace = if is_interrupted { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
     let (exit_code, was_killed) = running.end(grace, &work.log).await;
     if is_interrupted {
@@ -268,7 +269,7 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
 }
 
 impl Running {
-    async fn start(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<Self, Failure> {
+    fn start(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<Self, Failure> {
         let mut child = spawn(program, work, place).map_err(|error| {
             let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
             failure("spawn", exec_error::describe(&program.path, &error))
@@ -279,11 +280,7 @@ impl Running {
         else {
             return Err(Failure::of_worker("wait", "the command's process is not in /proc"));
         };
-        let noted = place.note_group(pid).await;
-        if let Err(error) = &noted {
-            tracing::warn!(job = %work.key.0, %error, "cannot store the process group's id");
-        }
-        Ok(Self { child, processes, stdout, stderr, is_disk_broken: noted.is_err() })
+        Ok(Self { child, pid, processes, stdout, stderr })
     }
 
     /// Writes the input and reads the outputs, until the command has exited and its output has ended.

@@ -15,6 +15,9 @@ use nix::fcntl::OFlag;
 /// How much of an environment is searched.
 const ENVIRONMENT_MAX: usize = 64 << 10;
 
+/// More than the 52 numbers and the name in `/proc/<pid>/stat` can take.
+const LINE_MAX: usize = 2 << 10;
+
 /// How often, and at which interval, the environment of a process is read again while it is inside `execve`.
 const EXEC_TRIES: u32 = 200;
 const EXEC_PAUSE: Duration = Duration::from_millis(1);
@@ -38,7 +41,13 @@ pub(super) struct Stat {
 }
 
 pub(super) fn stat(pid: i32) -> Option<Stat> {
-    parse_stat(pid, &fs::read(format!("/proc/{pid}/stat")).ok()?)
+    parse_stat(pid, read_line(&format!("/proc/{pid}/stat"), &mut [0; LINE_MAX])?)
+}
+
+/// The kernel gives a file of one line in one read. `fs::read` would make six, and every command reads several such files.
+fn read_line<'a>(path: &str, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
+    let size = File::open(path).ok()?.read(buffer).ok()?;
+    buffer.get(..size)
 }
 
 fn parse_stat(pid: i32, line: &[u8]) -> Option<Stat> {
@@ -70,7 +79,7 @@ pub(super) fn pids() -> Vec<i32> {
 
 /// The id that the kernel gave to the newest process or thread. Ids ascend until they start again at the lowest.
 pub(super) fn newest_pid() -> Option<i32> {
-    fs::read_to_string("/proc/sys/kernel/ns_last_pid").ok()?.trim().parse().ok()
+    str::from_utf8(read_line("/proc/sys/kernel/ns_last_pid", &mut [0; 16])?).ok()?.trim().parse().ok()
 }
 
 /// Whether the process was started with this `NAME=value`.

@@ -6,18 +6,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use ciro_base::files;
 use ciro_base::tasks::Tasks;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
-use tokio::sync::RwLock;
+use tokio::sync::{OnceCell, RwLock};
 
 use super::orphans;
 use crate::running_attempts::{Key, key_in_name};
 
 /// Extension of directories that could not be removed.
 const KEPT: &str = "left";
+
+const NOTE_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
 pub struct Workspace {
@@ -33,6 +36,35 @@ pub(super) struct AttemptDir {
     stop: Arc<AtomicBool>,
     /// Each of these threads holds it for reading.
     writers: Arc<RwLock<()>>,
+}
+
+/// The note of a running command. Most commands end before it is due, which saves them a file. Until then, a restarted
+/// worker finds their processes by their environment.
+pub(super) struct GroupNote<'a> {
+    pid: i32,
+    place: &'a AttemptDir,
+    is_written: OnceCell<bool>,
+}
+
+impl<'a> GroupNote<'a> {
+    pub fn new(pid: i32, place: &'a AttemptDir) -> Self {
+        Self { pid, place, is_written: OnceCell::new() }
+    }
+
+    pub async fn write_later(&self) -> ! {
+        tokio::time::sleep(NOTE_AFTER).await;
+        self.write().await;
+        std::future::pending().await
+    }
+
+    /// Returns whether the note could be written. It is tried once.
+    pub async fn write(&self) -> bool {
+        let write = async || {
+            let written = self.place.note_group(self.pid).await;
+            written.inspect_err(|error| tracing::warn!(self.pid, %error, "cannot store the process group's id")).is_ok()
+        };
+        *self.is_written.get_or_init(write).await
+    }
 }
 
 impl Workspace {
@@ -75,7 +107,8 @@ impl Workspace {
 impl AttemptDir {
     /// Notes the process group of this attempt.
     pub async fn note_group(&self, pid: i32) -> io::Result<()> {
-        tokio::fs::write(&self.note, orphans::note(pid, &self.directory)).await
+        let (note, directory) = (self.note.clone(), self.directory.clone());
+        self.write(move |_| fs::write(note, orphans::note(pid, &directory))).await?
     }
 
     /// A link to the directory that leaves room for the name of a socket, whose whole path may have 107 bytes. Without
@@ -107,13 +140,14 @@ impl AttemptDir {
         let Self { directory, note, stop, writers } = self;
         stop.store(true, Ordering::Relaxed);
         let _alone = writers.write().await;
+        let remove = move || {
+            clear(&directory);
+            if let Err(error) = files::remove(&note) {
+                tracing::warn!(path = %note.display(), %error, "cannot remove the stored id of a process group");
+            }
+        };
         // Fails only if the process ends; then the next start cleans up.
-        let _ = Tasks::new().spawn_blocking(move || clear(&directory)).await;
-        if let Err(error) = tokio::fs::remove_file(&note).await
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(path = %note.display(), %error, "cannot remove the stored id of a process group");
-        }
+        let _ = Tasks::new().spawn_blocking(remove).await;
     }
 }
 
@@ -141,7 +175,8 @@ fn clear(directory: &Path) {
 
 /// Removes a directory, even if parts of it are read-only, as in Go's module cache.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
+    // Most commands leave it empty.
+    match fs::remove_dir(directory).or_else(|_| fs::remove_dir_all(directory)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             unlock(directory);
             fs::remove_dir_all(directory)
