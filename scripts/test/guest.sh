@@ -83,20 +83,24 @@ follow_advice() {
 
 runs_jobs() {
   local job
+  # The first job also waits for the trial of the restarted worker, which would disturb the measurements.
+  offer_shell || return
   [ "$(on_node job run --image $GUEST_IMAGE --wait-timeout 10m -- echo hello)" = hello ] || { say 'no image has run'; return 1; }
   job=$(on_node job submit --image $GUEST_IMAGE --timeout 1h -- sh -c 'echo busy; while :; do :; done') &&
     owner_comes_first "$job" container || return
   job=$(with_shell 'echo busy; while :; do :; done') && owner_comes_first "$job" command
 }
 
-# with_shell SCRIPT FLAG...: gives the running worker the job type `sh`, and submits a job of it.
-with_shell() {
+# Gives the running worker the job type `sh`.
+offer_shell() {
   local account=root config=/etc/ciro-coordinator/worker.toml restart='systemctl restart ciro-worker'
   as root 'systemctl is-active --quiet ciro-worker' || account=earner config=.config/ciro/worker.toml restart=${restart/ / --user }
   as $account "grep -q jobs.sh.$ $config || {
-    printf '[jobs.sh]\ncommand = [\"sh\", \"{input}\", \"{outputs}\"]\ncheckpoints = true\n' >>$config; $restart; }" &&
-    on_node job submit --type sh --timeout 1h --payload "$1" "${@:2}"
+    printf '[jobs.sh]\ncommand = [\"sh\", \"{input}\", \"{outputs}\"]\ncheckpoints = true\n' >>$config; $restart; }"
 }
+
+# with_shell SCRIPT FLAG...
+with_shell() { on_node job submit --type sh --timeout 1h --payload "$1" "${@:2}"; }
 
 has_logged() { sleep 2 && on_node job logs "$1" | grep -q "$2"; }
 
