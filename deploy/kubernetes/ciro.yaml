@@ -42,6 +42,9 @@ data:
   coordinator.toml: |
     environment = "production"
   worker.toml: |
+    [limits]
+    disk_mb = 8192
+    
     [jobs.sha256]
     command = ["sha256sum"]
     max_memory_mb = 512
@@ -97,7 +100,7 @@ spec:
         app.kubernetes.io/instance: "ciro"
         app.kubernetes.io/component: worker
       annotations:
-        checksum/config: "abe9e853aedda66ec81035112d4378067aea9fdc1b89f64906bed9eeac309386"
+        checksum/config: "4f8f5370e785708cec4c605f24241f50a2339966897f3c71c2dd9eed10c904f4"
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -108,7 +111,6 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Well above worker.shutdown_grace_secs.
       terminationGracePeriodSeconds: 60
       containers:
         - name: worker
@@ -127,8 +129,9 @@ spec:
               cpu: "2"
               memory: 2Gi
             requests:
-              cpu: 250m
-              memory: 256Mi
+              cpu: "2"
+              ephemeral-storage: 10Gi
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -138,7 +141,9 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /app/config, readOnly: true}
       volumes:
-        - {name: data, emptyDir: {}}
+        - name: data
+          emptyDir:
+            sizeLimit: 10Gi
         - {name: tmp, emptyDir: {}}
         - name: config
           configMap:
