@@ -27,7 +27,8 @@ class Slow(TrainerCallback):
 
 torch.set_num_threads(1)
 set_seed(0)
-texts = torch.randint(100, (64, 8))
+# An epoch has 10 steps. Trainer 4.57 repeats a run exactly only from the end of an epoch, also on one machine.
+texts = torch.randint(100, (80, 8))
 data = [{"input_ids": text, "labels": text[0] % 2} for text in texts]
 shape = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 32}
 model = BertForSequenceClassification(BertConfig(vocab_size=100, **shape))
