@@ -135,6 +135,7 @@ relative() {
     "$(value "$1" .results.first_mean)" "$(value "$1" .results.second_mean)"
 }
 cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
+counts_per_job() { value "$1" '.results | [.entries_per_job, .rounds_per_job, .syncs_per_job | tostring] | join(", ")'; }
 share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
 end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
 
@@ -155,6 +156,8 @@ peers_table() {
   row "jobs of \`sha256sum\` relative to HyperQueue $HYPERQUEUE_VERSION, which replicates nothing" hyperqueue "$(relative hyperqueue)"
   row 'CPU time for a submit: of the nodes; of the machine' beside_etcd "$(cpu_per_job beside_etcd)"
   row 'CPU time for a no-op job: of the nodes; of the machine' beside_nats "$(cpu_per_job beside_nats)"
+  row 'log entries, auction rounds and disk syncs of all nodes for a no-op job' beside_nats "$(counts_per_job beside_nats)"
+  row 'the same for a job of `sha256sum`' beside_xargs "$(counts_per_job beside_xargs)"
   row 'a lone no-op job, from its submission to its end' lone_job "$(end_to_end lone_job)"
   row 'lone no-op jobs from 4 clients, while jobs of 10 s hold a third of the slots' mix "$(end_to_end mix)"
   row 'slots busy with jobs of 20 ms' short "$(value short .results.slots_busy_percent) %"

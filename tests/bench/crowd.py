@@ -1,7 +1,8 @@
 """What a crowd of simulated workers costs three nodes with default settings: `crowd.py WORKERS [PART...]`.
 
 It starts a network of its own, and prints the figures as JSON. The programs are those in CIRO_BIN_DIR, and
-CIRO_CROWD_WORKER may name another `ciro-worker`. The parts, by default all:
+CIRO_CROWD_WORKER may name another `ciro-worker`. With CIRO_CROWD_QUIC=1 the workers are given QUIC addresses. The parts,
+by default all:
 
   jobs    200 jobs a second: the CPU time that they add to that of the idle crowd, and the time to an award
   mixed   the same for a type that half of the workers run, beside jobs that fit one worker, a job whose price is too
@@ -23,6 +24,7 @@ from typing import Any
 
 BIN = Path(os.environ["CIRO_BIN_DIR"])
 WORKER = os.environ.get("CIRO_CROWD_WORKER", BIN / "ciro-worker")
+QUIC = bool(os.environ.get("CIRO_CROWD_QUIC"))
 SECONDS = 20
 
 
@@ -75,7 +77,9 @@ class Crowd:
         config = self.directory / f"{kind}.toml"
         config.write_text(f"[jobs.{kind}]\nbuiltin = 'noop'\n")
         # The file has QUIC addresses. A worker that is given host names uses TCP.
-        members = (self.directory / "members").read_text().strip().replace("udp", "tcp").replace("/quic-v1", "").split(",")
+        members = (self.directory / "members").read_text().strip().split(",")
+        if not QUIC:
+            members = [it.replace("udp", "tcp").replace("/quic-v1", "") for it in members]
         command = [WORKER, "--config", config, "--data-dir", self.directory / kind, "--network=ciro-devnet"]
         command += [f"--simulate={count}", "--price=1000", "--simulate-price-spread=1000"]
         with config.with_suffix(".log").open("a") as log:
@@ -87,7 +91,8 @@ class Crowd:
         for count, kind in [(workers // 2, "half"), (workers - workers // 2 - 1, "other"), (1, "rare")]:
             self.start(count, kind)
         self.note(workers=workers, join_secs=seconds_until(lambda: get(node, "/status")["workers"]["online"] >= workers))
-        time.sleep(12)
+        # Idle workers move one connection to TCP with each heartbeat.
+        time.sleep(45 if QUIC else 12)
         self.idle_us = idle_us_per_sec(30)
         self.note(idle_us_per_worker_and_sec=round((self.idle_us - alone) / workers))
 
