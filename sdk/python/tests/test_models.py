@@ -134,6 +134,8 @@ def test_a_request_pays_for_its_tokens_under_any_name_of_its_model(devnet, cli):
     devnet.administer("balance", "credit", name, "10000")
     settings = f'{PRICES}\nnames."Acme/Llama" = "llama"'
     with client, own, ModelServer(models=["llama:latest", "big:cloud"]) as server, worker(devnet, server.url, settings):
+        # The configured name is registered before the server's list is.
+        until(lambda: getattr(until_ready(client, "Acme/Llama"), "context_length", None))
         model = until_ready(client, "Acme/Llama")
         assert (model.input_price, model.output_price, model.context_length) == ("1000000", "2000000", 9000)
         assert client.models.retrieve("Acme/Llama") == model
