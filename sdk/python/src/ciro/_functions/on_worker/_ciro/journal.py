@@ -20,8 +20,9 @@ class Journal:
         self._to_json = json.JSONEncoder(separators=(",", ":")).encode
 
     def add(self, result: object) -> None:
-        self.bytes.flush()
-        self._size = self.bytes.tell()
+        if (size := self.bytes.tell()) != self._size:
+            self.bytes.flush()
+            self._size = size
         line = f"{self._size} {self._to_json(result)}\n".encode()
         if self._lines.write(line) != len(line):
             raise OSError("the disk is full")

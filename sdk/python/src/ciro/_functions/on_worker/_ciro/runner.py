@@ -41,6 +41,10 @@ def main(files: str, outputs: str) -> None:
     journal.deliver(outputs, results)
     if settings["saves"] and results[0].startswith(b'{"error"'):
         open(f"{outputs}/{ASKS_TO_SAVE}", "w").close()
+    if len(calls) > 1:
+        # The calls ran in a child, so this process has nothing to clean up. Python's own exit takes milliseconds.
+        sys.stdout.flush()
+        os._exit(0)
 
 
 def wrong_python(settings: Any) -> str | None:

@@ -6,6 +6,7 @@ Invariant: a job in which no call has ended by itself fails. Its worker may be b
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import signal
 import sys
@@ -42,6 +43,8 @@ def supervise(run: Callable[[int], None], count: int, journal: Journal, seconds:
 
 
 def start(run: Callable[[int], None], first: int) -> int:
+    # The child's garbage collection would copy every page that it inherits.
+    gc.freeze()
     if child := os.fork():
         return child
     import faulthandler
