@@ -1,4 +1,4 @@
-//! What each job of a load costs: CPU time, log entries, auction rounds and disk syncs. Also the CPU time at rest.
+//! The costs of each job of a load: CPU time, log entries, auction rounds and disk syncs. Also the CPU time at rest.
 //!
 //! The counts depend less on the machine than the times do.
 

@@ -324,7 +324,7 @@ impl Executor {
         container.engine.why_no_gpus().map(UnavailableType::of_image_gpus).into_iter().chain(images).collect()
     }
 
-    /// What the owner should know about the container engine.
+    /// A warning for the owner about the container engine.
     pub fn engine_warning(&self) -> Option<String> {
         self.any_container_type()?.engine.warning()
     }

@@ -51,7 +51,7 @@ pub(super) struct Monitor {
     log: Mutex<ChangeLog>,
 }
 
-/// What the owner has typed, as it is understood. A reload changes it.
+/// The owner's settings, as the worker understands them. A reload changes them.
 struct Typed {
     price_list: PriceList,
     hours: String,

@@ -83,7 +83,7 @@ pub struct Settings {
     pub warnings: Vec<String>,
     /// The settings that ask for more than this machine has now. The worker offers what there is.
     pub shortfalls: Vec<String>,
-    /// What these settings were made from, and the command line with which that can be read again.
+    /// The source of these settings, and the command line with which it can be read again.
     pub file: std::sync::Arc<config::File>,
     pub args: Option<Box<crate::args::Args>>,
 }

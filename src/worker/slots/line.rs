@@ -1,12 +1,12 @@
 //! The order in which waiting attempts get slots. Pure.
 //!
-//! It follows the leader's queue: clients take turns, and one client's attempts go by priority, then by arrival. So a
+//! As in the leader's queue, clients take turns, and one client's attempts go by priority, then by arrival. So a
 //! high priority takes nothing from other clients.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What decides an attempt's place, besides its arrival.
+/// The client and the priority, which decide an attempt's place together with its arrival.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Turn {
     pub client: String,
