@@ -145,7 +145,11 @@ impl Plan {
             }
             let reverted = reverts.get(&item.seq).copied().unwrap_or(0);
             let batch_limit = batch_limit(reverted).min(most);
-            match retry_item(state, context, retry, reverted) {
+            let result = match plan.repeats_refund(chain, item.stage, item.job, item.seq) {
+                true => RetryResult::Idle(item.clone()),
+                false => retry_item(state, context, retry, reverted),
+            };
+            match result {
                 RetryResult::Item(item) if plan.items.len() < batch_limit && plan.fits(&item, context, limits) => {
                     most = batch_limit;
                     plan.push(item, context);
@@ -226,12 +230,15 @@ impl Plan {
         taken
     }
 
-    /// Whether the stage has anything to act on. A refund has not if the job was never registered.
+    /// Whether the stage has anything to act on. A refund has not if the job was never registered, or is refunded already.
     fn is_due(&self, chain: &ChainState, request: &StageRequest) -> bool {
         if request.stage != Stage::Refund {
             return true;
         }
         let id = request.job.id;
+        if self.repeats_refund(chain, request.stage, id, request.seq) {
+            return false;
+        }
         let of_plan = self.items.iter().any(|item| item.job == id && item.stage == Stage::Register);
         let settlement = chain.settlement(id);
         let on_chain = settlement.is_some_and(|settlement| settlement.chain_job.is_some());
@@ -240,6 +247,14 @@ impl Plan {
         });
         let retry = chain.retries().any(|retry| retry.item.job == id && retry.item.stage == Stage::Register);
         of_plan || on_chain || sent || retry
+    }
+
+    /// Whether this is a refund, and that of an earlier entry is planned or was sent. A job has two such entries if it
+    /// fails, is retried, and fails again before its first end is planned.
+    fn repeats_refund(&self, chain: &ChainState, stage: Stage, job: JobId, seq: u64) -> bool {
+        let planned = self.items.iter().filter(|item| item.job == job).map(|item| (item.stage, item.seq));
+        let sent = chain.settlement(job).into_iter().flat_map(|it| &it.links).map(|link| (link.stage, link.seq));
+        stage == Stage::Refund && planned.chain(sent).any(|(other, at)| other == Stage::Refund && at < seq)
     }
 
     fn is_parking(&self, job: JobId) -> bool {

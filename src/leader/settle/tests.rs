@@ -6,4 +6,5 @@ pub(in crate::settle) mod fixture;
 mod money;
 mod network;
 mod plan;
+mod refunds;
 mod stories;

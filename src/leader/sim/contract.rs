@@ -151,7 +151,7 @@ impl Contract {
 
     /// Checks that nothing is settled twice, and that no job is paid twice, or both paid and refunded.
     pub fn check(&self) {
-        let mut ends: BTreeMap<JobId, u32> = BTreeMap::new();
+        let mut ends: BTreeMap<JobId, Vec<(Stage, u64)>> = BTreeMap::new();
         for ((job, stage, seq), times) in self.settled() {
             assert!(
                 times == 1 || self.reverted.contains(&seq),
@@ -159,11 +159,11 @@ impl Contract {
                 stage.as_str()
             );
             if matches!(stage, Stage::Settle | Stage::Refund) {
-                *ends.entry(job).or_default() += 1;
+                ends.entry(job).or_default().push((stage, seq));
             }
         }
         for (job, ends) in ends {
-            assert_eq!(ends, 1, "job {job} was paid for or refunded {ends} times");
+            assert_eq!(ends.len(), 1, "job {job} was paid for or refunded more than once: {ends:?}");
         }
     }
 }
