@@ -28,7 +28,7 @@ async fn chain_pays_nothing_for_a_rejected_lot_and_all_others_once() {
     cluster.strangers(1, &paid_to(2, "cat")).await;
     let cheat = cluster.strangers(1, &paid_to(3, "echo 0000")).await;
     let mut jobs = Jobs::default();
-    jobs.submit(&cluster.client, 24, &json!({"type": "work", "check": {"budget": 1}})).await;
+    jobs.submit(&cluster.client, 24, &json!({"type": "work", "tags": ["one-batch"], "check": {"budget": 1}})).await;
     jobs.ended(&cluster.client).await;
 
     let all = reported_jobs(&cluster.client).await;
