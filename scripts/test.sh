@@ -173,7 +173,7 @@ step_s3() {
   scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
 }
 
-step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib archive::tests::fuzz checkpoint::tests::fuzz; }
+step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib -- archive::tests::fuzz checkpoint::tests::fuzz; }
 
 # Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
