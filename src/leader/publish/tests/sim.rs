@@ -43,7 +43,9 @@ impl Publisher {
     pub fn next(&mut self, state: &State) -> Option<SimBatch> {
         let mut batch = Batch::after(self.progress.through);
         while batch.extend(state) {}
-        assert_eq!(batch.lost, 0, "entries were dropped that Kafka has not got");
+        // A paused leader may wake up to a state in which its successor has published more.
+        let is_overtaken = state.journal().cursor(Sink::Kafka) > Some(self.progress.through);
+        assert!(batch.lost == 0 || is_overtaken, "entries were dropped that Kafka has not got");
         let message = |item| self.encoder.message(item, &RecordForm::Full);
         let messages: Vec<_> = batch.items.iter().map(|item| (item.seq, message(item))).collect();
         if messages.is_empty() {
