@@ -51,6 +51,7 @@ class Worker:
         self.start()
 
     def bytes_on_disk(self):
+        until(self.data.exists)
         counted = subprocess.run(["du", "--summarize", "--bytes", self.data], capture_output=True, text=True)
         return int(counted.stdout.split()[0])
 
