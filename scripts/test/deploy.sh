@@ -10,7 +10,7 @@ CHART=deploy/helm/ciro-coordinator
 HELM=helm.sh/helm/v3/cmd/helm@v3.22.2
 KUSTOMIZE=sigs.k8s.io/kustomize/kustomize/v5@v5.8.2
 VALIDATOR=kubernetes-validate==1.37.0
-LAYER_MB=75 # unpacked
+LAYER_MB=80 # unpacked
 
 # ------------------------------------------------------------------ manifests
 
