@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # What must hold before a change lands. Installs what it needs.
 #
-#   scripts/test.sh             the quick tests: format, units, integration, and five cluster scenarios; the log is run/test.log
-#   scripts/test.sh --rest      what CI runs after them: lints, all main scenarios, Python, the web UI, the demo; adds to the log
+#   scripts/test.sh             the quick tests: format, units, and five cluster scenarios; the log is run/test.log
+#   scripts/test.sh --rest      what CI runs after them: lints, the slower Rust tests, Python, the web UI, the demo; adds to the log
 #   scripts/test.sh --all       all there is, also what takes long or needs a Starknet node, which is built at first use
 #   scripts/test.sh STEP...     only these (the names are printed by --list); with --all in their long form
 #
@@ -21,8 +21,8 @@ cd "$ROOT" || exit 1
 
 # Every step, in order, with the first command that runs it: the quick one, --rest, or only --all.
 TIERS=(
-  {format,unit,integration,smoke}:quick
-  {scripts,go,alerts,clippy,seeds,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
+  {format,unit,smoke}:quick
+  {scripts,go,alerts,clippy,seeds,integration,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
   {features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives,confined,manifests,kubernetes,packages,host,image}:all
   {docs,dependencies,advisories,fuzz}:all
 )

@@ -4,8 +4,9 @@
 # Each test that is not ignored belongs to exactly one of five steps: `unit` skips the names that `seeds` runs, and
 # `scenarios` skips those that `smoke` runs.
 
-# Parts of the names of the unit tests that try many seeds, and take long.
-SEEDED=(sim::tests::more_seeds raft_keeps power_loss damaged_disk)
+# Parts of the names of the unit tests that take long, because they try many seeds or wait for real timers.
+SEEDED=(sim::tests::{seeds,more_seeds} sim::{batch,outsiders}:: tests::{sim,life_cycle}:: raft_keeps power_loss damaged_disk)
+WAITING=(tests::{faults,growth,snapshots}:: lost_writes:: {publish,kafka_intake}::tests::)
 
 cargo_test() { need_openssl && cargo t --locked "${ALLOCATOR[@]}" "$@"; }
 
@@ -15,18 +16,22 @@ at_a_time() { export RUST_TEST_THREADS=${WANTED_THREADS:-$(($(nproc) * $1))}; }
 step_unit() {
   need_tools strace openssl
   at_a_time 4
-  cargo_test --no-fail-fast --lib -- "${SEEDED[@]/#/--skip=}"
+  cargo_test --no-fail-fast --lib --test tidy -- "${SEEDED[@]/#/--skip=}" "${WAITING[@]/#/--skip=}"
 }
 
+# In two passes, because the seeds would take the CPUs from the tests with timers.
 step_seeds() {
+  local status=0
   at_a_time 4
-  some_tests --no-fail-fast --lib -- "${SEEDED[@]}" && replay_as_documented
+  some_tests --no-fail-fast --lib -- "${WAITING[@]}" "${SEEDED[@]/#/--skip=}" || status=1
+  some_tests --no-fail-fast --lib -- "${SEEDED[@]}" && replay_as_documented || status=1
+  return "$status"
 }
 
 step_integration() {
   need_tools script:bsdutils openssl
   at_a_time 2
-  cargo_test --no-fail-fast --test tidy --test integration
+  cargo_test --test integration
 }
 
 smoke_tests() { grep '^[a-z]' tests/cluster/smoke.txt; }
