@@ -81,6 +81,13 @@ async fn chain_deposits_pay_once_with_killed_leaders_lost_answers_and_reorganisa
         }
     }
     site.fixture.proxy.heal();
+    // The cluster reports that all is paid until it has noticed the last reorganisation.
+    let unspent = CLIENTS as u128 * (DEPOSIT - JOBS_OF_CLIENT as u128 * PRICE);
+    until(secs(180), "the vault has paid out all that was spent", async || {
+        site.until_paid(&cluster).await;
+        (site.fixture.balance(site.vault).await <= unspent).then_some(())
+    })
+    .await;
     site.check_exact(&cluster, CLIENTS, JOBS_OF_CLIENT).await;
     cluster.finish().await;
     tasks.cancel();
