@@ -78,7 +78,6 @@ market_table() {
   row "announcement to award, 100 workers, 200 jobs/s" market100 "p99 at most $(ms market100 .results.announce_to_award_latency.p99_us) ms"
   row "announcement to award, $CROWD simulated workers" market "p99 at most $(ms market .results.announce_to_award_latency.p99_us) ms"
   row "memory of the largest node with those workers" market "$(value market .results.largest_node_mib) MiB"
-  row "gossip messages per award and node with those workers, with all copies" market "$(tenths market .results.gossip_messages_per_award)"
   row "\`explain\` with $WAITING waiting jobs and $CROWD workers" market "p50 $(ms market .results.explain_latency.p50_us) ms, p99 $(ms market .results.explain_latency.p99_us) ms"
   row "killed idle worker marked offline, 100 workers, $KILLS kills" notice "p99 $(ms notice .results.sigkill_to_offline_latency.p99_us) ms"
   row "killed idle worker marked offline, if the leader is killed with it" notice "p99 $(ms notice .results.sigkill_to_offline_with_the_leader_latency.p99_us) ms"
@@ -93,6 +92,7 @@ sinks_table() {
   head_of 'Kafka and Starknet'
   row "jobs read from one Apache Kafka, $KAFKA_JOBS jobs, no worker" kafka "$(rate kafka .results.intake_jobs_per_sec)/s"
   row "results written to Kafka with \`exactly_once\`" kafka "$(rate kafka .results.delivery_records_per_sec)/s"
+  [ -s "$OUT/chain.json" ] || { row 'speed of settlement on one starknet-devnet' chain ''; return; }
   row "calls settled on one starknet-devnet, as steps of \`perform\`, $CHAIN_JOBS jobs" chain "$(rate chain .results.calls_per_sec)/s"
   row "jobs with at least one stage in each of those transactions" chain "$(tenths chain .results.jobs_per_transaction)"
   row "time that \`register_before_distribution\` adds, p50" chain "$(tenths chain .results.registration_adds_p50_ms) ms"
@@ -107,7 +107,7 @@ size_table() {
 TEXT
   row "memory of the largest node with 1 000 000 finished jobs" million "$(value million .results.largest_node_mib) MiB ($(value million .results.largest_node_after_restart_mib) MiB after a restart)"
   row "its restart, until it answers for the oldest job" million "$(tenths million .results.slowest_restart_secs) s"
-  row "longest pause in applying the log because of a snapshot" million "$(value million .results.longest_pause_by_a_checkpoint_us) µs"
+  row "longest pause in applying the log because of a snapshot" million "$(rate million .results.longest_pause_by_a_checkpoint_us) µs"
   # Not part of a whole run, because it takes long.
   if [ -s "$OUT/soak.json" ]; then
     row "growth from the second to the last fifth of $(value soak .results.jobs) jobs, without the keys of removed jobs: memory" soak "$(tenths soak .results.memory_growth_percent) % (at most $(value soak .results.memory_mib) MiB)"
@@ -131,7 +131,7 @@ write_page() {
 
 factor() { value "$1" ".results.$2 | round / 100 | tostring"; }
 relative() {
-  printf '%s ± %s times its %s/s' "$(factor "$1" percent)" "$(factor "$1" standard_error)" "$(rate "$1" .results.second_mean)"
+  printf '%s ± %s times its %s/s' "$(factor "$1" percent)" "$(factor "$1" 'standard_error | ceil')" "$(rate "$1" .results.second_mean)"
 }
 cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
 counts_per_job() { value "$1" '.results | [.entries_per_job, .rounds_per_job, .syncs_per_job | tostring] | join(", ")'; }
