@@ -69,12 +69,8 @@ pub(super) fn behaviour(
     let mdns = mdns.map_err(|error| Error::Setup(format!("start mdns: {error}")))?;
     let gossip = options
         .gossip
-        .then(|| gossip::behaviour(identity.keypair(), identity.id(), options, topics, footprint))
+        .then(|| gossip::behaviour(identity.keypair(), identity.id(), options, topics, footprint, registry))
         .transpose()?;
-    let gossip = match registry {
-        Some(registry) => gossip.map(|gossip| measured(gossip, registry)),
-        None => gossip,
-    };
     Ok(Behaviour {
         limits: connection_limits::Behaviour::new(limits(options.max_connections)),
         blocked: allow_block_list::Behaviour::default(),
@@ -85,13 +81,6 @@ pub(super) fn behaviour(
         mdns: mdns.into(),
         gossip: gossip.map(|gossip| gossip_filter::Behaviour::new(gossip, shared, topics)).into(),
     })
-}
-
-fn measured(gossip: gossip::Behaviour, registry: &mut Registry) -> gossip::Behaviour {
-    let mut config = libp2p::gossipsub::MetricsConfig::default();
-    // OpenMetrics forbids a histogram with a sum and negative buckets.
-    config.score_buckets.retain(|bound| *bound >= 0.0);
-    gossip.with_metrics(registry.sub_registry_with_prefix("libp2p_gossip"), config)
 }
 
 fn limits(total: u32) -> ConnectionLimits {

@@ -22,6 +22,7 @@ use libp2p::gossipsub::{
     TopicSubscriptionFilter, ValidationMode,
 };
 use libp2p::identity::Keypair;
+use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
 
 use super::{Audience, Error, Footprint, Options, Role, Topic};
@@ -236,6 +237,7 @@ pub(super) fn behaviour(
     options: &Options,
     topics: &Topics,
     footprint: Footprint,
+    registry: Option<&mut Registry>,
 ) -> Result<Behaviour, Error> {
     let setup = |error: &dyn std::fmt::Display| Error::Setup(format!("set gossip up: {error}"));
     let filter = MaxCountSubscriptionFilter {
@@ -250,10 +252,21 @@ pub(super) fn behaviour(
         .map_err(|error| setup(&error))?;
     let thresholds = PeerScoreThresholds { graylist_threshold: GRAYLIST_SCORE, ..PeerScoreThresholds::default() };
     gossip.with_peer_score(scores, thresholds).map_err(|error| setup(&error))?;
+    // The metrics must see the subscriptions. They count only 50 other topics, and each worker brings one of its own.
+    if let Some(registry) = registry {
+        gossip = measured(gossip, registry);
+    }
     for topic in &listened {
         gossip.subscribe(topic).map_err(|error| setup(&error))?;
     }
     Ok(gossip)
+}
+
+fn measured(gossip: Behaviour, registry: &mut Registry) -> Behaviour {
+    let mut config = gossipsub::MetricsConfig::default();
+    // OpenMetrics forbids a histogram with a sum and negative buckets.
+    config.score_buckets.retain(|bound| *bound >= 0.0);
+    gossip.with_metrics(registry.sub_registry_with_prefix("libp2p_gossip"), config)
 }
 
 fn config(

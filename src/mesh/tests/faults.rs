@@ -279,4 +279,8 @@ async fn libp2p_metrics_are_in_the_registry() {
     for name in ["libp2p_bandwidth_bytes_total", "libp2p_swarm_connections_incoming", "libp2p_gossip_"] {
         assert!(text().contains(name), "{name}");
     }
+    // Only a subscribed topic is sure to be counted, however many workers connect at the start.
+    let subscribed = format!("/bids/1/{}\"}} 1", a.id());
+    let is_status = |line: &&str| line.starts_with("libp2p_gossip_topic_subscription_status");
+    assert!(text().lines().filter(is_status).any(|line| line.ends_with(&subscribed)), "{}", text());
 }
