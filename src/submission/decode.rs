@@ -1,7 +1,8 @@
 //! Parses JSON bodies into typed values, with errors that users can act on.
 //!
 //! An error says either that the bytes are not JSON, or that the structure is wrong, with the path of the field. Ranges
-//! of values are checked later by each type's validation. The parser's own messages are never shown.
+//! of values are checked later by each type's validation. The parser's own messages are never shown, nor the
+//! values that it has found.
 
 use std::marker::PhantomData;
 
@@ -256,12 +257,18 @@ fn wanted(expected: &str) -> &str {
     }
 }
 
-fn offered(found: &str) -> String {
+/// The type of the value that was found. The value itself may be a secret, and others read the errors of Kafka records.
+fn offered(found: &str) -> &'static str {
     let found = found.split_once(": ").map_or(found, |(_, value)| value);
-    match found {
-        "map" => "an object".to_owned(),
-        "sequence" => "an array".to_owned(),
-        other => other.replace('`', "").chars().take(80).collect(),
+    match found.split(' ').next().unwrap_or_default() {
+        "map" => "an object",
+        "sequence" => "an array",
+        "string" => "a string",
+        "integer" => "an integer",
+        "floating" => "a fraction",
+        "boolean" => "true or false",
+        "null" | "unit" => "null",
+        _ => "this value",
     }
 }
 
@@ -312,18 +319,13 @@ mod tests {
             ),
             ("[]", ErrorKind::Invalid, "", "the body must be an object, not an array"),
             (r#"["a", 1]"#, ErrorKind::Invalid, "", "the body must be an object, not an array"),
-            ("7", ErrorKind::Invalid, "", "the body must be an object, not integer 7"),
+            ("7", ErrorKind::Invalid, "", "the body must be an object, not an integer"),
             (r#"{"count":1}"#, ErrorKind::Missing, "name", "name is required"),
-            (r#"{"name":1}"#, ErrorKind::Invalid, "name", "name must be a string, not integer 1"),
+            (r#"{"name":1}"#, ErrorKind::Invalid, "name", "name must be a string, not an integer"),
             (r#"{"name":"a","nme":1}"#, ErrorKind::Unknown, "nme", "nme is not a field of this body"),
             (r#"{"name":"a","name":"b"}"#, ErrorKind::Invalid, "name", "name is given twice"),
-            (
-                r#"{"name":"a","count":1.5}"#,
-                ErrorKind::Invalid,
-                "count",
-                "count must be an integer, not floating point 1.5",
-            ),
-            (r#"{"name":"a","share":"x"}"#, ErrorKind::Invalid, "share", "share must be a number, not string \"x\""),
+            (r#"{"name":"a","count":1.5}"#, ErrorKind::Invalid, "count", "count must be an integer, not a fraction"),
+            (r#"{"name":"a","share":"x"}"#, ErrorKind::Invalid, "share", "share must be a number, not a string"),
             (r#"{"name":"a","inner":[]}"#, ErrorKind::Invalid, "inner", "inner must be an object, not an array"),
             (
                 r#"{"name":"a","inner":{"tags":{}}}"#,
@@ -335,7 +337,7 @@ mod tests {
                 r#"{"name":"a","inner":{"tags":["a",2]}}"#,
                 ErrorKind::Invalid,
                 "inner.tags[1]",
-                "inner.tags[1] must be a string, not integer 2",
+                "inner.tags[1] must be a string, not an integer",
             ),
             (
                 r#"{"name":"a","inner":{"tag":[]}}"#,

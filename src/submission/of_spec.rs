@@ -81,6 +81,17 @@ impl Submission {
         submission
     }
 
+    /// Removes every URL that has a query, which is often a credential. The URL without it would name another file.
+    ///
+    /// A shared item keeps its digest. So a new job gets the same bytes from an upload, or is refused.
+    pub fn remove_urls_with_queries(&mut self) {
+        let has_query = |uri: &str| uri.contains(['?', '#']);
+        self.input.take_if(|input| input.uri.as_deref().is_some_and(has_query));
+        for item in self.shared.iter_mut().flatten() {
+            item.uri.take_if(|uri| has_query(uri));
+        }
+    }
+
     /// The body for `POST /jobs`, with only the fields that are set. It never has secrets.
     pub fn to_json(&self) -> Value {
         // Only an integer beyond 64 bits cannot be written, and no valid submission has one.

@@ -350,7 +350,7 @@ mod tests {
         }
         assert_eq!(checked("", Some(bare)).unwrap().spec.settlement, None, "jobs are settled only on request");
         let typed = checked(r#""settlement":5"#, Some(CHAIN)).unwrap_err().message;
-        assert_eq!(typed, "settlement must be a string or an object, not integer 5");
+        assert_eq!(typed, "settlement must be a string or an object, not an integer");
     }
 
     #[test]

@@ -120,7 +120,7 @@ fn every_field_is_validated_and_named_in_errors() {
         (r#""timeout_secs":0"#, "timeout_secs", "timeout_secs must be from 1 to 604800, not 0"),
         (r#""redundancy":6"#, "redundancy", "redundancy must be from 1 to 5, not 6"),
         (r#""max_price":"1e3""#, "max_price", "max_price must be a decimal string of at most 38 digits"),
-        (r#""max_price":5"#, "max_price", "max_price must be a string, not integer 5"),
+        (r#""max_price":5"#, "max_price", "max_price must be a string, not an integer"),
         (r#""tags":["",""]"#, "tags", "tags[0] must have from 1 to 64 characters, not 0"),
         (r#""client_address":"0xg""#, "client_address", ""),
         (r#""deadline":"soon""#, "deadline", ""),
@@ -151,7 +151,7 @@ fn numbers_may_be_in_quotes_and_names_as_protobuf_writes_them() {
     let spec = check(&with(r#""priority":"7","timeoutSecs":"60","requirements":{"min_ram_gb":"1.5"}"#)).unwrap().spec;
     assert_eq!((spec.priority, spec.timeout_secs, spec.requirements.min_ram_mb), (7, 60, 1_536));
     for (field, detail) in [
-        (r#""priority":"high""#, "priority must be an integer, not string \"high\""),
+        (r#""priority":"high""#, "priority must be an integer, not a string"),
         (r#""priority":7,"priority":8"#, "priority is given twice"),
         (r#""maxPrice":"1","max_price":"2""#, "max_price is given twice"),
     ] {

@@ -60,6 +60,8 @@ mod owners;
 mod parents;
 mod partitions;
 mod paused;
+#[cfg(feature = "kafka")]
+mod private_fields;
 mod reads;
 mod redundancy;
 mod runs;

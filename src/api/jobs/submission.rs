@@ -37,10 +37,8 @@ fn submission_for(caller: &Authorized, job: &Job) -> Result<Submission, Problem>
         return Err(Problem::new(Code::JobIsCheck, detail).hint("Ask for the submission of the checked job."));
     }
     let mut submission = Submission::of(&job.spec);
-    // The query is often a credential, and without it the URL would name another input.
-    let has_query = job.spec.input.uri.as_deref().is_some_and(|uri| uri.contains(['?', '#']));
-    if has_query && !caller.sees_credentials(job.source) {
-        submission.input = None;
+    if !caller.sees_credentials(job.source) {
+        submission.remove_urls_with_queries();
     }
     Ok(submission)
 }

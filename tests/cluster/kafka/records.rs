@@ -65,7 +65,7 @@ pub fn tombstone(fixture: &Fixture, name: &str) -> Message {
 }
 
 /// A record with this key, or without one if it is empty.
-fn plain(fixture: &Fixture, key: &str, value: Vec<u8>) -> Message {
+pub fn plain(fixture: &Fixture, key: &str, value: Vec<u8>) -> Message {
     Message {
         topic: fixture.topics.jobs.clone(),
         partition: None,
