@@ -22,10 +22,11 @@ mod warnings;
 
 pub use self::summary::Summary;
 
-use ciro_domain::chain::{Felt, U256};
+use ciro_domain::chain::U256;
 
 use super::problem::{Code, Problem};
 use super::route::Route;
+use super::settlement::chain_name;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = status::routes();
@@ -37,14 +38,6 @@ pub fn routes() -> Vec<Route> {
     routes.extend(admin::routes());
     routes.extend(vault::routes());
     routes
-}
-
-/// The chain's id as text, such as `SN_SEPOLIA`; in hex if it is no text.
-pub fn chain_name(id: Felt) -> String {
-    match std::str::from_utf8(id.text()) {
-        Ok(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic()) => text.to_owned(),
-        _ => id.to_string(),
-    }
 }
 
 /// An amount in decimal digits.

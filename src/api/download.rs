@@ -19,10 +19,28 @@ use warp::reply::Response;
 use super::Api;
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::route::Header;
 use super::shares::Permit;
 
 /// Parts that are buffered for the client.
 const WAITING: usize = 1;
+
+/// Accepts any text, because a server must ignore a `Range` that it does not understand (RFC 9110, 14.2).
+pub const RANGE: Header = Header {
+    name: "Range",
+    pattern: "^.*$",
+    about: "A part of the bytes: `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Other forms are ignored.",
+};
+pub const IF_NONE_MATCH: Header = Header {
+    name: "If-None-Match",
+    pattern: "^.*$",
+    about: "ETag that the client already has. If it is current, the answer is 304. The ETag is the output's SHA-256.",
+};
+pub const IF_RANGE: Header = Header {
+    name: "If-Range",
+    pattern: "^.*$",
+    about: "ETag for which Range is valid. If the output has another one, the whole output is sent.",
+};
 
 /// The bytes that a client requests.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use warp::reply::Response;
 
 use super::access::{Need, Scope};
-use super::jobs::{IF_NONE_MATCH, IF_RANGE, RANGE};
+use super::download::{IF_NONE_MATCH, IF_RANGE, RANGE};
 use super::params::{self, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;

@@ -10,7 +10,7 @@ mod callback;
 mod checkpoints;
 mod checks;
 mod children;
-pub(crate) mod ended;
+mod ended;
 mod error_body;
 mod events_body;
 mod explain;
@@ -49,6 +49,8 @@ use ciro_submission::Submission;
 use warp::http::Method;
 
 use super::Limits;
+use super::download::{IF_NONE_MATCH, IF_RANGE, RANGE};
+use super::end_cursor;
 use super::pagination;
 use super::params::{Kind, Param};
 use super::problem::Code;
@@ -176,7 +178,7 @@ fn changes() -> Vec<Route> {
 fn lists() -> Vec<Route> {
     vec![
         Route::get(Need::SeeJobs, "/jobs", "List jobs, by default those that have not ended", list::get)
-            .params(pagination::params(&[16, ended::CURSOR_BYTES]))
+            .params(pagination::params(&[16, end_cursor::CURSOR_BYTES]))
             .params(filter::params())
             .param(Param::new(
                 "order",
@@ -193,23 +195,6 @@ fn lists() -> Vec<Route> {
             .problems(&[Code::InvalidField, Code::ArchiveDamaged, Code::HistoryUnavailable]),
     ]
 }
-
-/// Accepts any text, because a server must ignore a `Range` that it does not understand (RFC 9110, 14.2).
-pub const RANGE: Header = Header {
-    name: "Range",
-    pattern: "^.*$",
-    about: "A part of the bytes: `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Other forms are ignored.",
-};
-pub const IF_NONE_MATCH: Header = Header {
-    name: "If-None-Match",
-    pattern: "^.*$",
-    about: "ETag that the client already has. If it is current, the answer is 304. The ETag is the output's SHA-256.",
-};
-pub const IF_RANGE: Header = Header {
-    name: "If-Range",
-    pattern: "^.*$",
-    about: "ETag for which Range is valid. If the output has another one, the whole output is sent.",
-};
 
 fn output() -> Route {
     let bytes = || vec![("application/octet-stream", serde_json::json!({"type": "string", "format": "binary"}))];

@@ -29,6 +29,7 @@ mod cluster;
 mod consistency;
 mod download;
 mod elections;
+mod end_cursor;
 mod events;
 mod files;
 mod health;

@@ -3,8 +3,16 @@
 //! The bytes are those of released versions. They have no tag: a question is known by its prefix or by its length, so a
 //! new one needs a prefix and a length other than 8 and 24.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use ciro_domain::JobId;
+use ciro_domain::{JobId, NodeId};
+
+use crate::Context;
+
+/// Time for the leader's answer, in addition to one round trip. Including this node's own answer afterwards, a client
+/// waits at most 100 ms.
+pub const LIMIT: Duration = Duration::from_millis(50);
 
 const VIEW_PREFIX: &[u8] = b"the view of a member:";
 const TOO_LOW: &[u8] = b"jobs whose price is too low";
@@ -44,6 +52,13 @@ impl Question {
         let (id, applied) = bytes.split_first_chunk()?;
         Some(Self::Job { id: JobId(*id), applied: u64::from_be_bytes(applied.try_into().ok()?) })
     }
+}
+
+/// The leader, and the time limit for its answer. `None` if this node leads or knows no leader.
+pub fn other_leader(context: &Context) -> Option<(NodeId, Duration)> {
+    let summary = context.client.summary();
+    let leader = summary.leader.filter(|leader| *leader != summary.node)?;
+    Some((leader, LIMIT))
 }
 
 #[cfg(test)]

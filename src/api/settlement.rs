@@ -3,7 +3,7 @@
 //! Everything here is replicated, so all nodes give the same answer at the same index. A stage counts as reached when
 //! its transaction has the confirmation that the job requires.
 
-use ciro_domain::chain::{Block, Confirmation, Settlement, SettlementTerms, Stage, StageTransaction};
+use ciro_domain::chain::{Block, Confirmation, Felt, Settlement, SettlementTerms, Stage, StageTransaction};
 use ciro_domain::{Job, State};
 use ciro_submission::settlement::{confirmation_name, policy_name};
 use serde::Serialize;
@@ -173,11 +173,19 @@ impl ReceiptSettlement {
             policy: policy_name(Some(terms)),
             confirmation: confirmation_name(terms.confirmation),
             state: stage_of(settlement, terms),
-            chain_id: chain.target().map(|target| super::chain::chain_name(target.chain_id)),
+            chain_id: chain.target().map(|target| chain_name(target.chain_id)),
             contract_address: chain.target().map(|target| target.contract.to_string()),
             chain_job: settlement.chain_job.map(|id| id.to_string()),
             transactions: settlement.links.iter().map(StageBody::of).collect(),
             paid: settlement.paid().to_string(),
         })
+    }
+}
+
+/// The chain's id as text, such as `SN_SEPOLIA`; in hex if it is no text.
+pub fn chain_name(id: Felt) -> String {
+    match std::str::from_utf8(id.text()) {
+        Ok(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic()) => text.to_owned(),
+        _ => id.to_string(),
     }
 }

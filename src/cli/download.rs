@@ -43,6 +43,16 @@ pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, raw: bool, r
     if remote.json { output::json(&answer.body) } else { Ok(()) }
 }
 
+/// Creates the directory for the outputs, before the job costs time and money.
+pub(super) fn empty_directory(path: &Path) -> Result<&Path, Failure> {
+    let failed = |error| Failure { kind: Kind::Usage, ..cannot("create", path, &error) };
+    std::fs::create_dir_all(path).map_err(failed)?;
+    if std::fs::read_dir(path).map_err(failed)?.next().is_some() {
+        return Err(Failure::usage(format!("{} is not empty", path.display())).hint("name a new directory"));
+    }
+    Ok(path)
+}
+
 /// The output to download, with its expected digest and size.
 pub(super) struct Wanted {
     path: String,
@@ -58,7 +68,7 @@ impl Wanted {
         let nonsense = || Failure::new(Kind::Failed, "the node's answer has neither an output nor a reference to one");
         let sha256 = result["output_sha256"].as_str().ok_or_else(nonsense)?.to_owned();
         let path = format!("{}/output", job_path(id));
-        super::saved::warn(id, result);
+        super::checkpoint_warnings::warn(id, result);
         if let Some(encoded) = result["output"].as_str() {
             let bytes = BASE64.decode(encoded).map_err(|error| Failure::because("decode output", &error))?;
             return Ok(Self { path, sha256, size: bytes.len() as u64, inline: Some(bytes), shows_progress: false });

@@ -16,6 +16,7 @@ mod bill;
 mod bill_by_worker;
 mod call;
 mod chain;
+mod checkpoint_warnings;
 mod client;
 mod cluster;
 mod credential;

@@ -10,7 +10,7 @@ use ciro_base::files::parent;
 use serde_json::Value;
 
 use super::client::{Client, fresh, job_path};
-use super::error::{Failure, Kind, cannot};
+use super::error::{Failure, Kind};
 use super::logs::{Log, Style};
 use super::output::{self, say};
 use super::submission_log::interrupted;
@@ -44,7 +44,7 @@ pub struct Args {
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let to = args.output.filter(|path| path != Path::new("-"));
     to.as_deref().map_or(Ok(()), check_destination)?;
-    let directory = args.output_dir.as_deref().map(empty_directory).transpose()?;
+    let directory = args.output_dir.as_deref().map(download::empty_directory).transpose()?;
     let job = submit::one(&args.job, directory.is_some(), client).await?;
     let id = output::cell(&job["id"]);
     say(&format!("job {id} was accepted"));
@@ -84,16 +84,6 @@ fn check_destination(path: &Path) -> Result<(), Failure> {
         _ if !parent(path).is_dir() => Err(Failure::usage(format!("there is no directory {}", parent(path).display()))),
         _ => Ok(()),
     }
-}
-
-/// Creates the directory for the outputs, before the job costs time and money.
-pub(super) fn empty_directory(path: &Path) -> Result<&Path, Failure> {
-    let failed = |error| Failure { kind: Kind::Usage, ..cannot("create", path, &error) };
-    std::fs::create_dir_all(path).map_err(failed)?;
-    if std::fs::read_dir(path).map_err(failed)?.next().is_some() {
-        return Err(Failure::usage(format!("{} is not empty", path.display())).hint("name a new directory"));
-    }
-    Ok(path)
 }
 
 /// Shows the log, and returns the job when it has ended. A log that can not be shown does not fail the command.

@@ -1,14 +1,12 @@
 //! `job result --saved`: downloads the checkpoint of a job, or one that it has given up.
 
-use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Mutex;
 
 use serde_json::Value;
 
 use crate::Remote;
 use crate::client::{Client, fresh, job_path};
-use crate::download::Wanted;
+use crate::download::{Wanted, empty_directory};
 use crate::error::{Failure, Kind};
 use crate::output::{self, cell, say};
 
@@ -28,21 +26,6 @@ pub async fn job_with_checkpoint(client: &Client, id: &str) -> Result<Value, Fai
     Err(Failure::new(Kind::Refused, format!("job {id} has no checkpoint")).hint(hint))
 }
 
-/// The warnings about checkpoints in a job, its explanation or its result.
-pub fn warnings(answer: &Value) -> Vec<String> {
-    answer["checkpoint_warnings"].as_array().into_iter().flatten().map(cell).collect()
-}
-
-/// Prints each of these [`warnings`], unless this command has printed it before.
-pub fn warn(id: &str, answer: &Value) {
-    static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    for warning in warnings(answer).iter().map(|warning| format!("warning: job {id}: {warning}")) {
-        if SAID.lock().is_ok_and(|mut said| said.insert(warning.clone())) {
-            say(&warning);
-        }
-    }
-}
-
 /// Unpacks the checkpoint into `directory`, or else writes its archive to `file` or standard output.
 pub async fn fetch(
     client: &Client,
@@ -59,9 +42,7 @@ pub async fn fetch(
         say(&format!("warning: it has an earlier version, or none, of {}", cell(&saved["left_out"])));
     }
     match directory {
-        Some(directory) => {
-            wanted.save_or_unpack(client, crate::run::empty_directory(directory)?, Some("saved.tar")).await?
-        }
+        Some(directory) => wanted.save_or_unpack(client, empty_directory(directory)?, Some("saved.tar")).await?,
         None if remote.json && file.is_none() => {}
         None => wanted.write_to(client, file, raw).await?,
     }

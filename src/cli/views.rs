@@ -100,7 +100,9 @@ pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
         }
     });
     error.or(why).iter().try_for_each(|lead| output::paragraph(lead))?;
-    super::saved::warnings(job).iter().try_for_each(|warning| output::paragraph(&format!("Warning: {warning}")))?;
+    super::checkpoint_warnings::warnings(job)
+        .iter()
+        .try_for_each(|warning| output::paragraph(&format!("Warning: {warning}")))?;
     let time = |field: &str| parse_time(job[field].as_str()?);
     let ran = time("started_at").map(|start| milliseconds(time("finished_at").unwrap_or_else(clock::now).since(start)));
     let trust = if job["worker_trusted"] == true { "trusted" } else { "a stranger" };

@@ -62,7 +62,7 @@ pub(super) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
             None => call.query("consistency", "linearizable"),
         };
         let answer = client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await?;
-        super::saved::warn(id, &answer.body);
+        super::checkpoint_warnings::warn(id, &answer.body);
         if is_final(&answer.body) {
             return Ok(answer.body);
         }
@@ -84,7 +84,7 @@ pub(super) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infal
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(EXPLAIN_PAUSE_MAX);
         let Ok(answer) = client.call(&Call::get(format!("{}/explain", job_path(id)))).await else { continue };
-        super::saved::warn(id, &answer.body);
+        super::checkpoint_warnings::warn(id, &answer.body);
         if let (Some(reason), Some(detail)) = (answer.body["reason"].as_str(), answer.body["detail"].as_str())
             && !STATES.contains(&reason)
             && said != detail
@@ -129,7 +129,7 @@ pub(super) fn warn_of_unused_time(jobs: &[Value]) {
 pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     warn_of_unstored(jobs);
     warn_of_unused_time(jobs);
-    jobs.iter().for_each(|job| super::saved::warn(&output::cell(&job["id"]), job));
+    jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
     let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
     if unchecked > 0 {
         say(&format!(

@@ -394,6 +394,19 @@ impl Layered {
     }
 }
 
+/// Refuses the value of a key that is outside of `wanted`.
+pub(super) fn range(
+    layered: &Layered,
+    key: &str,
+    value: u64,
+    wanted: std::ops::RangeInclusive<u64>,
+) -> Result<(), Error> {
+    if wanted.contains(&value) {
+        return Ok(());
+    }
+    Err(layered.refuse(key, format!("{value} is not between {} and {}", wanted.start(), wanted.end())))
+}
+
 /// A command line flag that sets a key.
 #[derive(Clone, Debug)]
 pub struct Flag {

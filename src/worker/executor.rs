@@ -27,6 +27,7 @@ mod procfs;
 mod progress;
 mod saver;
 mod secrets;
+mod shared_tree;
 #[cfg(test)]
 mod tests;
 
@@ -35,12 +36,12 @@ mod workspace;
 
 pub(crate) use container::tree_bytes;
 pub use container::{ContainerType, Engine, EngineSettings, FIRST_PROBE, Images, session_directory};
-pub(crate) use extras::allow_running;
 pub use extras::{ClientVariables, Extras};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use output::OutputPolicy;
 pub use process::Program;
 pub use saver::{Checkpoint, Destination, Saved};
+pub use shared_tree::SharedTree;
 pub use wasm::Sandbox;
 pub use workspace::Workspace;
 pub(crate) use workspace::remove as remove_tree;

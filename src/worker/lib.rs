@@ -59,7 +59,6 @@ mod running_attempts;
 pub mod settings;
 pub mod share;
 mod shared_files;
-mod shared_tree;
 pub mod simulate;
 mod skip;
 mod slots;

@@ -30,7 +30,7 @@ use ciro_mesh::Host;
 use self::client_inputs::extensions;
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
-use super::config::{self, Builtin, Layered, LogFormat};
+use super::config::{self, Builtin, Layered, LogFormat, range};
 use super::executor::{Action, JobTypeConfig, Sandbox};
 use super::gpu::Gpus;
 use super::price_list::PriceList;
@@ -151,18 +151,6 @@ impl Settings {
         settings.set_prices(None);
         Ok(settings)
     }
-}
-
-pub(super) fn range(
-    layered: &Layered,
-    key: &str,
-    value: u64,
-    wanted: std::ops::RangeInclusive<u64>,
-) -> Result<(), config::Error> {
-    if wanted.contains(&value) {
-        return Ok(());
-    }
-    Err(layered.refuse(key, format!("{value} is not between {} and {}", wanted.start(), wanted.end())))
 }
 
 /// Applies the coordinators' rule for `network.name`; empty means the coordinators' name.

@@ -1,4 +1,4 @@
-//! Keeps the [trees](crate::shared_tree) of shared files from one job to the next, within the room of the input cache.
+//! Keeps the [trees](SharedTree) of shared files from one job to the next, within the room of the input cache.
 //!
 //! A tree that a job uses stays. The others go when their room is needed, the least recently used first. A tree that
 //! a command has changed is built again, while running jobs keep the old one.
@@ -16,9 +16,8 @@ use ciro_domain::Digest;
 use ciro_domain::files::Attachment;
 use parking_lot::Mutex;
 
-use crate::executor::{Attempt, Failure, remove_tree};
+use crate::executor::{Attempt, Failure, SharedTree, remove_tree};
 use crate::inputs::Inputs;
-use crate::shared_tree::SharedTree;
 use crate::stored_files::StoredFiles;
 
 /// Attempts that need the same tree take turns.

@@ -61,7 +61,7 @@ impl TransferSettings {
             ("job_logs.keep_hours", job_logs.keep_hours, 1..=100_000),
         ];
         for (key, value, wanted) in numbers {
-            super::settings::range(layered, key, value, wanted)?;
+            config::range(layered, key, value, wanted)?;
         }
         Ok(Self {
             inputs: policy(layered, inputs)?,

@@ -8,7 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::jobs::ended::{CURSOR_BYTES, cursor_of, position};
+use crate::end_cursor::{CURSOR_BYTES, cursor_of, position};
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;

@@ -11,16 +11,15 @@ use ciro_consensus::{self as consensus, Ends};
 use ciro_database::{Connection, JobQuery};
 use ciro_domain::archive::Archived;
 use ciro_domain::ends::{EndKey, Order};
-use ciro_domain::{JobId, State, Timestamp};
+use ciro_domain::{State, Timestamp};
 
 use super::body::{JobBody, JobList};
 use super::filter::Filter;
-use crate::pagination::{Page, after};
+use crate::end_cursor::{CURSOR_BYTES, cursor_of, key_of, position};
+use crate::pagination::Page;
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::{Api, history};
-
-pub const CURSOR_BYTES: usize = 24;
 
 /// Jobs of the node that are examined for one page.
 const READS_MAX: usize = 2_000;
@@ -136,21 +135,4 @@ impl Listing {
         self.left.end = start;
         cut_at.into_iter().for_each(|key| self.stop_at(key));
     }
-}
-
-/// The position in the request's cursor.
-pub fn position(request: &Request) -> Option<EndKey> {
-    after(request).map(key_of)
-}
-
-pub fn cursor_of(key: EndKey) -> [u8; CURSOR_BYTES] {
-    let mut cursor = [0; CURSOR_BYTES];
-    cursor[..8].copy_from_slice(&key.at.0.to_be_bytes());
-    cursor[8..].copy_from_slice(&key.id.0);
-    cursor
-}
-
-fn key_of(cursor: [u8; CURSOR_BYTES]) -> EndKey {
-    let at = Timestamp(u64::from_be_bytes(std::array::from_fn(|place| cursor[place])));
-    EndKey { at, id: JobId(std::array::from_fn(|place| cursor[8 + place])) }.min(EndKey::MAX)
 }

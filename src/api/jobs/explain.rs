@@ -31,7 +31,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-pub use ask_leader::{answer, other_leader};
+pub use ask_leader::answer;
 use attempts::AttemptBody;
 use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};

@@ -11,6 +11,7 @@ use super::explain::Reasons;
 use super::filter::Filter;
 use super::too_low::{self, TooLow};
 use super::{archived, ended, newest};
+use crate::end_cursor;
 use crate::pagination::{Page, after};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
@@ -18,7 +19,7 @@ use crate::{Api, Context, respond};
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let is_by_end = request.text("order") == Some("ended");
-    if request.text("cursor").is_some() && is_by_end != ended::position(&request).is_some() {
+    if request.text("cursor").is_some() && is_by_end != end_cursor::position(&request).is_some() {
         let problem = Problem::new(Code::InvalidField, "cursor is that of a list in another order");
         return Err(problem.field("cursor").hint("Repeat the parameters of the first page."));
     }

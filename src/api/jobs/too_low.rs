@@ -9,8 +9,8 @@ use ciro_domain::State;
 use ciro_mesh::Lane;
 
 use super::explain::price_wait::{self, PriceWaits};
-use super::explain::{other_leader, price_wait_of};
-use crate::question::Question;
+use super::explain::price_wait_of;
+use crate::question::{Question, other_leader};
 use crate::{Api, Context};
 
 const ASK_AFTER: Duration = Duration::from_secs(1);

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -19,12 +18,12 @@ use ciro_blobs::{archive, checkpoint};
 use ciro_domain::container::{Container, ImageOptions};
 use ciro_domain::files::{Attachment, FileRef};
 
-use super::workspace::AttemptDir;
+use super::shared_tree::SharedTree;
+use super::workspace::{AttemptDir, allow_running};
 use super::{Attempt, Failure};
 use crate::job_logs::Stream;
 use crate::resource_pool::Grant;
 use crate::share::Share;
-use crate::shared_tree::SharedTree;
 
 #[derive(Clone, Debug, Default)]
 pub struct Extras {
@@ -184,16 +183,6 @@ fn remove(path: &Path) -> io::Result<()> {
         Ok(_) => std::fs::remove_file(path),
         Err(_) => Ok(()),
     }
-}
-
-/// Makes a script or a program executable. A single file comes without its mode: browsers and outputs have none.
-pub(crate) fn allow_running(path: &Path) -> io::Result<()> {
-    let (file, mut start) = (File::open(path)?, vec![]);
-    (&file).take(4).read_to_end(&mut start)?;
-    if start.starts_with(b"#!") || start == b"\x7fELF" {
-        file.set_permissions(std::fs::Permissions::from_mode(0o755))?;
-    }
-    Ok(())
 }
 
 pub(super) fn copy_file(from: &Path, to: &Path, stop: &AtomicBool) -> std::io::Result<()> {

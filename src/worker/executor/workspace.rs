@@ -1,8 +1,9 @@
 //! Directories of attempts. Next to each is a note of its process group, so that a restarted worker can kill what a
 //! killed one left running.
 
-use std::fs::{self, DirEntry};
-use std::io;
+use std::fs::{self, DirEntry, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -199,6 +200,16 @@ fn unlock(directory: &Path) {
 
 fn attempt_in(directory: &Path) -> Option<Key> {
     key_in_name(directory.file_name()?)
+}
+
+/// Makes a script or a program executable. A single file comes without its mode: browsers and outputs have none.
+pub(super) fn allow_running(path: &Path) -> io::Result<()> {
+    let (file, mut start) = (File::open(path)?, vec![]);
+    (&file).take(4).read_to_end(&mut start)?;
+    if start.starts_with(b"#!") || start == b"\x7fELF" {
+        file.set_permissions(fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -13,11 +13,11 @@ use warp::reply::Response;
 use super::BODY_MAX;
 use super::fields::name;
 use crate::access::Need;
-use crate::chain::chain_name;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::{Header, Route};
+use crate::settlement::chain_name;
 use crate::{Api, decode, respond};
 
 const IDEMPOTENCY_KEY: Header = Header {

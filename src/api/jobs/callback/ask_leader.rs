@@ -8,8 +8,7 @@ use ciro_base::soft_state::CallbackTries;
 use ciro_mesh::Lane;
 use tracing::debug;
 
-use crate::jobs::explain;
-use crate::question::Question;
+use crate::question::{Question, other_leader};
 use crate::{Api, Context};
 
 /// Questions at a time. The leader serves twice as many of one node, so questions about jobs do not wait for these.
@@ -21,7 +20,7 @@ pub async fn tries(api: &Api, event: u64) -> Option<CallbackTries> {
     if let Some(known) = (context.callback_tries)(event) {
         return Some(known);
     }
-    let (leader, limit) = explain::other_leader(context)?;
+    let (leader, limit) = other_leader(context)?;
     let _permit = api.callback_questions.try_acquire().ok()?;
     let answer = context.mesh.request(leader, Lane::Ask, Question::Callback { event }.encode(), limit).await;
     let told = answer.inspect_err(|error| debug!(%leader, %error, "the leader does not tell the tries of a callback"));

@@ -7,22 +7,16 @@
 //! least as new as that of the asking node, and the asking node returns the answer only after it has applied the same
 //! index.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use ciro_base::tasks::Tasks;
 use ciro_consensus as consensus;
-use ciro_domain::{JobId, JobState, NodeId, State};
+use ciro_domain::{JobId, JobState, State};
 use ciro_mesh::Lane;
 use tracing::debug;
 
 use super::here;
 use crate::Context;
-use crate::question::Question;
-
-/// Time for the leader's answer, in addition to one round trip. Including this node's own answer afterwards, a client
-/// waits at most 100 ms.
-const LIMIT: Duration = Duration::from_millis(50);
+use crate::question::{LIMIT, Question, other_leader};
 
 /// The leader's answer to a node that has applied this index: the index of the state that it was made from, then JSON.
 pub async fn answer(context: Context, tasks: &Tasks, id: JobId, applied: u64) -> Result<Bytes, String> {
@@ -42,13 +36,6 @@ pub async fn answer(context: Context, tasks: &Tasks, id: JobId, applied: u64) ->
 pub fn leads(client: &consensus::Handle) -> bool {
     let summary = client.summary();
     summary.leader == Some(summary.node)
-}
-
-/// The leader, and the time limit for its answer. `None` if this node leads or knows no leader.
-pub fn other_leader(context: &Context) -> Option<(NodeId, Duration)> {
-    let summary = context.client.summary();
-    let leader = summary.leader.filter(|leader| *leader != summary.node)?;
-    Some((leader, LIMIT))
 }
 
 /// The leader's explanation of a job that waits for workers, in JSON. `None` if this node leads or knows no leader, if

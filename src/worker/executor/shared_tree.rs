@@ -14,7 +14,8 @@ use ciro_blobs::archive;
 use ciro_blobs::blob_store::{BlobStore, Pin, Reserved};
 use ciro_domain::files::Attachment;
 
-use crate::executor::{Failure, allow_running, remove_tree};
+use super::workspace::allow_running;
+use super::{Failure, remove_tree};
 
 #[derive(Debug)]
 pub struct SharedTree {
