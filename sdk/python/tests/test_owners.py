@@ -37,6 +37,11 @@ def with_shared_file(ciro, size):
     return ciro.submit("train", "wc -c <$1/data >$2/size", shared={"data": Path("data")}, retry={"max_attempts": 1})
 
 
+def explained(job, worker):
+    me = status(worker)["worker_id"]
+    return next(it for it in job.explain()["workers"] if it["worker_id"] == me)
+
+
 def own_answer(job, worker):
     me = status(worker)["worker_id"]
     return next((it for it in job.explain().get("workers", []) if it["worker_id"] == me and "own_answer" in it), None)
@@ -81,6 +86,7 @@ def test_a_reload_takes_prices_and_hours_and_ends_no_job(devnet, ciro, tmp_path)
         worker.order("reload")
         second = ciro.submit("train", "true", timeout_secs=100)
         until(lambda: second.explain()["reason"] == "no_worker_available")
+        until(lambda: "outside this worker's hours" in str(explained(second, worker)["misfits"]))
         assert status(worker)["hours"].startswith("mon 03:00-03:01")
 
         config.write_text(text.replace("3600000", "36000"))

@@ -125,8 +125,9 @@ impl Agent {
         if !self.is_closed() {
             return self.broken_types();
         }
-        let paused =
-            |kind: &String| UnavailableType { kind: kind.clone(), paused: true, detail: "by its owner".to_owned() };
+        let is_outside_hours = self.parts.monitor.gate.lock().is_outside_hours(clock::now());
+        let detail = if is_outside_hours { "by its owner, outside this worker's hours" } else { "by its owner" };
+        let paused = |kind: &String| UnavailableType { kind: kind.clone(), paused: true, detail: detail.to_owned() };
         self.settings.terms.keys().map(paused).collect()
     }
 
