@@ -91,4 +91,8 @@ impl Handle {
     fn provider(&self) -> &Provider {
         &self.0.client.provider
     }
+
+    fn provider_for_classes(&self) -> Provider {
+        Provider::new(self.0.client.transport.for_classes())
+    }
 }

@@ -227,5 +227,10 @@ pub(super) const IDLE_POLL_SECS: Key = integer(
      idle nodes follow this pace.",
 );
 
-pub(super) const REQUEST_TIMEOUT_MS: Key =
-    integer("blockchain.request_timeout_ms", 100, 120_000, 10_000, "How long to wait for the answer of an endpoint.");
+pub(super) const REQUEST_TIMEOUT_MS: Key = integer(
+    "blockchain.request_timeout_ms",
+    100,
+    120_000,
+    10_000,
+    "How long to wait for the answer of an endpoint. The declaration of a contract class gets 30 times as long.",
+);

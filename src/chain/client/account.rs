@@ -124,11 +124,16 @@ impl Handle {
     ///
     /// [`Error::Key`] without a key; [`Error::Down`] before an endpoint has reported its chain id.
     pub(super) fn owner(&self) -> Result<Owner, Error> {
+        self.owner_with(self.provider().clone())
+    }
+
+    /// Like [`Self::owner`], with another provider for its requests.
+    pub(super) fn owner_with(&self, provider: Provider) -> Result<Owner, Error> {
         let key = Arc::clone(self.key()?);
         let unknown = || Error::Down("no endpoint has reported its chain id yet".to_owned());
         let chain = self.chain_id().ok_or_else(unknown)?;
         let account = to_starknet(self.options().account);
-        Ok(Owner::new(self.provider().clone(), key, account, to_starknet(chain), ExecutionEncoding::New))
+        Ok(Owner::new(provider, key, account, to_starknet(chain), ExecutionEncoding::New))
     }
 }
 

@@ -225,12 +225,13 @@ pub(super) async fn declare(handle: &Handle, class: &Class) -> Result<Step, Erro
         at: class.hash,
         transaction,
     };
-    match handle.provider().get_class(NOW, to_starknet(class.hash)).await {
+    let provider = handle.provider_for_classes();
+    match provider.get_class(NOW, to_starknet(class.hash)).await {
         Ok(_) => return Ok(step(None)),
         Err(ProviderError::StarknetError(StarknetError::ClassHashNotFound)) => {}
         Err(error) => return Err(errors::asking(error)),
     }
-    let (owner, nonce) = (handle.owner()?, handle.nonce().await?);
+    let (owner, nonce) = (handle.owner_with(provider)?, handle.nonce().await?);
     let declaration = owner
         .declare_v3(Arc::clone(&class.sierra), to_starknet(class.compiled))
         .nonce(nonce.into())

@@ -41,6 +41,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 /// How long an endpoint of another chain is not used.
 const OTHER_CHAIN_REST: Duration = Duration::from_secs(5);
 
+/// A request with a contract class gets this many times the usual time, so five minutes by default. A class has up to
+/// 1 MB, and the endpoint compiles it without a sign of progress.
+const CLASS_TIME_FACTOR: u32 = 30;
+
 /// Why a request was not answered.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Fault {
@@ -69,12 +73,15 @@ impl Fault {
 }
 
 #[derive(Clone)]
-pub(super) struct Transport(Arc<Inner>);
+pub(super) struct Transport {
+    inner: Arc<Inner>,
+    /// The time for one request to one endpoint.
+    limit: Duration,
+}
 
 struct Inner {
     http: reqwest::Client,
     endpoints: Vec<Endpoint>,
-    request: Duration,
     /// As configured, or else as the first endpoint reported it.
     chain: OnceLock<Felt>,
     /// The endpoint that answered last.
@@ -127,17 +134,23 @@ impl Transport {
             chain.get_or_init(|| expected);
         }
         let endpoints = options.rpc.iter().map(endpoint).collect();
-        Ok(Self(Arc::new(Inner { http, endpoints, request, chain, last: AtomicUsize::new(0), stopping })))
+        let inner = Inner { http, endpoints, chain, last: AtomicUsize::new(0), stopping };
+        Ok(Self { inner: Arc::new(inner), limit: request })
+    }
+
+    /// The same endpoints, with the time that a request with a whole contract class needs.
+    pub(super) fn for_classes(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), limit: self.limit * CLASS_TIME_FACTOR }
     }
 
     pub(super) fn chain_id(&self) -> Option<Felt> {
-        self.0.chain.get().copied()
+        self.inner.chain.get().copied()
     }
 
     /// The endpoint that answered last, without credentials.
     pub(super) fn shown(&self) -> Option<String> {
-        let last = self.0.last.load(Ordering::Relaxed);
-        self.0.endpoints.get(last).map(|endpoint| endpoint.shown.clone())
+        let last = self.inner.last.load(Ordering::Relaxed);
+        self.inner.endpoints.get(last).map(|endpoint| endpoint.shown.clone())
     }
 
     async fn request<P: Serialize>(&self, method: JsonRpcMethod, params: P) -> Result<Bytes, Fault> {
@@ -154,7 +167,9 @@ impl Transport {
                 self.verify(endpoint).await?;
                 self.exchange(endpoint, body.clone()).await
             };
-            let Some(answer) = self.0.stopping.run_until_cancelled(asked).await else { return Err(Fault::Stopping) };
+            let Some(answer) = self.inner.stopping.run_until_cancelled(asked).await else {
+                return Err(Fault::Stopping);
+            };
             match answer {
                 Ok(answer) => {
                     self.note_answer(endpoint);
@@ -177,7 +192,7 @@ impl Transport {
         let now = clock::instant();
         let mut usable: Vec<(Option<Instant>, &Endpoint)> = vec![];
         let mut shortest: Option<Duration> = None;
-        for endpoint in &self.0.endpoints {
+        for endpoint in &self.inner.endpoints {
             let condition = endpoint.condition();
             let rest = condition.rest_until.filter(|until| *until > now);
             match rest {
@@ -197,8 +212,8 @@ impl Transport {
 
     fn note_answer(&self, endpoint: &Endpoint) {
         *endpoint.condition() = Condition { verified: true, ..Condition::default() };
-        let index = self.0.endpoints.iter().position(|known| std::ptr::eq(known, endpoint)).unwrap_or_default();
-        self.0.last.store(index, Ordering::Relaxed);
+        let index = self.inner.endpoints.iter().position(|known| std::ptr::eq(known, endpoint)).unwrap_or_default();
+        self.inner.last.store(index, Ordering::Relaxed);
     }
 
     /// Checks the endpoint's chain id and version.
@@ -214,7 +229,7 @@ impl Transport {
         let answer = self.exchange(endpoint, encode(JsonRpcMethod::ChainId, [(); 0])?).await.map_err(unsent)?;
         let found = said(&answer).and_then(|chain| chain.parse::<Felt>().ok());
         let found = found.ok_or_else(|| Fault::NotSent(no_starknet(&answer)))?;
-        let expected = *self.0.chain.get_or_init(|| found);
+        let expected = *self.inner.chain.get_or_init(|| found);
         if found != expected {
             return Err(Fault::OtherChain { expected: name(expected), found: name(found) });
         }
@@ -228,7 +243,7 @@ impl Transport {
     }
 
     async fn exchange(&self, endpoint: &Endpoint, body: Bytes) -> Result<Bytes, Fault> {
-        let limit = self.0.request;
+        let limit = self.limit;
         match tokio::time::timeout(limit, self.post(endpoint, body)).await {
             Ok(answer) => answer,
             Err(_) => Err(Fault::Lost(format!("no answer within {} ms", limit.as_millis()))),
@@ -236,7 +251,7 @@ impl Transport {
     }
 
     async fn post(&self, endpoint: &Endpoint, body: Bytes) -> Result<Bytes, Fault> {
-        let request = self.0.http.post(endpoint.url.expose()).header(CONTENT_TYPE, "application/json").body(body);
+        let request = self.inner.http.post(endpoint.url.expose()).header(CONTENT_TYPE, "application/json").body(body);
         let mut response = request.send().await.map_err(fault)?;
         let status = response.status();
         if status == StatusCode::TOO_MANY_REQUESTS {

@@ -53,6 +53,8 @@ pub fn options(endpoints: &[&Endpoint]) -> Options {
 #[derive(Clone, Debug)]
 pub enum Answer {
     Result(Value),
+    /// A result after this time.
+    Late(Duration, Value),
     /// An error code and its data.
     Error(i64, Value),
     Status(u16, &'static [&'static str]),
@@ -122,6 +124,10 @@ async fn serve(
         asked.lock().push(method.clone());
         let text = match answer(&method, &body["params"]) {
             Answer::Result(result) => json!({ "jsonrpc": "2.0", "id": 1, "result": result }).to_string(),
+            Answer::Late(delay, result) => {
+                tokio::time::sleep(delay).await;
+                json!({ "jsonrpc": "2.0", "id": 1, "result": result }).to_string()
+            }
             Answer::Error(code, data) => {
                 let error = json!({ "code": code, "message": "x", "data": data });
                 json!({ "jsonrpc": "2.0", "id": 1, "error": error }).to_string()

@@ -32,7 +32,8 @@ static DECLARING: Mutex<()> = Mutex::const_new(());
 
 impl AccountClient {
     pub async fn of(devnet: &Devnet, account: &Account) -> Self {
-        let http = reqwest::Client::builder().timeout(secs(30)).no_proxy().build().unwrap();
+        // A busy devnet needs more than 30 s to compile a class.
+        let http = reqwest::Client::builder().timeout(secs(300)).no_proxy().build().unwrap();
         let url = reqwest::Url::parse(&devnet.url).unwrap();
         let provider = JsonRpcClient::new(HttpTransport::new_with_client(url, http));
         let chain = provider.chain_id().await.unwrap();

@@ -7,6 +7,7 @@ use ciro_base::tasks::Tasks;
 use ciro_domain::chain::{Bounds, Felt, Transaction};
 use serde_json::json;
 
+use crate::client::deploy::{Class, declare};
 use crate::testing::endpoint::{Answer, Endpoint, SEPOLIA, options};
 use crate::{Error, Handle, Options, RejectionKind, Secret, SendError, Signer, State, calls, keys};
 
@@ -289,4 +290,36 @@ async fn the_hash_of_a_transaction_is_deterministic_and_needs_a_key_and_a_chain_
     assert!(unknown.transaction(0, 1, vec![], vec![], Bounds::default()).unwrap_err().is_retryable());
     let class: Felt = keys::ACCOUNT_CLASS.parse().unwrap();
     assert_ne!(keys::account_address(Felt::from(1u64), class, Felt::ZERO), Felt::ZERO);
+}
+
+#[tokio::test]
+async fn a_declaration_outlasts_the_time_limit_of_other_requests() {
+    let limit = Duration::from_secs(2);
+    let late = move |result| Answer::Late(limit + limit / 4, result);
+    let estimate = json!([{
+        "l1_gas_consumed": "0x1", "l1_gas_price": "0x1", "l2_gas_consumed": "0x1", "l2_gas_price": "0x1",
+        "l1_data_gas_consumed": "0x1", "l1_data_gas_price": "0x1", "overall_fee": "0x3", "unit": "FRI",
+    }]);
+    let compiling = move |method: &str| match method {
+        "starknet_chainId" => Answer::Result(json!(SEPOLIA)),
+        "starknet_getClass" => Answer::Error(28, json!(null)),
+        "starknet_getNonce" => Answer::Result(json!("0x0")),
+        "starknet_estimateFee" => late(estimate.clone()),
+        "starknet_addDeclareTransaction" => late(json!({"transaction_hash": "0x7", "class_hash": "0x8"})),
+        "starknet_getTransactionStatus" => {
+            Answer::Result(json!({"finality_status": "ACCEPTED_ON_L2", "execution_status": "SUCCEEDED"}))
+        }
+        "starknet_blockHashAndNumber" => late(json!({"block_hash": "0x7", "block_number": 1})),
+        other => panic!("{other} was not expected"),
+    };
+    let tasks = Tasks::new();
+    let endpoint = Endpoint::start(&tasks, compiling).await;
+    let mut options = options(&[&endpoint]);
+    options.timing.request = limit;
+    let handle = Handle::for_one_use(options, &tasks).unwrap();
+    let class = Class::of("token", include_str!("../../../../contracts/artifacts/token.sierra.json")).unwrap();
+
+    assert_eq!(declare(&handle, &class).await.unwrap().transaction, Some(Felt::from(7u64)));
+    assert!(matches!(handle.head().await, Err(Error::Down(_))));
+    tasks.cancel();
 }
