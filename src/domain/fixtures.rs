@@ -136,14 +136,10 @@ const SMALL: Limits = Limits {
     callbacks_of_one: 2,
 };
 
-/// An empty state with small limits.
-pub fn small() -> State {
-    State::within(SMALL)
-}
-
-/// Reads a snapshot with small limits.
-pub fn read_small(bytes: &[u8]) -> State {
-    State::read_within(&mut &*bytes, SMALL).unwrap()
+/// A state with small limits and room for this many workers: that of the snapshot, or else an empty one.
+pub fn small(workers: usize, snapshot: Option<&[u8]>) -> State {
+    let limits = Limits { workers, ..SMALL };
+    snapshot.map_or_else(|| State::within(limits), |mut bytes| State::read_within(&mut bytes, limits).unwrap())
 }
 
 pub fn bytes(state: &State) -> Vec<u8> {

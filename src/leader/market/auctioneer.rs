@@ -91,6 +91,12 @@ pub(crate) struct Decision {
 }
 
 impl Auctioneer {
+    /// Whether so many workers are free that a round asks only a shortlist.
+    #[cfg(test)]
+    pub fn asks_shortlist(&self) -> bool {
+        self.planner.fleet.free.len() > super::fleet::FEW
+    }
+
     pub fn new(term: u64, seq: u64, window: Duration) -> Self {
         let (planner, pending_awards, unresponsive, far_workers, waiting, announced_at) = Default::default();
         Self {

@@ -62,6 +62,11 @@ impl Bills {
         self.0.values().filter(|bill| bill.is_settled && !bill.has_result).count()
     }
 
+    /// The shares of the bills that deposits pay.
+    pub fn backed_shares(&self) -> impl Iterator<Item = (WorkerId, Price)> {
+        self.0.values().filter(|bill| bill.is_backed).flat_map(|bill| bill.shares.iter().copied())
+    }
+
     /// The names of the ways in which jobs were billed.
     pub fn bases(&self) -> impl Iterator<Item = &'static str> {
         self.0.values().map(|bill| match bill.basis {
@@ -92,8 +97,7 @@ impl Bills {
                 "job {job} paid another amount"
             );
         }
-        let backed = self.0.values().filter(|bill| bill.is_backed);
-        super::vault::check(state, &contract.vault(), backed.flat_map(|bill| bill.shares.iter().copied()));
+        super::vault::check(state, &contract.vault(), self.backed_shares());
         for (worker, total) in totals {
             let account = state.account(worker);
             assert_eq!([account.unsettled.0, account.owed.0, account.paid.0], total, "the account of {worker}");

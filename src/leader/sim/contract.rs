@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_domain::JobId;
 use ciro_domain::chain::{Block, Confirmation, Felt, JobStage, Landed, Stage, Transaction};
 
+use super::faults::Defect;
 use super::vault::ClientCall;
 use super::world::{World, note};
 use crate::sim_duties::settle::{ChainSnapshot, Sent, asserted};
@@ -166,6 +167,26 @@ impl Contract {
             assert_eq!(ends.len(), 1, "job {job} was paid for or refunded more than once: {ends:?}");
         }
     }
+}
+
+/// The injected defects that change the amounts in a transaction.
+pub(super) fn with_doubled_amounts(mut transaction: Transaction, defect: Option<Defect>) -> Transaction {
+    let double = |amount: &mut Felt| *amount = Felt::from(amount.to_u128().unwrap() * 2);
+    if defect == Some(Defect::TotalsDoubled) && transaction.is_for_vault() {
+        // The call has two lists, each with its length, and then pairs of an owner and a total.
+        let calldata = &mut transaction.lead[1].calldata;
+        let charges = usize::try_from(calldata[0].to_u128().unwrap()).unwrap();
+        let (charges, payouts) = calldata.split_at_mut(1 + 2 * charges);
+        charges.iter_mut().skip(2).step_by(2).for_each(double);
+        payouts.iter_mut().skip(2).step_by(2).for_each(double);
+    }
+    if defect == Some(Defect::BillDoubled) {
+        for payment in transaction.items.iter_mut().filter(|item| item.stage == Stage::Settle) {
+            // The call ends with the two halves of the last worker's amount.
+            double(payment.calls.last_mut().unwrap().calldata.iter_mut().nth_back(1).unwrap());
+        }
+    }
+    transaction
 }
 
 impl World {

@@ -16,6 +16,7 @@ use rand::Rng as _;
 use tokio::sync::oneshot;
 
 use super::broker::{PARTITION, Sent};
+use super::contract::with_doubled_amounts;
 use super::faults::Defect;
 use super::log::Outcome;
 use super::world::{World, note};
@@ -200,6 +201,7 @@ impl World {
         let round_trips = self.crew.iter().map(|hand| (hand.id, Duration::from_millis(hand.round_trip))).collect();
         for (audiences, message) in self.decide(leader, |duties, input| duties.market.open(input, &round_trips)) {
             note!(self, "node {} term {} announces {} jobs", leader.node, leader.term, message.jobs.len());
+            self.checks.seen.shortlists += u64::from(self.duties(leader).market.asks_shortlist());
             self.announce(leader.node, leader.life, &audiences, &message);
         }
     }
@@ -396,6 +398,7 @@ impl World {
         if self.dies_here(leader.node) {
             return;
         }
+        let transaction = with_doubled_amounts(transaction, self.defect);
         let Transaction { nonce, epoch, .. } = transaction;
         note!(self, "node {} term {} sends nonce {nonce} epoch {epoch}", leader.node, leader.term);
         let delay = self.delay();

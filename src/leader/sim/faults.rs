@@ -18,6 +18,10 @@ pub(super) enum Defect {
     CursorEarly,
     /// A transaction that waits for its result is sent again under another nonce.
     PaidTwice,
+    /// The totals for the vault count every amount twice.
+    TotalsDoubled,
+    /// The payment of an escrow has twice the amount of its bill.
+    BillDoubled,
     /// A submission is acknowledged before a majority has it.
     AcknowledgedEarly,
     /// Proposals of a deposed leader are committed.

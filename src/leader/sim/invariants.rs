@@ -104,6 +104,8 @@ pub(super) struct Seen {
     /// Held results that were delivered, and those that were rejected.
     pub delivered: u64,
     pub rejected: u64,
+    /// Rounds that had too many free workers to ask them all.
+    pub shortlists: u64,
 }
 
 impl Checks {

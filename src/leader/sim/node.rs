@@ -34,11 +34,11 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub fn new(_: usize) -> Self {
+    pub fn new(workers_max: usize) -> Self {
         Self {
             up: true,
             life: 0,
-            state: fixtures::small(),
+            state: fixtures::small(workers_max, None),
             heartbeats: Heartbeats::default(),
             leads: None,
             duties: None,
@@ -120,7 +120,7 @@ impl World {
 
     fn restart(&mut self, node: usize) {
         let bytes = self.nodes[node].snapshot.take();
-        let state = bytes.as_deref().map_or_else(fixtures::small, fixtures::read_small);
+        let state = fixtures::small(self.workers_max, bytes.as_deref());
         note!(self, "node {node} is back, from a snapshot at {}", state.applied());
         if let Some(hash) = self.log.hash_at(state.applied()) {
             assert_eq!(state.hash(), hash, "the snapshot of node {node} at {} differs", state.applied());

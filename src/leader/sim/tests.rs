@@ -9,8 +9,9 @@ use super::cheats::FIRST_SEED;
 use super::faults::Defect;
 use super::{Report, play};
 
-/// Number of seeds by default; `scripts/test.sh --all` runs a thousand.
+/// Numbers of the fixed seeds: plain ones, and those that combine the features. `scripts/test.sh --all` adds new ones.
 const SEEDS: u64 = 300;
+const COMBINED_SEEDS: u64 = 320;
 
 pub(super) fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -34,20 +35,34 @@ fn more_seeds() {
 }
 
 #[test]
-fn more_seeds_with_cheats() {
+fn combined_seeds() {
+    hold_combined(FIRST_SEED..FIRST_SEED + COMBINED_SEEDS / 2);
+}
+
+#[test]
+fn more_combined_seeds() {
+    hold_combined(FIRST_SEED + COMBINED_SEEDS / 2..FIRST_SEED + COMBINED_SEEDS);
+}
+
+/// Also checks that the seeds had every kind of bill, payments from deposits, and rounds with a shortlist.
+fn hold_combined(seeds: Range<u64>) {
     let (mut delivered, mut rejected, mut metered) = (0, 0, 0);
+    let (mut backed, mut shortlists) = (0, 0);
     let mut bases = std::collections::BTreeSet::new();
-    for seed in FIRST_SEED..FIRST_SEED + number("CIRO_SIM_SEEDS").unwrap_or(40) {
+    for seed in seeds {
         let Report { broken, seen, bills, .. } = play(seed, None, false);
         assert!(broken.is_none(), "{}", tell(seed, None));
         delivered += seen.delivered;
         metered += bills.settled_without_result();
         rejected += seen.rejected;
+        backed += bills.backed_shares().count();
+        shortlists += seen.shortlists;
         bases.extend(bills.bases());
     }
     println!("of the held results, {delivered} were delivered and {rejected} rejected");
     println!("{metered} metered jobs were settled without a result");
-    assert!(delivered > 0 && rejected > 0 && metered > 0);
+    println!("deposits paid {backed} shares of bills, and {shortlists} rounds asked a shortlist");
+    assert!(delivered > 0 && rejected > 0 && metered > 0 && backed > 0 && shortlists > 0);
     assert_eq!(
         Vec::from_iter(bases),
         ["closed stream", "hourly parts", "saved time", "time used", "tokens", "whole bid"]
@@ -155,6 +170,16 @@ fn a_cursor_that_moves_before_the_acknowledgement_is_found() {
 #[test]
 fn a_payment_that_is_made_twice_is_found() {
     found(Defect::PaidTwice, 0..20, "came about 2 times");
+}
+
+#[test]
+fn totals_of_the_vault_that_pay_twice_are_found() {
+    found(Defect::TotalsDoubled, FIRST_SEED..FIRST_SEED + 40, "the vault has charged");
+}
+
+#[test]
+fn a_payment_of_twice_the_bill_is_found() {
+    found(Defect::BillDoubled, FIRST_SEED..FIRST_SEED + 20, "paid another amount");
 }
 
 #[test]

@@ -55,8 +55,16 @@ impl World {
         self.contract.client_calls.push(ClientCall::Deposit(id));
         self.contract.client_calls.extend(id.is_multiple_of(2).then_some(ClientCall::RequestWithdrawal(id - 1)));
         self.contract.client_calls.extend((1..id).map(ClientCall::Withdraw));
+        self.check_charges();
         self.read_vault();
         self.after(1_000, "deposit", Self::use_deposits);
+    }
+
+    /// At no moment have the deposits been charged more than the bills so far.
+    fn check_charges(&self) {
+        let charged: Price = self.contract.vault().deposits.iter().map(|deposit| deposit.charged).sum();
+        let billed: Price = self.checks.bills.backed_shares().map(|(_, amount)| amount).sum();
+        assert!(charged <= billed, "the vault has charged {charged} for bills of {billed}");
     }
 
     /// Does what the leader's duty does. After the faults have ended, an operator has everybody paid.

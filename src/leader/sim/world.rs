@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::broker::Broker;
+use super::cheats::FIRST_SEED;
 use super::clients::Clients;
 use super::contract::Contract;
 use super::faults::{Defect, Faults};
@@ -42,6 +43,8 @@ pub(super) struct World {
     pub log: Log,
     pub nodes: Vec<Node>,
     pub crew: Vec<SimWorker>,
+    /// The limit of the state for registered workers.
+    pub workers_max: usize,
     pub clients: Clients,
     pub broker: Broker,
     pub contract: Contract,
@@ -77,10 +80,16 @@ impl Trace {
     }
 }
 
+/// One in 25 seeds with strangers has so many workers that a round asks only a shortlist.
+pub(super) fn has_crowd(seed: u64) -> bool {
+    seed >= FIRST_SEED && seed % 25 == 24
+}
+
 impl World {
     pub fn new(seed: u64, defect: Option<Defect>, verbose: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let faults = Faults::draw(&mut rng);
+        let workers_max = if has_crowd(seed) { 64 } else { 8 };
         let mut world = Self {
             now: 0,
             base: clock::instant(),
@@ -89,7 +98,8 @@ impl World {
             faults,
             defect,
             log: Log::default(),
-            nodes: (0..NODES).map(Node::new).collect(),
+            nodes: (0..NODES).map(|_| Node::new(workers_max)).collect(),
+            workers_max,
             crew: SimWorker::draw(&mut rng, seed % 2 == 1),
             clients: Clients::draw(&mut rng, seed % 2 == 1),
             broker: Broker::default(),
@@ -102,8 +112,11 @@ impl World {
         if seed % 4 == 2 {
             world.add_short_jobs();
         }
-        if seed >= super::cheats::FIRST_SEED {
+        if seed >= FIRST_SEED {
             world.add_strangers(seed % 2 == 1);
+        }
+        if has_crowd(seed) {
+            world.add_crowd(seed % 2 == 1);
         }
         world.begin();
         world

@@ -58,6 +58,10 @@ impl Market {
         self.open.is_some()
     }
 
+    pub fn asks_shortlist(&self) -> bool {
+        self.auctioneer.asks_shortlist()
+    }
+
     /// Opens a round, if there are jobs to announce and workers to ask.
     pub fn open(
         &mut self,

@@ -34,6 +34,17 @@ impl World {
         self.crew.iter_mut().for_each(SimWorker::sell_by_the_hour);
     }
 
+    /// Adds 45 to 55 strangers, of whom one in eight cheats.
+    pub(in crate::sim) fn add_crowd(&mut self, has_cards: bool) {
+        for n in 10..self.rng.random_range(55..=65) {
+            let mut stranger = SimWorker::new(n, &mut self.rng, has_cards);
+            let cheat = Cheat::ALL[self.rng.random_range(0..Cheat::ALL.len())];
+            stranger.cheat = (n % 8 == 0).then_some(cheat);
+            stranger.sell_by_the_hour();
+            self.crew.push(stranger);
+        }
+    }
+
     pub(in crate::sim) fn has_strangers(&self) -> bool {
         !self.checks.trusted.is_empty()
     }
