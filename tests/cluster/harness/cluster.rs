@@ -182,7 +182,7 @@ impl Cluster {
             settings,
             members: members.join(","),
             workers_died: false,
-            library: machine::build(dir.path()),
+            library: machine::install(dir.path()),
             older_build: None,
             dir,
             _permit: permit,

@@ -3,10 +3,11 @@
 //! Nodes run with a small preloaded library (`machine.c`, compiled here). At every call it reads these settings from a
 //! file in the node's directory. So they can change while the node runs, and they stay when it is restarted.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::harness::programs::run;
@@ -62,13 +63,21 @@ impl Machine {
     }
 }
 
-/// Compiles the library in `dir`.
-pub fn build(dir: &Path) -> PathBuf {
+/// Writes the library into `dir`. It is compiled once for all tests.
+pub fn install(dir: &Path) -> PathBuf {
+    static COMPILED: LazyLock<Vec<u8>> = LazyLock::new(compile);
     let library = dir.join("machine.so");
+    fs::write(&library, &*COMPILED).unwrap();
+    library
+}
+
+fn compile() -> Vec<u8> {
+    let dir = tempfile::tempdir().unwrap();
+    let library = dir.path().join("machine.so");
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/harness/machine.c");
     // A C compiler is available, because the build of the node needs one, too.
     let compiler = std::env::var("CC").unwrap_or_else(|_| "cc".into());
     let flags = ["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"];
     run(Command::new(compiler).args(flags).arg(&library).arg(source));
-    library
+    fs::read(library).unwrap()
 }
