@@ -91,10 +91,7 @@ impl AccountClient {
     async fn landed(&self, hash: Felt, what: &str) {
         crate::until(secs(30), &format!("{what} lands as {hash:#x}"), async || {
             let status = self.account.provider().get_transaction_status(hash).await.ok()?;
-            let (TransactionStatus::PreConfirmed(result)
-            | TransactionStatus::AcceptedOnL2(result)
-            | TransactionStatus::AcceptedOnL1(result)) = status
-            else {
+            let (TransactionStatus::AcceptedOnL2(result) | TransactionStatus::AcceptedOnL1(result)) = status else {
                 return None;
             };
             if let ExecutionResult::Reverted { reason } = result {

@@ -3,7 +3,6 @@
 //! One devnet serves all tests of a test process, each with accounts and a contract of its own. A test that breaks the
 //! devnet starts another one. A shell keeps each devnet and kills it when the shell's standard input closes, so a
 //! devnet ends with the test process, however that ends.
-//! standard input closes.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -40,6 +39,8 @@ pub enum Kind {
     Kept,
     /// Blocks can be aborted, as in a reorganisation.
     Archived,
+    /// A block is made every second, as on a public network, and not for each transaction.
+    Timed,
 }
 
 /// An account that exists on the devnet from the start.
@@ -101,12 +102,13 @@ impl Devnet {
     }
 
     async fn launch(&self) {
-        let mut arguments = vec!["--seed", "0", "--block-generation-on", "transaction"];
+        let blocks = if self.kind == Kind::Timed { "1" } else { "transaction" };
+        let mut arguments = vec!["--seed", "0", "--block-generation-on", blocks];
         let (accounts, port) = (ACCOUNTS.to_string(), self.port.to_string());
         arguments.extend(["--accounts", &accounts, "--port", &port]);
         let dump = self.dir.path().join("state.json");
         match self.kind {
-            Kind::Fleeting => {}
+            Kind::Fleeting | Kind::Timed => {}
             Kind::Kept => arguments.extend(["--dump-on", "block", "--dump-path", dump.to_str().unwrap()]),
             Kind::Archived => arguments.extend(["--state-archive-capacity", "full"]),
         }

@@ -95,6 +95,31 @@ async fn chain_deposits_pay_once_with_killed_leaders_lost_answers_and_reorganisa
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs starknet-devnet"]
+async fn chain_deposits_pay_exactly_with_timed_blocks_although_the_leader_dies() {
+    let (clients, jobs_of_each) = (2, 50);
+    let tasks = Tasks::new();
+    let devnet = Devnet::start(Kind::Timed).await;
+    let mut site = Site::open(&devnet, &tasks).await;
+    let mut cluster = site.cluster(3, 10 * PRICE).await;
+    let tokens = site.clients(&cluster, clients);
+    // The first leader dies before its totals reach the chain, and the second one after.
+    for (token, rule) in tokens.iter().zip([Rule::hold_request(&[SEND]), Rule::hold_answer(&[SEND])]) {
+        let gate = site.fixture.proxy.first(rule);
+        site.run(&cluster, token, jobs_of_each).await;
+        gate.reached(secs(120), "the leader sends totals").await;
+        let leader = cluster.leader().await;
+        cluster.kill(leader);
+        gate.shut();
+        cluster.leader().await;
+        cluster.restart(leader).await;
+    }
+    site.check_exact(&cluster, clients, jobs_of_each).await;
+    cluster.finish().await;
+    tasks.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs starknet-devnet"]
 async fn chain_a_spent_deposit_that_is_reorganised_away_raises_an_alarm_until_it_is_replaced() {
     let tasks = Tasks::new();
     let devnet = Devnet::start(Kind::Archived).await;
