@@ -40,7 +40,12 @@ as_root() {
 # apt_install PACKAGE...: names and installs those that are missing, with their dependencies. Fails if apt would have to
 # upgrade or remove a package for that, unless CIRO_APT_UPGRADE is set.
 apt_install() {
-  command -v apt-get >/dev/null 2>&1 || return 1
+  command -v apt-get >/dev/null 2>&1 && mkdir -p "$(cache_dir)" || return 1
+  # Steps of the tests run at the same time, and apt does not wait for its own lock.
+  (flock 6 && apt_try_twice "$@" 6>&-) 6>"$(cache_dir)/apt.lock"
+}
+
+apt_try_twice() {
   apt_try "$@" 2>/dev/null && return 0
   # The second try may succeed with old package lists, so a failure here is ignored.
   as_root env DEBIAN_FRONTEND=noninteractive apt-get update -qq >/dev/null 2>&1 || true
@@ -132,18 +137,21 @@ unpacked() {
 }
 
 # python_tools NAME PACKAGE==VERSION...: prints the directory with the programs of these packages from PyPI, which it
-# installs into the cache once. The directory is called after NAME and the first version.
+# installs into the cache, unless it has exactly these. The directory is called after NAME and the first version.
 python_tools() {
   local home
   home=$(cache_dir)/$1-${2##*==}
   shift
-  [ -e "$home/installed" ] || {
+  mkdir -p "$(cache_dir)" || return
+  (
+    flock 8
+    [ "$(cat "$home/installed" 2>/dev/null)" != "$*" ] || exit 0
     need_tools python3
     step "installing $* into $home"
     rm -rf "$home"
     python3 -m venv "$home" >/dev/null 2>&1 || { apt_install python3-venv && rm -rf "$home" && python3 -m venv "$home"; } &&
-      "$home/bin/pip" install --quiet --disable-pip-version-check "$@" && touch "$home/installed"
-  } >&2 || { warn "could not install $*"; return 1; }
+      "$home/bin/pip" install --quiet --disable-pip-version-check "$@" && say "$*" >"$home/installed"
+  ) 8>"$home.lock" >&2 || { warn "could not install $*"; return 1; }
   printf '%s' "$home/bin"
 }
 
@@ -327,6 +335,16 @@ guard() {
   ) >/dev/null 2>&1 </dev/null 9>&- &
   disown
 }
+
+# Runs a command with this niceness, in a session of its own. The scheduler weighs sessions before the processes in
+# them, so both get it.
+with_niceness() { # NICENESS COMMAND...
+  [ "$1" = 0 ] || [ ! -w /proc/self/autogroup ] || echo "$1" 2>/dev/null >/proc/self/autogroup
+  exec nice -n "$@"
+}
+
+# Like with_niceness, for a command that gets only the time that CPUs and disks would otherwise be idle.
+when_idle() { with_niceness 19 chrt --idle 0 ionice --ignore --class idle "$@"; }
 
 tail_of_log() {
   [ -s "$1" ] || { say "($1 is empty)" >&2; return 0; }

@@ -78,7 +78,7 @@ build() {
   step "building starknet-devnet $VERSION into $HOME_DIR (about 30 minutes of CPU time, half of that on two cores, once)"
   : >"$BUILD_LOG"
   profile >"$HOME_DIR.toml"
-  (cd "$(cache_dir)" && exec setsid bash -c "$(declare -f with_niceness build_command); build_command \"\$@\"" _ \
+  (cd "$(cache_dir)" && exec setsid bash -c "$(declare -f with_niceness when_idle build_command); build_command \"\$@\"" _ \
     "$1" "$VERSION" "$HOME_DIR" "$TARGET") >>"$BUILD_LOG" 2>&1 </dev/null 8>&- &
   pid=$!
   # The build runs in its own session, so it must be ended explicitly if this script is interrupted.
@@ -93,10 +93,7 @@ build() {
 # With GENTLY=yes, the build uses only idle processors.
 build_command() { # GENTLY VERSION ROOT TARGET
   local -a how=()
-  if [ "$1" = yes ]; then
-    how=(with_niceness 19)
-    command -v chrt >/dev/null 2>&1 && how+=(chrt -i 0)
-  fi
+  [ "$1" = no ] || how=(when_idle)
   unset CARGO_BUILD_TARGET CARGO_ENCODED_RUSTFLAGS RUSTFLAGS
   "${how[@]}" cargo install starknet-devnet --version "$2" --locked --root "$3" --target-dir "$4" --config "$3.toml"
 }
@@ -110,13 +107,6 @@ profile() {
     flate2 libmimalloc-sys tikv-jemalloc-sys
   printf '"%s".opt-level = 1\n' blockifier starknet_api starknet-devnet-{core,types} starknet-rust-core \
     cairo-lang-{sierra,sierra-{ap-change,gas,to-casm,type-size},starknet-classes,casm,utils,eq-solver}@2.19.4
-}
-
-# Runs a command with this niceness, in a session of its own. The scheduler weighs sessions before the processes in
-# them, so both get it.
-with_niceness() { # NICENESS COMMAND...
-  [ "$1" = 0 ] || [ ! -w /proc/self/autogroup ] || echo "$1" 2>/dev/null >/proc/self/autogroup
-  exec nice -n "$@"
 }
 
 watch_build() { # PID BEGAN

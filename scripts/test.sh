@@ -2,35 +2,48 @@
 # What must hold before a change lands. Installs what it needs.
 #
 #   scripts/test.sh             the quick tests: format, units, and five cluster scenarios; the log is run/test.log
-#   scripts/test.sh --rest      what CI runs after them: lints, the slower Rust tests, Python, the web UI, the demo; adds to the log
+#   scripts/test.sh --rest      the other steps of CI: lints, the slower Rust tests, Python, the web UI, the demo; adds to the log
+#   scripts/test.sh --ci        both, with one build
 #   scripts/test.sh --all       all there is, also what takes long or needs a Starknet node, which is built at first use
 #   scripts/test.sh STEP...     only these (the names are printed by --list); with --all in their long form
 #
-# A step that fails does not stop the others. The last line counts both the
-# steps and the tests in them. What did not run, or could not be checked here (the
-# advisory database needs the network), is said in the summary, not passed over.
+# A step that fails does not stop the others. The summary has each step's wall and CPU time, and says what could not
+# be checked here. Its last line counts both the steps and the tests in them.
 set -uo pipefail
 . "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/test/rust.sh"
-. "$(dirname "$0")/test/confined.sh"
-. "$(dirname "$0")/test/deploy.sh"
-. "$(dirname "$0")/test/examples.sh"
-. "$(dirname "$0")/test/guest.sh"
-. "$(dirname "$0")/test/kubernetes.sh"
 cd "$ROOT" || exit 1
 
-# Every step, in order, with the first command that runs it: the quick one, --rest, or only --all.
-TIERS=(
-  {format,unit,smoke}:quick
-  {scripts,go,alerts,clippy,seeds,integration,scenarios,python,ui,containers,broker,chaos,demo,contracts,chain}:rest
-  {features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives,confined,manifests,kubernetes,packages,host,image}:all
-  {docs,dependencies,advisories,fuzz}:all
-)
-STEPS=("${TIERS[@]%:*}")
-RUST_TESTS=(unit seeds integration smoke scenarios) # what the name `tests` stands for
-TIER=quick
-ALL=no
 LOG=$ROOT/run/test.log
+# The files of this run. The process for the background is given those of the one that starts it.
+RUN=$ROOT/run/test-$$
+[ "${1:-}" != --background ] || RUN=$2
+
+. scripts/test/runner.sh
+. scripts/test/rust.sh
+. scripts/test/confined.sh
+. scripts/test/deploy.sh
+. scripts/test/examples.sh
+. scripts/test/guest.sh
+. scripts/test/kubernetes.sh
+
+# Every step, with the first command that runs it (the quick one, --rest, or only --all), and with its kind:
+#
+#   first      runs before the others
+#   computes   has no time limits, and runs at idle priority beside the next kind
+#   waits      leaves the CPUs idle for much of its time
+#   strict     runs afterwards with nothing beside it, because it checks short times or causes constant load
+TABLE=(
+  {format,build}:quick:first
+  {scripts,go,alerts,python_lints,contracts,clippy,seeds}:rest:computes
+  {unit,smoke}:quick:waits
+  {timers,disks,integration,scenarios,python,ui,containers,broker,demo}:rest:waits
+  {alone,chaos,payment}:rest:strict
+  {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:strict
+  {confined,manifests,kubernetes,packages,host,image,docs,dependencies,advisories,fuzz}:all:strict
+)
+STEPS=("${TABLE[@]%%:*}")
+RUST_TESTS=(unit seeds timers disks integration smoke scenarios alone) # what the name `tests` stands for
+ALL=no
 TOOLS=$(cache_dir)/tools
 DENY_VERSION=0.20.2
 SCHEMATHESIS_VERSION=4.32.5
@@ -45,8 +58,8 @@ WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
 FEATURES=(--no-default-features --features "chain,kafka-tls")
-# Added to them. The quick steps go without the allocator of a release, which takes a tenth of the first build.
-ALLOCATOR=()
+# Added to them. A run of only quick steps goes without the allocator of a release, which takes a tenth of the first build.
+ALLOCATOR=(--features jemalloc)
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 
@@ -59,7 +72,7 @@ step_format() {
 
 step_scripts() {
   local tools
-  options_as_documented && demo_table_is_short && aliases_share_libraries || return
+  options_as_documented && demo_table_is_short && aliases_share_libraries && gaps_in_the_table_are_found || return
   tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
@@ -76,8 +89,8 @@ step_go() {
 # Nodes and workers in network namespaces, over far, slow and lossy links.
 step_wan() {
   unshare --net true 2>/dev/null || skip 'network namespaces need root' || return
-  need_tools python3 ip:iproute2 nft:nftables conntrack && cargo programs --locked "${ALLOCATOR[@]}" || return
-  CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug python3 -B tests/wan/trials.py
+  need_tools python3 ip:iproute2 nft:nftables conntrack && debug_programs || return
+  python3 -B tests/wan/trials.py
 }
 
 step_workflow() {
@@ -159,21 +172,24 @@ step_ui() {
   if [ "$ALL" = yes ]; then scripts/ui.sh test; else scripts/ui.sh test main; fi
 }
 
+step_python_lints() { scripts/python.sh check; }
+
+# The tests of one file share their network, so they stay together. The long ones need the disk for themselves.
 step_python() {
-  debug_programs && scripts/python.sh check || return
-  [ "$ALL" = yes ] || { scripts/python.sh test -m 'not long'; return; }
+  debug_programs || return
+  [ "$ALL" = yes ] || { scripts/python.sh test -m 'not long' --numprocesses $(($(nproc) * 3 / 2)) --dist loadfile; return; }
   scripts/python.sh test && scripts/python.sh newest && scripts/python.sh install
 }
 
 step_s3() {
   command -v micromamba >/dev/null || command -v rclone >/dev/null || skip 'an S3 server needs rclone or micromamba' || return
-  scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket:: || return
+  scripts/s3.sh fetch && own_tests || return
   command -v micromamba >/dev/null || { leave_out 'MinIO needs micromamba'; return 0; }
   export CIRO_S3_SERVER=minio
-  scripts/s3.sh fetch && some_tests --test cluster -- --ignored files_bucket::
+  scripts/s3.sh fetch && own_tests
 }
 
-step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 some_tests --lib -- archive::tests::fuzz checkpoint::tests::fuzz; }
+step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 repeat_tests '(archive|checkpoint)::tests::fuzz'; }
 
 # Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
@@ -184,7 +200,7 @@ step_upgrade() {
   older_build "$LEVEL4" && export CIRO_TEST_LEVEL4_BUILD=$BUILD || return
   tools=$(older_package "$LEVEL3") && export CIRO_TEST_LEVEL3_PYTHON=$tools/python || return
   tools=$(older_package "$LEVEL4") && export CIRO_TEST_LEVEL4_PYTHON=$tools/python || return
-  some_tests --test cluster -- --ignored upgrade:: || return
+  own_tests || return
   debug_programs && scripts/python.sh test -k older_worker
 }
 
@@ -224,7 +240,7 @@ step_broker() {
   local address dir=$ROOT/run/test-kafka status=0
   rm -rf "$dir"
   address=$(scripts/kafka.sh start --dir "$dir" --for $$) || return
-  CIRO_TEST_KAFKA=$address some_tests --lib publish::tests::exactly -- --ignored || status=1
+  CIRO_TEST_KAFKA=$address own_tests || status=1
   scripts/kafka.sh stop --dir "$dir"
   return "$status"
 }
@@ -238,7 +254,7 @@ step_demo() {
 # The demo on a network that requires tokens: it needs no change, callers without a token get nothing, and nobody else
 # sees the token.
 demo_with_tokens() {
-  local code watcher secret=$LOG.secret status=0
+  local code watcher secret=$RUN/secret status=0
   scripts/devnet.sh up 3 --kafka none --secure || { scripts/devnet.sh down; return 1; }
   sed 's/.*_//' "$CIRO_DEVNET_DIR/admin.token" >"$secret"
   command_lines_with "$secret" >"$secret.shown" &
@@ -259,16 +275,23 @@ command_lines_with() {
   while sleep 0.05; do grep -laFf "$1" /proc/[0-9]*/cmdline 2>/dev/null; done
 }
 
-# Whatever needs a Starknet node. Without --all only that each job is paid once, whenever the leader dies; then also the
-# contracts, call by call, the client, and the demo where jobs are settled and the broker is a real one.
-step_chain() {
+# The contracts call by call; each job is paid once, whenever the leader dies; and the vault with timed blocks.
+step_payment() {
   local status=0
   need_node && contracts/python.sh --version || return
-  at_a_time 2
-  [ "$ALL" = yes ] || { some_tests --test cluster -- --ignored chain::crash::; return; }
-  scenarios --ignored chain:: || status=1
   contracts/test.sh || status=1
-  client_on_a_node || status=1
+  at_a_time 2
+  own_tests || status=1
+  return "$status"
+}
+
+# The other tests that need a Starknet node, and the demo where jobs are settled and the broker is a real one.
+step_chain() {
+  local status=0
+  need_node && contracts/python.sh --version && CIRO_TEST_DEVNET=$(scripts/starknet.sh program) || return
+  export CIRO_TEST_DEVNET
+  at_a_time 2
+  own_tests || status=1
   debug_programs && PATH=$CIRO_BIN_DIR:$PATH examples/paid/run.sh "$ROOT/run/paid" || status=1
   need_tools kcat
   debug_network demo && demo_on 'up 3 --kafka apache --chain' tried_on_chain || status=1
@@ -422,19 +445,10 @@ fuzz_network() {
 # What is committed is what the sources give.
 step_contracts() { contracts/build.sh --check; }
 
-# And the duty that settles: each test starts a node.
-client_on_a_node() {
-  local node status=0
-  node=$(scripts/starknet.sh program) || return
-  CIRO_TEST_DEVNET=$node counted cargo unit ciro-chain --locked -- --ignored client::tests || status=1
-  CIRO_TEST_DEVNET=$node counted cargo unit ciro-leader --locked -- --ignored settle::tests || status=1
-  return "$status"
-}
-
 # Scripts run the programs as the tests have them.
 debug_programs() {
   export CIRO_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug
-  need_openssl && cargo programs --locked "${ALLOCATOR[@]}"
+  build_once
 }
 
 # debug_network NAME: scripts/devnet.sh works on a network of its own, with these programs.
@@ -507,167 +521,113 @@ has_node() { scripts/starknet.sh status --json | jq -e .installed >/dev/null; }
 # begun with the first step and gets the time that the steps leave over.
 build_node_meanwhile() {
   [ "$ALL" = yes ] || return 0
-  case " $* " in *' chain '*) ;; *) return 0 ;; esac
+  case " $* " in *' payment '* | *' chain '*) ;; *) return 0 ;; esac
   has_node && return
   say "building a Starknet node in the background: about 30 minutes of CPU time, once; its log is $LOG.node"
   scripts/starknet.sh fetch --gently >"$LOG.node" 2>&1 </dev/null &
-  # shellcheck disable=SC2064 # this very process
-  trap "kill $! 2>/dev/null" EXIT
+  NODE_BUILD=$!
 }
 
 # With --all it waits for that build, and says how far it is; if it failed, this is the second try.
 need_node() {
   [ "$ALL" = no ] || { scripts/starknet.sh fetch; return; }
-  has_node || skip 'there is no Starknet node on the PATH or in the cache: scripts/test.sh --all builds it'
+  has_node || skip 'PAYMENT WAS NOT TESTED: there is no Starknet node on the PATH or in the cache. scripts/starknet.sh fetch builds it'
 }
 
 # Some tests fill a disk, for which they mount a small one. Not everybody may, nor root in every container.
 probe_mount() {
-  case " $* " in *' unit '* | *' seeds '* | *' scenarios '*) ;; *) return 0 ;; esac
+  case " $* " in *' unit '* | *' timers '* | *' disks '* | *' scenarios '* | *' alone '*) ;; *) return 0 ;; esac
   local dir
   dir=$(mktemp -d)
   if [ -z "${CIRO_TEST_NO_MOUNT:-}" ] && mount -t tmpfs -o size=1m tmpfs "$dir" 2>/dev/null; then
     umount -l "$dir"
   else
     export CIRO_TEST_NO_MOUNT=1
-    SKIPPED+=("tests: no file system can be mounted here: WHAT A FULL DISK DOES WAS NOT CHECKED")
+    STEP=tests leave_out 'no file system can be mounted here: WHAT A FULL DISK DOES WAS NOT CHECKED'
   fi
   rmdir "$dir"
 }
 
-# ------------------------------------------------------------------ the count
+# ----------------------------------------------------------------- the choice
 
-PASSED=0 FAILED=0
-SKIPPED=() SUMMARY=() REASONS=()
+# steps_of TIERS: the steps of these tiers, such as `quick|rest`.
+steps_of() { printf '%s\n' "${TABLE[@]}" | grep -E ":($1):" | cut -d : -f 1; }
 
-# Ends a step without a verdict. Steps run in a subshell: the reason goes by a file.
-skip() {
-  printf '%s\n' "$*" >"$LOG.skip"
-  return 1
+# of_kind KIND NAME...: those of these steps that are of this kind.
+of_kind() {
+  local name
+  for name in "${@:2}"; do
+    ! printf '%s\n' "${TABLE[@]}" | grep -x "$name:.*:$1" >/dev/null || say "$name"
+  done
 }
 
-# The same for a part of a step, which goes on.
-leave_out() { printf '%s\n' "$*" >>"$LOG.left"; }
-
-run_step() {
-  local name=$1 start=$SECONDS status=0 took reason out=$LOG.$1
-  step "$name"
-  choose_allocator "$name"
-  rm -f "$LOG.skip" "$LOG.left"
-  "step_$name" 2>&1 | tee "$out" || status=$?
-  cat "$out" >>"$LOG"
-  took=$((SECONDS - start))
-  if [ -e "$LOG.skip" ]; then
-    SKIPPED+=("$name: $(cat "$LOG.skip")")
-    SUMMARY+=("$(printf '%sskipped%s %-14s %4d s' "$YELLOW" "$PLAIN" "$name" "$took")")
-  elif [ "$status" = 0 ]; then
-    PASSED=$((PASSED + 1))
-    SUMMARY+=("$(printf '%sok%s      %-14s %4d s' "$GREEN" "$PLAIN" "$name" "$took")")
-  else
-    FAILED=$((FAILED + 1))
-    SUMMARY+=("$(printf '%sFAILED%s  %-14s %4d s' "$RED" "$PLAIN" "$name" "$took")")
-    warn "$name failed"
-    REASONS+=("$(reasons "$out")")
-  fi
-  [ ! -e "$LOG.left" ] || while read -r reason; do SKIPPED+=("$name: $reason"); done <"$LOG.left"
-  count_tests "$out"
-  rm -f "$out" "$LOG.skip" "$LOG.left"
-}
-
-choose_allocator() {
-  ALLOCATOR=(--features jemalloc)
-  [[ $ALL = yes || " ${TIERS[*]} " != *" $1:quick "* ]] || ALLOCATOR=()
-}
-
-# Why a step failed, in few lines: what its tests panicked with, or its end.
-reasons() {
-  local text
-  text=$(awk '/^VIOLATION/ { print; next } /panicked at/ { left = 5 } /^(stack backtrace|note: run with)/ { left = 0 } left-- > 0' "$1")
-  [ -n "$text" ] || text=$(tail -n 15 "$1")
-  head -n 40 <<<"$text" | cut -c 1-300
-}
-
-# Adds what cargo's test runners counted.
-count_tests() {
-  local passed failed
-  read -r passed failed < <(sed -n 's/^test result: .* \([0-9]*\) passed; \([0-9]*\) failed.*/\1 \2/p' "$1" |
-    awk '{ passed += $1; failed += $2 } END { print passed + 0, failed + 0 }')
-  PASSED=$((PASSED + passed))
-  FAILED=$((FAILED + failed))
-}
-
-# What cargo's test runners left out and no later step ran, by module. Two steps have tests of one name in common.
-tests_left_out() {
-  awk '/^test .* \.\.\. / { if (/ \.\.\. ignored/) ignored[$2]; else ran[$2] }
-    END { for (name in ignored) if (!(name in ran)) { sub(/::[^:]*$/, "", name); count[name]++ }
-          for (module in count) print module " (" count[module] ")" }' "$LOG" | sort | paste -sd ' '
-}
-
-steps_of() { printf '%s\n' "${TIERS[@]}" | sed -n "s/:$1\$//p"; }
-
-# choose_steps NAME...: sets CHOSEN to these steps, or without a name to those of the tier.
+# choose_steps TIERS NAME...: sets CHOSEN to these steps, or without a name to those of the tiers.
 choose_steps() {
   local name
   CHOSEN=()
-  for name in "$@"; do
+  for name in "${@:2}"; do
     case $name in stories) name=long_scenarios ;; places) name=confined ;; esac # their former names
     case " ${STEPS[*]} " in
       *" $name "*) CHOSEN+=("$name") ;;
       *) [ "$name" = tests ] && CHOSEN+=("${RUST_TESTS[@]}") || die "unknown step $name; the steps are: tests ${STEPS[*]}" ;;
     esac
   done
-  [ $# = 0 ] || return 0
-  if [ "$TIER" = all ]; then CHOSEN=("${STEPS[@]}"); else mapfile -t CHOSEN < <(steps_of "$TIER"); fi
+  [ $# != 1 ] || mapfile -t CHOSEN < <(steps_of "$1")
+  # The build comes first, so that foreground and background do not both begin it.
+  [[ -z $(of_kind waits "${CHOSEN[@]}") || " ${CHOSEN[*]} " = *' build '* ]] || CHOSEN=(build "${CHOSEN[@]}")
+  [ "$ALL" = yes ] || printf '%s\n' "${CHOSEN[@]}" | grep -vxFf <(steps_of quick) >/dev/null || ALLOCATOR=()
 }
 
-# Scenarios write their times to CIRO_TEST_TIMES (tests/cluster/harness/parallelism.rs).
-say_slowest() {
-  [ -s "$CIRO_TEST_TIMES" ] || return 0
-  say 'the slowest scenarios:'
-  awk '{ secs[$2] += $1 } END { for (name in secs) printf "%6.0f s  %s\n", secs[name], name }' "$CIRO_TEST_TIMES" | sort -rn | head -n 10
+# say_other_steps TIERS: what a run of these tiers has left out.
+say_other_steps() {
+  case $1 in
+    quick)
+      say "CI adds: $(steps_of rest | paste -sd ' ')" | fold -sw 120
+      say 'to run these: scripts/test.sh --rest; one of them: scripts/test.sh clippy'
+      ;;
+    *rest)
+      say "--all adds: $(steps_of all | paste -sd ' ')" | fold -sw 120
+      say 'to run these: scripts/test.sh --all; one of them: scripts/test.sh --all STEP'
+      ;;
+  esac
 }
 
-# say_what_was_left_out NAME...: the steps that were asked for by name.
-say_what_was_left_out() {
-  local tests name
-  for name in "${SKIPPED[@]}"; do warn "$name"; done
-  if [[ $TIER = quick && $# = 0 ]]; then
-    say "CI adds: $(steps_of rest | paste -sd ' ')"
-    say 'to run these: scripts/test.sh --rest; one of them: scripts/test.sh clippy'
-    return
-  fi
-  tests=$(tests_left_out)
-  [ -z "$tests" ] || say "skipped tests: $tests" | fold -sw 120
-  [[ $TIER = all || $# != 0 ]] || say "skipped steps: $(steps_of all | paste -sd ' ')"
-  [ "$ALL" = yes ] || say "to run everything: scripts/test.sh --all; one step: scripts/test.sh --all STEP; some tests: cargo t MODULE:: -- --ignored"
+# in_background ALL NAME...: the second process of a run.
+in_background() {
+  local name
+  ALL=$1 PLACE=background
+  for name in "${@:2}"; do run_step "$name"; done
 }
 
 main() {
-  local name
+  local tiers=quick busy
   case "${1:-}" in
     --list) say "tests ${STEPS[*]}" && exit 0 ;;
-    -h | --help | help) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$0" && exit 0 ;;
-    --rest) TIER=rest && shift ;;
-    --all) TIER=all ALL=yes && shift ;;
+    -h | --help | help) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$ROOT/scripts/test.sh" && exit 0 ;;
+    --background) in_background "${@:3}" && exit 0 ;;
+    --rest) tiers=rest && shift ;;
+    --ci) tiers='quick|rest' && shift ;;
+    --all) tiers='quick|rest|all' ALL=yes && shift ;;
   esac
-  choose_steps "$@"
-  mkdir -p "$ROOT/run"
-  [ "$TIER" = rest ] || : >"$LOG"
-  export CIRO_TEST_TIMES=$LOG.times
-  : >"$CIRO_TEST_TIMES"
+  choose_steps "$tiers" "$@"
+  mkdir -p "$RUN" || die "cannot create $RUN"
+  trap 'end_background; rm -rf "$RUN"' EXIT
+  [ "$tiers" = rest ] || : >"$LOG"
+  export CIRO_TEST_TIMES=$RUN/times
   need_build_tools
   need_tools curl jq awk:mawk setsid:util-linux
+  busy=$(busy_ticks)
   probe_mount "${CHOSEN[@]}"
   build_node_meanwhile "${CHOSEN[@]}"
-  for name in "${CHOSEN[@]}"; do run_step "$name"; done
-  say ''
-  printf '%s\n' "${SUMMARY[@]}"
-  say_slowest
-  say_what_was_left_out "$@"
-  [ "$FAILED" = 0 ] || say "reasons (the complete log is $LOG):"
-  [ "$FAILED" = 0 ] || printf '%s\n' "${REASONS[@]}"
-  say "$PASSED passed, $FAILED failed"
-  [ "$FAILED" = 0 ]
+  run_steps "${CHOSEN[@]}"
+  {
+    say_times "$busy" "${CHOSEN[@]}"
+    say_slowest
+    say_reasons "${CHOSEN[@]}"
+    [ $# != 0 ] || say_other_steps "$tiers"
+    say_unchecked tests "${CHOSEN[@]}"
+    say_count "${CHOSEN[@]}"
+  } | tee -a "$LOG"
 }
 
 main "$@"

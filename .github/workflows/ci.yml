@@ -31,7 +31,7 @@ jobs:
         with:
           path: ~/.cache/ciro/starknet-devnet-*[0-9]
           key: starknet-${{ hashFiles('scripts/starknet.sh') }}
-      # Without it, .ci/run skips the test that each job is paid once.
+      # Without it, .ci/run skips the tests of payment.
       - name: Build the Starknet node
         if: steps.starknet.outputs.cache-hit != 'true'
         run: scripts/starknet.sh fetch

@@ -26,14 +26,18 @@ need_podman() {
 }
 
 step_containers() {
-  local -a skipped=(--skip images::measure --skip ::slow_)
   need_podman || return
-  command -v docker >/dev/null || { skipped+=(--skip images::docker); leave_out "docker's client is not installed"; }
   [ "$ALL" = no ] || export CIRO_TEST_CONTAINERS=100
   at_a_time 1
-  some_tests --test cluster -- --ignored images:: "${skipped[@]}" && debug_network containers || return
+  container_tests && debug_network containers || return
   BASE=$IMAGE PATH=$CIRO_BIN_DIR:$PATH examples/image/run.sh "$ROOT/run/image" || return
   CIRO_TEST_IMAGE=$IMAGE scripts/python.sh test -k container
+}
+
+container_tests() {
+  ! command -v docker >/dev/null || { own_tests; return; }
+  leave_out "docker's client is not installed"
+  build_once && tests_of containers | grep -v images::docker | run_tests
 }
 
 # The long scenarios on podman, and all scenarios on Docker's daemon that do not need podman.
@@ -42,9 +46,9 @@ step_engines() {
   need_podman && client=$(scripts/docker.sh fetch) && CIRO_TEST_MODEL_TREE=$(model_tree) || return
   export CIRO_TEST_MODEL_TREE PATH=$PATH:$client
   at_a_time 1
-  CIRO_TEST_ENGINE=docker some_tests --test cluster -- --ignored images:: --skip images::measure --skip images::docker \
-    --skip only_its_own_cards --skip engine_ignores_limits &&
-    some_tests --test cluster -- --ignored images::foreign::slow_ images::hosts::slow_ || return
+  own_tests || return
+  grep -E '^(containers|engines) ' "$TESTS" | grep -vE 'images::docker|only_its_own_cards|engine_ignores_limits' |
+    CIRO_TEST_ENGINE=docker run_tests || return
   # Debian's Python stands in for the official image. It must have the client's minor version.
   command podman import --quiet "$CIRO_TEST_MODEL_TREE" localhost/python:3 >/dev/null && debug_programs || return
   CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results}.py

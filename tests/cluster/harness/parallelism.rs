@@ -16,7 +16,7 @@ static SLOTS: LazyLock<u32> = LazyLock::new(|| {
 
 static FREE: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*SLOTS as usize));
 
-const ALONE: &str = include_str!("../alone.txt");
+const STEPS: &str = include_str!("../../steps.txt");
 
 /// A scenario's right to run. When it is dropped, the seconds since it was granted are appended to the file that
 /// `CIRO_TEST_TIMES` names.
@@ -30,9 +30,25 @@ pub struct Permit {
 pub async fn enter() -> Permit {
     // The test runner names each thread after its test: `module::test`.
     let scenario = std::thread::current().name().expect("a test's thread has a name").to_owned();
-    let is_alone = ALONE.lines().any(|line| line == scenario || scenario.starts_with(&format!("{line}::")));
-    let slots = FREE.acquire_many(if is_alone { *SLOTS } else { 1 }).await.expect("the semaphore is never closed");
+    let slots =
+        FREE.acquire_many(if is_alone(&scenario) { *SLOTS } else { 1 }).await.expect("the semaphore is never closed");
     Permit { scenario, granted: clock::instant(), _slots: slots }
+}
+
+/// Whether the scenario's row in the table of steps ends with `alone`. Rows for scenarios have `*` only at their end.
+fn is_alone(scenario: &str) -> bool {
+    let is_for_scenario = |row: &&str| {
+        let pattern = row.split(' ').next().unwrap_or_default();
+        pattern.strip_suffix('*').map_or(pattern == scenario, |start| scenario.starts_with(start))
+    };
+    let mut rows = STEPS.lines().filter_map(|row| row.strip_prefix("cluster::"));
+    rows.find(is_for_scenario).is_some_and(|row| row.ends_with(" alone"))
+}
+
+#[test]
+fn the_table_of_steps_says_which_scenarios_run_alone() {
+    assert!(is_alone("members::any") && is_alone("workers::a_cancelled_job_is_stopped_on_its_worker"));
+    assert!(!is_alone("workers::any") && !is_alone("members_of_another_module::any"));
 }
 
 impl Drop for Permit {
