@@ -44,7 +44,8 @@ class Devnet:
         return json.loads(self("status", "--json"))["workers"]
 
     def urls(self):
-        return [node["api"] for node in self.nodes()]
+        """Read from the files, because nearly every test asks, and `status` starts a hundred processes."""
+        return [f"http://127.0.0.1:{int(path.read_text())}" for path in sorted(self.directory.glob("node-*/api.port"))]
 
     def cli(self, *arguments, typed="", **env):
         command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), *arguments]
