@@ -111,9 +111,11 @@ def test_a_job_outlives_its_workers_and_leaders_and_pays_them_all(tmp_path, monk
     monkeypatch.setenv("CIRO_WORKER__WORKER__SHUTDOWN_GRACE_SECS", "1")
     done = tmp_path / "done"
     done.touch()
-    # The step ends with its worker, as on a machine that loses power.
-    program = f"""cd $2; touch steps
+    # The step ends with its worker, as on a machine that loses power. An attempt that the test will end waits for that
+    # after six steps, so that the job cannot complete first on a slow machine.
+    program = f"""cd $2; touch steps; own=0
         for n in $(seq $(($(wc -l <steps) + 1)) {steps}); do
+            [ $((own++)) -lt 6 -o $CIRO_ATTEMPT -gt {kills + 1} ] || sleep 600
             sleep 1; echo $n; echo $n >>steps; echo $CIRO_ATTEMPT $n >>{done}
         done"""
     with running(tmp_path / "net", 3) as devnet, Client(devnet.urls()) as ciro:
