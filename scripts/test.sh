@@ -279,11 +279,14 @@ command_lines_with() {
 step_payment() {
   local status=0
   need_node && contracts/python.sh --version || return
-  contracts/test.sh || status=1
+  (fix_seed && contracts/test.sh) || status=1
   at_a_time 2
   own_tests || status=1
   return "$status"
 }
+
+# Only --all draws new random histories.
+fix_seed() { [ "$ALL" = yes ] || export CIRO_TEST_SEED=${CIRO_TEST_SEED:-1}; }
 
 # The other tests that need a Starknet node, and the demo where jobs are settled and the broker is a real one.
 step_chain() {
