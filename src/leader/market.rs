@@ -17,6 +17,7 @@
 mod attendance;
 pub(super) mod auctioneer;
 pub(super) mod backfill;
+mod backoffs;
 pub(super) mod bid_signatures;
 mod expected_bills;
 pub(super) mod fanout;
@@ -37,6 +38,7 @@ pub(super) mod redundancy;
 pub(super) mod responders;
 pub(super) mod room;
 pub(super) mod round;
+mod scan;
 mod shortlist;
 mod speeds;
 mod streaks;
@@ -241,7 +243,7 @@ impl Market {
                 has_ended,
             };
             // A read blocks `apply`, so a long scan uses a frozen view, which costs memory.
-            if planner.takes_long() {
+            if planner.backoffs.are_many() {
                 planner.plan(&context.client.view(), &input)
             } else {
                 context.client.read(|state| planner.plan(state, &input))

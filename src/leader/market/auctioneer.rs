@@ -157,7 +157,7 @@ impl Auctioneer {
             ..Default::default()
         };
         let room = ANNOUNCEMENT_BYTES.saturating_sub(prost::Message::encoded_len(&message));
-        message.jobs = round.announced(details, room, |job| self.planner.was_unwanted(job));
+        message.jobs = round.announced(details, room, |job| self.planner.backoffs.was_unwanted(job));
         message
     }
 

@@ -6,9 +6,10 @@ use ciro_base::clock;
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Fail, Submit};
 use ciro_domain::job::{Cause, Source, Transition};
-use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, fixtures};
+use ciro_domain::{Command, Digest, JobId, JobSpec, LogEntry, PeerId, Price, fixtures};
 
 use super::*;
+use crate::market::scan::CHECKS_MAX;
 use crate::market::vetting::Limit;
 
 mod backfill;
@@ -90,8 +91,8 @@ fn a_job_that_a_worker_without_more_room_bid_for_is_wanted() {
     let (jobs, now, mut planner) = ([1, 2, 3, 4].map(|n| JobId([n; 16])), clock::instant(), RoundPlanner::default());
     let round = plan(&mut planner, &fixtures::state(WORKER, 2, jobs, vec![]), now);
     let bids = [jobs[0], jobs[1], jobs[2]].map(bid);
-    planner.update_backoffs(&round, &bids, &round.award(&bids)[..1], ResponseRate::InTime, now);
-    assert_eq!(jobs.map(|job| planner.was_unwanted(job)), [false, false, false, true]);
+    planner.backoffs.update(&round, &planner.fleet, (&bids, &round.award(&bids)[..1]), ResponseRate::InTime, now);
+    assert_eq!(jobs.map(|job| planner.backoffs.was_unwanted(job)), [false, false, false, true]);
 }
 
 #[test]
@@ -112,7 +113,7 @@ fn more_are_asked_only_after_a_round_that_most_have_answered() {
     let mut rounds_without_bids = |(turn, response_rate)| {
         // Longer than the longest back-off.
         unwanted(&mut planner, &state, response_rate, now + Duration::from_secs(3) * turn);
-        planner.backoffs.values().map(|backoff| backoff.rounds_without_bids).sum::<u32>()
+        planner.backoffs.by_job.values().map(|backoff| backoff.rounds_without_bids).sum::<u32>()
     };
     let rounds =
         [ResponseRate::Late, ResponseRate::InTime, ResponseRate::Hardly, ResponseRate::Late, ResponseRate::InTime];

@@ -6,6 +6,7 @@ use ciro_domain::resources::{FEATURE, Resources};
 use ciro_domain::worker::Capabilities;
 
 use super::*;
+use crate::market::scan::BACKOFF_UNFIT;
 
 struct Story {
     state: State,

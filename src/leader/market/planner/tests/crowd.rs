@@ -2,9 +2,11 @@
 
 use ciro_domain::command::Complete;
 use ciro_domain::files::FileRef;
+use ciro_domain::matching::class;
 use ciro_domain::worker::{Capabilities, Liveness};
 
 use super::*;
+use crate::market::backoffs::{BACKOFF_FIRST, BACKOFF_MAX};
 use crate::market::shortlist::note_prices;
 
 fn id(n: u32) -> WorkerId {
@@ -101,7 +103,7 @@ impl Crowd {
         note_prices(&mut self.planner.fleet, &round.jobs, &asked, &bids);
         round.split_overpriced(&mut bids);
         let wins = round.award(&bids);
-        self.planner.update_backoffs(&round, &bids, &wins, ResponseRate::InTime, self.now);
+        self.planner.backoffs.update(&round, &self.planner.fleet, (&bids, &wins), ResponseRate::InTime, self.now);
         for win in &wins {
             self.assign(win.job, win.worker);
             self.complete(win.job, win.worker);
@@ -180,7 +182,7 @@ fn a_job_finds_the_one_worker_that_takes_its_price_and_rests_if_there_is_none() 
     crowd.apply(Command::SetLiveness { worker: id(999), liveness: Liveness::Online });
     let asked = crowd.plan().awaited();
     assert!(asked.len() <= 48 && asked.contains(&id(999)), "a worker that returns is asked, among {}", asked.len());
-    assert_eq!(crowd.planner.backoffs[&unwanted].length, BACKOFF_MAX);
+    assert_eq!(crowd.planner.backoffs.by_job[&unwanted].length, BACKOFF_MAX);
 }
 
 #[test]

@@ -1,0 +1,158 @@
+//! The scan of the queue for the jobs of a round.
+//!
+//! It checks each class of jobs once, against the workers with room. Jobs of one class have the same requirements. What it
+//! remembers only avoids repetition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ciro_domain::matching::Class;
+use ciro_domain::queue::ScanCursor;
+use ciro_domain::{Job, State, Timestamp, WorkerId};
+
+use super::backoffs::Backoffs;
+use super::redundancy::RedundancyGate;
+use super::room::FreeWorker;
+use super::waiting::Awaited;
+
+/// Most pairs of class and worker, and most jobs, that one round checks. Classes that fit no worker and unwanted
+/// jobs back off, so the next round sees others. If there are still more jobs, every other round continues
+/// behind them.
+pub(super) const CHECKS_MAX: usize = 20_000;
+
+/// Most classes whose back-off is remembered. Others are checked in every round.
+const CLASSES_MAX: usize = 10_000;
+
+/// Back-off of a class that fits no worker with room. A worker that gets room ends it.
+pub(super) const BACKOFF_UNFIT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Scan {
+    pub classes: Classes,
+    /// Where a scan of the jobs was cut short. Every other round continues there, so that the jobs at the head of the
+    /// queue have their turn as well. `continued`: the last round did.
+    cut_at: ScanCursor,
+    continued: bool,
+}
+
+/// Which classes fit a worker with room.
+#[derive(Default)]
+pub(super) struct Classes {
+    /// Classes that fitted none, and until when they back off.
+    unfit: BTreeMap<Class, Instant>,
+    /// The worker that last fitted a class. It is checked first, so that a class that fits costs a single check.
+    fitted: BTreeMap<Class, WorkerId>,
+    /// Workers that got room since all classes were checked: classes in back-off are tested against these alone.
+    pub with_new_room: BTreeSet<WorkerId>,
+    /// The class at which a scan begins: above 0 if the last one used up its checks before it saw all classes.
+    first: Class,
+    first_unchecked: Option<Class>,
+    checks_used: usize,
+}
+
+pub(super) struct ScanInput<'a> {
+    pub awaited: &'a Awaited<'a>,
+    pub backoffs: &'a Backoffs,
+    /// Whether a job waits for something else than a round.
+    pub is_taken: &'a dyn Fn(&Job) -> bool,
+    pub jobs_max: usize,
+    pub now: Instant,
+    pub at: Timestamp,
+}
+
+#[derive(Default)]
+pub(super) struct Picked<'a> {
+    pub jobs: Vec<Arc<Job>>,
+    /// An example of each class that was examined.
+    pub classes: Vec<(Class, &'a Arc<Job>)>,
+}
+
+impl Scan {
+    /// The first jobs in the queue that fit a worker with room.
+    pub fn pick<'a>(&mut self, state: &'a State, input: &ScanInput<'_>) -> Picked<'a> {
+        let ScanInput { awaited, backoffs, is_taken, jobs_max, now, at } = *input;
+        let mut picked = Picked::default();
+        if jobs_max == 0 {
+            return picked;
+        }
+        let class_fits = |class, example: &Job| {
+            if state.awaits_money(example, at) {
+                return false;
+            }
+            picked.classes.extend(state.job(example.id).map(|example| (class, example)));
+            self.classes.fits(class, example, input)
+        };
+        let mut gate = RedundancyGate::among(awaited.fleet);
+        let has_bidder = |job: &Job| has_uninvolved(job, &awaited.fleet.free) && awaited.has_room(job);
+        let wanted =
+            |job: &Job| backoffs.is_due(job, now, at) && has_bidder(job) && !is_taken(job) && gate.may_go_on(job);
+        self.continued = !self.continued && !self.cut_at.is_empty();
+        let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
+        let mut serving = state.serving(at, class_fits, wanted).within(CHECKS_MAX).since(cut_at);
+        // Unwanted jobs stay at the head of their clients' queues: they get at most half of the round.
+        let mut unwanted_left = jobs_max.div_ceil(2);
+        let has_share = |job: &&Arc<Job>| {
+            let is_unwanted = backoffs.was_unwanted(job.id);
+            let takes = !is_unwanted || unwanted_left > 0;
+            unwanted_left -= usize::from(is_unwanted && takes);
+            takes
+        };
+        picked.jobs = serving.by_ref().filter(has_share).take(jobs_max).cloned().collect();
+        if self.cut_at.is_empty() {
+            self.cut_at = serving.cursor();
+        }
+        self.classes.end_scan(now);
+        picked
+    }
+}
+
+impl Classes {
+    /// A class that fits no worker backs off.
+    fn fits(&mut self, class: Class, example: &Job, input: &ScanInput<'_>) -> bool {
+        let ScanInput { awaited, now, at, .. } = *input;
+        let fleet = awaited.fleet;
+        let suits = |free: &FreeWorker| free.suits(example, at) && awaited.accepts_for_class(example, &free.worker);
+        if self.fitted.get(&class).and_then(|worker| fleet.free.get(worker)).is_some_and(suits) {
+            self.checks_used += 1;
+            return true;
+        }
+        let backs_off = self.unfit.get(&class).is_some_and(|until| *until > now);
+        if class < self.first || (backs_off && self.with_new_room.is_empty()) {
+            return false;
+        }
+        if self.checks_used >= CHECKS_MAX {
+            self.first_unchecked.get_or_insert(class);
+            return false;
+        }
+        let candidates =
+            if backs_off { fleet.free_among(self.with_new_room.iter().copied()) } else { fleet.free_for(class) };
+        let found = candidates.inspect(|_| self.checks_used += 1).find(|free| suits(free)).map(|free| free.worker.id);
+        if let Some(worker) = found {
+            self.unfit.remove(&class);
+            if self.fitted.len() < CLASSES_MAX || self.fitted.contains_key(&class) {
+                self.fitted.insert(class, worker);
+            }
+        } else if !backs_off && self.unfit.len() < CLASSES_MAX {
+            self.unfit.insert(class, now + BACKOFF_UNFIT);
+        }
+        found.is_some()
+    }
+
+    fn end_scan(&mut self, now: Instant) {
+        if self.first_unchecked.is_none() && self.first == 0 {
+            self.with_new_room.clear();
+        }
+        if self.fitted.len() >= CLASSES_MAX {
+            self.fitted.clear();
+        }
+        self.first = self.first_unchecked.take().unwrap_or_default();
+        self.checks_used = 0;
+        self.unfit.retain(|_, until| *until > now);
+    }
+}
+
+/// Whether one of the workers has no run of the job.
+fn has_uninvolved(job: &Job, free_workers: &BTreeMap<WorkerId, FreeWorker>) -> bool {
+    job.spec.redundancy <= 1 || free_workers.keys().any(|worker| !job.has_worker(*worker))
+}
