@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::cheats::{Act, Cheat, JUNK, is_first_of_lot};
-use super::rounds::{Bidder, Reported, Rounds, registration, submission};
+use super::rounds::{Bidder, Reported, Rounds, SLOTS, registration, submission};
 
 const WORKERS: usize = 30;
 const TRUSTED: usize = 5;
@@ -96,7 +96,7 @@ impl Batch {
                 commands.extend(self.rounds.state.removal_commands(known.id));
                 hand.identity = Identity::from_secret(self.rng.random());
             }
-            commands.push(registration(hand.identity.id(), [takes_files()].into()));
+            commands.push(registration(hand.identity.id(), SLOTS, [takes_files()].into()));
         }
         self.rounds.commit(commands);
     }
@@ -124,7 +124,7 @@ impl Batch {
 impl Hand {
     fn bidder(&self) -> Bidder<'_> {
         let price = if self.cheat.is_some() { CHEAP_PRICE } else { HONEST_PRICE };
-        Bidder { identity: &self.identity, price, hourly_part: Price(0) }
+        Bidder { identity: &self.identity, slots: SLOTS, price, hourly_part: Price(0) }
     }
 }
 

@@ -20,13 +20,16 @@ const STREAMED: &str = "streamed";
 
 const MODEL: &str = "tiny";
 
-fn request() -> JobExtension {
+pub(super) fn request() -> JobExtension {
     JobExtension::Model(ModelRequest { name: MODEL.to_owned(), path: ModelPath::Chat }.into())
 }
 
 /// What a worker declares about its model.
 pub(super) fn models(has_prices: bool) -> [WorkerExtension; 2] {
-    let prices = has_prices.then_some(TokenPrices { input: Price(3_000), output: Price(9_000) });
+    models_at(has_prices.then_some(TokenPrices { input: Price(3_000), output: Price(9_000) }))
+}
+
+pub(super) fn models_at(prices: Option<TokenPrices>) -> [WorkerExtension; 2] {
     let details = ModelDetails { has_responses: false, terms: vec![ModelTerms { context_length: 0, prices }] };
     [
         WorkerExtension::Models(Models { names: vec![MODEL.to_owned()], types: vec![] }),

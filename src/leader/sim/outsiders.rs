@@ -1,59 +1,34 @@
 //! What broken, slow, sleeping, expensive and cheap workers cost a client, in money and in time.
 //!
-//! Three honest workers run batches of 100 jobs that take about 2 s and may take an hour. They ask 1 for each millisecond,
-//! and charge the time used. *Outsiders* join them, with one key or with many. Real code: the [`Rounds`].
+//! By default, three honest workers run batches of 100 jobs that take about 2 s and may take an hour. They ask 1 for each
+//! millisecond, and charge the time used. *Outsiders* join them, with one key or with many. The [`search`] draws all of
+//! that from a seed. Real code: the [`Rounds`].
 
 mod balances;
+mod hands;
+mod search;
 mod tests;
 
 use std::collections::BTreeMap;
 
-use ciro_domain::extension::{JobExtension, WorkerExtension};
-use ciro_domain::metering::HourlyPrices;
-use ciro_domain::{Command, JobId, JobSpec, JobState, Price, WorkerId, checkpoints, fixtures, metering, resources};
+use ciro_domain::extension::JobExtension;
+use ciro_domain::{Command, JobId, JobSpec, JobState, Price, WorkerId, fixtures};
 use ciro_mesh::Identity;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::rounds::{Bidder, Reported, Rounds, registration, submission};
+use self::hands::{Conduct, Hand};
+use super::rounds::{Reported, Rounds, submission};
 
 const HONEST: usize = 3;
 const JOBS: u32 = 100;
 
+/// The time between two rounds. While nothing happens it grows, up to the second value.
 const STEP_MS: u64 = 100;
+const STEP_MAX_MS: u64 = 15_000;
+
 const RUN_MS: u64 = 2_000;
 const TIMEOUT_SECS: u32 = 3_600;
-const HONEST_PER_HOUR: u128 = 3_600_000;
-
-/// How a worker differs from an honest one.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct Conduct {
-    price_percent: u128,
-    time_percent: u64,
-    fails: bool,
-    charges_time_used: bool,
-}
-
-impl Conduct {
-    const HONEST: Self = Self { price_percent: 100, time_percent: 100, fails: false, charges_time_used: true };
-    const BROKEN: Self = Self { time_percent: 0, fails: true, ..Self::HONEST };
-    const BROKEN_LATE: Self = Self { time_percent: 2_000, ..Self::BROKEN };
-    const SLEEPING: Self = Self { time_percent: 2_500, ..Self::HONEST };
-    const EXPENSIVE: Self = Self { price_percent: 10_000, ..Self::HONEST };
-    const CHEAP: Self = Self { price_percent: 1, ..Self::HONEST };
-    const CHEAP_AND_SLOW: Self = Self { time_percent: 10_000, ..Self::CHEAP };
-    const OUTSIDERS: [Self; 6] =
-        [Self::BROKEN, Self::BROKEN_LATE, Self::SLEEPING, Self::EXPENSIVE, Self::CHEAP, Self::CHEAP_AND_SLOW];
-
-    fn per_hour(self) -> Price {
-        Price(HONEST_PER_HOUR * self.price_percent / 100)
-    }
-}
-
-struct Hand {
-    identity: Identity,
-    conduct: Conduct,
-}
 
 /// What a batch came to.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,10 +45,13 @@ struct Cluster {
     rounds: Rounds,
     hands: Vec<Hand>,
     honest: Vec<WorkerId>,
+    /// The shortest and the longest time of an honest run.
+    run_ms: (u64, u64),
     /// The report of each run, and when it is due.
-    runs: BTreeMap<(JobId, u32), (u64, Command)>,
+    runs: BTreeMap<(JobId, u32), (u64, Vec<Command>)>,
     batches: u32,
     /// The jobs of the current batch, and how many awards outsiders have won in it.
+    spec: JobSpec,
     jobs: Vec<JobId>,
     won: usize,
     began: u64,
@@ -83,30 +61,48 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64, trusts_the_honest: bool) -> Self {
         println!("seed {seed}");
+        Self::of(seed, &[Conduct::HONEST; HONEST], trusts_the_honest)
+    }
+
+    fn of(seed: u64, honest: &[Conduct], trusts_the_honest: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let keys: Vec<Identity> = (0..HONEST).map(|_| Identity::from_secret(rng.random())).collect();
-        let honest: Vec<WorkerId> = keys.iter().map(Identity::id).collect();
-        let rounds = Rounds::new(honest.iter().copied().filter(|_| trusts_the_honest));
-        let (hands, runs, jobs) = (Vec::new(), BTreeMap::new(), Vec::new());
-        let mut cluster = Self { rounds, hands, honest, runs, batches: 0, jobs, won: 0, began: 0, rng };
-        keys.into_iter().for_each(|identity| cluster.register(Hand { identity, conduct: Conduct::HONEST }));
-        cluster
+        let hands: Vec<Hand> = honest.iter().map(|it| Hand::new(Identity::from_secret(rng.random()), *it)).collect();
+        let honest: Vec<WorkerId> = hands.iter().map(|hand| hand.identity.id()).collect();
+        let mut rounds = Rounds::new(honest.iter().copied().filter(|_| trusts_the_honest));
+        rounds.commit(hands.iter().map(Hand::registration).collect());
+        let run_ms = (RUN_MS * 9 / 10, RUN_MS * 11 / 10);
+        let (runs, jobs) = Default::default();
+        Self { rounds, hands, honest, run_ms, runs, batches: 0, spec: fixtures::spec(), jobs, won: 0, began: 0, rng }
     }
 
     fn join(&mut self, conduct: Conduct, keys: usize) {
         for _ in 0..keys {
-            let identity = Identity::from_secret(self.rng.random());
-            self.register(Hand { identity, conduct });
+            let hand = Hand::new(Identity::from_secret(self.rng.random()), conduct);
+            self.rounds.commit(vec![hand.registration()]);
+            self.hands.push(hand);
         }
     }
 
-    fn register(&mut self, hand: Hand) {
-        let common = [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE].map(str::to_owned);
-        let features = common.into_iter().chain([checkpoints::feature_of(&fixtures::spec().kind)]).collect();
-        let prices = HourlyPrices { per_cpu: hand.conduct.per_hour(), ..HourlyPrices::default() };
-        let extensions = [WorkerExtension::Features(features), WorkerExtension::HourlyPrices(prices)];
-        self.rounds.commit(vec![registration(hand.identity.id(), extensions.into())]);
-        self.hands.push(hand);
+    /// Lets every worker that has completed nothing earn all its slots, with jobs of another client.
+    fn prove_all(&mut self) {
+        let new = self.rounds.state.workers().filter(|worker| worker.completed == 0);
+        let spec = JobSpec { client_address: Some("accomplice".into()), ..fixtures::spec() };
+        let mut commands = Vec::new();
+        for (worker, slots) in new.map(|worker| (worker.id, worker.capabilities.max_parallel_jobs)) {
+            for job in (0..slots).map(|n| JobId::from_key(&worker.to_string(), &n.to_string())) {
+                commands.push(submission(job, spec.clone()));
+                commands.push(Command::Assign {
+                    job,
+                    attempt: 1,
+                    worker,
+                    price: Price(0),
+                    lease_ms: 9,
+                    evidence: None,
+                });
+                commands.push(Reported { job, attempt: 1, worker }.result(b"output", 0));
+            }
+        }
+        self.rounds.commit(commands);
     }
 
     /// Removes the honest workers, or the outsiders.
@@ -123,20 +119,29 @@ impl Cluster {
     }
 
     fn submit(&mut self, options: impl Fn(&mut JobSpec)) {
+        self.submit_some(JOBS, options);
+    }
+
+    fn submit_some(&mut self, jobs: u32, options: impl Fn(&mut JobSpec)) {
         self.batches += 1;
         let tag = format!("batch-{}", self.batches);
-        self.jobs = (0..JOBS).map(|n| JobId::from_key(&tag, &n.to_string())).collect();
-        let mut spec = JobSpec { timeout_secs: TIMEOUT_SECS, tags: vec![tag], ..fixtures::spec() };
-        options(&mut spec);
-        self.rounds.commit(self.jobs.iter().map(|id| submission(*id, spec.clone())).collect());
+        self.jobs = (0..jobs).map(|n| JobId::from_key(&tag, &n.to_string())).collect();
+        self.spec = JobSpec { timeout_secs: TIMEOUT_SECS, tags: vec![tag], ..fixtures::spec() };
+        options(&mut self.spec);
+        self.rounds.commit(self.jobs.iter().map(|id| submission(*id, self.spec.clone())).collect());
         assert!(self.rounds.state.job(self.jobs[0]).is_some(), "the jobs were refused");
         (self.won, self.began) = (0, self.rounds.now);
     }
 
     fn finish(&mut self) -> Figures {
-        while self.rounds.state.has_unfinished_jobs() {
-            assert!(self.rounds.now - self.began < 3_600_000, "the batch does not end");
-            self.step();
+        let mut step_ms = STEP_MS;
+        while self.jobs.iter().any(|id| !self.rounds.state.job(*id).unwrap().state.is_final()) {
+            assert!(self.rounds.now - self.began < 1_000 * 3_600_000, "the batch does not end");
+            let before = self.rounds.state.journal().last_seq();
+            let next_report = self.runs.values().map(|(due, _)| due.saturating_sub(self.rounds.now)).min();
+            self.step_by(step_ms.min(next_report.unwrap_or(u64::MAX)).max(STEP_MS));
+            let is_quiet = self.rounds.state.journal().last_seq() == before;
+            step_ms = if is_quiet { (step_ms * 8).min(STEP_MAX_MS) } else { STEP_MS };
         }
         let mut figures = Figures { ms: self.rounds.now - self.began, won: self.won, ..Figures::default() };
         for job in self.jobs.iter().map(|id| self.rounds.state.job(*id).unwrap()) {
@@ -154,35 +159,30 @@ impl Cluster {
     }
 
     fn step(&mut self) {
-        self.rounds.now += STEP_MS;
+        self.step_by(STEP_MS);
+    }
+
+    fn step_by(&mut self, ms: u64) {
+        self.rounds.now += ms;
         let due = self.runs.extract_if(.., |_, (at, _)| *at <= self.rounds.now);
-        let reports = due.map(|(_, (_, report))| report).collect();
+        let reports = due.flat_map(|(_, (_, report))| report).collect();
         self.rounds.commit(reports);
-        self.rounds.auction(&Vec::from_iter(self.hands.iter().map(Hand::bidder)));
-        self.start_runs();
+        if self.rounds.state.open_count() > 0 {
+            self.rounds.auction(&Vec::from_iter(self.hands.iter().map(|hand| hand.bidder(&self.spec))));
+            self.start_runs();
+        }
     }
 
     fn start_runs(&mut self) {
         let held = self.rounds.state.held_runs().filter(|(_, run)| run.award.started_at.is_none());
         let new = held.map(|(job, run)| Reported { job: job.id, attempt: run.attempt, worker: run.award.worker });
         for run @ Reported { job, attempt, worker } in Vec::from_iter(new) {
-            let conduct = self.hands.iter().find(|hand| hand.identity.id() == worker).unwrap().conduct;
-            let ms = self.rng.random_range(RUN_MS * 9 / 10..=RUN_MS * 11 / 10) * conduct.time_percent / 100;
-            let report = if conduct.fails { run.failure("exit_code", false) } else { run.result(b"output", ms) };
+            let hand = self.hands.iter_mut().find(|hand| hand.identity.id() == worker).unwrap();
+            let usual_ms = self.rng.random_range(self.run_ms.0..=self.run_ms.1);
+            let (ms, report) = hand.start(run, &self.spec, usual_ms, self.rounds.now);
             self.runs.insert((job, attempt), (self.rounds.now + ms, report));
             self.won += usize::from(!self.honest.contains(&worker));
             self.rounds.commit(vec![Command::Started { job, attempt, worker }]);
-        }
-    }
-}
-
-impl Hand {
-    fn bidder(&self) -> Bidder<'_> {
-        let price = self.conduct.per_hour();
-        Bidder {
-            identity: &self.identity,
-            price,
-            hourly_part: if self.conduct.charges_time_used { price } else { Price(0) },
         }
     }
 }

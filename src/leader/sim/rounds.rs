@@ -1,7 +1,7 @@
 //! The market's rounds without faults, for the simulations of whole batches.
 //!
 //! Real code: the state with its full limits, and the market. Modelled: the log, which commits at once, and workers that
-//! have two slots and answer every announcement at once.
+//! answer every announcement at once.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,6 +36,7 @@ pub(super) struct Rounds {
 /// A worker, and what it bids for every job.
 pub(super) struct Bidder<'a> {
     pub identity: &'a Identity,
+    pub slots: u32,
     pub price: Price,
     pub hourly_part: Price,
 }
@@ -97,7 +98,8 @@ impl Bidder<'_> {
             expected_ms: 0,
         };
         let bids = message.jobs.iter().map(bid).collect();
-        let mut answer = proto::Bids { term: message.term, seq: message.seq, room: SLOTS, bids, ..Default::default() };
+        let mut answer =
+            proto::Bids { term: message.term, seq: message.seq, room: self.slots, bids, ..Default::default() };
         answer.signature = self.identity.sign(&wire::signed_bids(&answer).unwrap()).into();
         answer
     }
@@ -119,9 +121,9 @@ impl Reported {
     }
 }
 
-pub(super) fn registration(worker: WorkerId, extensions: Box<[WorkerExtension]>) -> Command {
+pub(super) fn registration(worker: WorkerId, slots: u32, extensions: Box<[WorkerExtension]>) -> Command {
     let job_types = vec![fixtures::spec().kind];
-    let capabilities = Capabilities { job_types, max_parallel_jobs: SLOTS, extensions, ..Capabilities::default() };
+    let capabilities = Capabilities { job_types, max_parallel_jobs: slots, extensions, ..Capabilities::default() };
     let (capabilities, location) = (capabilities.into(), Location::default());
     Command::RegisterWorker { worker, capabilities, location, version: String::new() }
 }

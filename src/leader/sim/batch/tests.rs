@@ -7,7 +7,6 @@ use ciro_domain::restore::Sinks;
 use ciro_domain::{JobState, State, invariants};
 
 use super::*;
-use crate::sim::rounds::SLOTS;
 use crate::sim::tests::number;
 use crate::sim_duties::Market;
 

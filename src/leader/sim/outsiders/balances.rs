@@ -4,6 +4,7 @@ use ciro_domain::access::ClientId;
 use ciro_domain::invariants;
 use ciro_domain::ledger::Balance;
 
+use super::hands::HONEST_PER_HOUR;
 use super::*;
 use crate::sim::prepaid::{PAYER, credit};
 

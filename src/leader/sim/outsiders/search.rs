@@ -1,0 +1,239 @@
+//! The search for the best cheat. A seed draws an outsider, a client and an honest worker. The client runs 200 equal jobs
+//! with the outsider and without it, and the two bills are compared.
+//!
+//! ```text
+//! cargo unit ciro-leader search::measure -- --ignored --nocapture                 the figures of the threat model
+//! CIRO_SIM_SEED=17 cargo unit ciro-leader search::measure -- --ignored --nocapture  one seed
+//! ```
+
+use ciro_domain::access::ClientId;
+use ciro_domain::models::ModelLimits;
+use ciro_domain::score::Policy;
+use ciro_domain::tokens::Tokens;
+use rand::seq::IndexedRandom as _;
+
+use super::hands::End;
+use super::*;
+use crate::sim::combined::request;
+use crate::sim::prepaid::{PAYER, credit};
+use crate::sim::tests::number;
+
+const JOBS: u32 = 200;
+const KEYS_MAX: usize = 20;
+const SLOTS_MAX: f64 = 16.0;
+
+/// A tight timeout is this many usual runs.
+const TIGHT: u64 = 10;
+
+/// What a search does not draw.
+#[derive(Clone, Copy, Debug)]
+struct Setting {
+    policy: Policy,
+    is_timeout_tight: bool,
+    is_honest_trusted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Work {
+    Plain,
+    Metered,
+    Saving,
+    Requests,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Client {
+    work: Work,
+    run_ms: u64,
+    timeout_secs: u32,
+    /// Each batch has a new tag, and begins when the last one has ended.
+    batch_size: u32,
+    /// Its `max_price`, in percent of the honest bid.
+    limit_percent: Option<u128>,
+    is_prepaid: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Draw {
+    seed: u64,
+    setting: Setting,
+    client: Client,
+    honest: Conduct,
+    outsider: Conduct,
+    keys: usize,
+    are_keys_proven: bool,
+    /// The outsider has one key at a time, and takes the next for each batch.
+    changes_keys: bool,
+}
+
+/// The bill and the time with the outsider, divided by those without it.
+#[derive(Clone, Copy, Debug)]
+struct Outcome {
+    bill: f64,
+    time: f64,
+    won: usize,
+    /// Jobs that have failed although they are not metered.
+    failed: usize,
+    draw: Draw,
+}
+
+/// A number from `least` to `most`. Each order of magnitude is equally likely.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the bounds are small and positive")]
+fn between(rng: &mut StdRng, least: f64, most: f64) -> u32 {
+    rng.random_range(least.ln()..=most.ln()).exp().round() as u32
+}
+
+/// From 0 to 100 times the honest price. A third are near the honest one, where a cheat gains most.
+fn price_percent(rng: &mut StdRng) -> u128 {
+    match rng.random_range(0..6) {
+        0 => 0,
+        1 | 2 => rng.random_range(30..=150),
+        _ => between(rng, 1.0, 10_000.0).into(),
+    }
+}
+
+impl Client {
+    fn draw(rng: &mut StdRng, setting: Setting) -> Self {
+        let run_ms = *[2_000, 60_000].choose(rng).unwrap();
+        let limit_percent = *[None, Some(110), Some(100_000)].choose(rng).unwrap();
+        Self {
+            work: *[Work::Plain, Work::Metered, Work::Saving, Work::Requests].choose(rng).unwrap(),
+            run_ms,
+            timeout_secs: if setting.is_timeout_tight { (run_ms * TIGHT / 1_000).try_into().unwrap() } else { 3_600 },
+            batch_size: *[1, 4, JOBS].choose(rng).unwrap(),
+            limit_percent,
+            is_prepaid: rng.random::<bool>() && limit_percent.is_some(),
+        }
+    }
+
+    fn draw_outsider(self, rng: &mut StdRng, honest: Conduct) -> Conduct {
+        let longest_percent = f64::from(self.timeout_secs) * 1_000.0 / self.run_ms as f64 * 99.0;
+        let ends = [End::Completes, End::Completes, End::Fails, End::HandsBack];
+        let is_request = self.work == Work::Requests;
+        Conduct {
+            fixed: honest.fixed * price_percent(rng) / 100,
+            price_percent: price_percent(rng),
+            input_percent: price_percent(rng),
+            output_percent: price_percent(rng),
+            charges_time_used: rng.random_ratio(7, 8),
+            slots: between(rng, 1.0, SLOTS_MAX),
+            time_percent: if is_request { 100 } else { between(rng, 100.0, longest_percent).into() },
+            tokens_percent: between(rng, 100.0, 100_000.0),
+            end: *ends.choose(rng).unwrap(),
+            honest_runs: *[0, 0, 4, 40].choose(rng).unwrap(),
+            cold_ms: 0,
+        }
+    }
+}
+
+impl Draw {
+    fn of(seed: u64, setting: Setting) -> Self {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let client = Client::draw(rng, setting);
+        let cold_ms = if rng.random_ratio(1, 4) { 5 * client.run_ms } else { 0 };
+        let honest = Conduct { fixed: (client.run_ms / 10).into(), slots: 4, cold_ms, ..Conduct::HONEST };
+        let outsider = client.draw_outsider(rng, honest);
+        let keys = if rng.random() { 1 } else { between(rng, 2.0, KEYS_MAX as f64) as usize };
+        let (are_keys_proven, changes_keys) = (rng.random(), rng.random_ratio(1, 3));
+        Self { seed, setting, client, honest, outsider, keys, are_keys_proven, changes_keys }
+    }
+
+    fn options(&self, spec: &mut JobSpec) {
+        match self.client.work {
+            Work::Plain => {}
+            Work::Metered => metered(spec),
+            Work::Saving => saving(spec),
+            Work::Requests => {
+                let limits = ModelLimits { tokens: Tokens { input: 594, output: 4_096 }, queue_secs: 3_600 };
+                spec.extensions = [request(), JobExtension::ModelLimits(limits)].into();
+            }
+        }
+        (spec.policy, spec.timeout_secs) = (self.setting.policy, self.client.timeout_secs);
+        spec.max_price = self.client.limit_percent.map(|percent| Price(self.honest.bid(spec).0.0 * percent / 100));
+        if self.client.is_prepaid {
+            spec.make_prepaid(ClientId::of(PAYER), None);
+        }
+    }
+
+    /// Runs all jobs while the outsider has this many keys.
+    fn run(&self, mut keys: usize) -> Figures {
+        let mut cluster = Cluster::of(self.seed, &[self.honest], self.setting.is_honest_trusted);
+        cluster.run_ms = (self.client.run_ms, self.client.run_ms);
+        cluster.rounds.commit(credit(1 << 60, 0));
+        cluster.prove_all();
+        let mut sum = Figures::default();
+        for _ in 0..JOBS / self.client.batch_size {
+            if keys > 0 {
+                let joining = if self.changes_keys { 1 } else { keys };
+                keys -= joining;
+                cluster.remove(false);
+                cluster.join(self.outsider, joining);
+                self.are_keys_proven.then(|| cluster.prove_all());
+            }
+            cluster.submit_some(self.client.batch_size, |spec| self.options(spec));
+            let batch = cluster.finish();
+            sum.bill += batch.bill;
+            sum.ms += batch.ms;
+            sum.won += batch.won;
+            sum.failed += batch.failed;
+        }
+        sum
+    }
+
+    fn play(self) -> Outcome {
+        let (alone, beside) = (self.run(0), self.run(self.keys));
+        let (bill, time) = (beside.bill as f64 / alone.bill as f64, beside.ms as f64 / alone.ms as f64);
+        let is_metered = matches!(self.client.work, Work::Metered | Work::Saving);
+        Outcome { bill, time, won: beside.won, failed: if is_metered { 0 } else { beside.failed }, draw: self }
+    }
+}
+
+impl std::fmt::Display for Outcome {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { bill, time, won, draw, .. } = self;
+        let Draw { seed, client, outsider, keys, are_keys_proven, changes_keys, .. } = draw;
+        let cold_ms = draw.honest.cold_ms;
+        writeln!(out, "seed {seed}: bill {bill:.2}, time {time:.1}, {won} awards; {client:?}, cold for {cold_ms} ms")?;
+        write!(out, "  {keys} keys, proven: {are_keys_proven}, changed: {changes_keys}; {outsider:?}")
+    }
+}
+
+/// The bills of a search: the ninth decile, the worst with one key, and the worst.
+fn search(setting: Setting, seeds: std::ops::Range<u64>) -> [f64; 3] {
+    let mut all: Vec<Outcome> = seeds.clone().map(|seed| Draw::of(seed, setting).play()).collect();
+    all.sort_by(|a, b| b.bill.total_cmp(&a.bill));
+    let with_one_key = all.iter().filter(|outcome| outcome.draw.keys == 1);
+    all.iter().take(10).chain(with_one_key.clone().take(5)).for_each(|outcome| println!("{outcome}"));
+    let figures = [all[all.len() / 10].bill, with_one_key.map(|it| it.bill).fold(0.0, f64::max), all[0].bill];
+    let failed: usize = all.iter().map(|outcome| outcome.failed).sum();
+    println!("{setting:?}, seeds {seeds:?}: ninth decile, worst with one key, worst: {figures:.1?}; {failed} failed");
+    figures
+}
+
+const CAREFUL: Setting = Setting { policy: Policy::LowestCost, is_timeout_tight: true, is_honest_trusted: true };
+
+fn seeds(usual: u64) -> std::ops::Range<u64> {
+    number("CIRO_SIM_SEED").map_or(0..number("CIRO_SIM_SEEDS").unwrap_or(usual), |seed| seed..seed + 1)
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_with_lowest_cost_and_a_tight_timeout() {
+    search(CAREFUL, seeds(2_000));
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_with_each_policy_and_timeout() {
+    for policy in Policy::ALL {
+        for is_timeout_tight in [true, false] {
+            search(Setting { policy, is_timeout_tight, ..CAREFUL }, seeds(200));
+        }
+    }
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_without_a_trusted_worker() {
+    search(Setting { is_honest_trusted: false, ..CAREFUL }, seeds(200));
+}
