@@ -354,6 +354,21 @@ pub struct Standing {
     /// absent if the node does not know them, or they are too many
     #[prost(message, optional, tag = "14")]
     pub needed_outputs: ::core::option::Option<NeededOutputs>,
+    /// also in a short answer, but only the leader knows it
+    #[prost(message, optional, tag = "15")]
+    pub refused: ::core::option::Option<RefusedJob>,
+}
+/// The last job that the leader has kept from the worker, although it meets the requirements.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefusedJob {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    /// of the rule
+    #[prost(string, tag = "2")]
+    pub code: ::prost::alloc::string::String,
+    /// a clause about the worker
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// The digests of the worker's outputs that the cluster does not store yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,8 +10,8 @@ use ciro_domain::{JobId, NodeId};
 
 use crate::Context;
 
-/// Time for the leader's answer, in addition to one round trip. Including this node's own answer afterwards, a client
-/// waits at most 100 ms.
+/// Time for the leader's answer, in addition to the network's. Including this node's own answer afterwards, a client of
+/// near nodes waits at most 100 ms.
 pub const LIMIT: Duration = Duration::from_millis(50);
 
 const VIEW_PREFIX: &[u8] = b"the view of a member:";

@@ -59,6 +59,7 @@ pub mod price_limit;
 pub mod queue;
 mod queue_key;
 pub mod queue_position;
+pub mod refusal;
 pub mod reputation;
 pub mod resources;
 pub mod restore;

@@ -9,6 +9,7 @@ use super::auction::{Bid, Bidder};
 use super::ids::{Price, WorkerId};
 use super::job::{Job, JobSpec};
 use super::matching::{CurrentLoad, Requirement, UnmetRequirement, obstacles};
+use super::refusal::Refusal;
 use super::reputation::FLOOR;
 use super::worker::Worker;
 
@@ -55,54 +56,28 @@ pub struct LostBid {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// The price was above the job's ceiling.
-    TooExpensive,
-    /// The expected bill was too far above the going price.
-    AboveGoingPrice,
     /// The worker does not meet a requirement.
     Unfit(UnmetRequirement),
-    /// The worker's free slots were used for other jobs of the round.
-    NoRoom,
+    Refused(Refusal),
 }
 
 impl UnplacedRound {
     /// The lowest price at which a suitable worker would have taken the job.
     pub fn enough(&self) -> Option<Price> {
-        self.cheapest.iter().filter(|bid| bid.why == Why::TooExpensive).map(|bid| bid.price).min()
+        self.cheapest.iter().filter(|bid| bid.why == Why::Refused(Refusal::AboveOffer)).map(|bid| bid.price).min()
     }
 }
 
-/// The cheapest of `bids` for a job that was not placed, each with the reason. The bids of `too_dear` workers were too
-/// far above the going price.
-pub fn lost(
-    job: &Job,
-    ceiling: Option<Price>,
-    bids: &[&Bid],
-    too_dear: &[WorkerId],
-    bidders: &BTreeMap<WorkerId, Bidder<'_>>,
-) -> Vec<LostBid> {
-    let mut bids = bids.to_vec();
-    bids.sort_by_key(|bid| (bid.price, bid.worker));
-    let judged = bids.into_iter().take(BIDS_MAX).map(|bid| LostBid {
-        worker: bid.worker,
-        price: bid.price,
-        expected_ms: bid.expected_ms,
-        why: match too_dear.contains(&bid.worker) {
-            true => Why::AboveGoingPrice,
-            false => why(job, ceiling, bid, bidders.get(&bid.worker)),
-        },
+/// The cheapest of the `bids` for a job that was not placed. An unmet requirement comes before the leader's reason.
+pub fn lost(job: &Job, mut bids: Vec<(&Bid, Refusal)>, bidders: &BTreeMap<WorkerId, Bidder<'_>>) -> Vec<LostBid> {
+    bids.sort_by_key(|(bid, _)| (bid.price, bid.worker));
+    let judged = bids.into_iter().take(BIDS_MAX).map(|(bid, refusal)| {
+        let live = CurrentLoad { load_permille: bid.load_permille, rtt_us: bid.rtt_us };
+        let lacks = bidders.get(&bid.worker).map(|bidder| obstacles(&job.spec, bidder.worker, Some(live)));
+        let why = lacks.into_iter().flatten().next().map_or(Why::Refused(refusal), Why::Unfit);
+        LostBid { worker: bid.worker, price: bid.price, expected_ms: bid.expected_ms, why }
     });
     judged.collect()
-}
-
-fn why(job: &Job, ceiling: Option<Price>, bid: &Bid, bidder: Option<&Bidder<'_>>) -> Why {
-    let live = CurrentLoad { load_permille: bid.load_permille, rtt_us: bid.rtt_us };
-    let lack = bidder.and_then(|bidder| obstacles(&job.spec, bidder.worker, Some(live)).into_iter().next());
-    match lack {
-        Some(lack) => Why::Unfit(lack),
-        None if ceiling.is_some_and(|most| bid.price > most) => Why::TooExpensive,
-        None => Why::NoRoom,
-    }
 }
 
 /// A change of one requirement that would admit workers.

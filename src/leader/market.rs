@@ -6,7 +6,7 @@
 //! 2. **Announce.** One message by gossip names all jobs of the round, unless it needs [`tailoring`].
 //! 3. **Collect.** Each asked worker answers with one message, even if it bids for nothing. The
 //!    round ends when all near ones have answered, or when its window is over.
-//! 4. **Award.** The planner leaves out bids by their [`expected_bills`], and picks the winners. Their awards are
+//! 4. **Award.** The [`sieve`] leaves out bids, and the auction picks the winners. Their awards are
 //!    committed as one batch, while the next round is already open ([`pending_awards`]). `dispatch` delivers the jobs.
 //!
 //! The [`auctioneer`] has these steps without I/O, and simulations run the same ones.
@@ -25,6 +25,7 @@ pub(super) mod far_bids;
 mod fleet;
 mod going_price;
 pub(super) mod holders;
+mod job_bids;
 mod likeness;
 mod newcomers;
 pub(super) mod pauses;
@@ -40,6 +41,7 @@ pub(super) mod room;
 pub(super) mod round;
 mod scan;
 mod shortlist;
+mod sieve;
 mod speeds;
 mod streaks;
 pub(super) mod tailoring;
@@ -56,11 +58,13 @@ use tracing::{debug, info};
 
 use super::{BidMessage, TermContext, completed_elsewhere};
 use auctioneer::{Auctioneer, Decision, OpenRound};
+use ciro_base::soft_state::Refused;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::auction::Win;
+use ciro_domain::refusal::Refusal;
 use ciro_domain::{Applied, JobId, State};
 use ciro_mesh::{KEEP_MAX, Topic, is_loopback};
 use fanout::TimeToAward;
@@ -143,7 +147,7 @@ impl Market {
 
     /// Reads how runs have ended, also while no job is open, and tells the workers that are paused for their failures.
     fn follow_runs(&mut self, tasks: &Tasks) {
-        let (client, record) = (&self.term.context.client, &mut self.auctioneer.planner.record);
+        let (client, record) = (&self.term.context.client, &mut self.auctioneer.planner.memory.record);
         let at = client.log_now();
         client.read(|state| record.follow(state, at));
         for (worker, pause) in record.streaks.notices(at) {
@@ -204,10 +208,14 @@ impl Market {
 
     /// Records a decision for metrics and explanations, and returns its awards.
     fn note(&self, decision: Decision) -> Vec<Win> {
-        let Decision { jobs, took, wins, bids, unplaced, .. } = decision;
+        let Decision { jobs, at, took, wins, bids, unplaced, refused } = decision;
         if !jobs.is_empty() {
             metrics::auction_closed(took, jobs.len(), bids, wins.len());
         }
+        // A worker knows its own prices and resources.
+        let refused = refused.into_iter().filter(|(_, why)| !matches!(why, Refusal::AboveOffer | Refusal::NoResources));
+        let refused = refused.map(|(bid, why)| Refused { job: bid.job, class: None, worker: bid.worker, why, at });
+        self.term.context.lost_bids.refusals().note_round(refused, wins.iter().map(|win| win.worker));
         for (job, note) in unplaced {
             self.term.context.lost_bids.note(job, note);
         }
@@ -250,6 +258,7 @@ impl Market {
             }
         });
         context.lost_bids.note_set_aside(self.auctioneer.planner.backfill.workers());
+        context.lost_bids.refusals().note_unannounced(std::mem::take(&mut self.auctioneer.planner.refused));
         let round = round?;
         if round.scarce_slots().is_some_and(|free| linger.continues(free, self.auctioneer.planner.slots(), now)) {
             self.linger = linger;

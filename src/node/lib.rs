@@ -163,16 +163,15 @@ async fn start(
     let options = config.consensus_options(&mesh.own_addresses(), plan, formation);
     let raft = consensus::start(store, mesh.clone(), options, &groups.mesh).await;
     let raft = Arc::new(raft.map_err(Error::Consensus)?);
-    let heartbeats = Heartbeats::default();
+    let (heartbeats, lost_bids) = (Heartbeats::default(), UnplacedRounds::default());
     detect_pauses(&heartbeats, &groups.mesh);
     let (bid_inbox, answers) = (leadership::BidInbox::default(), api::Answers::default());
     let files = files.start(raft.client(), mesh.clone(), &groups.mesh);
     let intake =
         heartbeat_intake::HeartbeatIntake::start(heartbeats.clone(), raft.client(), mesh.clone(), &groups.mesh);
-    let services = route::Services::new(Arc::clone(&raft), mesh.clone(), answers.clone(), files.clone(), intake);
+    let services = route::Services::new(&raft, &mesh, &answers, &files, intake, &lost_bids);
     route::start(inbox, services, &bid_inbox, &groups.mesh);
 
-    let lost_bids = UnplacedRounds::default();
     let leader = leader::Context {
         client: raft.client(),
         mesh: mesh.clone(),

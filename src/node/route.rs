@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ciro_api::Answers;
 
+use ciro_base::soft_state::UnplacedRounds;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
@@ -62,13 +63,22 @@ pub(super) struct Services {
 
 impl Services {
     pub fn new(
-        raft: Arc<Raft>,
-        mesh: Handle,
-        answers: Answers,
-        files: ciro_files::Files,
+        raft: &Arc<Raft>,
+        mesh: &Handle,
+        answers: &Answers,
+        files: &ciro_files::Files,
         intake: HeartbeatIntake,
+        lost_bids: &UnplacedRounds,
     ) -> Self {
-        Self { intake, raft, mesh, answers, files, inquiries: worker_reports::Inquiries::default() }
+        let inquiries = worker_reports::Inquiries::new(lost_bids.clone());
+        Self {
+            raft: Arc::clone(raft),
+            mesh: mesh.clone(),
+            answers: answers.clone(),
+            files: files.clone(),
+            inquiries,
+            intake,
+        }
     }
 }
 

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::{Refused, UnplacedRounds};
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
@@ -35,15 +36,26 @@ const TURN_WAIT: Duration = Duration::from_millis(500);
 /// A node that has not heard a leader for this long reports that there is none.
 const LEADERLESS_MS: u64 = 5_000;
 
-/// The time at which the next full answer may begin.
-#[derive(Default)]
-pub struct Inquiries(Mutex<Option<Instant>>);
+pub struct Inquiries {
+    /// The time at which the next full answer may begin.
+    next_full: Mutex<Option<Instant>>,
+    lost_bids: UnplacedRounds,
+}
 
 impl Inquiries {
+    pub fn new(lost_bids: UnplacedRounds) -> Self {
+        Self { next_full: Mutex::default(), lost_bids }
+    }
+
     pub(super) async fn answer(&self, client: &consensus::Handle, worker: WorkerId, full: bool) -> proto::Standing {
         let mut answer = client.read(|state| standing(state, worker));
-        answer.has_leader = client.summary().staleness_ms.is_some_and(|ms| ms < LEADERLESS_MS);
-        if full && let Ok(mut next) = tokio::time::timeout(TURN_WAIT, self.0.lock()).await {
+        let summary = client.summary();
+        answer.has_leader = summary.staleness_ms.is_some_and(|ms| ms < LEADERLESS_MS);
+        let refused = self.lost_bids.refusals().of_worker(worker, client.log_now());
+        if let Some(refused) = refused.filter(|_| summary.leader == Some(summary.node)) {
+            answer.refused = client.read(|state| refused_job(state, refused));
+        }
+        if full && let Ok(mut next) = tokio::time::timeout(TURN_WAIT, self.next_full.lock()).await {
             tokio::time::sleep_until(next.unwrap_or_else(clock::instant).into()).await;
             let begun = clock::instant();
             add_details(&mut answer, &client.view(), worker);
@@ -72,6 +84,13 @@ fn standing(state: &State, id: WorkerId) -> proto::Standing {
         unsuitable: worker.map(|worker| unsuitable(state, worker)).unwrap_or_default(),
         ..Default::default()
     }
+}
+
+/// A rule that compares offers holds for the next job too. The others matter only while their job waits.
+fn refused_job(state: &State, Refused { job, worker, why, .. }: Refused) -> Option<proto::RefusedJob> {
+    let job = state.job(job).filter(|job| job.needs_run() || why.compares_offers())?;
+    let reason = why.describe(state.worker(worker)?);
+    Some(proto::RefusedJob { r#type: job.spec.kind.clone(), code: why.as_str().to_owned(), reason })
 }
 
 fn add_details(answer: &mut proto::Standing, state: &State, worker: WorkerId) {

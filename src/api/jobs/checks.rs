@@ -1,9 +1,8 @@
 //! The check of a job, as clients see it. Nothing here shows a held output or its digest.
 
 use ciro_domain::check::{Checking, Judge, LotReport};
-use ciro_domain::feature_level::{MARKET, Rule};
+use ciro_domain::feature_level::Rule;
 use ciro_domain::lots::{IDLE_MS, Lot, LotId, STUCK_MS};
-use ciro_domain::matching::may_win;
 use ciro_domain::plural::{counted, counted_as};
 use ciro_domain::{Job, JobState, State};
 use ciro_submission::json_format::fraction;
@@ -136,19 +135,9 @@ pub fn note(state: &State, job: &Job) -> Option<String> {
         });
     }
     if job.needs_run() {
-        let Some(checking) = checking else { return note_on_new_workers(state, job) };
-        let why = state.lots().place_new_stranger(checking.batch, state.holds_too_many_bytes()).err()?;
+        let why = state.lots().place_new_stranger(checking?.batch, state.holds_too_many_bytes()).err()?;
         return Some(format!("no further stranger gets jobs of this batch, because {why}"));
     }
     let but = if job.rests_on_strangers() { ", but a stranger has made a checkpoint or a parent's output" } else { "" };
     job.has_trusted_worker().then(|| format!("the worker is trusted{but}"))
-}
-
-/// Says why a job may wait although a new worker has free slots.
-fn note_on_new_workers(state: &State, job: &Job) -> Option<String> {
-    let (proven, new): (Vec<_>, Vec<_>) =
-        state.workers().filter(|it| may_win(&job.spec, it, None)).partition(|it| it.is_proven());
-    let is_limited = state.level() >= MARKET && !state.access().is_closed() && !proven.is_empty() && !new.is_empty();
-    is_limited
-        .then(|| "a worker that has completed nothing gets at most 2 jobs at a time, and no last attempt".to_owned())
 }

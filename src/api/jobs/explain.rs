@@ -18,6 +18,7 @@ mod chain;
 mod parents;
 pub(super) mod price_wait;
 mod reasons;
+mod refusals;
 mod relaxations;
 mod room;
 #[cfg(test)]
@@ -243,8 +244,11 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let heard = bids::heard(context, job).filter(|_| pending && leads);
     let (reason, mut detail) = why_pending(glance, &crowd, heard.as_ref()).unwrap_or_else(|| why(job));
     detail.extend(glance.module.map(named_module_note));
+    let refused = (leads && place.is_some()).then(|| refusals::note(context, job, heard.as_ref(), &glance.workers));
     if !unjudged.is_empty() && place.is_some() {
         let _ = write!(detail, "; more is known only to the leader ({}), which does not answer", unjudged.join(", "));
+    } else if let Some(refused) = refused.flatten() {
+        let _ = write!(detail, "; {refused}");
     } else if reason == "in_auction" {
         detail.push_str("; the job waits for bids, or for a worker with free capacity");
     }
@@ -276,7 +280,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         workers_omitted: if wanting { glance.workers.len().saturating_sub(told.len()) } else { 0 },
         workers: told,
         price: pending.then(|| PriceBody::of(job, heard.as_ref(), *now)),
-        last_round: heard.as_ref().map(|round| RoundBody::of(job, round)),
+        last_round: heard.as_ref().map(|round| RoundBody::of(job, round, &glance.workers)),
         ask_node: context.client.summary().leader.filter(|_| !unjudged.is_empty()).map(|leader| leader.to_string()),
         unjudged,
         changes,

@@ -10,12 +10,15 @@ use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{JobId, WorkerId};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::refusals::Refusals;
+
 /// Limit of stored jobs. Beyond it, the job whose entry is oldest is removed.
 pub const JOBS_MAX: usize = 4_096;
 
 #[derive(Clone, Default)]
 pub struct UnplacedRounds {
     inner: Arc<Mutex<Inner>>,
+    refusals: Arc<Mutex<Refusals>>,
 }
 
 #[derive(Default)]
@@ -59,9 +62,14 @@ impl UnplacedRounds {
         self.lock().set_aside.get(&job).copied()
     }
 
+    pub fn refusals(&self) -> MutexGuard<'_, Refusals> {
+        self.refusals.lock()
+    }
+
     /// Removes everything, at the beginning and end of a leadership.
     pub fn clear(&self) {
         *self.lock() = Inner::default();
+        *self.refusals() = Refusals::default();
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

@@ -72,7 +72,7 @@ fn state(status: &Status) -> String {
 
 fn causes(status: &Status) -> Vec<String> {
     if status.causes.is_empty() && status.running.is_empty() {
-        return vec!["no job for this worker is waiting".to_owned()];
+        return vec!["no cause is known, so probably no job for this worker is waiting".to_owned()];
     }
     status.causes.iter().map(|cause| format!("{}: {}", words(&cause.code), cause.detail)).collect()
 }

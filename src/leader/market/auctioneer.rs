@@ -12,6 +12,7 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, PackedEvidence, Win};
+use ciro_domain::refusal::Refusal;
 use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::waiting_slots::BACKLOG_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
@@ -22,7 +23,7 @@ use super::fanout::{Recipients, ResponseRate, gathering};
 use super::far_bids::{FarWorkers, Reservations, WAIT_MAX, is_far};
 use super::pauses::Idle;
 use super::pending_awards::{PendingAwards, add_taken};
-use super::planner::{RoundPlanner, RoundResult};
+use super::planner::RoundPlanner;
 use super::responders::{PendingResponses, UnresponsiveWorkers};
 use super::round::{INVENTED, JobDetails, LATE, Round, check_round, parse};
 use super::waiting_slots::is_long;
@@ -80,7 +81,6 @@ pub(crate) struct OpenRound {
 pub(crate) struct Decision {
     pub jobs: Vec<Arc<Job>>,
     /// The log's clock when they were announced, and the time since.
-    #[cfg_attr(not(test), expect(dead_code, reason = "the simulation checks prices with it"))]
     pub at: Timestamp,
     pub took: Duration,
     pub wins: Vec<Win>,
@@ -88,6 +88,7 @@ pub(crate) struct Decision {
     pub bids: usize,
     /// Why jobs found no worker. Bids that were too expensive are left out if a cheaper one may be late.
     pub unplaced: Vec<(JobId, UnplacedRound)>,
+    pub refused: Vec<(Bid, Refusal)>,
 }
 
 impl Auctioneer {
@@ -334,14 +335,15 @@ impl Auctioneer {
         let waiting: Vec<Arc<Job>> = round.jobs.extract_if(.., |job| reserved.contains_key(&job.id)).collect();
         let decided: BTreeSet<JobId> = round.jobs.iter().map(|job| job.id).collect();
         let bids = open.bids.extract_if(.., |bid| decided.contains(&bid.job)).collect();
-        let RoundResult { wins, bids, overpriced, left_out } =
-            self.planner.close(round, bids, answers, response_rate, now, blame);
+        let (wins, sifted) = self.planner.close(round, bids, answers, response_rate, now, blame);
         let unheard: BTreeSet<WorkerId> = open.responses.unheard().collect();
         let is_late = |job: &Job| round.fits_any(job, &unheard) || self.is_expected_elsewhere(job);
-        let mut late: BTreeSet<JobId> = overpriced.iter().map(|bid| bid.job).collect();
+        let overpriced = sifted.refused.iter().filter(|(_, why)| *why == Refusal::AboveOffer);
+        let mut late: BTreeSet<JobId> = overpriced.map(|(bid, _)| bid.job).collect();
         late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
-        let overpriced = overpriced.iter().filter(|bid| !late.contains(&bid.job));
-        let unplaced = round.unplaced(&wins, bids.iter().chain(overpriced), &left_out, answers.len());
+        let told = sifted.refused.iter().filter(|(bid, why)| *why != Refusal::AboveOffer || !late.contains(&bid.job));
+        let lost = sifted.kept.iter().map(|bid| (bid, Refusal::NoRoom)).chain(told.map(|(bid, why)| (bid, *why)));
+        let unplaced = round.unplaced(&wins, lost, &sifted.waits, answers.len());
         let jobs: BTreeMap<JobId, &Arc<Job>> = round.jobs.iter().map(|job| (job.id, job)).collect();
         for (job, win) in wins.iter().filter_map(|win| Some((jobs.get(&win.job)?, win))) {
             let Some(free) = round.free_workers.get_mut(&win.worker) else { continue };
@@ -353,7 +355,7 @@ impl Auctioneer {
         }
         self.pending_awards.reserved.extend(reserved);
         let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));
-        Decision { jobs, at: round.at, took, wins, bids: bids.len(), unplaced }
+        Decision { jobs, at: round.at, took, wins, bids: sifted.kept.len(), unplaced, refused: sifted.refused }
     }
 
     /// Whether a worker that could run the job was not asked, because its slots are reserved for other jobs.

@@ -7,23 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{Bid, Win};
+use ciro_domain::auction::Win;
+use ciro_domain::refusal::Refusal;
 use ciro_domain::{WorkerId, bid_proof};
 use ciro_mesh as mesh;
 
 use super::round::Round;
+use super::sieve::Sifted;
 
 /// Awards the jobs, and attaches to each award the winner's signature of its bid. Only winners' signatures are checked;
 /// a worker without a valid one is excluded, and the round is awarded again.
 pub(super) fn award(
     round: &Round,
-    bids: &mut Vec<Bid>,
+    bids: &mut Sifted,
     answers: &BTreeMap<WorkerId, proto::Bids>,
     blame: &mut dyn FnMut(WorkerId),
 ) -> Vec<Win> {
     let mut signed = BTreeMap::new();
     loop {
-        let mut wins = round.award(bids);
+        let mut wins = round.award(&bids.kept);
         let mut forgers = BTreeSet::new();
         for win in &mut wins {
             let answer = signed.entry(win.worker).or_insert_with(|| VerifiedBids::check(win.worker, answers));
@@ -35,7 +37,8 @@ pub(super) fn award(
         if forgers.is_empty() {
             return wins;
         }
-        bids.retain(|bid| !forgers.contains(&bid.worker));
+        let unsigned = bids.kept.extract_if(.., |bid| forgers.contains(&bid.worker));
+        bids.refused.extend(unsigned.map(|bid| (bid, Refusal::Unsigned)));
         forgers.into_iter().for_each(&mut *blame);
     }
 }

@@ -11,10 +11,12 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::auction::{self, Bid, Bidder};
+use ciro_domain::refusal::Refusal;
 use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{Job, JobId, Price, Timestamp, WorkerId};
 
-use super::going_price::{Group, LeftOut, Reference, Seller};
+use super::going_price::{Group, Reference, Seller};
+use super::job_bids::{Candidate, JobBids};
 use super::likeness::Key;
 use super::price_memory::Terms;
 use super::round::Round;
@@ -38,32 +40,28 @@ struct Market<'a> {
     references: Vec<Reference>,
 }
 
-pub(super) fn leave_out(round: &Round, record: &TrackRecord, bids: &mut Vec<Bid>) -> LeftOut {
-    let mut left_out = LeftOut::default();
+/// Returns the jobs that wait for a cheaper worker.
+pub(super) fn leave_out(round: &Round, record: &TrackRecord, all: &mut [JobBids<'_>]) -> BTreeMap<JobId, GoingPrice> {
+    let mut waits = BTreeMap::new();
     let markets: BTreeMap<Key, Market<'_>> =
         round.groups.by_key.iter().filter_map(|(key, group)| Some((*key, Market::of(group, round.at)?))).collect();
-    let market_of = |job: JobId| markets.get(round.groups.of_job.get(&job)?);
-    let mut by_job: BTreeMap<JobId, Vec<Bid>> = BTreeMap::new();
-    for bid in bids.extract_if(.., |bid| market_of(bid.job).is_some()) {
-        by_job.entry(bid.job).or_default().push(bid);
-    }
     let mut rooms: BTreeMap<WorkerId, u32> = round.free_workers.iter().map(|(id, free)| (*id, free.room)).collect();
-    for job in &round.jobs {
-        let Some((market, own)) = market_of(job.id).zip(by_job.remove(&job.id)) else { continue };
-        let count = own.len();
-        let appraised = own.into_iter().map(|bid| market.appraise(round, record, job, bid));
-        let (mut kept, mut dear): (Vec<_>, Vec<_>) = appraised.partition(|it| market.exceeded(job, it).is_none());
+    for bids in all {
+        let job = bids.job;
+        let Some(market) = round.groups.of_job.get(&job.id).and_then(|key| markets.get(key)) else { continue };
+        let appraised = bids.kept.iter().map(|it| market.appraise(round, record, job, it.bid.clone()));
+        let (mut kept, dear): (Vec<_>, Vec<_>) = appraised.partition(|it| market.exceeded(job, it).is_none());
         let has_room = keep_better(round, job, &mut kept, &mut rooms);
-        match market.going_price(job, &dear) {
-            Some(going) if has_room || going.waits_until.is_none_or(|until| round.at < until) => {
-                left_out.too_dear.insert(job.id, (going, dear.into_iter().map(|it| it.bid).collect()));
-            }
-            _ => kept.append(&mut dear),
+        let is_among = |all: &[Appraised], it: &Candidate<'_>| all.iter().any(|one| one.bid.worker == it.bid.worker);
+        if let Some(going) = market.going_price(job, &dear)
+            && (has_room || going.waits_until.is_none_or(|until| round.at < until))
+        {
+            waits.insert(job.id, going);
+            bids.refuse_if(Refusal::AboveGoingPrice, |it| is_among(&dear, it));
         }
-        left_out.counts.insert(job.id, count - kept.len());
-        bids.extend(kept.into_iter().map(|it| it.bid));
+        bids.refuse_if(Refusal::DearerBill, |it| !is_among(&kept, it) && !is_among(&dear, it));
     }
-    left_out
+    waits
 }
 
 /// Leaves out the bids that only look better than the lowest bill. False if no reliable bidder has room for the job.

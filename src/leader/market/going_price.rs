@@ -12,10 +12,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ciro_domain::auction::Bid;
 use ciro_domain::matching::{Class, class};
 use ciro_domain::score::Policy;
-use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
 
 use super::fleet::Fleet;
@@ -78,14 +76,6 @@ pub(super) struct Seller {
 pub(super) struct Reference {
     pub bill: f64,
     pub worker: WorkerId,
-}
-
-/// The bids that [`super::expected_bills`] has left out.
-#[derive(Default)]
-pub(crate) struct LeftOut {
-    pub counts: BTreeMap<JobId, usize>,
-    /// Those that are too far above the going price, by the jobs that wait because of that.
-    pub too_dear: BTreeMap<JobId, (GoingPrice, Vec<Bid>)>,
 }
 
 /// What a plan knows about the workers.

@@ -9,10 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ciro_domain::auction::{self, Bid, Bidder, Win};
+use ciro_domain::auction::Win;
+use ciro_domain::refusal::Refusal;
 use ciro_domain::worker::REPUTATION_START;
-use ciro_domain::{Digest, Job, JobId, WorkerId};
+use ciro_domain::{Digest, Job, Timestamp, WorkerId};
 
+use super::job_bids::{Candidate, JobBids};
 use super::room::FreeWorker;
 use super::round::Round;
 
@@ -36,34 +38,21 @@ fn data_of(job: &Job) -> Vec<(Digest, u64)> {
 }
 
 impl Holders {
-    /// Leaves out bids, and returns their number for each job.
-    pub fn prefer(&self, round: &Round, bids: &mut Vec<Bid>, now: Instant) -> BTreeMap<JobId, usize> {
-        let (mut rooms, mut left_out) = (BTreeMap::<WorkerId, FreeWorker>::new(), BTreeMap::new());
-        for job in round.jobs.iter().filter(|job| job.redundancy() == 1 && job.spec.check().is_none()) {
-            let data = data_of(job);
-            if data.is_empty() {
-                continue;
-            }
-            let held = |bid: &Bid| self.bytes_held(bid.worker, &data, now);
-            let room = |bid: &Bid| rooms.get(&bid.worker).or(round.free_workers.get(&bid.worker));
-            let able =
-                bids.iter().filter(|bid| bid.job == job.id && held(bid) > 0).filter_map(|bid| Some((bid, room(bid)?)));
-            let able = able.filter(|(bid, free)| free.has_room_for(job, round.at) && is_reliable(job, bid, free));
-            let Some((best, free)) = able.max_by_key(|(bid, _)| (held(bid), std::cmp::Reverse(bid.price))) else {
-                continue;
-            };
-            let (bytes, price, mut free, before) = (held(best), best.price, free.clone(), bids.len());
-            let is_stranger = !free.worker.standing.is_trusted;
-            let is_trusted =
-                |bid: &Bid| round.free_workers.get(&bid.worker).is_some_and(|it| it.worker.standing.is_trusted);
-            free.take(job, round.at);
-            rooms.insert(free.worker.id, free);
-            bids.retain(|bid| {
-                bid.job != job.id || bid.price < price || held(bid) >= bytes || (is_stranger && is_trusted(bid))
+    pub fn prefer(&self, all: &mut [JobBids<'_>], at: Timestamp, now: Instant) {
+        let mut rooms = BTreeMap::<WorkerId, FreeWorker>::new();
+        for bids in all.iter_mut().filter(|bids| bids.job.redundancy() == 1 && bids.job.spec.check().is_none()) {
+            let (job, data) = (bids.job, data_of(bids.job));
+            let held = |it: &Candidate<'_>| self.bytes_held(it.bid.worker, &data, now);
+            let has_room = |it: &Candidate<'_>| rooms.get(&it.bid.worker).unwrap_or(it.free).has_room_for(job, at);
+            let able = bids.kept.iter().filter(|it| held(it) > 0 && has_room(it) && it.is_reliable(job));
+            let reputable = able.filter(|it| it.free.worker.reputation >= REPUTATION_START);
+            let Some(best) = reputable.max_by_key(|it| (held(it), std::cmp::Reverse(it.bid.price))) else { continue };
+            rooms.entry(best.bid.worker).or_insert_with(|| best.free.clone()).take(job, at);
+            let (bytes, price, is_trusted) = (held(best), best.bid.price, best.is_trusted());
+            bids.refuse_if(Refusal::LacksData, |it| {
+                it.bid.price >= price && held(it) < bytes && (is_trusted || !it.is_trusted())
             });
-            left_out.insert(job.id, before - bids.len());
         }
-        left_out
     }
 
     /// The workers that have won a job with some of the data of these jobs.
@@ -94,25 +83,17 @@ impl Holders {
     }
 }
 
-/// A worker that fails its jobs is always idle, and must not attract more of them.
-fn is_reliable(job: &Job, bid: &Bid, free: &FreeWorker) -> bool {
-    let worker = &*free.worker;
-    worker.is_proven()
-        && worker.reputation >= REPUTATION_START
-        && !auction::let_down(job, worker.id)
-        && auction::is_valid(job, bid, &Bidder { worker, room: free.room })
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use ciro_base::clock;
+    use ciro_domain::auction::Bid;
     use ciro_domain::container::Container;
     use ciro_domain::extension::{JobExtension, WorkerExtension};
     use ciro_domain::files::AcceptedInputs;
     use ciro_domain::resources::Room;
-    use ciro_domain::{Price, Worker, fixtures};
+    use ciro_domain::{JobId, Price, Worker, fixtures};
 
     use super::*;
 
@@ -130,7 +111,7 @@ mod tests {
             let images =
                 AcceptedInputs { kind: job.spec.kind.clone(), images: vec!["a.io/".into()], ..Default::default() };
             worker.capabilities.extensions = [WorkerExtension::AcceptedInputs(vec![images])].into();
-            (worker.id, FreeWorker::of(&state, &Arc::new(worker), Room::default()))
+            FreeWorker::of(&state, &Arc::new(worker), Room::default())
         };
         let bid = |id: u64| Bid {
             job: JOB,
@@ -142,16 +123,12 @@ mod tests {
             load_permille: 0,
             rtt_us: None,
         };
-        let (now, mut bids) = (clock::instant(), [1, 2, 3].map(bid).to_vec());
+        let (now, workers) = (clock::instant(), [1, 2, 3].map(free));
         let holders = Holders([((data_of(&job)[0].0, 1.into()), now)].into());
-        let (involved, asked, vetting, groups, purses) = Default::default();
-        let (free_workers, jobs) = ([1, 2, 3].map(free).into(), vec![Arc::new(job)]);
-        holders.prefer(
-            &Round { at: state.now(), jobs, free_workers, involved, asked, vetting, groups, purses },
-            &mut bids,
-            now,
-        );
-        bids.iter().map(|bid| bid.worker).collect()
+        let kept = (1..).zip(&workers).map(|(id, free)| Candidate { bid: bid(id), free }).collect();
+        let mut all = [JobBids { job: &Arc::new(job), kept, refused: vec![] }];
+        holders.prefer(&mut all, state.now(), now);
+        all[0].kept.iter().map(|it| it.bid.worker).collect()
     }
 
     #[test]

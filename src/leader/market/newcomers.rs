@@ -7,15 +7,12 @@
 //! proven by its first job. Newcomers take turns, those with the fewest failed jobs first. A job
 //! that was attempted before is never used for a trial.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ciro_domain::auction::Bid;
-use ciro_domain::{Job, JobId, WorkerId};
+use ciro_domain::refusal::Refusal;
+use ciro_domain::{JobId, WorkerId};
 
-use super::room::FreeWorker;
-use super::round::Round;
+use super::job_bids::JobBids;
 
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,19 +29,22 @@ pub(super) struct NewcomerTrials {
 
 impl NewcomerTrials {
     /// Turns one of the jobs into a trial, if one is due: of the bids for it only a newcomer's is kept.
-    pub fn hold_trial(&mut self, round: &Round, bids: &mut Vec<Bid>, now: Instant) {
-        let is_proven = |bid: &&Bid| round.free_workers.get(&bid.worker).is_some_and(|free| free.worker.is_proven());
-        let wanted: BTreeSet<JobId> = bids.iter().filter(is_proven).map(|bid| bid.job).collect();
-        let is_fresh = |job: &&Arc<Job>| job.redundancy() == 1 && job.attempt == 0 && wanted.contains(&job.id);
-        let fresh: BTreeSet<JobId> = round.jobs.iter().filter(is_fresh).map(|job| job.id).collect();
-        let is_idle = |free: &&FreeWorker| free.room == free.worker.capabilities.max_parallel_jobs;
-        let candidate = |bid: &Bid| {
-            let worker = &round.free_workers.get(&bid.worker).filter(is_idle)?.worker;
-            let broken = worker.failed.saturating_add(worker.lost);
-            (!worker.is_proven() && fresh.contains(&bid.job)).then_some((broken, bid.worker, bid.job))
-        };
-        let Some((worker, job)) = self.choose(bids.iter().filter_map(candidate), now) else { return };
-        bids.retain(|bid| bid.job != job || bid.worker == worker);
+    pub fn hold_trial(&mut self, all: &mut [JobBids<'_>], now: Instant) {
+        let fresh = all.iter().filter(|bids| bids.job.redundancy() == 1 && bids.job.attempt == 0);
+        let wanted = fresh.filter(|bids| bids.kept.iter().any(|it| it.free.worker.is_proven()));
+        let candidates = wanted.flat_map(|bids| &bids.kept).filter_map(|it| {
+            let worker = &it.free.worker;
+            let is_idle = it.free.room == worker.capabilities.max_parallel_jobs;
+            (is_idle && !worker.is_proven()).then_some((
+                worker.failed.saturating_add(worker.lost),
+                worker.id,
+                it.bid.job,
+            ))
+        });
+        let Some((worker, job)) = self.choose(candidates, now) else { return };
+        for bids in all.iter_mut().filter(|bids| bids.job.id == job) {
+            bids.refuse_if(Refusal::TrialOfAnother, |it| it.bid.worker != worker);
+        }
     }
 
     /// If a trial is due, picks the newcomer with the fewest failed jobs; among equals the next one after the last

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::feature_level::Rule;
@@ -18,15 +19,12 @@ use super::attendance::Attendance;
 use super::backfill::Backfill;
 use super::backoffs::Backoffs;
 use super::bid_signatures;
-use super::expected_bills;
 use super::fanout::{CongestionWindow, Recipients, ResponseRate};
 use super::far_bids::{self, Reservations};
 use super::fleet::{FEW, Fleet, News, Outside};
-use super::going_price::{Groups, LeftOut, Survey};
-use super::holders::Holders;
+use super::going_price::{Groups, Survey};
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
-use super::price_memory::PriceMemory;
 use super::price_notes;
 use super::purses::Purses;
 use super::redundancy::RedundancyGate;
@@ -34,8 +32,8 @@ use super::room::FreeWorker;
 use super::round::{Round, kinds, runs_any};
 use super::scan::{Picked, Scan, ScanInput};
 use super::shortlist::Shortlist;
+use super::sieve::{Memory, Sifted, sift};
 use super::tailoring::Tailor;
-use super::track_record::TrackRecord;
 use super::vetting::Vetting;
 use super::waiting::{Awaited, Passes};
 use super::waiting_slots::{Offers, is_queue_long};
@@ -80,25 +78,16 @@ pub(crate) struct RoundPlanner {
     pub backfill: Backfill,
     pub offers: Offers,
     trials: NewcomerTrials,
-    holders: Holders,
     passes: Passes,
-    pub(super) record: TrackRecord,
-    prices: PriceMemory,
+    pub(super) memory: Memory,
+    /// Why the last scan has passed over jobs.
+    pub refused: Vec<Refused>,
     first_plan_at: Option<Timestamp>,
     /// Whether the cluster's level records the hourly parts of bids.
     pub charges_time_used: bool,
     pub(super) tailor: Tailor,
 
     congestion_window: CongestionWindow,
-}
-
-/// Outcome of a round.
-pub(crate) struct RoundResult {
-    pub wins: Vec<Win>,
-    /// All bids but those above what their jobs offer, which are in `overpriced`.
-    pub bids: Vec<Bid>,
-    pub overpriced: Vec<Bid>,
-    pub left_out: LeftOut,
 }
 
 impl RoundPlanner {
@@ -110,13 +99,14 @@ impl RoundPlanner {
         self.passes.forget(state);
         self.backoffs.forget(state, now);
         self.backfill.review(state, &mut self.fleet, (now, at));
-        self.record.follow(state, at);
-        let awaited = &Awaited::new(state, &self.fleet, &vetting, &self.passes, &self.record.streaks);
+        self.memory.record.follow(state, at);
+        let awaited = &Awaited::new(state, &self.fleet, &vetting, &self.passes, &self.memory.record.streaks, at);
         let is_taken = &|job: &Job| input.is_taken(state, job);
         let jobs_max = self.jobs_max(input);
         let scan_input = ScanInput { awaited, backoffs: &self.backoffs, is_taken, jobs_max, now, at };
         let Picked { jobs, classes } = self.scan.pick(state, &scan_input);
         self.has_backlog = jobs.len() == jobs_max && is_queue_long(state);
+        self.refused = awaited.refused.take();
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
         let has_large = classes.iter().any(|(_, example)| example.spec.needs_more_than_a_slot());
         self.fleet.pool(classes, now);
@@ -141,7 +131,7 @@ impl RoundPlanner {
 
     fn groups(&mut self, state: &State, jobs: &[Arc<Job>], vetting: &Vetting, at: Timestamp) -> Groups {
         let leads_since = *self.first_plan_at.get_or_insert(at);
-        let (fleet, memory, record) = (&self.fleet, &self.prices, &self.record);
+        let (fleet, memory, record) = (&self.fleet, &self.memory.prices, &self.memory.record);
         let compared = if state.follows(Rule::CompareBills) { jobs } else { &[] };
         Survey { state, fleet, vetting, memory, record, at, leads_since }.groups(compared)
     }
@@ -190,7 +180,7 @@ impl RoundPlanner {
             state,
             at: input.at,
             vetting,
-            holders: &self.holders,
+            holders: &self.memory.holders,
             connected: input.connected,
             workers: BTreeMap::new(),
         };
@@ -207,19 +197,9 @@ impl RoundPlanner {
     }
 
     /// The jobs that wait for one of the `awaited` workers. `bids` include their expected ones.
-    pub fn reserve(
-        &self,
-        round: &Round,
-        mut bids: Vec<Bid>,
-        awaited: &BTreeSet<WorkerId>,
-        now: Instant,
-    ) -> Reservations {
-        round.split_overpriced(&mut bids);
-        round.drop_unusable_bids(&mut bids);
-        expected_bills::leave_out(round, &self.record, &mut bids);
-        self.holders.prefer(round, &mut bids, now);
-        self.trials.clone().hold_trial(round, &mut bids, now);
-        far_bids::reserve(round, &bids, awaited)
+    pub fn reserve(&self, round: &Round, bids: Vec<Bid>, awaited: &BTreeSet<WorkerId>, now: Instant) -> Reservations {
+        let sifted = sift(round, &self.memory, &mut self.trials.clone(), bids, now);
+        far_bids::reserve(round, &sifted.kept, awaited)
     }
 
     /// Records how well a round with this many jobs was answered.
@@ -232,37 +212,38 @@ impl RoundPlanner {
     pub fn close(
         &mut self,
         round: &mut Round,
-        mut bids: Vec<Bid>,
+        bids: Vec<Bid>,
         answers: &BTreeMap<WorkerId, proto::Bids>,
         response_rate: ResponseRate,
         now: Instant,
         blame: &mut dyn FnMut(WorkerId),
-    ) -> RoundResult {
-        price_notes::note(round, &bids, answers, &mut self.prices, &self.record);
-        let overpriced = round.split_overpriced(&mut bids);
-        round.drop_unusable_bids(&mut bids);
-        let left_out = expected_bills::leave_out(round, &self.record, &mut bids);
-        let for_holders = self.holders.prefer(round, &mut bids, now);
-        self.trials.hold_trial(round, &mut bids, now);
-        let mut wins = bid_signatures::award(round, &mut bids, answers, blame);
-        for win in &mut wins {
-            let count: usize = [&left_out.counts, &for_holders].iter().filter_map(|counts| counts.get(&win.job)).sum();
-            win.evidence.left_out = u8::try_from(count).unwrap_or(u8::MAX);
-        }
-        self.holders.note(round, &wins, now);
+    ) -> (Vec<Win>, Sifted) {
+        price_notes::note(round, &bids, answers, &mut self.memory.prices, &self.memory.record);
+        let mut sifted = sift(round, &self.memory, &mut self.trials, bids, now);
+        let mut wins = bid_signatures::award(round, &mut sifted, answers, blame);
+        count_left_out(&mut wins, &sifted);
+        self.memory.holders.note(round, &wins, now);
         self.trials.awards += if self.fleet.is_small() { 0 } else { wins.len() };
-        self.passes.count(round, answers, &bids, &wins);
-        self.backoffs.update(round, &self.fleet, (&bids, &wins), response_rate, now);
-        for (job, (going, _)) in &left_out.too_dear {
+        self.passes.count(round, answers, &sifted.kept, &wins);
+        self.backoffs.update(round, &self.fleet, (&sifted.kept, &wins), response_rate, now);
+        for (job, going) in &sifted.waits {
             let until = going.waits_until.map(|until| now + Duration::from_millis(until.since(round.at)));
             self.backoffs.await_cheaper(*job, until);
         }
-        RoundResult { wins, bids, overpriced, left_out }
+        (wins, sifted)
     }
 
     /// Slots, free or taken, of all near workers that accept jobs.
     pub fn slots(&self) -> u32 {
         self.fleet.near_slots()
+    }
+}
+
+/// Records in each award how many other offers the sieve has left out.
+fn count_left_out(wins: &mut [Win], sifted: &Sifted) {
+    let mut evidence: BTreeMap<_, _> = wins.iter_mut().map(|win| (win.job, &mut win.evidence)).collect();
+    for (bid, _) in sifted.refused.iter().filter(|(_, why)| why.compares_offers()) {
+        evidence.entry(bid.job).and_modify(|it| it.left_out = it.left_out.saturating_add(1));
     }
 }
 

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::auction::{self, Bid, Bidder, Win};
+use ciro_domain::auction::Win;
 use ciro_domain::matching::class;
+use ciro_domain::refusal::Refusal;
 use ciro_domain::{Job, JobId, Price, State, WorkerId};
 
+use super::job_bids::{Candidate, JobBids};
 use super::room::FreeWorker;
 
 type Workers = BTreeMap<WorkerId, FreeWorker>;
@@ -31,20 +33,11 @@ impl Purses {
     }
 
     /// Leaves out the bids that cannot be paid. If that is all valid ones of a job, the lowest of them stays.
-    pub(super) fn prefer_payable(&self, workers: &Workers, bids: &mut Vec<Bid>) {
-        let mut lowest = BTreeMap::<JobId, Price>::new();
-        for bid in bids.iter() {
-            let Some(((job, _), free)) = self.jobs.get(&bid.job).zip(workers.get(&bid.worker)) else { continue };
-            if auction::is_valid(job, bid, &Bidder { worker: &free.worker, room: 1 }) {
-                let needed = needed(job, workers, bid.worker, bid.price);
-                lowest.entry(bid.job).and_modify(|known| *known = needed.min(*known)).or_insert(needed);
-            }
-        }
-        bids.retain(|bid| {
-            self.jobs.get(&bid.job).zip(lowest.get(&bid.job)).is_none_or(|((job, client), lowest)| {
-                needed(job, workers, bid.worker, bid.price) <= self.available[client].max(*lowest)
-            })
-        });
+    pub(super) fn prefer_payable(&self, bids: &mut JobBids<'_>) {
+        let Some((job, client)) = self.jobs.get(&bids.job.id) else { return };
+        let needed = |it: &Candidate<'_>| job.needed_for_award(it.bid.price, !it.is_trusted());
+        let Some(lowest) = bids.kept.iter().filter(|it| it.is_valid(job)).map(needed).min() else { return };
+        bids.refuse_if(Refusal::CannotBePaid, |it| needed(it) > self.available[client].max(lowest));
     }
 
     /// Leaves out the awards beyond the first of each class that cannot be paid.

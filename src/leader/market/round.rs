@@ -10,13 +10,14 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{self, Bid, Bidder, Win};
 use ciro_domain::matching::may_win;
+use ciro_domain::refusal::Refusal;
 use ciro_domain::resources::Room;
-use ciro_domain::unplaced::{UnplacedRound, lost};
+use ciro_domain::unplaced::{GoingPrice, UnplacedRound, lost};
 use ciro_domain::worker::Worker;
-use ciro_domain::{Digest, Job, JobId, Price, State, Timestamp, WorkerId};
+use ciro_domain::{Digest, Job, JobId, State, Timestamp, WorkerId};
 
 use super::fanout::Recipients;
-use super::going_price::{Groups, LeftOut};
+use super::going_price::Groups;
 use super::pauses::Idle;
 use super::purses::Purses;
 use super::room::FreeWorker;
@@ -82,7 +83,8 @@ impl Round {
         let mut kept = Vec::new();
         for win in wins {
             let Some((job, free)) = jobs.get(&win.job).zip(self.free_workers.get(&win.worker)) else { continue };
-            if self.vetting.limits.get(&job.id).is_none_or(|limit| limit.accepts(job, &free.worker, &earned)) {
+            if self.vetting.limits.get(&job.id).is_none_or(|limit| limit.refusal(job, &free.worker, &earned).is_none())
+            {
                 earned.take(&free.worker, 1);
                 kept.push(win);
             }
@@ -97,21 +99,6 @@ impl Round {
 
     fn jobs_by_id(&self) -> BTreeMap<JobId, &Arc<Job>> {
         self.jobs.iter().map(|job| (job.id, job)).collect()
-    }
-
-    /// Removes the bids that [vetting](super::vetting) refuses, those of workers that have a free slot, but not the
-    /// rest of the room that the job needs, those of servers that have refused the request, and those that [cannot be paid](super::purses).
-    pub(super) fn drop_unusable_bids(&self, bids: &mut Vec<Bid>) {
-        let jobs = self.jobs_by_id();
-        bids.retain(|bid| {
-            let both = jobs.get(&bid.job).zip(self.free_workers.get(&bid.worker));
-            both.is_none_or(|(job, free)| {
-                (free.room == 0 || free.has_room_for(job, self.at))
-                    && self.vetting.accepts(job, &free.worker)
-                    && !job.was_refused_by(bid.worker, self.at)
-            })
-        });
-        self.purses.prefer_payable(&self.free_workers, bids);
     }
 
     /// Why the round need not be announced, if so. `awarding`: awards of earlier rounds are being committed.
@@ -179,17 +166,6 @@ impl Round {
         workers.any(|free| !job.has_worker(free.worker.id) && may_win(&job.spec, &free.worker, None))
     }
 
-    /// Removes and returns the bids above what their jobs offer now.
-    pub(super) fn split_overpriced(&self, bids: &mut Vec<Bid>) -> Vec<Bid> {
-        let ceilings: BTreeMap<JobId, Price> =
-            self.jobs.iter().filter_map(|job| Some((job.id, job.ceiling(self.at)?))).collect();
-        let (overpriced, others) = std::mem::take(bids)
-            .into_iter()
-            .partition(|bid| ceilings.get(&bid.job).is_some_and(|ceiling| bid.price > *ceiling));
-        *bids = others;
-        overpriced
-    }
-
     pub(crate) fn details(&self, state: &State) -> Vec<JobDetails> {
         let details = |job: &Arc<Job>| JobDetails {
             module: state.payload(job.id).and_then(|payload| wire::wasm::named(payload)),
@@ -233,36 +209,36 @@ impl Round {
         awaited.map(|(id, _)| *id).collect()
     }
 
-    /// Why the jobs that stayed open found no worker.
+    /// Why the jobs that stayed open found no worker. `waits` has those that wait for a cheaper one.
     pub(crate) fn unplaced<'a>(
         &self,
         wins: &[Win],
-        bids: impl Iterator<Item = &'a Bid>,
-        left_out: &LeftOut,
+        bids: impl Iterator<Item = (&'a Bid, Refusal)>,
+        waits: &BTreeMap<JobId, GoingPrice>,
         answers: usize,
     ) -> Vec<(JobId, UnplacedRound)> {
-        let mut open: BTreeMap<JobId, Vec<&Bid>> = self.jobs.iter().map(|job| (job.id, Vec::new())).collect();
+        let mut open: BTreeMap<JobId, Vec<_>> = self.jobs.iter().map(|job| (job.id, Vec::new())).collect();
         for win in wins {
             open.remove(&win.job);
         }
-        for bid in bids {
-            if let Some(bids) = open.get_mut(&bid.job) {
-                bids.push(bid);
-            }
+        for (bid, why) in bids {
+            open.entry(bid.job).and_modify(|bids| bids.push((bid, why)));
         }
         let bidders = self.bidders();
-        let noted = |(job, bids): (&Arc<Job>, &Vec<&Bid>)| {
-            let ceiling = job.ceiling(self.at);
-            let (going_price, dear) = left_out.too_dear.get(&job.id).map(|(going, dear)| (*going, dear)).unzip();
-            let dear = dear.into_iter().flatten();
-            let bids: Vec<&Bid> = bids.iter().copied().chain(dear.clone()).collect();
-            let cheapest = lost(job, ceiling, &bids, &Vec::from_iter(dear.map(|bid| bid.worker)), &bidders);
-            let attempt = job.attempt.saturating_add(1);
-            let note =
-                UnplacedRound { at: self.at, attempt, ceiling, answers, bids: bids.len(), cheapest, going_price };
-            (job.id, note)
+        let noted = |job: &Arc<Job>| {
+            let bids = open.remove(&job.id)?;
+            let note = UnplacedRound {
+                at: self.at,
+                attempt: job.attempt.saturating_add(1),
+                ceiling: job.ceiling(self.at),
+                answers,
+                bids: bids.len(),
+                cheapest: lost(job, bids, &bidders),
+                going_price: waits.get(&job.id).copied(),
+            };
+            Some((job.id, note))
         };
-        self.jobs.iter().filter_map(|job| Some((job, open.get(&job.id)?))).map(noted).collect()
+        self.jobs.iter().filter_map(noted).collect()
     }
 }
 

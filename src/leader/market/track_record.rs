@@ -5,13 +5,13 @@
 use ciro_domain::feature_level::Rule;
 use ciro_domain::job::Cause;
 use ciro_domain::journal::{Entry, Event};
+use ciro_domain::refusal::UNEARNED_JOBS;
 use ciro_domain::run::Vote;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::likeness::Likeness;
 use super::speeds::{Speeds, TimedRun};
 use super::streaks::Streaks;
-use super::vetting::UNEARNED_JOBS;
 
 /// Events that are read at once. Older ones are skipped.
 const EVENTS_MAX: usize = 8_192;

@@ -14,11 +14,9 @@ use ciro_domain::feature_level::MARKET;
 use ciro_domain::job::Cause;
 use ciro_domain::lots::Places;
 use ciro_domain::matching::may_win;
+use ciro_domain::refusal::{Refusal, UNEARNED_JOBS};
 use ciro_domain::resources::Room;
 use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
-
-/// Jobs that a stranger may hold beyond the number that it has completed.
-pub(super) const UNEARNED_JOBS: u64 = 2;
 
 /// New workers together hold at most one in this many unfinished jobs, or [`UNEARNED_JOBS`].
 const NEW_SHARE: u64 = 10;
@@ -101,6 +99,16 @@ fn earned_jobs(worker: &Worker) -> Option<u64> {
 impl Doubt {
     /// The least doubt about a new worker, while slots are limited.
     pub const NEW: Self = Self { same_owner: 0, keeps_failing: false, tries: 0, unearned: Unearned::ForNew };
+
+    /// The weightiest reason for which this is more than `most`.
+    fn beyond(self, most: Self) -> Option<Refusal> {
+        (self > most).then_some(match () {
+            () if self.same_owner > most.same_owner => Refusal::SameOwner,
+            () if self.keeps_failing && !most.keeps_failing => Refusal::KeepsFailing,
+            () if self.tries > most.tries => Refusal::HasTried,
+            () => Refusal::Unearned,
+        })
+    }
 }
 
 /// What a round knows about the workers that may win its jobs.
@@ -140,13 +148,13 @@ impl Limit {
         if worker.standing.is_trusted { 0 } else { same_address.count() + also_new.count() }
     }
 
-    pub fn accepts(&self, job: &Job, worker: &Worker, earned: &EarnedSlots) -> bool {
-        self.doubt_about(job, worker, earned.judge(worker, is_last_attempt(job))) <= self.doubt
+    pub fn refusal(&self, job: &Job, worker: &Worker, earned: &EarnedSlots) -> Option<Refusal> {
+        self.doubt_about(job, worker, earned.judge(worker, is_last_attempt(job))).beyond(self.doubt)
     }
 
-    /// Whether the worker could get another job of this job's class.
-    pub fn accepts_for_class(&self, worker: &Worker, earned: &EarnedSlots) -> bool {
-        Doubt { unearned: earned.judge(worker, false), ..Doubt::default() } <= self.doubt
+    /// Why the worker could get no other job of this job's class.
+    pub fn refusal_for_class(&self, worker: &Worker, earned: &EarnedSlots) -> Option<Refusal> {
+        Doubt { unearned: earned.judge(worker, false), ..Doubt::default() }.beyond(self.doubt)
     }
 
     /// The doubt about a worker as one to wait for. Nobody's slots are limited for the sake of a new worker.
@@ -245,8 +253,15 @@ impl Vetting {
         may_win(&job.spec, worker, None) && !job.has_worker(worker.id) && self.has_place(job, worker)
     }
 
-    /// Whether a bid of this worker counts for a job of the round.
+    /// Why a bid of this worker does not count for a job of the round.
+    pub(super) fn refusal(&self, job: &Job, worker: &Worker) -> Option<Refusal> {
+        if !self.has_place(job, worker) {
+            return Some(Refusal::NoPlaceInLot);
+        }
+        self.limits.get(&job.id)?.refusal(job, worker, &self.earned)
+    }
+
     pub(super) fn accepts(&self, job: &Job, worker: &Worker) -> bool {
-        self.has_place(job, worker) && self.limits.get(&job.id).is_none_or(|it| it.accepts(job, worker, &self.earned))
+        self.refusal(job, worker).is_none()
     }
 }

@@ -6,11 +6,13 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::{Class, class};
+use ciro_domain::refusal::Refusal;
 use ciro_domain::worker::Worker;
-use ciro_domain::{Job, JobId, State, WorkerId};
+use ciro_domain::{Job, JobId, State, Timestamp, WorkerId};
 
 use super::fleet::Fleet;
 use super::likeness::Likeness;
@@ -25,6 +27,9 @@ const PASSES_MAX: u8 = 4;
 /// A job that more workers than this have passed over waits for none.
 const PASSERS_MAX: usize = 64;
 
+/// Most refusals that one scan records.
+const NOTES_MAX: usize = 2_048;
+
 /// For each job and its last attempt: how often each worker has passed it over.
 #[derive(Default)]
 pub(super) struct Passes(BTreeMap<(JobId, u32), BTreeMap<WorkerId, u8>>);
@@ -37,6 +42,9 @@ pub(super) struct Awaited<'a> {
     passes: &'a Passes,
     streaks: &'a Streaks,
     by_class: RefCell<BTreeMap<Class, Option<Doubt>>>,
+    /// Why the scan has passed over jobs and classes.
+    pub refused: RefCell<Vec<Refused>>,
+    at: Timestamp,
 }
 
 impl<'a> Awaited<'a> {
@@ -46,8 +54,9 @@ impl<'a> Awaited<'a> {
         vetting: &'a Vetting,
         passes: &'a Passes,
         streaks: &'a Streaks,
+        at: Timestamp,
     ) -> Self {
-        Self { state, fleet, vetting, passes, streaks, by_class: RefCell::default() }
+        Self { state, fleet, vetting, passes, streaks, by_class: RefCell::default(), refused: RefCell::default(), at }
     }
 
     /// `None` if the job waits for no worker in particular.
@@ -87,19 +96,38 @@ impl<'a> Awaited<'a> {
 
     /// Whether a worker could get a job of the class of `example`. Otherwise no job of that class need be examined.
     pub fn accepts_for_class(&self, example: &Job, worker: &Worker) -> bool {
+        if !self.vetting.has_place(example, worker) {
+            return false;
+        }
         let earned = &self.vetting.earned;
-        let has_earned = Limit::default().accepts_for_class(worker, earned);
-        self.vetting.has_place(example, worker)
-            && (has_earned || self.limit(example).is_none_or(|limit| limit.accepts_for_class(worker, earned)))
+        let unearned = Limit::default().refusal_for_class(worker, earned);
+        let Some(why) = unearned.and_then(|_| self.limit(example)?.refusal_for_class(worker, earned)) else {
+            return true;
+        };
+        self.note(example, Some(class(&example.spec)), &[(worker.id, why)]);
+        false
     }
 
     /// Whether a round could place the job. Otherwise it stays in the queue, without a back-off.
     pub fn has_room(&self, job: &Job) -> bool {
         let Some(limit) = self.limit(job) else { return true };
-        let mut with_room =
+        let with_room =
             self.fleet.free_for(class(&job.spec)).filter(|free| free.fits_now(job) || free.free_waiting_slots() > 0);
-        with_room
-            .any(|it| self.vetting.could_run(job, &it.worker) && limit.accepts(job, &it.worker, &self.vetting.earned))
+        let mut refusals = Vec::new();
+        for worker in with_room.map(|free| &free.worker).filter(|worker| self.vetting.could_run(job, worker)) {
+            let Some(why) = limit.refusal(job, worker, &self.vetting.earned) else { return true };
+            refusals.push((worker.id, why));
+        }
+        self.note(job, None, &refusals);
+        false
+    }
+
+    /// The first jobs of a scan name all their workers, and later ones only one.
+    fn note(&self, job: &Job, class: Option<Class>, refusals: &[(WorkerId, Refusal)]) {
+        let mut refused = self.refused.borrow_mut();
+        let most = if refused.len() < NOTES_MAX / 4 { NOTES_MAX / 4 } else { usize::from(refused.len() < NOTES_MAX) };
+        let noted = refusals.iter().take(most);
+        refused.extend(noted.map(|&(worker, why)| Refused { job: job.id, class, worker, why, at: self.at }));
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use ciro_base::wire;
-use ciro_base::wire::proto::mesh::v1::{Pause, Standing};
+use ciro_base::wire::proto::mesh::v1::{Pause, RefusedJob, Standing};
 use ciro_domain::reputation::FLOOR;
 
 use crate::activity::Activity;
@@ -91,6 +91,9 @@ pub(super) fn of_market(
     }
     let mut causes: Vec<Cause> =
         types.into_iter().map(|(skip, types)| of_skip(skip, types, activity, market)).collect();
+    if let Some(RefusedJob { r#type: kind, code, reason }) = &standing.refused {
+        causes.push(Cause::new(code, format!("the leader has kept a {kind} job from this worker, because {reason}")));
+    }
     for (kind, bids) in activity.bids.iter().filter(|(_, bids)| bids.last_at.is_some_and(is_recent)) {
         let Some(going) = market.going_prices.get(kind) else { continue };
         let (bid, bill) = (bids.last.bill(None), bids.last.bill(market.run_ms.get(kind).copied()));

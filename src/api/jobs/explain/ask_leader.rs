@@ -43,15 +43,16 @@ pub fn leads(client: &consensus::Handle) -> bool {
 pub async fn explanation(context: &Context, id: JobId) -> Option<Bytes> {
     let (leader, limit) = other_leader(context)?;
     let applied = context.client.read(|state| waits(state, id).then(|| state.applied()))?;
+    let whole = limit + context.mesh.network_time(leader, 0);
     let asked = async {
         let answer = context.mesh.request(leader, Lane::Ask, Question::Job { id, applied }.encode(), limit).await;
         let mut index = answer.inspect_err(|error| debug!(%leader, %error, "the leader does not explain")).ok()?;
         let json = index.split_off(size_of::<u64>().min(index.len()));
         let made_from = u64::from_be_bytes(index.as_ref().try_into().ok()?);
-        context.client.wait_applied(made_from, limit).await.ok()?;
+        context.client.wait_applied(made_from, whole).await.ok()?;
         Some(json)
     };
-    tokio::time::timeout(limit, asked).await.ok().flatten()
+    tokio::time::timeout(whole, asked).await.ok().flatten()
 }
 
 /// Whether the job still needs a worker. Only then does the leader know more than other nodes.

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::refusal::Refusal;
 use ciro_domain::unplaced::{GoingPrice, LostBid, UnplacedRound, Why};
 use ciro_domain::{Job, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::candidates::RankedWorker;
 use super::price_wait::PriceWait;
+use super::refusals;
 use crate::{Context, json_format};
 
 /// The price that a job offers.
@@ -81,7 +84,7 @@ fn awaits_cheaper(GoingPrice { bill, factor_permille, lowest_left_out, waits_unt
 
 /// Reports that the price is too low if nothing else prevents the assignment.
 fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
-    let price = round.enough().filter(|_| round.cheapest.iter().all(|bid| bid.why != Why::NoRoom))?;
+    let price = round.enough().filter(|_| round.cheapest.iter().all(|bid| bid.why != Why::Refused(Refusal::NoRoom)))?;
     let offered = job.ceiling(now).filter(|offered| *offered < price)?;
     let when = match (job.ceiling_reaches(price), job.spec.max_price) {
         (Some(at), _) => format!("it will offer that from {} on", json_format::time(at)),
@@ -120,28 +123,43 @@ impl PriceBody {
 }
 
 impl RoundBody {
-    pub fn of(job: &Job, round: &UnplacedRound) -> Self {
+    pub fn of(job: &Job, round: &UnplacedRound, workers: &[RankedWorker]) -> Self {
         Self {
             at: json_format::time(round.at),
             attempt: round.attempt,
             offered: round.ceiling.map(|price| price.to_string()),
             answers: round.answers,
             bids: round.bids,
-            lost: round.cheapest.iter().map(|bid| LostBody::of(job, bid)).collect(),
+            lost: round.cheapest.iter().map(|bid| LostBody::of(job, bid, workers)).collect(),
         }
     }
 }
 
 impl LostBody {
-    fn of(job: &Job, bid: &LostBid) -> Self {
+    fn of(job: &Job, bid: &LostBid, workers: &[RankedWorker]) -> Self {
         let (why, detail) = match &bid.why {
-            Why::TooExpensive => ("too_dear", too_dear(job, bid)),
             Why::Unfit(lack) => ("unfit", lack.to_string()),
-            Why::AboveGoingPrice => ("too_dear", "the expected bill was too far above the going price".to_owned()),
-            Why::NoRoom => ("no_room", "the worker's free slots went to jobs ahead in the queue".to_owned()),
+            Why::Refused(Refusal::AboveOffer) => ("too_dear", too_dear(job, bid)),
+            Why::Refused(refusal) => (kind_of(*refusal), refusals::describe(*refusal, bid.worker, workers)),
         };
         let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());
         Self { worker_id, price, expected_ms: bid.expected_ms, why, detail }
+    }
+}
+
+fn kind_of(refusal: Refusal) -> &'static str {
+    match refusal {
+        Refusal::AboveOffer | Refusal::CannotBePaid | Refusal::AboveGoingPrice | Refusal::DearerBill => "too_dear",
+        Refusal::NoResources | Refusal::NoRoom => "no_room",
+        Refusal::NoPlaceInLot
+        | Refusal::SameOwner
+        | Refusal::KeepsFailing
+        | Refusal::HasTried
+        | Refusal::Unearned
+        | Refusal::RefusedByServer
+        | Refusal::LacksData
+        | Refusal::TrialOfAnother
+        | Refusal::Unsigned => "unfit",
     }
 }
 

@@ -63,8 +63,6 @@ pub struct Candidates {
     pub not_ready: usize,
     /// Why the first stranger that would be eligible gets no place in a lot.
     pub no_place: Option<NoPlace>,
-    /// The eligible workers that have failed the job.
-    pub failed: usize,
     /// Why no worker fits, if none does.
     pub cause: Option<String>,
     pub told: Vec<WorkerFit>,
@@ -95,10 +93,7 @@ impl Candidates {
                 {
                     crowd.no_place.get_or_insert(why);
                 }
-                Some(None) if takes(*state) => {
-                    crowd.eligible += 1;
-                    crowd.failed += usize::from(job.has_failed_on(worker.id));
-                }
+                Some(None) if takes(*state) => crowd.eligible += 1,
                 _ => {}
             }
             seen.push((lacks, worker, *state, live, room));

@@ -155,7 +155,7 @@ pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
 
 /// `shortage` is that of [`room::shortage`].
 pub(super) fn offer(job: &Job, workers: &Candidates, shortage: Option<String>) -> (Offer, String) {
-    let Candidates { known, fitting, eligible, paused, not_ready, failed, .. } = *workers;
+    let Candidates { known, fitting, eligible, paused, not_ready, .. } = *workers;
     if known == 0 {
         return (Offer::NoWorkers, "no worker is registered".to_owned());
     }
@@ -187,10 +187,6 @@ pub(super) fn offer(job: &Job, workers: &Candidates, shortage: Option<String>) -
     }
     if let Some(shortage) = shortage {
         return (Offer::WaitingForResources, shortage);
-    }
-    if (1..eligible).contains(&failed) {
-        let detail = format!("{eligible} of {all} may bid; the job has failed on {failed}, and prefers the others");
-        return (Offer::InAuction, detail);
     }
     (Offer::InAuction, format!("{eligible} of {all} may bid"))
 }

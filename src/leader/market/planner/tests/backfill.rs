@@ -58,8 +58,8 @@ impl Story {
     /// The winners of a round in which the worker bids for all jobs but `unwanted`.
     fn round_without(&mut self, unwanted: u8) -> Vec<u8> {
         let round = plan(&mut self.planner, &self.state, self.now);
-        let mut bids = round.jobs.iter().filter(|job| job.id.0[0] != unwanted).map(|job| bid(job.id)).collect();
-        round.drop_unusable_bids(&mut bids);
+        let bids = round.jobs.iter().filter(|job| job.id.0[0] != unwanted).map(|job| bid(job.id)).collect();
+        let bids = sift(&round, &self.planner.memory, &mut self.planner.trials, bids, self.now).kept;
         let assign = |Win { job, attempt, worker, price, .. }| {
             self.apply(Command::Assign { job, attempt, worker, price, lease_ms: 9, evidence: None });
             job.0[0]

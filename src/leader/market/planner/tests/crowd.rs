@@ -98,10 +98,10 @@ impl Crowd {
         let asked = round.awaited();
         assert!(asked.len() <= 160 && asked.iter().all(|worker| number(*worker) % 2 == 1), "{} are asked", asked.len());
         let bid = |job, worker| Bid { worker, price: Price((number(worker) * size).into()), ..bid(job) };
-        let mut bids: Vec<Bid> =
+        let bids: Vec<Bid> =
             round.jobs.iter().flat_map(|job| asked.iter().map(|worker| bid(job.id, *worker))).collect();
         note_prices(&mut self.planner.fleet, &round.jobs, &asked, &bids);
-        round.split_overpriced(&mut bids);
+        let bids = sift(&round, &self.planner.memory, &mut self.planner.trials, bids, self.now).kept;
         let wins = round.award(&bids);
         self.planner.backoffs.update(&round, &self.planner.fleet, (&bids, &wins), ResponseRate::InTime, self.now);
         for win in &wins {
@@ -196,11 +196,11 @@ fn the_holder_of_a_file_is_always_asked() {
     (large.spec.input.sha256, large.spec.input.size, large.spec.input.uri) =
         (file.sha256, file.size, Some(ciro_domain::files::URI.into()));
     (round.jobs, wins[0].worker) = (vec![large.into()], id(999));
-    crowd.planner.holders.note(&round, &wins, crowd.now);
+    crowd.planner.memory.holders.note(&round, &wins, crowd.now);
     for free in crowd.planner.fleet.free.values_mut() {
         Arc::make_mut(&mut free.worker).capabilities.input_schemes = vec![ciro_domain::files::SCHEME.into()];
     }
-    let (state, holders) = (&crowd.state, &crowd.planner.holders);
+    let (state, holders) = (&crowd.state, &crowd.planner.memory.holders);
     for at in (0..10).map(Timestamp) {
         let mut list =
             Shortlist { state, at, vetting: &round.vetting, holders, connected: &|_| true, workers: BTreeMap::new() };
