@@ -149,6 +149,9 @@ pub struct Payment {
     /// a stranger's result is paid only if its lot passes a check
     #[prost(bool, tag = "6")]
     pub checked: bool,
+    /// it is metered, and pays by tokens if the worker has the feature `tokens_first`
+    #[prost(bool, tag = "7")]
+    pub owners_price: bool,
 }
 /// The most tokens that a request pays for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

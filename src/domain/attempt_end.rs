@@ -29,6 +29,8 @@ pub struct FailureKind {
     pub rating_in_container: Option<Fact>,
     /// A metered job pays for it.
     pub is_paid: bool,
+    /// One that [keeps the owner's price](crate::JobSpec::keeps_owners_price) pays for it unless it is early.
+    pub is_paid_late: bool,
     pub has_exit_code: bool,
     /// The run has lost its worker. That uses no attempt if the run has saved a checkpoint.
     pub loses_worker: bool,
@@ -40,6 +42,7 @@ const BY_WORKER: FailureKind = FailureKind {
     rating: Some(Fact::FailedByWorker),
     rating_in_container: Some(Fact::FailedByWorker),
     is_paid: false,
+    is_paid_late: false,
     has_exit_code: false,
     loses_worker: false,
     is_blameless: false,
@@ -48,15 +51,17 @@ const BY_CONTAINER: FailureKind = FailureKind { rating_in_container: Some(Fact::
 const BY_JOB: FailureKind = FailureKind { rating: Some(Fact::FailedByJob), ..BY_CONTAINER };
 const STOPPED: FailureKind = FailureKind { rating: None, rating_in_container: None, is_blameless: true, ..BY_WORKER };
 
-pub const FAILURES: [(&[&str], FailureKind); 13] = [
+pub const FAILURES: [(&[&str], FailureKind); 15] = [
     (&["exit_code", "signal"], FailureKind { is_paid: true, has_exit_code: true, ..BY_JOB }),
     (&["out_of_memory"], FailureKind { is_paid: true, has_exit_code: true, ..BY_CONTAINER }),
     (&["timeout"], FailureKind { is_paid: true, rating: Some(Fact::TimedOut), ..BY_JOB }),
-    (&["too_many_processes", "disk_limit", "container_start", "no_output"], BY_CONTAINER),
+    (&["too_many_processes", "disk_limit", "no_output"], FailureKind { is_paid_late: true, ..BY_CONTAINER }),
+    (&["container_start"], BY_CONTAINER),
     (&[IMAGE_UNAVAILABLE], FailureKind { rating_in_container: None, ..BY_WORKER }),
     (&["input_not_found", "input_refused", "input_mismatch", "input_unreachable", "input_forbidden"], BY_JOB),
-    (&["wasm_payload", "wasm_invalid", "wasm_trap", "wasm_out_of_fuel", "wasm_out_of_memory"], BY_JOB),
-    (&["input_damaged", "output_too_large", "http_status"], BY_JOB),
+    (&["wasm_payload", "wasm_invalid", "input_damaged", "http_status"], BY_JOB),
+    (&["wasm_trap", "wasm_out_of_fuel", "wasm_out_of_memory"], FailureKind { is_paid_late: true, ..BY_JOB }),
+    (&["output_too_large"], FailureKind { is_paid_late: true, ..BY_JOB }),
     (&["module_unknown"], FailureKind { is_blameless: true, ..BY_JOB }),
     (&["cancelled"], STOPPED),
     (&["worker_stopping"], FailureKind { loses_worker: true, ..STOPPED }),
@@ -147,8 +152,8 @@ pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decis
     match end {
         End::Failed { error, is_retryable, duration_ms } => {
             // A stranger's run of a checked job is paid only for a result that passes.
-            let asked_ms = duration_ms.filter(|_| FailureKind::of(&error.code).is_paid && job.lot().is_none());
-            let used_ms = asked_ms.and_then(|ms| metered_ms(job, ms, facts.now));
+            let asked_ms = duration_ms.filter(|_| job.lot().is_none());
+            let used_ms = asked_ms.and_then(|ms| metered_ms(job, ms, facts.now)).filter(|ms| is_paid(job, &error, *ms));
             if let Some(decision) = after_failed_start(job, run, &error, used_ms, facts) {
                 return decision;
             }
@@ -171,6 +176,11 @@ pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decis
         }
         End::Replaced => Decision::new(Next::Award, uses(job, run, LOST), None),
     }
+}
+
+fn is_paid(job: &Job, error: &JobError, used_ms: u64) -> bool {
+    let kind = FailureKind::of(&error.code);
+    kind.is_paid || (kind.is_paid_late && job.spec.keeps_owners_price() && used_ms >= EARLY_MS.into())
 }
 
 /// Whether another worker repeats a metered job that has failed by itself, at no cost for this run. A broken machine

@@ -119,8 +119,16 @@ impl Job {
 
     /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
     pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
-        self.paid_runs().iter().map(|PaidRun { run, used_ms }| {
-            self.line(self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run), None, *used_ms)
+        let mut left = self.spec.max_price.unwrap_or(Price(u128::MAX));
+        self.paid_runs().iter().map(move |PaidRun { run, used_ms }| {
+            let run = self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run);
+            let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == run.attempt);
+            let mut line = self.line(run, self.hourly_part(run).filter(|_| has_result).map(|it| it.amount), *used_ms);
+            if line.hourly_part.is_some() {
+                line.amount = line.amount.min(left);
+            }
+            left = left.minus(line.amount);
+            line
         })
     }
 
@@ -134,6 +142,12 @@ impl Job {
             let before = saving.paid.pop_if(|paid| paid.run.attempt == run.attempt).map_or(0, |paid| paid.used_ms);
             saving.paid.push(PaidRun { run, used_ms: used_ms.max(before) });
         });
+    }
+
+    /// The line of an attempt. That of a job with checkpoints is known before the job ends.
+    pub fn paid_line(&self, attempt: u32) -> Option<Line<'_>> {
+        let billed = self.bill().into_iter().flat_map(|bill| bill.lines);
+        billed.chain(self.saved_lines()).find(|line| line.run.attempt == attempt)
     }
 
     /// Whether the job has a bill, and so a receipt.

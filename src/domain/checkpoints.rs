@@ -161,12 +161,14 @@ impl Job {
         self.spec.saving().map_or(&[], |saving| &saving.paid)
     }
 
-    /// How long a run may last: the timeout, or less if earlier attempts have used a part of `max_price`.
+    /// How long a run may last: the timeout, or less if earlier attempts have used a part of `max_price`. The rest
+    /// must also pay the fixed part of the bid.
     pub fn time_limit_ms(&self, run: &Run) -> u64 {
         let earlier = self.saved_lines().filter(|line| line.run.attempt < run.attempt);
         let spent: Price = earlier.map(|line| line.amount).sum();
         let left = self.spec.max_price.map_or(u128::MAX, |most| most.0.saturating_sub(spent.0));
-        bought_ms(run.award.price, Price(left), self.spec.timeout_secs)
+        let hourly = self.hourly_part(run).filter(|_| self.spec.saves()).map_or(run.award.price, |part| part.amount);
+        bought_ms(hourly, Price(left).minus(run.award.price.minus(hourly)), self.spec.timeout_secs)
     }
 
     /// Why the job can pay for no further attempt, if so.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckOf, Checking};
 use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
-use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET};
+use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET, OFFERS};
 use super::files::{AcceptedInputs, Attachment, FileRef};
 use super::ids::{JobId, WorkerId};
 use super::metering::HourlyPrices;
@@ -140,6 +140,8 @@ pub enum JobExtension {
     SaveNotes(Box<Notes>),
     /// By the names of the [shared](super::files::shared) items that workers download, and that the cluster does not store.
     SharedUris(BTreeMap<String, String>),
+    /// See [`JobSpec::keeps_owners_price`](crate::JobSpec::keeps_owners_price).
+    OwnersPrice,
 }
 
 /// Who adds an extension to a job.
@@ -202,6 +204,7 @@ impl JobExtension {
             Self::SharedUris(_) => ("shared", BILLS, Client),
             Self::SaveGraceSecs(_) => ("save_grace_secs", BILLS, Client),
             Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
+            Self::OwnersPrice => ("metered", OFFERS, Apply),
         }
     }
 
@@ -243,7 +246,7 @@ impl JobExtension {
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs => 0,
-            Self::SaveGraceSecs(_) | Self::SplitCheckpoint => 0,
+            Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

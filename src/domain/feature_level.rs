@@ -35,8 +35,11 @@ pub const MARKET: u32 = 4;
 /// Adds the [`Rule`]s, and [balances](super::ledger).
 pub const BILLS: u32 = 5;
 
+/// Adds [`Rule::OwnersPrice`] and [`Rule::UnfundedGiveWay`].
+pub const OFFERS: u32 = 6;
+
 /// The newest level that this build knows.
-pub const NEWEST: u32 = BILLS;
+pub const NEWEST: u32 = OFFERS;
 
 /// The rules that hold from some level on. Code asks [`State::follows`](crate::State::follows) for them by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +64,10 @@ pub enum Rule {
     TrustedInputs,
     /// A job has a short [history](super::checkpoints::history) of checkpoints, and goes back in it only on evidence.
     CheckpointHistory,
+    /// A new metered job [keeps the owner's price](crate::JobSpec::keeps_owners_price).
+    OwnersPrice,
+    /// Jobs that their balances cannot pay do not make the cluster refuse others.
+    UnfundedGiveWay,
 }
 
 impl Rule {
@@ -69,6 +76,7 @@ impl Rule {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
+            Self::OwnersPrice | Self::UnfundedGiveWay => OFFERS,
         }
     }
 }

@@ -6,9 +6,9 @@
 //! Invariants
 //!
 //! * The hourly part is at most the bid.
-//! * It is recorded only if it changes the [bill](crate::bill). It does not for a job with checkpoints, whose whole bid
-//!   is charged by time, nor for another metered job if the bid has no fixed part, nor for a run that is paid by its
-//!   [tokens](crate::tokens).
+//! * It is recorded only if it changes the [bill](crate::bill). It does not for a metered job if the bid has no fixed
+//!   part, nor for a run that is paid by its [tokens](crate::tokens). Below feature level 6 it does not for a job with
+//!   checkpoints either.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub struct HourlyPart {
 impl JobSpec {
     /// The part of a bid that the job pays only for the time used, if it completes. `hourly` is what the bid says.
     pub fn part_by_time(&self, bid: Price, hourly: Price) -> Price {
-        if self.saves() || (self.is_metered() && hourly.0 == 0) { bid } else { hourly }
+        if (self.saves() && !self.keeps_owners_price()) || (self.is_metered() && hourly.0 == 0) { bid } else { hourly }
     }
 }
 

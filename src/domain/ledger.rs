@@ -86,6 +86,17 @@ pub struct Shortage {
     pub at: Timestamp,
 }
 
+/// Whether a class of jobs is worth offering to workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Funding {
+    Enough,
+    /// Nothing is available, or the [`Shortage`] is old. Prices may have fallen since it was noted.
+    Doubtful {
+        noted_at: Option<Timestamp>,
+    },
+    Lacking,
+}
+
 /// credited + missing = available + reserved + spent + withdrawing + withdrawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Balance {

@@ -20,6 +20,9 @@ use crate::{JobSpec, Price};
 /// The feature of workers that bid for metered jobs.
 pub const FEATURE: &str = "metered";
 
+/// The feature of workers whose prices for tokens also hold for metered requests.
+pub const TOKENS_FIRST: &str = "tokens_first";
+
 /// A worker's prices for one hour of what a job reserves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HourlyPrices {
@@ -100,6 +103,12 @@ impl Capabilities {
 impl JobSpec {
     pub fn is_metered(&self) -> bool {
         self.extensions.contains(&JobExtension::Metered)
+    }
+
+    /// Whether the job is metered, and was submitted from feature level 6 on. Then its result pays the fixed part of a bid
+    /// although it saves, it pays by tokens where a worker has [`TOKENS_FIRST`], and it pays for more late failures.
+    pub fn keeps_owners_price(&self) -> bool {
+        self.extensions.contains(&JobExtension::OwnersPrice)
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Fail;
 use crate::extension::{JobExtension, WorkerExtension, find_extension};
 use crate::job::Cause;
+use crate::metering::TOKENS_FIRST;
 use crate::tokens::{Delivered, TokenPrices, Tokens, Usage};
 use crate::worker::Capabilities;
 use crate::{Job, JobId, JobSpec, Timestamp, WorkerId};
@@ -134,7 +135,8 @@ impl Capabilities {
 
     /// `None` if the job would not pay this worker by its tokens.
     pub fn token_prices(&self, spec: &JobSpec) -> Option<TokenPrices> {
-        self.model_terms(&spec.model()?.name).prices.filter(|_| !spec.is_metered())
+        let prices = self.model_terms(&spec.model()?.name).prices?;
+        (!spec.is_metered() || (spec.keeps_owners_price() && self.has_feature(TOKENS_FIRST))).then_some(prices)
     }
 }
 

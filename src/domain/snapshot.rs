@@ -41,7 +41,7 @@ use super::chain::{
 };
 use super::cow_map::Map;
 use super::fair_queueing::{ClientShares, Flow};
-use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, OFFERS};
 use super::files::Files;
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
@@ -73,8 +73,11 @@ const FILES_VERSION: u32 = 13;
 /// The format since [`MARKET`]: more sections about files, trust, lots and accounts.
 const MARKET_VERSION: u32 = 14;
 
-/// The format since [`BILLS`], and the newest that this build reads: more extensions, and balances.
-pub const FORMAT: u32 = 15;
+/// The format since [`BILLS`]: more extensions, and balances.
+const BILLS_VERSION: u32 = 15;
+
+/// The format since [`OFFERS`], and the newest that this build reads: more extensions.
+pub const FORMAT: u32 = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -162,7 +165,7 @@ impl State {
             trust::write(self, &mut writer)?;
             accounts::write(&self.accounts, &mut writer)?;
         }
-        if self.format() >= FORMAT {
+        if self.format() >= BILLS_VERSION {
             ledger::write(&self.ledger, &mut writer)?;
             trust::write_trials(&self.lots, &mut writer)?;
             files::write_parts(&self.files, &mut writer)?;
@@ -173,7 +176,8 @@ impl State {
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
         match self.level {
-            BILLS.. => FORMAT,
+            OFFERS.. => FORMAT,
+            BILLS => BILLS_VERSION,
             MARKET => MARKET_VERSION,
             EXTENSIONS => FILES_VERSION,
             ACCESS => ACCESS_VERSION,
@@ -222,7 +226,7 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (ledger, lots, files) = read_level_5(&mut reader, layout >= FORMAT, lots, files)?;
+        let (ledger, lots, files) = read_level_5(&mut reader, layout >= BILLS_VERSION, lots, files)?;
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;

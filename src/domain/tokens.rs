@@ -7,7 +7,7 @@
 //! Invariants
 //!
 //! * No amount exceeds the bid, and no count of tokens exceeds the job's limit.
-//! * A metered job pays for its time, and has no prices for tokens.
+//! * A metered job has prices for tokens only if it [keeps the owner's price](JobSpec::keeps_owners_price).
 
 use serde::{Deserialize, Serialize};
 

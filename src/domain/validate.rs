@@ -350,7 +350,10 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
         JobExtension::SaveGraceSecs(secs) => (1..=crate::checkpoints::GRACE_MAX_SECS).contains(secs),
-        JobExtension::ResumeFrom(_) | JobExtension::SplitCheckpoint | JobExtension::SaveNotes(_) => true,
+        JobExtension::ResumeFrom(_)
+        | JobExtension::SplitCheckpoint
+        | JobExtension::OwnersPrice
+        | JobExtension::SaveNotes(_) => true,
         JobExtension::SharedUris(uris) => crate::files::shared::are_valid_uris(uris),
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),
         JobExtension::EndedParents(all) => {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ciro_base::wire::proto::mesh::v1::{self as proto, Report, report};
 use ciro_base::{clock, wire};
 use ciro_domain::Digest;
-use ciro_domain::attempt_end::FailureKind;
+use ciro_domain::attempt_end::{EARLY_MS, FailureKind};
 use ciro_domain::job::EXIT_CODE_PREFIX;
 use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
@@ -120,7 +120,7 @@ impl AttemptRunner {
             kind,
             worked: took,
             // A stream pays for what its client has read, as a metered job pays for its time.
-            is_billed: is_billed(&ended, is_metered || (model.is_some() && log.was_read())),
+            is_billed: is_billed(&ended, is_metered || (model.is_some() && log.was_read()), took),
             model,
             took: matches!(ended, AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. }).then_some(took),
             failure: match &ended {
@@ -265,7 +265,7 @@ impl AttemptRunner {
 }
 
 /// See [`Done::is_billed`].
-fn is_billed(ended: &AttemptResult, is_metered: bool) -> Option<bool> {
+fn is_billed(ended: &AttemptResult, is_metered: bool, took: Duration) -> Option<bool> {
     match ended {
         AttemptResult::Output { .. } | AttemptResult::StoredOnWorker { .. } => Some(true),
         AttemptResult::Failed(Failure { code, .. })
@@ -274,7 +274,9 @@ fn is_billed(ended: &AttemptResult, is_metered: bool) -> Option<bool> {
             None
         }
         AttemptResult::Failed(Failure { code, scope: FailureScope::Job, .. }) => {
-            Some(is_metered && (*code == "cancelled" || FailureKind::of(code).is_paid))
+            let kind = FailureKind::of(code);
+            let is_paid = kind.is_paid || (kind.is_paid_late && took.as_millis() >= EARLY_MS.into());
+            Some(is_metered && (*code == "cancelled" || is_paid))
         }
         AttemptResult::Failed(_) | AttemptResult::Abandoned => None,
     }

@@ -18,6 +18,7 @@ use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob, Payment};
 use ciro_domain::container::is_image_allowed;
+use ciro_domain::metering::TOKENS_FIRST;
 use ciro_domain::resources::nominal_mb;
 use ciro_domain::waiting_slots::BACKLOG_MS;
 use ciro_domain::worker::Capabilities;
@@ -222,7 +223,7 @@ fn cost_of_tokens(
     let has_prices = own.model_details().is_some_and(|details| details.terms.iter().any(|it| it.prices.is_some()));
     if !has_prices || !terms.rates.is_of_server {
         return Ok(None);
-    } else if payment.metered {
+    } else if payment.metered && !(payment.owners_price && own.has_feature(TOKENS_FIRST)) {
         return require(terms.rates.rent(job).0 > 0, Skip::Metered).map(|()| None);
     }
     let both = own.model_terms(&job.model).prices.zip(wire::token_limits(payment));

@@ -74,7 +74,12 @@ impl PriceList {
     /// The features by which the leader knows which payments this worker accepts.
     pub fn features(&self) -> impl Iterator<Item = &'static str> {
         let meters = !are_zero(self.hourly()) || !self.free_types().is_empty();
-        meters.then_some(metering::FEATURE).into_iter().chain(self.common.only_settled.then_some(ONLY_SETTLED))
+        let all = [
+            (meters, metering::FEATURE),
+            (meters && self.common.charge_time_used && !self.models.is_empty(), metering::TOKENS_FIRST),
+            (self.common.only_settled, ONLY_SETTLED),
+        ];
+        all.into_iter().filter_map(|(has, feature)| has.then_some(feature))
     }
 
     pub fn sells_gpus(&self) -> bool {

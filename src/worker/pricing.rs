@@ -59,9 +59,10 @@ impl Rates {
         !job.client.is_empty() && self.refused_clients.contains(&job.client)
     }
 
-    /// The part of `price` that is charged for the time used: the rent, as far as the rest covers the minimum.
+    /// The part of `price` that is charged for the time used: the rent, as far as the rest covers the minimum. It is
+    /// at least 1, because a metered job would pay a bid without such a part wholly by time.
     pub fn hourly_part(&self, price: Price, job: &OpenJob, load_permille: u32) -> Price {
-        let above_least = Price(price.0.saturating_sub(self.least.0));
+        let above_least = Price(price.0.saturating_sub(self.least.0).max(1));
         if self.charge_time_used { self.under_load(self.rent(job), load_permille).min(above_least) } else { Price(0) }
     }
 

@@ -193,6 +193,7 @@ async fn setup_proposes_the_prices_of_others_and_writes_nothing_after_a_wrong_an
     assert_eq!(codes, [0, 2, 0].map(Some));
     let written = fs::read_to_string(home.path().join("my worker.toml")).unwrap();
     assert!(written.contains(home.path().join("data").to_str().unwrap()), "{written}");
+    assert!(written.contains("max_unpaid_percent = 50"), "{written}");
     let id = cluster.strangers(1, &written).await.remove(0);
     assert_eq!(cluster.read(&format!("/workers/{id}")).await["name"], "Zoë's \"PC\"");
     let job = cluster.run_batch("first", 1, json!({"type": "sha256", "timeout_secs": 60})).await.remove(0);

@@ -52,6 +52,10 @@ impl TokensBody {
         Self::of(job, job.bill()?.main_run?)
     }
 
+    pub fn has_prices(&self) -> bool {
+        self.input_price.is_some()
+    }
+
     pub fn of(job: &Job, run: &Run) -> Option<Self> {
         let (used, limits, prices) = (job.tokens_used(run)?, job.spec.token_limits(), job.token_prices(run.attempt));
         Some(Self {

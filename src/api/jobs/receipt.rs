@@ -32,11 +32,14 @@ use crate::{Api, json_format, respond};
 
 /// The newest format. A receipt has the oldest one that can express it, so that older programs verify it: 3, or 4 with
 /// `files`, `env` or `container`, or 5 if the job was checked or metered, or trusted workers overruled the majority,
-/// or [`HOURLY_FORMAT`].
-pub const FORMAT: u32 = HOURLY_FORMAT;
+/// or one of the following.
+pub const FORMAT: u32 = SAVED_HOURLY_FORMAT;
 
 /// The format of a receipt whose bill depends on the hourly part of a bid, or on tokens.
 pub const HOURLY_FORMAT: u32 = 6;
+
+/// The format of a receipt whose job has checkpoints, and pays the fixed part of its last bid.
+const SAVED_HOURLY_FORMAT: u32 = 7;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = SignedReceipt)]
@@ -141,7 +144,8 @@ struct Metered {
     end: String,
     /// Only if the job has no result, and `runs` is therefore empty.
     award: Option<AwardBody>,
-    /// Beside `award`, the delivered tokens of a closed stream. With prices, they decide the bill, and not the time.
+    /// The delivered tokens of a closed stream, or those of a metered request that have prices. With prices, they decide
+    /// the bill, and not the time.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     tokens: Option<TokensBody>,
@@ -255,6 +259,9 @@ impl Receipt {
 }
 
 fn format_of(job: &Job, bill: &Bill<'_>) -> u32 {
+    if bill.basis == Basis::SavedTime && bill.lines.iter().any(|line| line.hourly_part.is_some()) {
+        return SAVED_HOURLY_FORMAT;
+    }
     if bill.lines.iter().any(|line| line.hourly_part.is_some() || job.token_prices(line.run.attempt).is_some()) {
         return HOURLY_FORMAT;
     }
@@ -299,7 +306,7 @@ impl Metered {
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
             award: bill.main_run.filter(|_| job.outcome.is_none()).map(|run| billed_award(bill, run)),
-            tokens: TokensBody::of_job(job).filter(|_| job.outcome.is_none()),
+            tokens: TokensBody::of_job(job).filter(|it| job.outcome.is_none() || it.has_prices()),
             attempts: (bill.basis == Basis::SavedTime).then(|| attempts.collect()),
         })
     }

@@ -40,6 +40,7 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
         token_limits: limits.map(|it| proto::TokenLimits { input: it.input, output: it.output }),
         settled: job.spec.is_settled(),
         metered: job.spec.is_metered(),
+        owners_price: job.spec.keeps_owners_price(),
         checked: job.spec.check().is_some(),
         free_failure_ms: if may_be_repeated { EARLY_MS } else { 0 },
         client: client.unwrap_or_default().to_owned(),

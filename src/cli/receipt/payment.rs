@@ -47,19 +47,19 @@ fn saved_payment(receipt: &Value, attempts: &[Value], award: &Value, timeout_sec
     if !attempts.last().is_some_and(|last| ["attempt", "worker_id", "price"].iter().all(|it| last[it] == award[it])) {
         return Err("the last paid attempt is not that of the award".to_owned());
     }
-    let owed = |paid: &Value| {
-        let due = metering::charge(
-            stated(paid, "price")?,
-            number(&paid["used_ms"]).ok_or("it has no used_ms")?,
-            timeout_secs,
-        );
-        if stated::<Price>(paid, "owed")? == due {
-            Ok(due)
-        } else {
-            Err(format!("attempt {} is owed {due}", paid["attempt"]))
+    let mut due = Price(0);
+    for paid in attempts {
+        let (bid, used_ms) = (stated(paid, "price")?, number(&paid["used_ms"]).ok_or("it has no used_ms")?);
+        let left = stated(receipt, "max_price").map_or(Price(u128::MAX), |most: Price| most.minus(due));
+        let part = match hourly_part(receipt, award)?.filter(|_| paid["attempt"] == award["attempt"]) {
+            Some(hourly) => hourly_amount(bid, hourly, used_ms, timeout_secs)?.min(left),
+            None => metering::charge(bid, used_ms, timeout_secs),
+        };
+        if stated::<Price>(paid, "owed")? != part {
+            return Err(format!("attempt {} is owed {part}", paid["attempt"]));
         }
-    };
-    let due: Price = attempts.iter().map(owed).sum::<Result<_, String>>()?;
+        due = due.plus(part);
+    }
     match stated::<Price>(receipt, "price")? {
         price if price != due => Err(format!("the workers are owed {due}, not {price}")),
         _ if stated(receipt, "max_price").is_ok_and(|most: Price| due > most) => {

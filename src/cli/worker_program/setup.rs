@@ -27,7 +27,7 @@ const DEFAULT_IMAGES: &str = "docker.io/library/";
 pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
     let (config, data_dir) = places(args, flags)?;
     let mut draft = Draft(toml! {
-        limits = { low_priority = true, enforce_share = true }
+        limits = { low_priority = true, enforce_share = true, max_unpaid_percent = 50 }
         price = { charge_time_used = true }
         jobs = { wasm = { builtin = "wasm" } }
     });

@@ -10,6 +10,7 @@ use crate::attempt_end::End;
 use crate::auction::{PackedEvidence, verify};
 use crate::chain::Policy;
 use crate::command::{Applied, Complete, Rejection, Reply, Submit};
+use crate::extension::JobExtension;
 use crate::fair_queueing::{Owner, share};
 use crate::feature_level::{EXTENSIONS, Rule};
 use crate::files::RATE_MIN;
@@ -64,6 +65,9 @@ impl Applier<'_> {
         let id = submit.id;
         let mut job = self.new_job(submit);
         job.spec.set_backed(self.state.vault().id().is_some());
+        if job.spec.is_metered() && self.state.follows(Rule::OwnersPrice) {
+            job.spec.set_extension(JobExtension::OwnersPrice);
+        }
         self.note_split_start(job.source, &mut job.spec);
         let entries = IndexEntries::of(&job, self.state.now, self.state.level);
         self.state.index.change(None, Some(&entries), &mut self.state.shares);
@@ -84,9 +88,9 @@ impl Applier<'_> {
     pub(super) fn room_for(&self, source: Source, spec: &JobSpec, bytes: usize) -> Result<(), Rejection> {
         let (limits, index) = (&self.state.limits, &self.state.index);
         let all = [
-            (index.active.len() + 1, limits.backlog),
-            (index.backlog_bytes.saturating_add(bytes), limits.backlog_bytes),
-            (self.state.classes_in_all_with(spec), limits.classes_in_all),
+            (index.active.len() + 1, self.limit_for(spec, limits.backlog)),
+            (index.backlog_bytes.saturating_add(bytes), self.limit_for(spec, limits.backlog_bytes)),
+            (self.counted_classes_with(spec), limits.classes_in_all),
         ];
         if let Some((_, limit)) = all.iter().find(|(wanted, limit)| wanted > limit) {
             return Err(Rejection::BacklogFull { limit: u64::try_from(*limit).unwrap_or(u64::MAX) });

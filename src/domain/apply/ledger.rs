@@ -2,10 +2,14 @@
 
 use super::Applier;
 use crate::access::{AccessCommand, AccessError, ClientId, NewToken};
+use crate::feature_level::Rule;
 use crate::ledger::{CREDITS_MAX, Fund, PrepaidToken, Shortage, Totals, cost_of_checks};
 use crate::lots::LotId;
 use crate::matching::class;
-use crate::{Digest, Job, JobId, Price, Worker};
+use crate::{Digest, Job, JobId, JobSpec, Price, Worker};
+
+/// The leader examines every class in each round, so at most this many times their limit are not counted.
+const UNFUNDED_LIMITS: usize = 3;
 
 impl Applier<'_> {
     pub(super) fn create_prepaid_token(
@@ -84,6 +88,34 @@ impl Applier<'_> {
             None => shortages.remove(&class),
         };
         self.touched.shortages.insert(class);
+    }
+
+    /// Whether such a job cannot be paid, even if its client's running jobs cost nothing.
+    fn is_unfunded(&self, spec: &JobSpec) -> bool {
+        let Some(client) = spec.reserves_from().filter(|_| self.state.follows(Rule::UnfundedGiveWay)) else {
+            return false;
+        };
+        let needed = self.state.ledger.shortages.get(&class(spec)).map_or(Price(1), |shortage| shortage.needed);
+        needed > self.state.unspent(client)
+    }
+
+    /// The part of a limit of the backlog that such a job may use. Those without money leave a tenth to the others.
+    pub(super) fn limit_for(&self, spec: &JobSpec, limit: usize) -> usize {
+        if self.is_unfunded(spec) { limit - limit / 10 } else { limit }
+    }
+
+    /// The classes that count towards their limit if such a job is added. For a job with money, those without do not.
+    pub(super) fn counted_classes_with(&self, spec: &JobSpec) -> usize {
+        let (all, limit) = (self.state.classes_in_all_with(spec), self.state.limits.classes_in_all);
+        if all <= limit || !self.state.follows(Rule::UnfundedGiveWay) || self.is_unfunded(spec) {
+            return all;
+        }
+        if self.state.index.knows(class(spec)) {
+            return limit;
+        }
+        let examples = self.state.index.classes().filter_map(|(_, job)| self.state.job(job));
+        let unfunded = examples.filter(|job| self.is_unfunded(&job.spec));
+        all - unfunded.take((all - limit).min(UNFUNDED_LIMITS * limit)).count()
     }
 
     /// Reserves the money for the checks of a job that has entered a lot.

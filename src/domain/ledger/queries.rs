@@ -1,8 +1,8 @@
 //! What the state says about balances.
 
-use super::{Balance, PrepaidToken, SHORTAGE_MS, Shortage, Totals};
+use super::{Balance, Funding, PrepaidToken, SHORTAGE_MS, Shortage, Totals};
 use crate::access::{ClientId, TokenId};
-use crate::matching::class;
+use crate::matching::{Class, class};
 use crate::{Job, Price, State, Timestamp};
 
 impl State {
@@ -23,6 +23,11 @@ impl State {
         if self.vault().standstill(self.now).is_some() { Price(0) } else { self.balance(client).available }
     }
 
+    /// As [`Self::spendable`], if the client's running jobs cost nothing.
+    pub fn unspent(&self, client: ClientId) -> Price {
+        self.spendable(client).plus(self.balance(client).reserved)
+    }
+
     /// The balances of the clients that have had credit or a deposit, as long as one of their tokens is remembered.
     pub fn balances(&self) -> impl Iterator<Item = (&str, Balance)> {
         self.ledger
@@ -41,6 +46,19 @@ impl State {
         let client = job.spec.reserves_from().filter(|_| job.needs_run() && !job.has_reserved_next_run())?;
         let shortage = *self.ledger.shortages.get(&class(&job.spec))?;
         (shortage.needed > self.spendable(client)).then(|| (shortage, self.balance(client)))
+    }
+
+    /// `class` is that of the job.
+    pub fn funding(&self, class: Class, job: &Job, now: Timestamp) -> Funding {
+        let Some(client) = job.spec.reserves_from().filter(|_| !job.has_reserved_next_run()) else {
+            return Funding::Enough;
+        };
+        let spendable = self.spendable(client);
+        match self.ledger.shortages.get(&class).filter(|shortage| shortage.needed > spendable) {
+            Some(shortage) if now.since(shortage.at) < SHORTAGE_MS => Funding::Lacking,
+            None if spendable.0 > 0 => Funding::Enough,
+            shortage => Funding::Doubtful { noted_at: shortage.map(|it| it.at) },
+        }
     }
 
     /// Whether the job need not be offered to workers at `now`, because it cannot be paid.

@@ -8,6 +8,7 @@
 mod level3;
 mod level4;
 mod level5;
+mod level6;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -301,6 +302,8 @@ fn update() {
     write("level4.state", &level4::states());
     write("level5.txt", lines(level5::commands().iter()).as_bytes());
     write("level5.state", &level5::states());
+    write("level6.txt", lines(level6::commands().iter()).as_bytes());
+    write("level6.state", &level6::states());
 }
 
 fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {

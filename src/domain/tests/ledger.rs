@@ -6,9 +6,10 @@ use crate::apply::Position;
 use crate::check::Check;
 use crate::command::Reply;
 use crate::extension::JobExtension;
-use crate::feature_level::BILLS;
+use crate::feature_level::{BILLS, OFFERS};
 use crate::lots::LotCommand;
-use crate::{Applied, Command, Digest, JobId, JobState, LogEntry, Price, State, fixtures, invariants};
+use crate::state::{LIMITS, Limits};
+use crate::{Applied, Command, Digest, JobId, JobSpec, JobState, LogEntry, Price, State, fixtures, invariants};
 
 const TRUSTED: u8 = 1;
 const STRANGER: u8 = 2;
@@ -90,4 +91,28 @@ fn a_lot_can_pay_for_a_check_and_its_repeat_when_nothing_else_is_left() {
     }
     assert_eq!(state.job(job(2)).unwrap().state, JobState::Failed, "the two checks differ");
     assert_eq!(amounts(&state), [50, 0, 260]);
+}
+
+#[test]
+fn clients_without_money_fill_neither_the_classes_nor_the_backlog_from_level_6_on() {
+    let mut state = cluster();
+    state.limits = Limits { classes_in_all: 4, backlog: 100, ..LIMITS };
+    credit(&mut state, "alice", 100, 1).unwrap();
+    let mut last = 0;
+    let mut accepts = |state: &mut State, client: &str, timeout_secs| {
+        let mut prepaid = JobSpec { timeout_secs, client_address: Some(last.to_string().into()), ..spec(b"input") };
+        prepaid.make_prepaid(ClientId::of(client), Some(Price(10)));
+        last += 1;
+        apply(state, submit(job(last), prepaid, b"input")).is_ok()
+    };
+    assert!(["a", "b", "c", "d"].iter().all(|client| accepts(&mut state, client, 1)));
+    assert!(!accepts(&mut state, "alice", 1));
+
+    apply(&mut state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    assert!(!accepts(&mut state, "e", 1));
+    assert_eq!((0..200).filter(|_| accepts(&mut state, "a", 1)).count(), 90 - 4);
+    assert_eq!(
+        [1, 2, 4, 8, 8, 16].map(|secs| accepts(&mut state, "alice", secs)),
+        [true, true, true, true, true, false]
+    );
 }

@@ -5,6 +5,7 @@ mod early_checks;
 mod lots;
 mod metering;
 mod models;
+mod payments;
 mod standing;
 mod votes;
 

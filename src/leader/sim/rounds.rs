@@ -13,7 +13,7 @@ use ciro_domain::access::AccessCommand;
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Complete, Fail, Submit};
 use ciro_domain::extension::WorkerExtension;
-use ciro_domain::feature_level::BILLS;
+use ciro_domain::feature_level::NEWEST;
 use ciro_domain::job::Source;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, JobId, JobSpec, LogEntry, Price, State, Timestamp, WorkerId, fixtures};
@@ -53,7 +53,7 @@ impl Rounds {
     pub fn new(trusted: impl Iterator<Item = WorkerId>) -> Self {
         let (state, market, heartbeats) = (State::default(), Market::new(1), Heartbeats::default());
         let mut rounds = Self { state, market, heartbeats, now: 0, base: clock::instant() };
-        let levels = (2..=BILLS).map(|to| Command::RaiseLevel { to });
+        let levels = (2..=NEWEST).map(|to| Command::RaiseLevel { to });
         rounds.commit(levels.chain(trusted.map(|id| Command::Access(AccessCommand::TrustWorker(id)))).collect());
         rounds
     }

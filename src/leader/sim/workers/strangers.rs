@@ -3,7 +3,7 @@
 use ciro_domain::access::AccessCommand;
 use ciro_domain::attempt_end::FAILURES;
 use ciro_domain::extension::WorkerExtension;
-use ciro_domain::feature_level::BILLS;
+use ciro_domain::feature_level::NEWEST;
 use ciro_domain::run::Run;
 use ciro_domain::{Command, JobId, Price, checkpoints, metering, resources};
 use ciro_mesh::Identity;
@@ -53,7 +53,7 @@ impl World {
     pub(super) fn introduction(&self, worker: usize) -> Vec<Command> {
         let is_trusted = worker < TRUSTED || self.defect == Some(Defect::StrangersUnchecked);
         let trust = is_trusted.then_some(Command::Access(AccessCommand::TrustWorker(self.crew[worker].id)));
-        (2..=BILLS).map(|to| Command::RaiseLevel { to }).chain(trust).filter(|_| self.has_strangers()).collect()
+        (2..=NEWEST).map(|to| Command::RaiseLevel { to }).chain(trust).filter(|_| self.has_strangers()).collect()
     }
 
     pub(super) fn act(&mut self, worker: usize, job: JobId) -> Act {
