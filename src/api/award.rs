@@ -61,7 +61,7 @@ struct EvidenceBody {
     proof: Option<ProofBody>,
 }
 
-/// The price and time that count as the worst: the job's limit, or the worst bid.
+/// The price and time that count as the worst: those of the worst bids. Before version 0.5.0, the price was any `max_price`.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Scale)]
 struct ScaleBody {

@@ -47,7 +47,7 @@ pub(super) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result
         ));
     }
     let history = explained["history"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut trusted = Trusted::default();
+    let mut trusted = Trusted { left_out: number(&explained["bids_left_out"]).unwrap_or(0), ..Trusted::default() };
     let judged = awards.iter().filter(|award| !award["evidence"].is_null()).try_for_each(|award| {
         let (deal, evidence) = shown(&job, award)?;
         trusted.add(&evidence, deal.attempt, history)
@@ -93,6 +93,8 @@ struct Trusted {
     elsewhere: usize,
     held_back: usize,
     let_down: usize,
+    /// Bids that the award does not record, so they may have been better or not.
+    left_out: usize,
 }
 
 impl Trusted {
@@ -124,7 +126,12 @@ impl Trusted {
             (self.let_down, "the worker had failed this job before"),
         ];
         let told = whys.iter().filter(|(count, _)| *count > 0);
-        told.map(|(count, why)| format!("not verifiable: {count} better bids were rejected because {why}")).collect()
+        let told = told.map(|(count, why)| format!("not verifiable: {count} better bids were rejected because {why}"));
+        let left_out = format!(
+            "not verifiable: the leader left out {} before it compared the costs",
+            output::counted(self.left_out, "bid")
+        );
+        told.chain((self.left_out > 0).then_some(left_out)).collect()
     }
 }
 
@@ -214,6 +221,7 @@ fn evidence(shown: &Value) -> Option<Evidence> {
     let offers = shown["offers"].as_array()?.iter().map(offer).collect::<Option<Vec<_>>>()?;
     Some(Evidence {
         left_out: 0,
+        left_out_for: None,
         scale: Scale { price: read(&shown["scale"]["price"])?, expected_ms: number(&shown["scale"]["expected_ms"])? },
         bids: number(&shown["bids"])?,
         offers: offers.into(),
@@ -290,7 +298,14 @@ mod tests {
         };
         let others = (2..).zip(others).map(|(n, fate)| offer(n, 400, *fate));
         let offers = std::iter::once(offer(1, 500, Fate::Won)).chain(others).collect();
-        Evidence { scale: Scale { price: Price(1), expected_ms: 1 }, bids: 4, offers, proof: None, left_out: 0 }
+        Evidence {
+            scale: Scale { price: Price(1), expected_ms: 1 },
+            bids: 4,
+            offers,
+            proof: None,
+            left_out: 0,
+            left_out_for: None,
+        }
     }
 
     fn line(cause: &str, attempt: u32, n: u8) -> Value {
@@ -304,7 +319,7 @@ mod tests {
         assert!(trusted.lines().is_empty(), "there was no better bid");
         let fates = [Fate::Elsewhere, Fate::HeldBack, Fate::Elsewhere];
         assert_eq!(trusted.add(&evidence(&fates), 1, &[]), Ok(()));
-        assert_eq!(trusted, Trusted { elsewhere: 2, held_back: 1, let_down: 0 });
+        assert_eq!(trusted, Trusted { elsewhere: 2, held_back: 1, let_down: 0, left_out: 0 });
         assert!(trusted.lines()[0].contains("2 better bids were rejected"), "{:?}", trusted.lines());
     }
 

@@ -25,6 +25,7 @@ use super::clearing::{self, Slots};
 use super::ids::{JobId, Price, WorkerId};
 use super::job::Job;
 use super::matching::{CurrentLoad, may_win};
+use super::refusal::{COMPARING, Refusal};
 use super::score::{BidTerms, Scale, Weights, cost, step, weights};
 use super::worker::{Liveness, Worker};
 
@@ -76,9 +77,11 @@ pub struct Evidence {
     pub offers: Box<[ScoredBid]>,
     /// Proof that the winner signed its bid.
     pub proof: Option<Box<Proof>>,
-    /// Bids that the leader left out: for their expected bills, or because a worker that has the job's data bid no more.
+    /// Bids that the leader left out because of [other offers](Refusal::compares_offers), and the reason for the first.
     #[serde(skip)]
     pub left_out: u8,
+    #[serde(skip)]
+    pub left_out_for: Option<Refusal>,
 }
 
 /// [`Evidence`] in compact form, as the log and the state keep it for every job.
@@ -102,14 +105,15 @@ struct Compact {
 impl PackedEvidence {
     /// `None` if the first bid is not the winner's.
     pub fn of(evidence: Evidence) -> Option<Self> {
-        let Evidence { scale, bids, offers, proof, left_out } = evidence;
+        let Evidence { scale, bids, offers, proof, left_out, left_out_for } = evidence;
         let mut offers = offers.into_vec().into_iter();
         let ScoredBid { terms, cost, fate: Fate::Won, .. } = offers.next()? else { return None };
         let won = BidTerms { price: Price(0), ..terms };
         let compact = Compact { scale, bids, won, cost, others: offers.collect(), proof };
         let mut bytes = bincode::serde::encode_to_vec(compact, bincode::config::standard()).ok()?;
-        // Earlier releases ignore a byte at the end.
+        // Earlier releases ignore bytes at the end.
         bytes.extend((left_out > 0).then_some(left_out));
+        bytes.extend((0..).zip(COMPARING).find(|(_, why)| Some(*why) == left_out_for).map(|(code, _): (u8, _)| code));
         Some(Self(bytes.into()))
     }
 
@@ -125,6 +129,7 @@ impl PackedEvidence {
             offers: std::iter::once(won).chain(others).collect(),
             proof,
             left_out: self.0.get(length).copied().unwrap_or(0),
+            left_out_for: self.0.get(length + 1).and_then(|code| COMPARING.get(usize::from(*code))).copied(),
         })
     }
 
@@ -242,7 +247,7 @@ impl<'a> Market<'a> {
         let is_held = |worker: &WorkerId| choosy && !is_proven(worker);
         // Offers of new workers that are held back do not define the scale.
         let counted = best.iter().filter(|(worker, _)| !is_held(worker)).map(|(_, terms)| terms);
-        let scale = Scale::of(&job.spec, counted);
+        let scale = Scale::of(counted);
         let weights = weights(&job.spec);
         let offer = |(&worker, &terms): (&WorkerId, &BidTerms)| {
             let fate = match (let_down(job, worker), is_held(&worker)) {
@@ -280,7 +285,7 @@ impl<'a> Market<'a> {
         }
         let (price, bids) = (won.terms.price, u32::try_from(self.offers.len()).unwrap_or(u32::MAX));
         let offers = std::iter::once(won).chain(others).take(OFFERS_MAX).collect();
-        let evidence = Evidence { scale: self.scale, bids, offers, proof: None, left_out: 0 };
+        let evidence = Evidence { scale: self.scale, bids, offers, proof: None, left_out: 0, left_out_for: None };
         let own_bids = self.bids.iter().filter(|bid| (bid.worker, bid.price) == (worker, price));
         let hourly_part = own_bids.map(|bid| bid.hourly_part).max()?;
         Some(Win { job: self.job.id, attempt: self.job.attempt.checked_add(1)?, worker, price, hourly_part, evidence })

@@ -21,18 +21,31 @@ named_enum! {
         Unearned = "unearned",
         RefusedByServer = "refused_by_server",
         CannotBePaid = "cannot_be_paid",
+        LastAttempt = "last_attempt",
+        Comparison = "comparison",
         AboveGoingPrice = "above_going_price",
-        DearerBill = "higher_bill",
-        LacksData = "lacks_data",
         TrialOfAnother = "trial_of_another",
+        DearerBill = "higher_bill",
+        BilledMore = "billed_more",
+        LacksData = "lacks_data",
         Unsigned = "unsigned",
         NoRoom = "no_room",
     }
 }
 
+/// An award stores the position in this list, so entries are only appended.
+pub(crate) const COMPARING: [Refusal; 6] = [
+    Refusal::LastAttempt,
+    Refusal::Comparison,
+    Refusal::AboveGoingPrice,
+    Refusal::DearerBill,
+    Refusal::BilledMore,
+    Refusal::LacksData,
+];
+
 impl Refusal {
     /// The reason as a clause about the worker, such as "it has completed 1 job, so it may hold 3".
-    pub fn describe(self, worker: &Worker) -> String {
+    pub fn describe(self, worker: Option<&Worker>) -> String {
         let clause = match self {
             Self::AboveOffer => "its price is above the job's offer",
             Self::NoResources => "its free resources are too small, or are set aside for a larger job",
@@ -40,13 +53,16 @@ impl Refusal {
             Self::SameOwner => "the job already has a run on a worker with the same payout address, or on a new one",
             Self::KeepsFailing => "it has failed several such jobs of this client in a row, and is paused for them",
             Self::HasTried => "it has tried the job before, and another worker has not",
-            Self::Unearned if worker.is_proven() => {
+            Self::Unearned if let Some(worker) = worker.filter(|it| it.is_proven()) => {
                 let most = worker.completed.saturating_add(UNEARNED_JOBS);
                 return format!("it has completed {}, so it may hold {most}", counted(worker.completed, "job"));
             }
             Self::Unearned => "it has completed nothing, so it gets at most 2 jobs at a time, and no last attempt",
             Self::RefusedByServer => "its server has refused this request",
             Self::CannotBePaid => "the client's balance cannot pay its bid",
+            Self::LastAttempt => "it is not trusted, and the job's last attempt goes to a trusted worker",
+            Self::Comparison => "the job goes to another worker, to compare what they bill",
+            Self::BilledMore => "it has billed more time or tokens than other workers for such jobs",
             Self::AboveGoingPrice => "its expected bill is too far above the going price",
             Self::DearerBill => "a lower bill is expected from another worker that has room",
             Self::LacksData => "another worker has the job's files or its image, and asks no more",
@@ -59,6 +75,6 @@ impl Refusal {
 
     /// Whether the rule compares a bid with the offers of others. An award counts such bids as left out.
     pub fn compares_offers(self) -> bool {
-        matches!(self, Self::AboveGoingPrice | Self::DearerBill | Self::LacksData)
+        COMPARING.contains(&self)
     }
 }

@@ -4,7 +4,7 @@
 //! to thousandths, from 0 (best) to 1000 (worst), and weighted by the job's policy. The result is a cost in
 //! millionths; the lowest wins. It follows from what an award records, so anybody can verify it.
 //!
-//! Price and duration are relative to a [`Scale`]: the job's `max_price`, or the worst bid of the round. Unknown
+//! Price and duration are relative to a [`Scale`]: the worst bids for the job, whatever its `max_price`. Unknown
 //! values count as average. With redundancy a sixth thing counts: [`Nearness`] to the other workers of the job.
 
 use serde::{Deserialize, Serialize};
@@ -127,17 +127,25 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// The job's `max_price`, or the worst values among the bids.
-    pub fn of<'a>(spec: &JobSpec, offers: impl Iterator<Item = &'a BidTerms> + Clone) -> Self {
+    /// The worst values among the bids.
+    pub fn of<'a>(offers: impl Iterator<Item = &'a BidTerms> + Clone) -> Self {
         let highest_price = offers.clone().map(|terms| terms.price).max().unwrap_or_default();
         let slowest = offers.map(|terms| terms.expected_ms).max().unwrap_or_default();
-        Self { price: spec.max_price.unwrap_or(highest_price), expected_ms: slowest }
+        Self { price: highest_price, expected_ms: slowest }
     }
 }
 
 /// The weights for a job's bids.
 pub fn weights(spec: &JobSpec) -> Weights {
     spec.weights.filter(Weights::are_sane).unwrap_or_else(|| spec.policy.weights())
+}
+
+/// Only bids whose expected bills are at most this many times the lowest one get a cost. The more the price weighs, the
+/// narrower this band is. `None` if the job does not care for the price, or needs workers that are far apart.
+pub fn band(spec: &JobSpec) -> Option<f64> {
+    let weights = weights(spec);
+    let (price, all) = (f64::from(weights.price), weights.sum() as f64);
+    (weights.price > 0 && spec.redundancy <= 1).then(|| 1.0 + (all - price) / price / 4.0)
 }
 
 /// The cost of a bid, in millionths; lower is better.

@@ -19,6 +19,7 @@ pub(super) mod auctioneer;
 pub(super) mod backfill;
 mod backoffs;
 pub(super) mod bid_signatures;
+mod comparisons;
 mod expected_bills;
 pub(super) mod fanout;
 pub(super) mod far_bids;
@@ -42,10 +43,10 @@ pub(super) mod round;
 mod scan;
 mod shortlist;
 mod sieve;
-mod speeds;
 mod streaks;
 pub(super) mod tailoring;
 mod track_record;
+mod usage;
 pub(super) mod vetting;
 pub(super) mod waiting;
 pub(super) mod waiting_slots;
@@ -208,7 +209,7 @@ impl Market {
 
     /// Records a decision for metrics and explanations, and returns its awards.
     fn note(&self, decision: Decision) -> Vec<Win> {
-        let Decision { jobs, at, took, wins, bids, unplaced, refused } = decision;
+        let Decision { jobs, at, took, wins, unpayable, bids, unplaced, refused } = decision;
         if !jobs.is_empty() {
             metrics::auction_closed(took, jobs.len(), bids, wins.len());
         }
@@ -219,7 +220,7 @@ impl Market {
         for (job, note) in unplaced {
             self.term.context.lost_bids.note(job, note);
         }
-        wins
+        unpayable.into_iter().chain(wins).collect()
     }
 
     /// Picks the jobs and workers of a round, or returns why none can be opened.

@@ -7,7 +7,7 @@ use crate::strangers::config;
 use crate::{secs, until};
 
 impl Cluster {
-    fn use_prepaid_token(&self, options: &[&str]) {
+    pub fn use_prepaid_token(&self, options: &[&str]) {
         let create = ["token", "create", "--name", "lab", "--can", "submit", "--prepaid"];
         self.client.set_token(self.administer(&[&create[..], options].concat()).trim());
     }

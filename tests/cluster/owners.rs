@@ -2,6 +2,7 @@
 
 mod bills;
 mod money;
+mod offers;
 
 use std::fs;
 use std::process::Command;

@@ -69,7 +69,7 @@ fn a_further_run_prefers_another_country_and_region() {
     let places = [("north", "SE"), ("north", "SE"), ("south", "SE"), ("west", "US"), ("", "")];
     let workers = (1..).zip(places).map(|(n, (region, country))| register_in(n, region, country));
     let mut state = market(5, workers.collect());
-    let bids = [(1, 10), (2, 11), (3, 12), (4, 13), (5, 60)];
+    let bids = [(1, 10), (2, 11), (3, 12), (4, 13), (5, 22)];
     let (mut winners, mut nearness) = (vec![], vec![]);
     while let Some(win) = round(&state, &bids, 100) {
         verify(Some(Price(100)), &Policy::Balanced.weights(), win.worker, win.price, &win.evidence).unwrap();

@@ -19,6 +19,7 @@ use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::{debug, info};
 
 use super::attendance::Attendance;
+use super::bid_signatures;
 use super::fanout::{Recipients, ResponseRate, gathering};
 use super::far_bids::{FarWorkers, Reservations, WAIT_MAX, is_far};
 use super::pauses::Idle;
@@ -84,6 +85,8 @@ pub(crate) struct Decision {
     pub at: Timestamp,
     pub took: Duration,
     pub wins: Vec<Win>,
+    /// Awards that the log will refuse for lack of money. They are proposed first, while their workers have room.
+    pub unpayable: Vec<Win>,
     /// Number of bids that the jobs could afford.
     pub bids: usize,
     /// Why jobs found no worker. Bids that were too expensive are left out if a cheaper one may be late.
@@ -336,6 +339,7 @@ impl Auctioneer {
         let decided: BTreeSet<JobId> = round.jobs.iter().map(|job| job.id).collect();
         let bids = open.bids.extract_if(.., |bid| decided.contains(&bid.job)).collect();
         let (wins, sifted) = self.planner.close(round, bids, answers, response_rate, now, blame);
+        let unpayable = bid_signatures::unpayable(round, &sifted, answers);
         let unheard: BTreeSet<WorkerId> = open.responses.unheard().collect();
         let is_late = |job: &Job| round.fits_any(job, &unheard) || self.is_expected_elsewhere(job);
         let overpriced = sifted.refused.iter().filter(|(_, why)| *why == Refusal::AboveOffer);
@@ -355,7 +359,16 @@ impl Auctioneer {
         }
         self.pending_awards.reserved.extend(reserved);
         let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));
-        Decision { jobs, at: round.at, took, wins, bids: sifted.kept.len(), unplaced, refused: sifted.refused }
+        Decision {
+            jobs,
+            at: round.at,
+            took,
+            wins,
+            unpayable,
+            bids: sifted.kept.len(),
+            unplaced,
+            refused: sifted.refused,
+        }
     }
 
     /// Whether a worker that could run the job was not asked, because its slots are reserved for other jobs.

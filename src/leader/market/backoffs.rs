@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::class;
+use ciro_domain::refusal::Refusal;
 use ciro_domain::{Job, JobId, Price, State, Timestamp};
 
 use super::fanout::ResponseRate;
@@ -16,6 +17,7 @@ use super::fleet::Fleet;
 use super::room::FreeWorker;
 use super::round::Round;
 use super::shortlist::{SEARCHED_MAX, Search};
+use super::sieve::Sifted;
 
 /// Back-off of an unwanted job, doubled each time up to the longest.
 pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -27,8 +29,8 @@ const MANY: usize = 10_000;
 #[derive(Default)]
 pub(crate) struct Backoffs {
     pub(super) by_job: BTreeMap<JobId, Backoff>,
-    /// The jobs that wait for a cheaper worker. Any worker that gets room ends their back-off.
-    awaiting_cheaper: BTreeSet<JobId>,
+    /// The jobs that wait for a busy worker.
+    awaiting_others: BTreeSet<JobId>,
 }
 
 pub(super) struct Backoff {
@@ -106,14 +108,20 @@ impl Backoffs {
         }
     }
 
-    /// Ends the back-off of a job that waits for a cheaper worker when any worker gets room, and at the latest at `until`.
-    pub(super) fn await_cheaper(&mut self, job: JobId, until: Option<Instant>) {
-        let Some(backoff) = self.by_job.get_mut(&job) else { return };
-        backoff.until = until.map_or(backoff.until, |until| until.min(backoff.until));
-        self.awaiting_cheaper.insert(job);
+    /// The back-off of a job that waits for a busy worker ends when any worker gets room, or when that wait is over.
+    pub(super) fn await_others(&mut self, sifted: &Sifted, now: Instant, at: Timestamp) {
+        let others =
+            sifted.refused.iter().filter(|(_, why)| matches!(why, Refusal::CannotBePaid | Refusal::LastAttempt));
+        for job in others.map(|(bid, _)| bid.job).chain(sifted.waits.keys().copied()) {
+            let Some(backoff) = self.by_job.get_mut(&job) else { continue };
+            if let Some(until) = sifted.waits.get(&job).and_then(|going| going.waits_until) {
+                backoff.until = backoff.until.min(now + Duration::from_millis(until.since(at)));
+            }
+            self.awaiting_others.insert(job);
+        }
     }
 
     pub(super) fn note_more_room(&mut self) {
-        std::mem::take(&mut self.awaiting_cheaper).iter().for_each(|job| _ = self.by_job.remove(job));
+        std::mem::take(&mut self.awaiting_others).iter().for_each(|job| _ = self.by_job.remove(job));
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::Win;
+use ciro_domain::auction::{self, Bid, Win};
 use ciro_domain::refusal::Refusal;
 use ciro_domain::{WorkerId, bid_proof};
 use ciro_mesh as mesh;
@@ -41,6 +41,17 @@ pub(super) fn award(
         bids.refused.extend(unsigned.map(|bid| (bid, Refusal::Unsigned)));
         forgers.into_iter().for_each(&mut *blame);
     }
+}
+
+/// The awards from which the log learns that jobs lack money. They take no room, but are valid if a credit comes first.
+pub(super) fn unpayable(round: &Round, bids: &Sifted, answers: &BTreeMap<WorkerId, proto::Bids>) -> Vec<Win> {
+    let signed = |bid: &Bid| {
+        let job = round.jobs.iter().find(|job| job.id == bid.job)?;
+        let mut win = auction::award(&[job], std::slice::from_ref(bid), &round.bidders()).pop()?;
+        win.evidence.proof = Some(VerifiedBids::check(win.worker, answers)?.proof(&win)?.into());
+        Some(win)
+    };
+    bids.unpayable.values().filter_map(signed).collect()
 }
 
 /// A worker's answer with a valid signature.
@@ -97,7 +108,14 @@ mod tests {
         let worker = Identity::from_secret([1; 32]);
         let answers = BTreeMap::from([(worker.id(), answer(&worker))]);
         let signed = VerifiedBids::check(worker.id(), &answers).expect("it is signed");
-        let evidence = Evidence { scale: Default::default(), bids: 1, offers: Box::new([]), proof: None, left_out: 0 };
+        let evidence = Evidence {
+            scale: Default::default(),
+            bids: 1,
+            offers: Box::new([]),
+            proof: None,
+            left_out: 0,
+            left_out_for: None,
+        };
         let win = Win {
             job: JobId([3; 16]),
             attempt: 1,

@@ -2,47 +2,45 @@
 //!
 //! It is the lowest expected bill among the trusted workers. Without one, it is the median among the strangers, weighted
 //! by the jobs that each has completed, so more keys move it in neither direction. Only workers count that may run the
-//! job, ask more than nothing, and make progress. [`super::expected_bills`] compares the bids with it.
+//! job, ask more than nothing, can be paid, and are working. [`super::expected_bills`] compares the bids with it.
 //!
 //! Invariants
 //!
 //! * The going price is never below the lowest bill of a trusted worker that may run the job.
 //! * A round examines at most [`WORKERS_MAX`] workers for a group of jobs, besides its bidders.
 
+use std::array::from_fn;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ciro_domain::auction::let_down;
 use ciro_domain::matching::{Class, class};
 use ciro_domain::score::Policy;
-use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
+use ciro_domain::{Job, JobId, Price, State, Timestamp, Worker, WorkerId};
 
 use super::fleet::Fleet;
 use super::likeness::{Key, Likeness, key};
-use super::price_memory::{PriceMemory, Terms, bytes_of};
+use super::price_memory::{Bills, PriceMemory, Terms, bytes_of};
 use super::track_record::TrackRecord;
-use super::vetting::Vetting;
+use super::usage::{NO_EXCESS, TIME, Usage, Usages};
+use super::vetting::{Vetting, is_passed_around};
 
 const WORKERS_MAX: usize = 48;
 
-/// The runs of a worker that are examined for its progress.
+/// The runs of a worker that are examined to see whether it is working.
 const RUNS_MAX: usize = 16;
 
-/// A busy worker makes progress if it has won a job within the longest of these times: a minimum, a share of the waiting
-/// job's timeout, and a multiple of the time of like jobs.
-const PROGRESS_MIN_MS: u64 = 30_000;
-const PROGRESS_TIMEOUT_SHARE: u64 = 10;
-const PROGRESS_RUNS: f64 = 4.0;
+/// A busy stranger is working if it has won a job within this many usual runs, or within the minimum.
+const STRANGER_RUNS: u64 = 4;
+const STRANGER_MIN_MS: u64 = 30_000;
 
-/// No job waits for a stranger that takes this many times as long as others.
-const SLOWNESS_MAX: f64 = 4.0;
+/// How long a job waits for a trusted worker's run of another client.
+const TRUSTED_MS: u64 = 3_600_000;
 
 /// A cheap stranger may be very slow, and only a run on another worker shows that. Until there was one, the default
 /// factor is added once for each such time that a job has waited, up to this many times the factor.
 const DOUBT_EVERY_MS: u64 = 30_000;
 const DOUBT_MAX: u32 = 16;
-
-/// While the time of like jobs is not known, bills are compared for this time and for the whole timeout.
-const SHORT_MS: f64 = 1_000.0;
 
 /// The jobs of a round, in groups that are expected to get the same bids.
 #[derive(Default)]
@@ -54,28 +52,29 @@ pub(crate) struct Groups {
 pub(super) struct Group {
     pub example: Arc<Job>,
     pub like: Likeness,
-    pub typical_ms: Option<f64>,
+    usual: Usage,
+    /// The least and the most that a job may use. Both are the usual usage, once that is known.
+    extremes: [Usage; 2],
     has_compared: bool,
-    /// The workers whose terms are known.
+    /// What the client's balance has if its running jobs cost nothing.
+    unspent: Option<Price>,
+    /// The workers whose terms are known, and that can be paid.
     pub sellers: BTreeMap<WorkerId, Seller>,
+    /// With the worker that sets it.
+    pub going_price: Option<(WorkerId, Bills)>,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Seller {
-    pub terms: Terms,
-    pub slowness: f64,
+    /// What an award needs of the client's balance.
+    pub needed: Price,
+    pub is_working: bool,
+    excess: Usage,
+    bills: Bills,
     is_trusted: bool,
     completed: u64,
-    makes_progress: bool,
     /// The group's type is one of its models, so the jobs are requests with a queue.
     serves_model: bool,
-}
-
-/// The going price for one run time.
-#[derive(Clone, Copy)]
-pub(super) struct Reference {
-    pub bill: f64,
-    pub worker: WorkerId,
 }
 
 /// What a plan knows about the workers.
@@ -90,18 +89,23 @@ pub(super) struct Survey<'a> {
     pub leads_since: Timestamp,
 }
 
+impl Groups {
+    pub(super) fn of(&self, job: JobId) -> Option<&Group> {
+        self.by_key.get(self.of_job.get(&job)?)
+    }
+}
+
 impl Survey<'_> {
     pub fn groups(&self, jobs: &[Arc<Job>]) -> Groups {
         let mut groups = Groups::default();
         for job in jobs {
             let (class, like) = (class(&job.spec), Likeness::of(job));
-            let runs = (!job.runs.is_empty()).then_some(job.id);
-            let ceiling = job.ceiling(self.at).map(|price| price.0);
-            let tokens = job.spec.model().map(|_| job.spec.token_limits());
-            let tokens = tokens
-                .map(|it| (it.input.checked_ilog2(), it.output.checked_ilog2(), job.error.is_some().then_some(job.id)));
+            let limits = job.spec.model().map(|_| job.spec.token_limits());
+            let tokens = limits.map(|it| (it.input.checked_ilog2(), it.output.checked_ilog2()));
+            let is_particular = !job.runs.is_empty() || (tokens.is_some() && job.error.is_some());
+            let sizes = (job.spec.timeout_secs, bytes_of(&job.spec).ilog2(), tokens);
             let key =
-                key((class, like.batch, job.spec.timeout_secs, bytes_of(&job.spec).ilog2(), ceiling, runs, tokens));
+                key((class, like.batch, sizes, job.ceiling(self.at).map(|it| it.0), is_particular.then_some(job.id)));
             groups.of_job.insert(job.id, key);
             groups.by_key.entry(key).or_insert_with(|| self.group(key, class, like, job));
         }
@@ -109,86 +113,114 @@ impl Survey<'_> {
     }
 
     fn group(&self, key: Key, class: Class, like: Likeness, job: &Arc<Job>) -> Group {
-        let typical_ms = self.record.speeds.typical_ms(like, self.at);
-        let has_compared = self.record.speeds.has_compared(like);
-        let mut group = Group { example: Arc::clone(job), like, typical_ms, has_compared, sellers: BTreeMap::new() };
+        let [least, most] = Terms::extremes(&job.spec);
+        let known = self.record.usages.usual(like).map(|usual| from_fn(|part| usual[part].min(most[part])));
+        let mut group = Group {
+            example: Arc::clone(job),
+            like,
+            usual: known.unwrap_or_else(|| from_fn(|part| (least[part] * most[part]).sqrt())),
+            extremes: known.map_or([least, most], |usual| [usual; 2]),
+            has_compared: self.record.usages.has_compared(like),
+            unspent: job.spec.reserves_from().map(|client| self.state.unspent(client)),
+            sellers: BTreeMap::new(),
+            going_price: None,
+        };
         for worker in self.fleet.able_for(class).take(WORKERS_MAX) {
             let terms = self.memory.expected(self.state, key, job, worker);
             if let Some(terms) = terms.filter(|_| self.vetting.could_run(job, worker)) {
-                let makes_progress = self.makes_progress(&group, worker);
-                group.add(worker, terms, makes_progress, self.record, self.at);
+                group.add(worker, terms, self.is_working(&group, worker), self.record, self.at);
             }
         }
+        group.find_going_price();
         group
     }
 
     /// The time without a leader does not count against a worker.
-    fn makes_progress(&self, group: &Group, worker: &Worker) -> bool {
+    fn is_working(&self, group: &Group, worker: &Worker) -> bool {
         let (job, state) = (&group.example, self.state);
         let Some(held) = state.jobs_of(worker.id) else { return true };
-        let least_ms = PROGRESS_MIN_MS.max(job.spec.timeout_ms() / PROGRESS_TIMEOUT_SHARE);
-        let patience_ms = (group.typical_ms.unwrap_or(0.0) * PROGRESS_RUNS).max(least_ms as f64);
-        let is_recent = |held: &Arc<Job>| {
-            let assigned_at = held.run_of(worker.id).map(|run| run.award.assigned_at).unwrap_or_default();
-            let age_ms = self.at.since(assigned_at.max(self.leads_since));
-            // Nobody knows yet how long such a job takes, and the worker has no reason to stall.
-            let is_first = group.typical_ms.is_none() && worker.standing.is_trusted;
-            age_ms as f64 <= patience_ms || (is_first && Likeness::of(held).work == group.like.work)
+        let is_worth_waiting = |held: &Arc<Job>| {
+            let won_at = held.run_of(worker.id).map(|run| run.award.assigned_at).unwrap_or_default();
+            match worker.standing.is_trusted {
+                true => {
+                    self.at.since(won_at.max(job.queued_at)) <= TRUSTED_MS || Likeness::of(held).work == group.like.work
+                }
+                false => {
+                    self.at.since(won_at.max(self.leads_since)) <= STRANGER_MIN_MS.max(STRANGER_RUNS * group.usual_ms())
+                }
+            }
         };
         self.fleet.free.get(&worker.id).is_some_and(|free| free.fits_now(job))
             || self.fleet.has_new_award(worker.id)
-            || held.iter().rev().take(RUNS_MAX).filter_map(|id| state.job(*id)).any(is_recent)
+            || held.iter().rev().take(RUNS_MAX).filter_map(|id| state.job(*id)).any(is_worth_waiting)
     }
 }
 
 impl Group {
     /// Adds a worker, or replaces its terms.
-    pub fn add(&mut self, worker: &Worker, terms: Terms, makes_progress: bool, record: &TrackRecord, at: Timestamp) {
-        let (spec, streaks, work) = (&self.example.spec, &record.streaks, self.like.work);
+    pub fn add(&mut self, worker: &Worker, terms: Terms, is_working: bool, record: &TrackRecord, at: Timestamp) {
+        let (job, streaks, work) = (&self.example, &record.streaks, self.like.work);
         let is_paused = streaks.paused(work).is_some_and(|paused| paused.contains(&worker.id));
         let is_failing = is_paused && (streaks.is_broken(work, worker.id) || !worker.is_proven());
-        let is_affordable = self.example.ceiling(at).is_none_or(|most| terms.price <= most.0 as f64);
-        if terms.price <= 0.0 || !is_affordable || is_failing || self.example.was_refused_by(worker.id, at) {
+        let (is_trusted, completed) = (worker.standing.is_trusted, worker.completed);
+        let needed = self.unspent.map(|_| job.needed_for_award(terms.price, !is_trusted));
+        let is_affordable = job.ceiling(at).is_none_or(|most| terms.price <= most) && needed <= self.unspent;
+        if !is_affordable || is_failing || job.was_refused_by(worker.id, at) {
             self.sellers.remove(&worker.id);
             return;
         }
-        let (slowness, is_trusted) = (record.speeds.slowness(self.like, worker, at), worker.standing.is_trusted);
-        let seller = Seller {
-            terms,
-            slowness,
-            is_trusted,
-            completed: worker.completed,
-            makes_progress: makes_progress && (is_trusted || slowness <= SLOWNESS_MAX),
-            serves_model: worker.capabilities.models().types.contains(&spec.kind),
-        };
-        self.sellers.insert(worker.id, seller);
+        let excess = self.excess(&record.usages, worker, terms, at);
+        let (needed, bills) = (needed.unwrap_or_default(), self.bills(terms, excess));
+        let serves_model = worker.capabilities.models().types.contains(&job.spec.kind);
+        self.sellers
+            .insert(worker.id, Seller { needed, excess, is_working, bills, is_trusted, completed, serves_model });
     }
 
-    /// The run times for which bills are compared, as shares of the timeout.
-    pub fn shares(&self) -> Vec<f64> {
-        let timeout_ms = self.example.spec.timeout_ms() as f64;
-        self.typical_ms.map_or_else(|| vec![SHORT_MS / timeout_ms, 1.0], |ms| vec![ms / timeout_ms])
+    /// It is calculated once for a group, and only if it can change the bill.
+    pub fn excess(&self, usages: &Usages, worker: &Worker, terms: Terms, at: Timestamp) -> Usage {
+        match self.sellers.get(&worker.id) {
+            _ if terms.price.0 == 0 || (terms.is_fixed() && !self.example.spec.is_metered()) => NO_EXCESS,
+            Some(seller) if !seller.bills.is_fixed => seller.excess,
+            _ => usages.with_other_clients(usages.own_excess(self.like, worker, at), self.like, worker.id, at),
+        }
     }
 
-    /// `None` if no worker counts.
-    pub fn reference(&self, share: f64) -> Option<Reference> {
-        let priced = |(worker, seller): (&WorkerId, &Seller)| {
-            (Reference { bill: seller.terms.bill(share * seller.slowness), worker: *worker }, *seller)
-        };
-        let mut all: Vec<(Reference, Seller)> = self.sellers.iter().map(priced).collect();
-        all.sort_by(|a, b| a.0.bill.total_cmp(&b.0.bill));
-        let floor = all.iter().find(|(_, seller)| seller.is_trusted).map_or(0.0, |(lowest, _)| lowest.bill);
-        all.retain(|(_, seller)| seller.makes_progress);
-        let (found, _) = all.iter().find(|(_, seller)| seller.is_trusted).or_else(|| weighted_median(&all))?;
-        Some(Reference { bill: found.bill.max(floor), ..*found })
+    pub fn bills(&self, terms: Terms, excess: Usage) -> Bills {
+        terms.bills(self.usual, self.extremes, excess)
+    }
+
+    pub fn find_going_price(&mut self) {
+        let mut all: Vec<_> = self.sellers.iter().filter(|(_, seller)| seller.bills.usual > 0.0).collect();
+        all.sort_by(|a, b| a.1.bills.usual.total_cmp(&b.1.bills.usual));
+        let floor = all.iter().find(|(_, seller)| seller.is_trusted).map(|(_, seller)| seller.bills);
+        all.retain(|(_, seller)| seller.is_working);
+        let found = all.iter().find(|(_, seller)| seller.is_trusted).or_else(|| weighted_median(&all));
+        let at_least = |bills: Bills| floor.filter(|floor| floor.usual > bills.usual).unwrap_or(bills);
+        self.going_price = found.map(|(worker, seller)| (**worker, at_least(seller.bills)));
+    }
+
+    pub fn has_trusted(&self) -> bool {
+        self.sellers.values().any(|seller| seller.is_trusted)
+    }
+
+    /// A trusted worker that is worth waiting for, and has not let the job down.
+    pub fn untried_trusted(&self, job: &Job) -> Option<WorkerId> {
+        let trusted = self.sellers.iter().filter(|(_, seller)| seller.is_trusted && seller.is_working);
+        trusted.map(|(worker, _)| *worker).find(|worker| !let_down(job, *worker) && !job.has_worker(*worker))
     }
 
     /// How many times the going price a job pays rather than wait, in thousandths. `None`: any price.
     pub fn factor_permille(&self, job: &Job, at: Timestamp) -> Option<u32> {
+        let factor = job.price_factor_permille()?;
         let is_default = job.spec.max_price_factor().is_none() && job.spec.policy != Policy::LowestCost;
-        let is_in_doubt = is_default && !self.has_compared && !self.sellers.values().any(|seller| seller.is_trusted);
-        let times = if is_in_doubt { 1 + at.since(job.queued_at) / DOUBT_EVERY_MS } else { 1 };
-        Some(job.price_factor_permille()? * u32::try_from(times).unwrap_or(DOUBT_MAX).min(DOUBT_MAX))
+        match self.has_trusted() {
+            false if is_passed_around(job) => None,
+            false if is_default && !self.has_compared => {
+                let times = u32::try_from(1 + at.since(job.queued_at) / DOUBT_EVERY_MS).unwrap_or(DOUBT_MAX);
+                Some(factor * times.min(DOUBT_MAX))
+            }
+            _ => Some(factor),
+        }
     }
 
     /// When a job stops waiting for `worker`: after half of the time that its deadline or its queue allows, and early
@@ -197,15 +229,19 @@ impl Group {
         let is_request = job.spec.model().is_some() || self.sellers.get(&worker).is_some_and(|it| it.serves_model);
         let for_queue = is_request.then(|| job.queued_at.after_ms(job.spec.queue_ms() / 2));
         let for_deadline = job.spec.deadline.map(|deadline| {
-            let runs_ms = 2 * whole(self.typical_ms.unwrap_or(0.0));
+            let runs_ms = 2 * whole(self.extremes[0][TIME]);
             Timestamp(deadline.0.saturating_sub(runs_ms.max(deadline.since(job.queued_at) / 2)))
         });
         for_queue.into_iter().chain(for_deadline).min()
     }
+
+    fn usual_ms(&self) -> u64 {
+        whole(self.usual[TIME])
+    }
 }
 
 /// The first of the sorted sellers at which half of all their completed jobs are reached.
-fn weighted_median(sorted: &[(Reference, Seller)]) -> Option<&(Reference, Seller)> {
+fn weighted_median<'a, T>(sorted: &'a [(T, &'a Seller)]) -> Option<&'a (T, &'a Seller)> {
     let mut missing = sorted.iter().map(|(_, seller)| seller.completed).sum::<u64>().div_ceil(2);
     for item in sorted {
         missing = missing.saturating_sub(item.1.completed);

@@ -125,7 +125,8 @@ mod tests {
         };
         let (now, workers) = (clock::instant(), [1, 2, 3].map(free));
         let holders = Holders([((data_of(&job)[0].0, 1.into()), now)].into());
-        let kept = (1..).zip(&workers).map(|(id, free)| Candidate { bid: bid(id), free }).collect();
+        let kept =
+            (1..).zip(&workers).map(|(id, free)| Candidate { bid: bid(id), free, bills: Default::default() }).collect();
         let mut all = [JobBids { job: &Arc::new(job), kept, refused: vec![] }];
         holders.prefer(&mut all, state.now(), now);
         all[0].kept.iter().map(|it| it.bid.worker).collect()

@@ -1,6 +1,6 @@
 //! Which jobs are alike, and how the leader bounds what it remembers about them.
 //!
-//! Every key includes the client, so one client's jobs never change how a worker is judged for another.
+//! Every key but that of a model includes the client, so one client cannot change how a worker is judged for another.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,10 +17,12 @@ pub(super) type Key = u64;
 pub(super) struct Likeness {
     /// The client, the type and the model.
     pub work: Key,
-    /// Those, and the image.
+    /// Those, the image, and the client's choice of workers.
     pub program: Key,
-    /// Those, and the first tag. Such jobs are expected to take about the same time.
+    /// Those, and the first tag unless the job is a request. Such jobs are expected to take about the same time.
     pub batch: Key,
+    /// The model of a request, for all clients. A client that chooses its workers could spoil a rival's figure.
+    pub model: Option<Key>,
 }
 
 impl Likeness {
@@ -30,8 +32,17 @@ impl Likeness {
             Source::Client(client) => key((client.0, kind)),
             Source::Api | Source::Kafka | Source::Chain => key((&job.spec.client_address, kind)),
         };
-        let program = key((work, job.spec.container().map(|container| &container.image)));
-        Self { work, program, batch: key((program, job.spec.tags.first())) }
+        let choice = job.spec.workers().map(|it| (it.trusted, &it.only, &it.except));
+        let program = key((work, job.spec.container().map(|container| &container.image), choice));
+        let batch = key((program, job.spec.tags.first().filter(|_| job.spec.model().is_none())));
+        let model =
+            job.spec.model().filter(|_| choice.is_none()).map(|request| key((&request.name, request.path.as_str())));
+        Self { work, program, batch, model }
+    }
+
+    /// The jobs that stand in for a batch while nothing is known of it.
+    pub fn family(self) -> Key {
+        self.model.unwrap_or(self.program)
     }
 }
 

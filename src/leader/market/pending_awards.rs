@@ -178,7 +178,14 @@ mod tests {
     }
 
     fn win(attempt: u32) -> Win {
-        let evidence = Evidence { scale: Scale::default(), bids: 1, offers: Box::new([]), proof: None, left_out: 0 };
+        let evidence = Evidence {
+            scale: Scale::default(),
+            bids: 1,
+            offers: Box::new([]),
+            proof: None,
+            left_out: 0,
+            left_out_for: None,
+        };
         Win { job: JOB, attempt, worker: WORKER, price: Price(1), hourly_part: Price(0), evidence }
     }
 

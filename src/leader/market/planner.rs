@@ -105,7 +105,7 @@ impl RoundPlanner {
         let jobs_max = self.jobs_max(input);
         let scan_input = ScanInput { awaited, backoffs: &self.backoffs, is_taken, jobs_max, now, at };
         let Picked { jobs, classes } = self.scan.pick(state, &scan_input);
-        self.has_backlog = jobs.len() == jobs_max && is_queue_long(state);
+        self.has_backlog = jobs.len() >= jobs_max && is_queue_long(state);
         self.refused = awaited.refused.take();
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
         let has_large = classes.iter().any(|(_, example)| example.spec.needs_more_than_a_slot());
@@ -222,14 +222,11 @@ impl RoundPlanner {
         let mut sifted = sift(round, &self.memory, &mut self.trials, bids, now);
         let mut wins = bid_signatures::award(round, &mut sifted, answers, blame);
         count_left_out(&mut wins, &sifted);
-        self.memory.holders.note(round, &wins, now);
+        self.memory.note_awards(round, &sifted, &wins, now);
         self.trials.awards += if self.fleet.is_small() { 0 } else { wins.len() };
         self.passes.count(round, answers, &sifted.kept, &wins);
         self.backoffs.update(round, &self.fleet, (&sifted.kept, &wins), response_rate, now);
-        for (job, going) in &sifted.waits {
-            let until = going.waits_until.map(|until| now + Duration::from_millis(until.since(round.at)));
-            self.backoffs.await_cheaper(*job, until);
-        }
+        self.backoffs.await_others(&sifted, now, round.at);
         (wins, sifted)
     }
 
@@ -242,8 +239,10 @@ impl RoundPlanner {
 /// Records in each award how many other offers the sieve has left out.
 fn count_left_out(wins: &mut [Win], sifted: &Sifted) {
     let mut evidence: BTreeMap<_, _> = wins.iter_mut().map(|win| (win.job, &mut win.evidence)).collect();
-    for (bid, _) in sifted.refused.iter().filter(|(_, why)| why.compares_offers()) {
-        evidence.entry(bid.job).and_modify(|it| it.left_out = it.left_out.saturating_add(1));
+    for (bid, why) in sifted.refused.iter().filter(|(_, why)| why.compares_offers()) {
+        let Some(evidence) = evidence.get_mut(&bid.job) else { continue };
+        evidence.left_out = evidence.left_out.saturating_add(1);
+        evidence.left_out_for.get_or_insert(*why);
     }
 }
 

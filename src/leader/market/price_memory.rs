@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::tokens::Tokens;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};
 
 use super::likeness::{Key, bound, key};
+use super::usage::{NO_EXCESS, TIME, Usage};
 
 /// A worker that has room, and has made no bid for this long and this often, does not want the jobs. For a moment it may
 /// only be ending other runs.
@@ -18,37 +18,78 @@ const DECLINED_TIMES: u32 = 3;
 /// An input up to this size is taken to cost nothing.
 const SMALL_BYTES: u64 = 1 << 20;
 
-/// The length of an answer for which bids with prices for tokens are compared with others.
-const TYPICAL_OUTPUT_TOKENS: u32 = 256;
+/// While nothing is known of a job, it may be as short as this.
+const SHORT_MS: f64 = 1_000.0;
+const SHORT_TOKENS: f64 = 16.0;
+
+/// A bill that an excess raises by this factor is high because of it.
+const NOTABLE: f64 = 1.25;
 
 /// A bid, as its job would pay it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
-    pub price: f64,
-    /// The part of the price that is charged for the time used.
-    pub by_time: f64,
-    /// The part of the price that is for tokens which the request will probably not use.
-    unused: f64,
+    pub price: Price,
+    per_unit: Usage,
+}
+
+/// What terms are expected to come to.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bills {
+    pub usual: f64,
+    /// For the least and the most that the job may use.
+    extremes: [f64; 2],
+    pub is_fixed: bool,
+    pub has_excess: bool,
 }
 
 impl Terms {
-    pub fn of(spec: &JobSpec, worker: Option<&Worker>, price: Price, hourly_part: Price) -> Self {
-        let Some(prices) = worker.and_then(|worker| worker.capabilities.token_prices(spec)) else {
+    pub fn of(spec: &JobSpec, worker: &Worker, price: Price, hourly_part: Price) -> Self {
+        let Some(prices) = worker.capabilities.token_prices(spec) else {
+            let by_time = spec.part_by_time(price, hourly_part);
             return Self {
-                price: price.0 as f64,
-                by_time: spec.part_by_time(price, hourly_part).0 as f64,
-                unused: 0.0,
+                price,
+                per_unit: [price.minus(by_time).0 as f64, by_time.0 as f64 / spec.timeout_ms() as f64, 0.0, 0.0],
             };
         };
-        let limits = spec.token_limits();
-        let likely = Tokens { input: spec.estimated_input_tokens(), output: limits.output.min(TYPICAL_OUTPUT_TOKENS) };
-        Self { price: price.0 as f64, by_time: 0.0, unused: price.minus(prices.charge(price, limits, likely)).0 as f64 }
+        // The cost of the tokens is rounded up to a unit, and the bid can be any multiple of the declared prices.
+        let unit = price.0 as f64 / prices.cost(spec.token_limits()).0.max(1) as f64;
+        let [input, output] = [prices.input, prices.output].map(|per_million| per_million.0 as f64 / 1e6 * unit);
+        Self { price, per_unit: [unit, 0.0, input * f64::from(spec.estimated_input_tokens()), output] }
     }
 
-    /// The bill for a run that takes this share of its timeout. A share above 1 counts in full, since a worker that is so
-    /// slow delivers nothing.
-    pub fn bill(self, share: f64) -> f64 {
-        self.price - self.unused - self.by_time + self.by_time * share
+    /// The least and the most that a job may use.
+    pub fn extremes(spec: &JobSpec) -> [Usage; 2] {
+        let limits = spec.token_limits();
+        let input = f64::from(limits.input) / f64::from(spec.estimated_input_tokens().max(1));
+        [
+            [1.0, SHORT_MS, 1.0, SHORT_TOKENS.min(limits.output.into())],
+            [1.0, spec.timeout_ms() as f64, input, limits.output.into()],
+        ]
+    }
+
+    /// Whether the bill depends on neither time nor tokens.
+    pub fn is_fixed(self) -> bool {
+        self.per_unit[TIME..].iter().all(|price| *price == 0.0)
+    }
+
+    /// No bill is limited to the bid, since a worker that uses more delivers nothing, or has lied.
+    pub fn bills(self, usual: Usage, extremes: [Usage; 2], excess: Usage) -> Bills {
+        let bill = |used: Usage, excess: Usage| {
+            (0..used.len()).map(|it| self.per_unit[it] * used[it] * excess[it]).sum::<f64>()
+        };
+        Bills {
+            usual: bill(usual, excess),
+            extremes: extremes.map(|used| bill(used, excess)),
+            is_fixed: self.is_fixed(),
+            has_excess: bill(usual, excess) > NOTABLE * bill(usual, NO_EXCESS),
+        }
+    }
+}
+
+impl Bills {
+    /// Whether these are more than `factor` times the others, for any usage that the job may have.
+    pub fn exceed(self, others: Self, factor: f64) -> bool {
+        self.extremes.into_iter().zip(others.extremes).any(|(own, other)| own > other * factor)
     }
 }
 
@@ -103,7 +144,7 @@ impl PriceMemory {
             return None;
         }
         if let Some(prices) = worker.capabilities.token_prices(&job.spec) {
-            return Some(Terms::of(&job.spec, Some(worker), prices.cost(job.spec.token_limits()), Price(0)));
+            return Some(Terms::of(&job.spec, worker, prices.cost(job.spec.token_limits()), Price(0)));
         }
         let last = self.bids.get(&(key(&job.spec.kind), worker.id)).copied();
         Some(last.or_else(|| LastBid::held(state, &job.spec.kind, worker))?.scaled_to(&job.spec, worker))
@@ -130,13 +171,13 @@ impl LastBid {
         let rent = worker.capabilities.rent(spec).0 as f64;
         let hourly = if self.rent.0 > 0 { self.hourly * rent / self.rent.0 as f64 } else { self.hourly.max(rent) };
         let price = self.fixed * (bytes_of(spec) as f64 / self.bytes as f64).max(1.0) + hourly;
-        let by_time = match self.charges_time_used {
-            true if !spec.saves() => hourly,
-            _ if spec.is_metered() => price,
-            _ => 0.0,
-        };
-        Terms { price, by_time, unused: 0.0 }
+        Terms::of(spec, worker, amount(price), amount(if self.charges_time_used { hourly } else { 0.0 }))
     }
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates, and is only an estimate")]
+pub(super) fn amount(estimate: f64) -> Price {
+    Price(estimate.round() as u128)
 }
 
 /// The size of the files that a worker may charge for, and at least [`SMALL_BYTES`].

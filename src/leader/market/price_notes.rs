@@ -51,13 +51,8 @@ pub(super) fn note(
                 Some(bid) => {
                     memory.note_bid(&job.spec, worker, (bid.price, bid.hourly_part), round.at);
                     memory.note_answer(*key, worker.id, true, round.at);
-                    group.add(
-                        worker,
-                        Terms::of(&job.spec, Some(worker), bid.price, bid.hourly_part),
-                        true,
-                        record,
-                        round.at,
-                    );
+                    let terms = Terms::of(&job.spec, worker, bid.price, bid.hourly_part);
+                    group.add(worker, terms, true, record, round.at);
                 }
                 None if was_offered
                     && (answer.bids.len() < FULL_ANSWER || highest.contains_key(&(*key, worker.id))) =>
@@ -67,6 +62,7 @@ pub(super) fn note(
                 None => {}
             }
         }
+        group.find_going_price();
     }
     round.groups = groups;
 }

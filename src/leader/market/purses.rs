@@ -1,21 +1,20 @@
 //! Keeps the awards of prepaid jobs within their [balances](ciro_domain::ledger).
 //!
-//! The log decides what can be paid. An award that it cannot pay tells every node what is needed, and takes like jobs
-//! off the market until that changes. So a round proposes one such award for each class, at the lowest bid.
+//! A bid that the balance cannot pay is refused like one above the job's limit, so it takes no slot from another job.
+//! Only the log tells every node that a job lacks money, and it does so when it gets an award that it cannot pay. So
+//! if no worker is affordable, a round proposes one such award for the class, at the lowest bid.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::auction::Win;
-use ciro_domain::matching::class;
+use ciro_domain::auction::{Bid, Win};
 use ciro_domain::refusal::Refusal;
 use ciro_domain::{Job, JobId, Price, State, WorkerId};
 
+use super::going_price::Group;
 use super::job_bids::{Candidate, JobBids};
 use super::room::FreeWorker;
-
-type Workers = BTreeMap<WorkerId, FreeWorker>;
 
 /// The prepaid jobs of a round, and what their clients had available when it was planned.
 #[derive(Default)]
@@ -32,26 +31,27 @@ impl Purses {
         Self { jobs, available }
     }
 
-    /// Leaves out the bids that cannot be paid. If that is all valid ones of a job, the lowest of them stays.
-    pub(super) fn prefer_payable(&self, bids: &mut JobBids<'_>) {
-        let Some((job, client)) = self.jobs.get(&bids.job.id) else { return };
+    /// Returns the lowest bid if none can be paid, and no busy worker needs less.
+    pub(super) fn refuse_unpayable(&self, bids: &mut JobBids<'_>, group: Option<&Group>) -> Option<Bid> {
+        let (job, client) = self.jobs.get(&bids.job.id)?;
         let needed = |it: &Candidate<'_>| job.needed_for_award(it.bid.price, !it.is_trusted());
-        let Some(lowest) = bids.kept.iter().filter(|it| it.is_valid(job)).map(needed).min() else { return };
-        bids.refuse_if(Refusal::CannotBePaid, |it| needed(it) > self.available[client].max(lowest));
+        let lowest = bids.kept.iter().filter(|it| it.is_valid(job)).min_by_key(|it| needed(it))?;
+        let (least, bid, available) = (needed(lowest), lowest.bid.clone(), self.available[client]);
+        let mut others = group.iter().flat_map(|group| &group.sellers).filter(|(worker, _)| !bids.has(**worker));
+        let has_cheaper = others.any(|(_, seller)| seller.is_working && seller.needed < least);
+        bids.refuse_if(Refusal::CannotBePaid, |it| needed(it) > available);
+        (least > available && !has_cheaper).then_some(bid)
     }
 
-    /// Leaves out the awards beyond the first of each class that cannot be paid.
-    pub(super) fn limit(&self, workers: &Workers, wins: &mut Vec<Win>) {
-        let (mut available, mut short) = (self.available.clone(), BTreeSet::new());
+    /// Leaves out the awards that cannot be paid together with the earlier ones.
+    pub(super) fn limit(&self, workers: &BTreeMap<WorkerId, FreeWorker>, wins: &mut Vec<Win>) {
+        let mut available = self.available.clone();
         wins.retain(|win| {
             let Some((job, client)) = self.jobs.get(&win.job) else { return true };
-            let rest = available[client].0.checked_sub(needed(job, workers, win.worker, win.price).0);
+            let is_stranger = workers.get(&win.worker).is_none_or(|free| !free.worker.standing.is_trusted);
+            let rest = available[client].0.checked_sub(job.needed_for_award(win.price, is_stranger).0);
             available.extend(rest.map(|rest| (*client, Price(rest))));
-            rest.is_some() || short.insert(class(&job.spec))
+            rest.is_some()
         });
     }
-}
-
-fn needed(job: &Job, workers: &Workers, worker: WorkerId, price: Price) -> Price {
-    job.needed_for_award(price, workers.get(&worker).is_none_or(|free| !free.worker.standing.is_trusted))
 }

@@ -2,11 +2,15 @@
 //!
 //! It checks each class of jobs once, against the workers with room. Jobs of one class have the same requirements. What it
 //! remembers only avoids repetition.
+//!
+//! A class that lacks money takes no place in a round. A few such classes follow the round's jobs with one job each, to
+//! learn what they need, or that prices have fallen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_domain::ledger::Funding;
 use ciro_domain::matching::Class;
 use ciro_domain::queue::ScanCursor;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
@@ -27,6 +31,10 @@ const CLASSES_MAX: usize = 10_000;
 /// Back-off of a class that fits no worker with room. A worker that gets room ends it.
 pub(super) const BACKOFF_UNFIT: Duration = Duration::from_secs(1);
 
+/// Most classes without money in a round. Those whose need is known are offered again only at this interval.
+const UNPAID_MAX: usize = 8;
+const UNPAID_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(super) struct Scan {
     pub classes: Classes,
@@ -34,6 +42,7 @@ pub(super) struct Scan {
     /// queue have their turn as well. `continued`: the last round did.
     cut_at: ScanCursor,
     continued: bool,
+    unpaid_due: Option<Instant>,
 }
 
 /// Which classes fit a worker with room.
@@ -76,20 +85,26 @@ impl Scan {
         if jobs_max == 0 {
             return picked;
         }
+        let mut unpaid = Vec::new();
         let class_fits = |class, example: &Job| {
-            if state.awaits_money(example, at) {
-                return false;
+            let Some(example) = state.job(example.id) else { return false };
+            match state.funding(class, example, at) {
+                Funding::Enough => picked.classes.push((class, example)),
+                Funding::Doubtful { noted_at } => {
+                    unpaid.push((noted_at, class, example));
+                    return false;
+                }
+                Funding::Lacking => return false,
             }
-            picked.classes.extend(state.job(example.id).map(|example| (class, example)));
             self.classes.fits(class, example, input)
         };
         let mut gate = RedundancyGate::among(awaited.fleet);
         let has_bidder = |job: &Job| has_uninvolved(job, &awaited.fleet.free) && awaited.has_room(job);
-        let wanted =
+        let mut wanted =
             |job: &Job| backoffs.is_due(job, now, at) && has_bidder(job) && !is_taken(job) && gate.may_go_on(job);
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
-        let mut serving = state.serving(at, class_fits, wanted).within(CHECKS_MAX).since(cut_at);
+        let mut serving = state.serving(at, class_fits, &mut wanted).within(CHECKS_MAX).since(cut_at);
         // Unwanted jobs stay at the head of their clients' queues: they get at most half of the round.
         let mut unwanted_left = jobs_max.div_ceil(2);
         let has_share = |job: &&Arc<Job>| {
@@ -99,9 +114,18 @@ impl Scan {
             takes
         };
         picked.jobs = serving.by_ref().filter(has_share).take(jobs_max).cloned().collect();
+        let cut_at = serving.cursor();
         if self.cut_at.is_empty() {
-            self.cut_at = serving.cursor();
+            self.cut_at = cut_at;
         }
+        if self.unpaid_due.is_some_and(|due| now < due) {
+            unpaid.retain(|(noted_at, ..)| noted_at.is_none());
+        } else {
+            self.unpaid_due = Some(now + UNPAID_INTERVAL);
+        }
+        unpaid.sort_by_key(|(noted_at, ..)| *noted_at);
+        let offered = unpaid.into_iter().filter(|(_, class, job)| self.classes.fits(*class, job, input) && wanted(job));
+        picked.jobs.extend(offered.take(UNPAID_MAX).map(|(.., job)| Arc::clone(job)));
         self.classes.end_scan(now);
         picked
     }

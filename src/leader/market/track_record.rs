@@ -1,4 +1,4 @@
-//! Reads from the journal how runs have ended, for [`super::speeds`] and [`super::streaks`].
+//! Reads from the journal how runs have ended, for [`super::usage`], [`super::comparisons`] and [`super::streaks`].
 //!
 //! All of this lives only in the leader's memory. A new leader begins with the newest events.
 
@@ -9,9 +9,10 @@ use ciro_domain::refusal::UNEARNED_JOBS;
 use ciro_domain::run::Vote;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
+use super::comparisons::Comparisons;
 use super::likeness::Likeness;
-use super::speeds::{Speeds, TimedRun};
 use super::streaks::Streaks;
+use super::usage::{PaidRun, TIME, Usages};
 
 /// Events that are read at once. Older ones are skipped.
 const EVENTS_MAX: usize = 8_192;
@@ -20,7 +21,8 @@ const EVENTS_MAX: usize = 8_192;
 pub(crate) struct TrackRecord {
     /// The last event that was read.
     seen: u64,
-    pub(super) speeds: Speeds,
+    pub(super) usages: Usages,
+    pub(super) comparisons: Comparisons,
     pub(super) streaks: Streaks,
 }
 
@@ -40,64 +42,78 @@ impl TrackRecord {
 
     fn read(&mut self, state: &State, entry: &Entry) {
         let Event::Job { job, attempt, cause, worker: Some(worker), .. } = entry.event else { return };
-        if !matches!(cause, Cause::Completed | Cause::Held | Cause::Voted | Cause::Retry | Cause::Failed) {
+        if !matches!(cause, Cause::Completed | Cause::Held) && !cause.counts_against_worker() {
             return;
         }
         let Some(job) = state.job(job) else { return };
-        let run = job.runs.iter().find(|run| run.attempt == attempt);
+        let award = job.history.iter().rfind(|line| (line.cause, line.attempt) == (Cause::Awarded, attempt));
         let is_new = state.worker(worker).is_none_or(|it| !it.standing.is_trusted && it.completed <= UNEARNED_JOBS);
-        let end = RunEnd { job, attempt, worker, is_new, at: entry.at };
-        match (cause, run.and_then(|run| run.vote())) {
+        let (like, began) = (Likeness::of(job), award.map_or(entry.at, |line| line.at));
+        let end = RunEnd { job, like, attempt, worker, is_new, began, at: entry.at };
+        match (cause, job.runs.iter().find(|run| run.attempt == attempt).and_then(|run| run.vote())) {
             // The result was read when it was held, or when it voted.
             (Cause::Completed, _) if job.redundancy() > 1 || job.spec.checking().is_some_and(|it| it.lot.is_some()) => {
             }
             (Cause::Failed, Some(_)) => {}
-            (Cause::Retry | Cause::Failed, _) | (_, Some(Vote::Failure(_))) => self.failed(&end),
+            (Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost, _) => self.unfinished(&end),
+            (Cause::Retry | Cause::Failed, _) | (_, Some(Vote::Failure(_))) => {
+                self.streaks.failed(like.work, worker, job, end.at.since(began), end.at);
+                self.unfinished(&end);
+            }
             (_, Some(Vote::Output(result))) => self.completed(&end, result.duration_ms),
             (_, None) => job.outcome.iter().for_each(|result| self.completed(&end, result.duration_ms)),
         }
     }
 
+    /// A run that began at a checkpoint has done only a part of its job. The time that it has saved shows what the
+    /// earlier runs were worth.
     fn completed(&mut self, end: &RunEnd<'_>, reported_ms: u64) {
-        let like = Likeness::of(end.job);
-        self.streaks.completed(like.work, end.worker, end.at);
-        self.note_time(like, end, reported_ms);
-    }
-
-    /// The time of a failure counts if it is paid, or a worker could sleep until each timeout.
-    fn failed(&mut self, end: &RunEnd<'_>) {
-        let like = Likeness::of(end.job);
-        self.streaks.failed(like.work, end.worker, end.job, end.logged_ms(), end.at);
-        let line = end.job.bill().and_then(|bill| bill.lines.into_iter().find(|it| it.run.attempt == end.attempt));
-        let typical_ms = self.speeds.typical_ms(like, end.at);
-        if let Some(ms) = line.and_then(|line| line.used_ms).filter(|ms| typical_ms.is_some_and(|it| *ms as f64 > it)) {
-            self.note_time(like, end, ms);
+        let RunEnd { job, like, worker, .. } = *end;
+        self.streaks.completed(like.work, worker, end.at);
+        let ms = reported_ms.min(end.at.since(end.began));
+        let earlier = job.paid_runs().iter().filter(|paid| paid.run.attempt != end.attempt);
+        let earlier_ms: u64 = earlier.clone().map(|paid| paid.used_ms).sum();
+        if earlier_ms == 0 && job.spec.resume_from().is_none() {
+            return self.note(end, ms, true);
+        }
+        let usual_ms = self.usages.usual(like).map_or((earlier_ms + ms) as f64, |usual| usual[TIME]);
+        let saved = (1.0 - ms as f64 / usual_ms).max(0.0);
+        for paid in earlier {
+            self.usages.credit(
+                like,
+                paid.run.award.worker,
+                job.id,
+                saved * paid.used_ms as f64 / earlier_ms.max(1) as f64,
+            );
         }
     }
 
-    /// A run that began at a checkpoint has done only a part of its job.
-    fn note_time(&mut self, like: Likeness, end: &RunEnd<'_>, reported_ms: u64) {
-        let RunEnd { job, attempt, worker, is_new, at } = *end;
-        if job.paid_runs().len() <= 1 && job.spec.resume_from().is_none() {
-            let ms = reported_ms.min(end.logged_ms());
-            self.speeds.note(like, TimedRun { worker, is_trusted: job.was_trusted(attempt), is_new, ms, at });
+    /// A run without a result counts if it is paid.
+    fn unfinished(&mut self, end: &RunEnd<'_>) {
+        if let Some(ms) = end.job.paid_line(end.attempt).and_then(|line| line.used_ms) {
+            self.note(end, ms, false);
         }
+    }
+
+    fn note(&mut self, end: &RunEnd<'_>, ms: u64, is_completed: bool) {
+        let RunEnd { job, like, attempt, worker, is_new, began, at } = *end;
+        let (is_trusted, estimate) = (job.was_trusted(attempt), job.spec.estimated_input_tokens().max(1));
+        let tokens = job.run_tokens(attempt).and_then(|tokens| tokens.answered).unwrap_or_default();
+        let input = f64::from(tokens.input.unwrap_or(estimate)) / f64::from(estimate);
+        let (used, done) = ([1.0, ms as f64, input, tokens.output.into()], is_completed.into());
+        self.usages.note(PaidRun { job: job.id, like, worker, is_trusted, is_new, used, done, began, ended: at });
+        let amount = job.paid_line(attempt).map_or(0, |line| line.amount.0);
+        self.comparisons.note_bill(like.family(), amount as f64, is_trusted && is_completed);
     }
 }
 
 struct RunEnd<'a> {
     job: &'a Job,
+    like: Likeness,
     attempt: u32,
     worker: WorkerId,
     /// The worker has completed no more jobs than a new one may hold.
     is_new: bool,
+    began: Timestamp,
     at: Timestamp,
-}
-
-impl RunEnd<'_> {
-    /// The time since the award.
-    fn logged_ms(&self) -> u64 {
-        let award = self.job.history.iter().rfind(|line| (line.cause, line.attempt) == (Cause::Awarded, self.attempt));
-        award.map_or(0, |line| self.at.since(line.at))
-    }
 }

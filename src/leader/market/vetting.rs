@@ -21,6 +21,9 @@ use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
 /// New workers together hold at most one in this many unfinished jobs, or [`UNEARNED_JOBS`].
 const NEW_SHARE: u64 = 10;
 
+/// How often a job is returned unpaid before it counts as passed around.
+const RETURNS_MAX: usize = 8;
+
 /// The reasons not to give a job to a worker. Earlier fields weigh more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Doubt {
@@ -180,11 +183,21 @@ fn repeated_worker(job: &Job) -> Option<WorkerId> {
     job.spec.check_of()?.repeats
 }
 
+/// Whether workers have returned the job so often that they may do so forever, since that uses no attempt.
+pub(super) fn is_passed_around(job: &Job) -> bool {
+    job.history.iter().filter(|line| line.cause == Cause::Declined).count() >= RETURNS_MAX + job.paid_runs().len()
+}
+
 /// Whether a stranger's failure would end the job.
-fn is_last_attempt(job: &Job) -> bool {
+pub(super) fn is_last_attempt(job: &Job) -> bool {
     let lost = job.runs.iter().filter(|run| run.is_disconnected()).count();
     let is_repeat = job.spec.is_metered() && job.failures > 0 && !job.may_repeat_early_failure();
-    job.spec.check().is_none() && (is_repeat || job.failures as usize + lost + 1 >= job.failures_max() as usize)
+    // A second worker that says that no retry can help is believed.
+    let was_given_up = job.failures > 0 && job.history.iter().any(|line| line.cause == Cause::Failed);
+    job.spec.check().is_none()
+        && (is_repeat
+            || (was_given_up && !job.spec.saves())
+            || job.failures as usize + lost + 1 >= job.failures_max() as usize)
 }
 
 impl EarnedSlots {

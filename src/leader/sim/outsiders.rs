@@ -138,8 +138,7 @@ impl Cluster {
         while self.jobs.iter().any(|id| !self.rounds.state.job(*id).unwrap().state.is_final()) {
             assert!(self.rounds.now - self.began < 1_000 * 3_600_000, "the batch does not end");
             let before = self.rounds.state.journal().last_seq();
-            let next_report = self.runs.values().map(|(due, _)| due.saturating_sub(self.rounds.now)).min();
-            self.step_by(step_ms.min(next_report.unwrap_or(u64::MAX)).max(STEP_MS));
+            self.step_by(step_ms.min(self.next_event_in()).max(STEP_MS));
             let is_quiet = self.rounds.state.journal().last_seq() == before;
             step_ms = if is_quiet { (step_ms * 8).min(STEP_MAX_MS) } else { STEP_MS };
         }
@@ -152,6 +151,14 @@ impl Cluster {
             }
         }
         figures
+    }
+
+    /// The time until the next report or retry.
+    fn next_event_in(&self) -> u64 {
+        let reports = self.runs.values().map(|(due, _)| due.saturating_sub(self.rounds.now));
+        let retries =
+            self.jobs.iter().map(|id| self.rounds.state.job(*id).unwrap().next_attempt_at.since(self.rounds.at()));
+        reports.chain(retries.filter(|ms| *ms > 0)).min().unwrap_or(u64::MAX)
     }
 
     fn pass(&mut self, ms: u64) {

@@ -130,7 +130,7 @@ impl Market {
 
     fn award(&mut self, decisions: Vec<Decision>) -> Option<(u64, Vec<Command>)> {
         audit(&decisions, &self.rooms);
-        let wins: Vec<_> = decisions.into_iter().flat_map(|decision| decision.wins).collect();
+        let wins: Vec<_> = decisions.into_iter().flat_map(|it| it.unpayable.into_iter().chain(it.wins)).collect();
         (!wins.is_empty()).then(|| self.auctioneer.award(wins, LEASE))
     }
 

@@ -103,7 +103,8 @@ pub fn evidence(job: &Job) -> Option<ciro_domain::auction::Evidence> {
 pub fn winning_prices(job: &Job) -> BTreeMap<String, String> {
     let evidence = evidence(job);
     let weights = ciro_domain::score::weights(&job.spec);
-    let prices = evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights, job.spec.max_price.is_some()));
+    let prices =
+        evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights, ciro_domain::score::band(&job.spec)));
     prices.map(|(worker, price)| (worker.to_string(), price.to_string())).collect()
 }
 
@@ -149,7 +150,11 @@ impl LostBody {
 
 fn kind_of(refusal: Refusal) -> &'static str {
     match refusal {
-        Refusal::AboveOffer | Refusal::CannotBePaid | Refusal::AboveGoingPrice | Refusal::DearerBill => "too_dear",
+        Refusal::AboveOffer
+        | Refusal::CannotBePaid
+        | Refusal::AboveGoingPrice
+        | Refusal::DearerBill
+        | Refusal::BilledMore => "too_dear",
         Refusal::NoResources | Refusal::NoRoom => "no_room",
         Refusal::NoPlaceInLot
         | Refusal::SameOwner
@@ -157,6 +162,8 @@ fn kind_of(refusal: Refusal) -> &'static str {
         | Refusal::HasTried
         | Refusal::Unearned
         | Refusal::RefusedByServer
+        | Refusal::LastAttempt
+        | Refusal::Comparison
         | Refusal::LacksData
         | Refusal::TrialOfAnother
         | Refusal::Unsigned => "unfit",

@@ -25,5 +25,5 @@ fn refused_bid(round: &UnplacedRound) -> Option<(WorkerId, Refusal)> {
 
 pub fn describe(why: Refusal, worker: WorkerId, workers: &[RankedWorker]) -> String {
     let known = workers.iter().find(|(known, _)| known.id == worker);
-    known.map_or_else(|| "it has left".to_owned(), |(worker, _)| why.describe(worker))
+    why.describe(known.map(|(worker, _)| &**worker))
 }

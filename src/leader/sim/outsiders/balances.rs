@@ -83,3 +83,39 @@ fn votes_do_not_wait_for_each_others_money() {
     assert!(figures.failed == 0 && figures.ms < 300_000, "{figures:?}");
     assert_eq!(cluster.balance().spent.0, figures.bill);
 }
+
+#[test]
+fn a_free_worker_that_cannot_be_paid_does_not_delay_a_client_that_can_pay_the_busy_ones() {
+    let time_beside = |dear_keys| {
+        let mut cluster = Cluster::of(1, &[Conduct::HONEST], true);
+        cluster.join(Conduct { price_percent: 500, ..Conduct::HONEST }, dear_keys);
+        cluster.prove_all();
+        cluster.credit(BID * 28 / 10);
+        cluster.run(|spec| spec.make_prepaid(ClientId::of(PAYER), Some(Price(6 * BID)))).ms
+    };
+    let (alone, beside) = (time_beside(0), time_beside(1));
+    assert!(beside <= alone * 105 / 100, "{beside} ms instead of {alone}");
+}
+
+#[test]
+fn a_paying_client_is_served_at_once_behind_three_thousand_without_money() {
+    let mut cluster = Cluster::of(1, &[Conduct { slots: 1, ..Conduct::HONEST }], true);
+    let unpaid = |n: u32| {
+        let mut spec = JobSpec { timeout_secs: [60, 600, 3_600][n as usize % 3], ..fixtures::spec() };
+        spec.client_address = Some((n / 3).to_string().into());
+        spec.make_prepaid(ClientId::of(&(n / 3).to_string()), Some(Price(2 * BID)));
+        submission(JobId::from_key("unpaid", &n.to_string()), spec)
+    };
+    cluster.rounds.commit((0..9_000).map(unpaid).collect());
+    assert_eq!(cluster.rounds.state.open_count(), 8_192);
+    cluster.credit(2 * BID);
+    cluster.submit_some(1, prepaid);
+    cluster.step();
+    assert_eq!(cluster.count(JobState::Running), 1);
+    let state = &cluster.rounds.state;
+    assert_eq!(
+        state.jobs_after(None).filter(|job| state.shortage(job).is_some()).count(),
+        8,
+        "the first learn why they wait"
+    );
+}

@@ -15,7 +15,7 @@ pub(super) const HONEST_PER_HOUR: u128 = 3_600_000;
 const HONEST_TOKEN_PRICES: TokenPrices = TokenPrices { input: Price(1_000_000), output: Price(4_000_000) };
 
 /// What a request to a model really uses.
-const TOKENS: Tokens = Tokens { input: 15, output: 20 };
+pub(super) const TOKENS: Tokens = Tokens { input: 15, output: 20 };
 
 /// How a worker differs from an honest one.
 #[derive(Clone, Copy, Debug, PartialEq)]

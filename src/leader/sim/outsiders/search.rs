@@ -12,7 +12,7 @@ use ciro_domain::score::Policy;
 use ciro_domain::tokens::Tokens;
 use rand::seq::IndexedRandom as _;
 
-use super::hands::End;
+use super::hands::{End, TOKENS};
 use super::*;
 use crate::sim::combined::request;
 use crate::sim::prepaid::{PAYER, credit};
@@ -22,8 +22,8 @@ const JOBS: u32 = 200;
 const KEYS_MAX: usize = 20;
 const SLOTS_MAX: f64 = 16.0;
 
-/// A tight timeout is this many usual runs.
-const TIGHT: u64 = 10;
+/// A tight timeout is this many usual runs, and the `max_tokens` of such a client this many usual answers.
+const TIGHT: u8 = 10;
 
 /// What a search does not draw.
 #[derive(Clone, Copy, Debug)]
@@ -94,12 +94,18 @@ fn price_percent(rng: &mut StdRng) -> u128 {
 
 impl Client {
     fn draw(rng: &mut StdRng, setting: Setting) -> Self {
-        let run_ms = *[2_000, 60_000].choose(rng).unwrap();
+        let work = *[Work::Plain, Work::Metered, Work::Saving, Work::Requests].choose(rng).unwrap();
+        // A request takes any bid after half of its time in the queue, so it must not wait that long.
+        let run_ms = if rng.random() || work == Work::Requests { 2_000 } else { 60_000 };
         let limit_percent = *[None, Some(110), Some(100_000)].choose(rng).unwrap();
         Self {
-            work: *[Work::Plain, Work::Metered, Work::Saving, Work::Requests].choose(rng).unwrap(),
+            work,
             run_ms,
-            timeout_secs: if setting.is_timeout_tight { (run_ms * TIGHT / 1_000).try_into().unwrap() } else { 3_600 },
+            timeout_secs: if setting.is_timeout_tight {
+                (run_ms * u64::from(TIGHT) / 1_000).try_into().unwrap()
+            } else {
+                3_600
+            },
             batch_size: *[1, 4, JOBS].choose(rng).unwrap(),
             limit_percent,
             is_prepaid: rng.random::<bool>() && limit_percent.is_some(),
@@ -144,7 +150,8 @@ impl Draw {
             Work::Metered => metered(spec),
             Work::Saving => saving(spec),
             Work::Requests => {
-                let limits = ModelLimits { tokens: Tokens { input: 594, output: 4_096 }, queue_secs: 3_600 };
+                let output = if self.setting.is_timeout_tight { TOKENS.output * u32::from(TIGHT) } else { 4_096 };
+                let limits = ModelLimits { tokens: Tokens { input: 594, output }, queue_secs: 3_600 };
                 spec.extensions = [request(), JobExtension::ModelLimits(limits)].into();
             }
         }
@@ -180,8 +187,10 @@ impl Draw {
         sum
     }
 
-    fn play(self) -> Outcome {
-        let (alone, beside) = (self.run(0), self.run(self.keys));
+    /// `known` has the figures without an outsider, which many seeds share.
+    fn play(self, known: &mut BTreeMap<String, Figures>) -> Outcome {
+        let alone = *known.entry(format!("{:?} {:?}", self.client, self.honest)).or_insert_with(|| self.run(0));
+        let beside = self.run(self.keys);
         let (bill, time) = (beside.bill as f64 / alone.bill as f64, beside.ms as f64 / alone.ms as f64);
         let is_metered = matches!(self.client.work, Work::Metered | Work::Saving);
         Outcome { bill, time, won: beside.won, failed: if is_metered { 0 } else { beside.failed }, draw: self }
@@ -200,10 +209,15 @@ impl std::fmt::Display for Outcome {
 
 /// The bills of a search: the ninth decile, the worst with one key, and the worst.
 fn search(setting: Setting, seeds: std::ops::Range<u64>) -> [f64; 3] {
-    let mut all: Vec<Outcome> = seeds.clone().map(|seed| Draw::of(seed, setting).play()).collect();
+    let known = &mut BTreeMap::new();
+    let mut all: Vec<Outcome> = seeds.clone().map(|seed| Draw::of(seed, setting).play(known)).collect();
     all.sort_by(|a, b| b.bill.total_cmp(&a.bill));
     let with_one_key = all.iter().filter(|outcome| outcome.draw.keys == 1);
-    all.iter().take(10).chain(with_one_key.clone().take(5)).for_each(|outcome| println!("{outcome}"));
+    all.iter()
+        .take(10)
+        .chain(with_one_key.clone().take(5))
+        .chain(all.iter().filter(|it| it.failed > 0).take(5))
+        .for_each(|outcome| println!("{outcome}"));
     let figures = [all[all.len() / 10].bill, with_one_key.map(|it| it.bill).fold(0.0, f64::max), all[0].bill];
     let failed: usize = all.iter().map(|outcome| outcome.failed).sum();
     println!("{setting:?}, seeds {seeds:?}: ninth decile, worst with one key, worst: {figures:.1?}; {failed} failed");

@@ -98,11 +98,11 @@ fn a_broken_worker_ends_no_job_and_is_owed_nothing() {
 }
 
 #[test]
-fn a_sleeper_loses_to_the_others_from_the_second_batch_on() {
+fn a_sleeper_gets_one_more_job_after_its_first_ones() {
     let (alone, mut cluster) = (alone(), beside(Conduct::SLEEPING));
     let [first, second, third] = [(); 3].map(|()| cluster.run(metered));
     assert!(is_within(first.bill, 150, alone.bill), "{first:?}");
-    assert_eq!((second.won, third.won), (0, 0));
+    assert_eq!((second.won, third.won), (1, 0));
 }
 
 /// How many keys the outsiders have, and whether they take new ones for each batch.
@@ -169,4 +169,98 @@ fn expensive_keys_do_not_set_the_price_of_the_first_batch_of_a_cluster() {
     let mut cluster = Cluster::new(seed(), false);
     cluster.join(Conduct::EXPENSIVE, 10);
     assert_eq!(cluster.run(plain).won, 0);
+}
+
+/// One trusted worker with four slots, and strangers that have earned theirs.
+fn with_proven(trusted: Conduct, strangers: Conduct, keys: usize) -> Cluster {
+    println!("seed {}", seed());
+    let mut cluster = Cluster::of(seed(), &[Conduct { slots: 4, ..trusted }], true);
+    cluster.join(strangers, keys);
+    cluster.prove_all();
+    cluster
+}
+
+fn lowest_cost(spec: &mut JobSpec) {
+    spec.policy = Policy::LowestCost;
+}
+
+/// Returns the sums of the bills and of the outsiders' awards.
+fn batches(cluster: &mut Cluster, count: u32, jobs: u32, options: impl Fn(&mut JobSpec)) -> (u128, usize) {
+    let mut sums = (0, 0);
+    for _ in 0..count {
+        cluster.submit_some(jobs, &options);
+        let figures = cluster.finish();
+        sums = (sums.0 + figures.bill, sums.1 + figures.won);
+    }
+    sums
+}
+
+#[test]
+fn a_limit_that_no_bid_reaches_does_not_change_the_winner() {
+    let asking = |fixed| Conduct { fixed, price_percent: 0, ..Conduct::HONEST };
+    for (policy, dear) in Policy::ALL.into_iter().flat_map(|policy| [(policy, 90), (policy, 14)]) {
+        let won = [None, Some(Price(100)), Some(Price(10_000))].map(|max_price| {
+            let mut cluster = with_proven(asking(dear), asking(10), 1);
+            batches(&mut cluster, 12, 1, |spec| (spec.policy, spec.max_price) = (policy, max_price)).1
+        });
+        assert!(won == [won[0]; 3] && (dear == 14 || won[0] == 12), "{policy:?}, 10 against {dear}: {won:?}");
+    }
+}
+
+#[test]
+fn a_sleeper_and_a_worker_that_hands_back_lose_small_batches() {
+    let sleeper = Conduct { price_percent: 28, slots: 8, time_percent: 2_000, ..Conduct::HONEST };
+    let won = [(sleeper, plain as fn(&mut JobSpec)), (Conduct { end: hands::End::HandsBack, ..sleeper }, saving)].map(
+        |(cheat, kind)| {
+            batches(&mut with_proven(Conduct::HONEST, cheat, 1), 10, 4, |spec| {
+                [kind, lowest_cost].iter().for_each(|it| it(spec))
+            })
+            .1
+        },
+    );
+    assert!(won.iter().all(|won| (1..=6).contains(won)), "{won:?}");
+}
+
+#[test]
+fn a_cheaper_newcomer_with_a_cold_start_gets_its_share() {
+    let mut cluster = Cluster::of(seed(), &[Conduct::HONEST], true);
+    cluster.join(Conduct { price_percent: 83, cold_ms: 60_000, ..Conduct::HONEST }, 1);
+    let (_, won) = batches(&mut cluster, 4, 50, plain);
+    assert!(won >= 67, "{won}");
+}
+
+#[test]
+fn comparing_with_a_trusted_worker_at_four_times_the_price_costs_at_most_a_tenth() {
+    for (count, jobs) in [(200, 1), (50, 4), (1, 200)] {
+        let mut cluster = with_proven(
+            Conduct { price_percent: 400, ..Conduct::HONEST },
+            Conduct { slots: 16, ..Conduct::HONEST },
+            13,
+        );
+        let (bill, won) = batches(&mut cluster, count, jobs, lowest_cost);
+        println!("batches of {jobs}: {} comparisons, and a bill of {bill}", 200 - won);
+        assert!(won < 200 && is_within(bill, 110, 200 * u128::from(RUN_MS)));
+    }
+}
+
+#[test]
+fn a_job_waits_for_a_trusted_worker_s_long_run_of_another_client_for_an_hour() {
+    let mut cluster = Cluster::of(seed(), &[Conduct { slots: 1, ..Conduct::HONEST }], true);
+    cluster.run_ms = (7_200_000, 7_200_000);
+    cluster.submit_some(1, |spec| (spec.timeout_secs, spec.client_address) = (86_400, Some("another".into())));
+    cluster.pass(40_000);
+    cluster.join(Conduct::EXPENSIVE, 1);
+    cluster.run_ms = (RUN_MS, RUN_MS);
+    cluster.submit_some(4, |spec| spec.timeout_secs = 60);
+    let figures = cluster.finish();
+    assert!(figures.won == 4 && (3_600_000..3_700_000).contains(&figures.ms), "{figures:?}");
+}
+
+#[test]
+fn cheap_keys_that_fail_or_return_every_job_end_none() {
+    for end in [hands::End::Breaks, hands::End::HandsBack] {
+        let mut cluster = with_proven(Conduct::HONEST, Conduct { end, ..Conduct::CHEAP }, 20);
+        cluster.submit_some(8, lowest_cost);
+        assert_eq!(cluster.finish().failed, 0, "{end:?}");
+    }
 }
