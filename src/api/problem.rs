@@ -7,6 +7,7 @@ use ciro_consensus as consensus;
 use ciro_domain::Rejection;
 use ciro_domain::journal::Sink;
 use ciro_domain::membership::MembershipError;
+use ciro_domain::state::LIMITS;
 use ciro_submission::{ErrorKind, FieldError, decode};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -112,6 +113,7 @@ codes! {
     MissingField 422 "missing_field" "A field is missing" "See the schema of the body in /docs."
     UnknownField 422 "unknown_field" "A field is not known" "See the schema of the body in /docs. Nothing was changed."
     UnavailableField 422 "not_available" "A feature is not available" "Omit the field; the detail has the reason."
+    PriceTooLow 422 "price_too_low" "Every worker asks more than the request offers" "Nothing is owed. Raise max_price, of the request or of its token, or lower the price as the detail says."
     InvalidCommand 422 "invalid_command" "The request was refused" "See the detail."
     BacklogFull 429 "backlog_full" "Too many unfinished jobs" "Wait until some jobs have ended, then send the request again."
     ClientBacklogFull 429 "client_backlog_full" "Too many unfinished jobs of this client" "Wait until some of them have ended, then send the request again. A client is the one that the token names; without a token, the client_address."
@@ -302,6 +304,14 @@ impl From<Rejection> for Problem {
             Rejection::UnknownLetter(_) => Code::UnknownDeadLetter,
             Rejection::Refunded { .. } => Code::EscrowRefunded,
             Rejection::OtherChain { .. } => Code::OtherChain,
+            // Nodes of earlier releases have one rejection for all limits.
+            Rejection::BacklogFull { limit } if limit == LIMITS.classes_in_all as u64 => {
+                let detail =
+                    format!("the waiting jobs have {limit} different sets of requirements, which is the limit");
+                return Self::new(Code::BacklogFull, detail).hint(
+                    "Wait until some jobs have ended, or cancel those that wait in vain: `job list` shows their reasons.",
+                );
+            }
             Rejection::BacklogFull { .. } => Code::BacklogFull,
             Rejection::ClientFull { .. } => Code::ClientBacklogFull,
             Rejection::SinkLags { sink, .. } => {

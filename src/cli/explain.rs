@@ -82,9 +82,7 @@ fn sentences(answer: &Value) -> Vec<String> {
         Some(first),
         Some(reason(answer)),
         award(answer),
-        answer["bids_left_out"].as_u64().filter(|bids| *bids > 0).map(|bids| {
-            format!("A worker that has its files or its image was preferred to {}.", counted(bids, "other bid"))
-        }),
+        left_out(answer),
         queue_position(answer).filter(|_| answer["reason"] != "no_worker_fits" || !screen::is_terminal()),
         price(answer).map(|text| amounts::in_text(&text)),
     ];
@@ -105,6 +103,13 @@ fn award(answer: &Value) -> Option<String> {
     let hourly_part = at(answer, "award.hourly_part").as_str().map(amounts::in_text);
     let hourly = hourly_part.map(|part| format!(" Of that, {part} is charged only for the time used."));
     Some(format!("Its price is {price}{}.{}", bids.unwrap_or_default(), hourly.unwrap_or_default()))
+}
+
+fn left_out(answer: &Value) -> Option<String> {
+    let bids = answer["bids_left_out"].as_u64().filter(|bids| *bids > 0)?;
+    let whose = if bids == 1 { "Its worker" } else { "One of their workers" };
+    let why = answer["bids_left_out_because"].as_str().map(|why| format!(" {whose} lost because {}.", indented(why)));
+    Some(format!("The leader left out {}.{}", counted(bids, "other bid"), why.unwrap_or_default()))
 }
 
 fn queue_position(answer: &Value) -> Option<String> {

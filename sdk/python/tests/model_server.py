@@ -31,6 +31,7 @@ class ModelServer(ThreadingHTTPServer):
         # The jobs that have reached the server, and those that wait at "!wait".
         self.asked, self.waiting = collections.Counter(), set()
         self.fault, self.models, self.key, self.health, self.bodies = fault, models, None, 200, []
+        self.usage = USAGE
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
@@ -69,7 +70,8 @@ class Handler(BaseHTTPRequestHandler):
         else:
             calls = [{"id": "1", **tool} for tool in body.get("tools", [])]
             choice = {"text": self.path, "message": {"content": text, "tool_calls": calls}}
-            self.answer(200, {"choices": [choice], "data": [{"embedding": [0.5]}], "model": self.path, "usage": USAGE})
+            usage = self.server.usage
+            self.answer(200, {"choices": [choice], "data": [{"embedding": [0.5]}], "model": self.path, "usage": usage})
 
     def fail(self, text, job):
         self.begin(200)
@@ -96,7 +98,7 @@ class Handler(BaseHTTPRequestHandler):
                 return self.chunk("")
             elif word != "!break":
                 self.chunk(f"data: {json.dumps({'choices': [{'delta': {'content': word}}]})}\n\n")
-        self.chunk(f"data: {json.dumps({'choices': [], 'usage': USAGE})}\n\ndata: [DONE]\n\n")
+        self.chunk(f"data: {json.dumps({'choices': [], 'usage': self.server.usage})}\n\ndata: [DONE]\n\n")
         return self.chunk("")
 
     def wait(self, job):

@@ -2,6 +2,7 @@
 
 import base64
 import concurrent.futures
+import contextlib
 import json
 import os
 import signal
@@ -154,6 +155,58 @@ def test_a_request_pays_for_its_tokens_under_any_name_of_its_model(devnet, cli):
         with pytest.raises(JobFailed, match="model_limits"):
             own.run("model", json.dumps({"model": "llama", "max_tokens": 5000}), model="llama")
         server.shutdown()
+
+
+def test_a_request_that_can_never_be_paid_is_refused_at_once_with_its_remedy(devnet, server):
+    name = os.urandom(4).hex()
+    client, own = client_of(devnet, "--client", name, "--prepaid", "--max-price", "99999")
+    devnet.administer("balance", "credit", name, "1000")
+    with client, own, worker(devnet, server.url, PRICES):
+        until_ready(client, MODEL)
+        with pytest.raises(openai.RateLimitError, match=r"needs 8\d{3} of the balance.*max_tokens lowers it"):
+            chat(client, "hello")
+        with pytest.raises(openai.UnprocessableEntityError, match=r"offers 100, and the cheapest worker asks 8\d{3};"):
+            chat(client, "hello", **options(max_price="100", queue_secs=3600))
+        assert chat(client, "hello", max_tokens=10).choices
+
+
+def test_a_metered_request_pays_the_prices_for_tokens(devnet, client, ciro, cli, server):
+    with worker(devnet, server.url, PRICES, "[price]\nper_cpu_hour = 1\ncharge_time_used = true"):
+        until_ready(client, MODEL)
+        stream = chat(client, "a b", stream=True, **options(metered=True))
+        list(stream)
+        job = job_of(ciro, stream).info()
+        assert (job["metered"], job["owed"]) == (True, "5")
+        assert "5 for the tokens" in cli("verify", "-", input=cli("job", "receipt", job["id"]).stdout).stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("prices", [(900_000, 3_600_000), (25_000_000, 0)])
+def test_a_worker_that_overstates_tokens_wins_at_most_five_of_a_hundred_requests(devnet, prices):
+    def priced(input, output):
+        return f'prices."*" = {{ input = {input}, output = {output} }}'
+
+    def worker_of(client, own, **fields):
+        stream = chat(client, "Why is the sky blue?", model=model, stream=True, **options(**fields))
+        list(stream)
+        return job_of(own, stream).info()["worker_id"]
+
+    model = os.urandom(4).hex()
+    with ModelServer(models=[model]) as honest, ModelServer(models=[model]) as lying, contextlib.ExitStack() as stack:
+        honest.usage = {"prompt_tokens": 15, "completion_tokens": 20}
+        lying.usage = {"prompt_tokens": 1_000_000, "completion_tokens": 1_000_000}
+        accomplice, *clients = [tuple(map(stack.enter_context, client_of(devnet))) for _ in range(11)]
+        cheat = stack.enter_context(worker(devnet, lying.url, priced(*prices)))
+        until_ready(accomplice[0], model)
+        assert {worker_of(*accomplice) for _ in range(34)} == {cheat}
+        devnet.administer("worker", "trust", stack.enter_context(worker(devnet, honest.url, priced(10**6, 4 * 10**6))))
+        until_ready(accomplice[0], model, 2)
+        policies = ["balanced", "lowest_cost"]
+        won = [worker_of(*clients[n % 10], policy=policies[n // 10 % 2]) for n in range(100)].count(cheat)
+        print(f"at the prices {prices}, the cheat won {won} requests")
+        assert won <= 5
+        honest.shutdown()
+        lying.shutdown()
 
 
 def test_a_closed_stream_pays_for_what_was_delivered_also_through_the_log(devnet, client, ciro, cli, server):

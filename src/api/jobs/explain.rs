@@ -15,6 +15,7 @@ mod attempts;
 mod bids;
 mod candidates;
 mod chain;
+pub(super) mod coverage;
 mod parents;
 pub(super) mod price_wait;
 mod reasons;
@@ -44,6 +45,7 @@ use ciro_domain::queue_position::QueuePosition;
 use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
+use price_wait::PriceWait;
 use reasons::Reason;
 pub use reasons::{Reasons, low_balance, price_wait_of};
 use relaxations::ChangeBody;
@@ -108,9 +110,12 @@ pub struct Explanation {
     /// By worker, for the bids that lost the award on their cost: about the highest price at which each would have won.
     /// A bid that no price would have helped is left out.
     winning_prices: BTreeMap<String, String>,
-    /// Bids that were left out: for their expected bills, or because a worker that has the job's large files or image
-    /// bid no higher a price.
+    /// Bids that were left out because of other offers, for example for their expected bills.
     bids_left_out: u8,
+    /// The reason for the first of them, as a clause about its worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    bids_left_out_because: Option<String>,
     /// With redundancy: the awards of all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -135,13 +140,7 @@ pub struct Explanation {
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let told = ask_leader::explanation(&api.context, id).await.and_then(|json| serde_json::from_slice(&json).ok());
-    let context = Arc::clone(&api.context);
-    let explanation = match told {
-        Some(told) => Ok(told),
-        // On a blocking thread, because the explanation looks at every worker.
-        None => api.run_blocking(move || here(&context, id).map(|it| serde_json::json!(it))).await?,
-    };
+    let explanation = as_json(&api, id).await;
     match explanation {
         Err(problem) if problem.code == Code::UnknownJob => {
             let (old, _) = read_any_job(&api, id, |state, _| JobView::of(state, None, id, clock::now())).await?;
@@ -152,6 +151,17 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
             ask_workers::add_answers(&api.context, id, &mut explanation).await;
             respond::json(&explanation)
         }
+    }
+}
+
+/// The leader's explanation if it gives one, and otherwise this node's.
+pub(super) async fn as_json(api: &Api, id: JobId) -> Result<serde_json::Value, Problem> {
+    let told = ask_leader::explanation(&api.context, id).await.and_then(|json| serde_json::from_slice(&json).ok());
+    let context = Arc::clone(&api.context);
+    match told {
+        Some(told) => Ok(told),
+        // On a blocking thread, because the explanation looks at every worker.
+        None => api.run_blocking(move || here(&context, id).map(|it| serde_json::json!(it))).await?,
     }
 }
 
@@ -194,6 +204,8 @@ struct JobView {
     /// See [`room::shortage`].
     shortage: Option<String>,
     low_balance: Option<String>,
+    /// See [`coverage::of_bid`].
+    coverage: &'static str,
     check: Option<CheckBody>,
     /// See [`checks::awaited`] and [`checks::note`].
     awaited_check: Option<String>,
@@ -223,6 +235,7 @@ impl JobView {
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
             shortage: on_market.then(|| room::shortage(state, &job)).flatten(),
             low_balance: low_balance(state, &job),
+            coverage: if on_market && job.spec.max_price.is_some() { coverage::of_bid(state, &job) } else { "" },
             check: CheckBody::of(state, &job),
             awaited_check: checks::awaited(state, &job),
             trust_note: checks::note(state, &job),
@@ -244,7 +257,8 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let heard = bids::heard(context, job).filter(|_| pending && leads);
     let (reason, mut detail) = why_pending(glance, &crowd, heard.as_ref()).unwrap_or_else(|| why(job));
     detail.extend(glance.module.map(named_module_note));
-    let refused = (leads && place.is_some()).then(|| refusals::note(context, job, heard.as_ref(), &glance.workers));
+    let refused =
+        (leads && reason == "in_auction").then(|| refusals::note(context, job, heard.as_ref(), &glance.workers));
     if !unjudged.is_empty() && place.is_some() {
         let _ = write!(detail, "; more is known only to the leader ({}), which does not answer", unjudged.join(", "));
     } else if let Some(refused) = refused.flatten() {
@@ -288,6 +302,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         award: job.leading_run().map(|run| AwardBody::of(job, run)),
         winning_prices: bids::winning_prices(job),
         bids_left_out: bids::evidence(job).map_or(0, |evidence| evidence.left_out),
+        bids_left_out_because: bids::evidence(job).and_then(|it| it.left_out_for).map(|why| why.describe(None)),
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| AwardBody::of(job, run)).collect()),
         runs: RunBody::all(job),
         check: glance.check.clone(),
@@ -314,7 +329,8 @@ fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRoun
         Reason::AwaitsChain => glance.chain.clone()?,
         Reason::AwaitsCheck => glance.awaited_check.clone()?,
         Reason::BalanceLow => glance.low_balance.clone()?,
-        Reason::Price(_) => about_price?,
+        Reason::Price(PriceWait::TooLow) => about_price? + glance.coverage,
+        Reason::Price(PriceWait::ForCheaperWorker) => about_price?,
         Reason::WorkerSilent => reasons::silent_worker(job, now)?,
         Reason::WaitingForRetry => {
             let at = json_format::time(job.next_attempt_at);

@@ -10,6 +10,7 @@ pub(crate) mod errors;
 mod events;
 mod models;
 mod out;
+mod price;
 mod queue;
 mod submission;
 mod wishes;
@@ -64,6 +65,7 @@ pub(super) fn routes(refusals: &[Code]) -> Vec<Route> {
                 Code::ModelNotFound,
                 Code::ModelUnavailable,
                 Code::InsufficientQuota,
+                Code::PriceTooLow,
                 Code::ModelRefused,
                 Code::ModelFailed,
                 Code::InvalidHeader,

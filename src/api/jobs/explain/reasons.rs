@@ -14,7 +14,7 @@ use ciro_domain::{Job, State, Timestamp};
 
 use super::candidates::{Candidates, RankedWorker, live};
 use super::price_wait::{PriceWait, PriceWaits};
-use super::{ask_leader, bids, room};
+use super::{ask_leader, bids, coverage, room};
 use crate::{Context, json_format};
 
 /// Comparisons of a job with a worker for one list. The jobs beyond them get no reason.
@@ -138,7 +138,10 @@ pub fn low_balance(state: &State, job: &Job) -> Option<String> {
     if let Some(why) = state.vault().standstill(state.now()) {
         return Some(format!("no balance can be used now, because {why}"));
     }
-    Some(format!("the job needs {needed} of the balance, which has {available} available and {reserved} reserved"))
+    let coverage = coverage::of_reservation(state, job);
+    Some(format!(
+        "the job needs {needed} of the balance, which has {available} available and {reserved} reserved{coverage}"
+    ))
 }
 
 /// Names the offline worker that the job waits for, if there is one.

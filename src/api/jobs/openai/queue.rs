@@ -11,7 +11,7 @@ use ciro_domain::{Command, Job, JobId, State, auction};
 use tokio::time::timeout;
 
 use super::wishes::Patience;
-use super::{commit, errors};
+use super::{commit, errors, price};
 use crate::Api;
 use crate::jobs::explain::low_balance;
 use crate::problem::{Code, Problem};
@@ -28,6 +28,13 @@ pub(super) async fn until_ended(api: &Api, id: JobId, attempt: u32) {
 
 /// Waits up to `limit` for an attempt. `None` if the job has ended.
 pub(super) async fn next_attempt(api: &Api, id: JobId, limit: Duration) -> Result<Option<u32>, Problem> {
+    tokio::select! {
+        outcome = wait(api, id, limit) => outcome,
+        problem = price::until_too_low(api, id) => Err(problem),
+    }
+}
+
+async fn wait(api: &Api, id: JobId, limit: Duration) -> Result<Option<u32>, Problem> {
     let outcome = |state: &State, is_late| match state.job(id).filter(|job| !job.state.is_final()) {
         None => Some(Ok(None)),
         Some(job) if let Some(attempt) = running(job) => Some(Ok(Some(attempt))),
