@@ -2,6 +2,7 @@
 //!
 //! A tag or a client stands for the jobs that have it when the command begins, however many they are.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ciro_domain::plural::{counted, counted_as};
@@ -107,7 +108,8 @@ async fn filtered(
 fn summary(mut job: Value) -> Value {
     let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms"];
     let fields = COLUMNS.iter().map(|(_, field)| *field).chain(others);
-    fields.chain(bill::FIELDS).map(|field| (field, job[field].take())).collect()
+    let fields: BTreeSet<&str> = fields.chain(bill::FIELDS).chain(super::timeout_risk::FIELDS).collect();
+    fields.into_iter().map(|field| (field, job[field].take())).collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -71,6 +71,7 @@ mod submission_log;
 mod submit;
 mod suggested;
 mod terminal_text;
+mod timeout_risk;
 mod tls;
 mod token;
 mod tree;

@@ -129,6 +129,7 @@ pub(super) fn warn_of_unused_time(jobs: &[Value]) {
 pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     warn_of_unstored(jobs);
     warn_of_unused_time(jobs);
+    super::timeout_risk::warning(jobs).inspect(|warning| say(warning));
     jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
     let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
     if unchecked > 0 {

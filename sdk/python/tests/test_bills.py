@@ -49,6 +49,15 @@ class TestWorkersThatChargeTheTimeUsed:
         receipt = cli("job", "receipt", job.id).stdout
         assert "the hourly part for the time used" in cli("verify", "-", input=receipt).stdout
 
+    def test_a_batch_says_once_what_a_stranger_could_bill(self, ciro, cli, caplog):
+        risk = f"each can cost up to {BID}"
+        list(ciro.map("cat", ["a", "b", "c"], tags=["risk"]).results())
+        assert caplog.text.count(risk) == 1 and "use timeout_secs=" in caplog.text
+        said = cli("job", "wait", "--tag", "risk").stderr
+        assert said.count(risk) == 1 and "use --timeout" in said
+        list(ciro.map("cat", ["a", "b"], timeout_secs=10).results())
+        assert caplog.text.count("each can cost") == 1
+
     def test_the_cost_is_divided_among_the_workers(self, ciro, cli):
         twice = ciro.submit("cat", "a", tags=["shared"], redundancy=2)
         saving = ciro.submit("dir", "true", tags=["shared"], save_every=60)

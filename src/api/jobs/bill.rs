@@ -31,6 +31,23 @@ impl ShareBody {
     }
 }
 
+/// What a run could have cost: its bid, which is the price of the whole timeout.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Exposure)]
+pub struct ExposureBody {
+    price: String,
+    timeout_secs: u32,
+}
+
+impl ExposureBody {
+    /// `None` unless a stranger has billed the job by time.
+    pub fn of(job: &Job) -> Option<Self> {
+        let run = job.bill().filter(|bill| bill.used_ms().is_some())?.main_run?;
+        let is_exposed = !job.was_trusted(run.attempt) && run.award.price.0 > 0;
+        is_exposed.then(|| Self { price: run.award.price.to_string(), timeout_secs: job.spec.timeout_secs })
+    }
+}
+
 /// The tokens of a request to a model. With prices, it owes its bid × the cost of its tokens ÷ the cost of its limits.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Tokens)]

@@ -41,6 +41,10 @@ pub struct ResultBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     paid_for_ms: Option<u64>,
+    /// Only if a stranger has billed the job by time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    billed_by_stranger: Option<bill::ExposureBody>,
     /// As sentences: the files that a used checkpoint lacked, and whether the last one has more than this result.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -70,6 +74,7 @@ impl ResultBody {
             worker_id: outcome.worker.to_string(),
             check_state: job.check_state(),
             paid_for_ms: bill::paid_for_ms(state, job),
+            billed_by_stranger: bill::ExposureBody::of(job),
             checkpoint_warnings: super::checkpoints::warnings_on_result(job),
             output_ref: output.is_none().then(reference),
             output,

@@ -17,6 +17,7 @@ from ._progress import tqdm
 from ._results import AsyncResult, Download, warn_of_unused_time
 from ._submission import JobId, with_checkpoint
 from ._tasks import in_order
+from ._timeout_risk import TimeoutRisk
 from ._transport import Transport
 
 # However short the timeout, a node gets this long to tell whether the job has ended.
@@ -187,6 +188,7 @@ class AsyncJobs(JobList[AsyncJob]):
     def __init__(self, jobs: list[AsyncJob], label: str, progress: bool | None) -> None:
         super().__init__(jobs)
         self._label, self._progress = label, progress
+        self._risk = TimeoutRisk()
 
     @overload
     def results(self) -> AsyncGenerator[AsyncResult, None]: ...
@@ -219,13 +221,22 @@ class AsyncJobs(JobList[AsyncJob]):
                 if ready := await _first_results(following):
                     done += len(ready)
                     bar.update(len(ready))
+                    self._note(ready, done)
                     yield ready
                     continue
                 async with contextlib.aclosing(in_order(map(result_of, following))) as results:
                     async for result in results:
                         done += 1
                         bar.update()
+                        self._note([result], done)
                         yield [result]
+
+    def _note(self, results: Sequence[AsyncResult | JobFailed], done: int) -> None:
+        """`done` counts these results too. The caller may never ask for a result after the last one."""
+        for result in results:
+            self._risk.note(result)
+        if done == len(self._jobs):
+            self._risk.warn(done)
 
     async def as_completed(self) -> AsyncGenerator[AsyncJob, None]:
         """The jobs as they end, however they end."""

@@ -135,7 +135,9 @@ class AsyncCalls(Generic[R]):
         tasks = [*followers.values(), asyncio.create_task(self._explain_wait())]
         try:
             async with contextlib.aclosing(self._ends(ordered, followers)) as ends:
+                done = 0
                 async for job, result in ends:
+                    self.jobs._note([result], done := done + 1)
                     yield await self._read(job, places[job.id] * self._size, result)
         finally:
             for task in tasks:
@@ -201,8 +203,6 @@ class AsyncCalls(Generic[R]):
         if explanation["state"] == "pending" and explanation["reason"] not in self._reasons:
             self._reasons.add(explanation["reason"])
             log.warning("job %s waits: %s", job.id, answers.printable(explanation["detail"]))
-            if explanation["reason"] == "price_too_low":
-                log.warning("workers with hourly prices bid for the whole timeout: a shorter timeout_secs lowers that")
 
     async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
         count = min(self._size, len(self) - first)
