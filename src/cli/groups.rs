@@ -262,12 +262,13 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
     };
     let (waited_for, failures) = split(answers);
     ended.extend(waited_for);
+    let mut shown = ended.clone();
     if !remote.json {
-        ended.iter_mut().for_each(bill::show_owed_as_price);
+        shown.iter_mut().for_each(bill::show_owed_as_price);
     }
     let name = jobs.group().map(|_| ("name", "name"));
     // The jobs that have ended are shown even if others failed.
-    match ended.as_slice() {
+    match shown.as_slice() {
         [] => {}
         [job] if remote.json && jobs.single().is_some() => output::json(job)?,
         ended if remote.json => output::json(&json!({ "jobs": ended }))?,

@@ -52,7 +52,7 @@ These checks are made, in this order:
 
 Other claims depend on the issuing node, so require a node that you trust with --issuer: that the cluster's log \
 contains the job; who was trusted and what was checked; its times, exit codes, type and input; \
-that no bids are missing, and why better bids were rejected. \
+the other bids, that none are missing, and why better ones were rejected. \
 A worker signs only its whole bid, so the hourly part of a bid, tokens and their prices are the issuer's word too. \
 Transactions can be looked up on chain. Only the newest finished jobs have evidence of their awards; the output says \
 if it is missing.";

@@ -49,7 +49,16 @@ class TestWorkersThatChargeTheTimeUsed:
         receipt = cli("job", "receipt", job.id).stdout
         assert "the hourly part for the time used" in cli("verify", "-", input=receipt).stdout
 
-    def test_a_batch_says_once_what_a_stranger_could_bill(self, ciro, cli, caplog):
+    @pytest.fixture
+    def strangers(self, devnet):
+        ids = [it["id"] for it in json.loads(devnet.administer("--json", "worker", "list"))["workers"]]
+        for id in ids:
+            devnet.administer("worker", "distrust", id)
+        yield
+        for id in ids:
+            devnet.administer("worker", "trust", id)
+
+    def test_a_batch_says_once_what_a_stranger_could_bill(self, ciro, cli, caplog, strangers):
         risk = f"each can cost up to {BID}"
         list(ciro.map("cat", ["a", "b", "c"], tags=["risk"]).results())
         assert caplog.text.count(risk) == 1 and "use timeout_secs=" in caplog.text

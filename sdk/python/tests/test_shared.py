@@ -57,7 +57,7 @@ def test_jobs_in_a_row_stay_with_their_file_and_a_busy_holder_delays_none(ciro, 
     files = {"weights": model / "shards/one"}
     results = [ciro.run("sh", "true", files=files) for _ in range(10)]
     assert len({result.worker_id for result in results}) == 1
-    assert any("has its files" in cli("job", "explain", result.job_id).stdout for result in results)
+    assert any("has the job's files" in cli("job", "explain", result.job_id).stdout for result in results)
     # Each job ends only when more of them run than one worker has slots.
     slots = json.loads(cli("--json", "worker", "get", results[0].worker_id).stdout)["capabilities"]["max_parallel_jobs"]
     meet = f"cd {tmp_path}; touch at-$CIRO_JOB_ID; until [ $(ls at-* | wc -l) -gt {slots} ]; do sleep 0.1; done"

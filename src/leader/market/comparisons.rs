@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use ciro_domain::refusal::Refusal;
 use ciro_domain::{Timestamp, WorkerId};
 
-use super::going_price::Group;
 use super::job_bids::{Candidate, JobBids, Taken};
 use super::likeness::{Key, bound};
 
@@ -45,9 +44,16 @@ pub(super) struct InRound {
 }
 
 impl Comparisons {
-    /// Keeps only one bid if a comparison is due, and returns its worker and its expected bill.
-    pub fn hold(&self, bids: &mut JobBids<'_>, group: &Group, round: &mut InRound) -> Option<(WorkerId, f64)> {
-        let (job, family) = (bids.job, group.like.family());
+    /// Keeps only one bid if a comparison is due, and returns its worker and its expected bill. `has_trusted` says
+    /// whether a trusted worker could run the job, busy or not.
+    pub fn hold(
+        &self,
+        bids: &mut JobBids<'_>,
+        family: Key,
+        has_trusted: bool,
+        round: &mut InRound,
+    ) -> Option<(WorkerId, f64)> {
+        let job = bids.job;
         let is_comparable = job.attempt == 0 && job.redundancy() == 1 && job.spec.check().is_none();
         if !is_comparable || bids.kept.iter().all(|it| it.bills.is_fixed) || bids.kept.iter().all(Candidate::is_trusted)
         {
@@ -59,7 +65,6 @@ impl Comparisons {
         if !self.is_due(family, *in_round) {
             return None;
         }
-        let has_trusted = group.has_trusted();
         let owner = |it: &Candidate<'_>| it.free.worker.capabilities.payout_address.ok_or(it.bid.worker);
         let is_independent = |it: &Candidate<'_>| it.is_trusted() || (!has_trusted && owner(it) != owner(cheapest));
         let other = bids.cheapest(|it| is_independent(it) && it.free.room > 0 && it.is_reliable(job))?;

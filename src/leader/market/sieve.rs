@@ -63,7 +63,8 @@ pub(super) fn sift(
             continue;
         }
         expected_bills::appraise(bids, group, &memory.record.usages, &mut lenient, round.at);
-        if let Some((worker, cost)) = memory.record.comparisons.hold(bids, group, &mut in_round) {
+        let compared = memory.record.comparisons.hold(bids, group.like.family(), group.has_trusted(), &mut in_round);
+        if let Some((worker, cost)) = compared {
             sifted.compared.insert((job.id, worker), cost);
         } else if let Some(going) = expected_bills::wait_for_fair_price(bids, group, round.at) {
             sifted.waits.insert(job.id, going);

@@ -38,11 +38,12 @@ fn last_bids(explanation: &Value) -> BTreeMap<WorkerId, Price> {
     lost.filter_map(bid).collect()
 }
 
-/// A busy worker makes no bid, but asks at least its declared prices.
+/// A busy worker makes no bid, so its declared prices count. A free one must have bid, since a hook may lower them.
 fn too_low(state: &State, id: JobId, bids: &BTreeMap<WorkerId, Price>) -> Option<Problem> {
     let job = state.job(id).filter(|job| job.needs_run())?;
     let (spec, most) = (&job.spec, job.spec.max_price?);
     let declared = |worker: &Worker| match worker.capabilities.token_prices(spec) {
+        _ if state.free_slots(worker) > 0 => Price(0),
         Some(prices) => prices.cost(spec.token_limits()),
         None => worker.capabilities.rent(spec),
     };

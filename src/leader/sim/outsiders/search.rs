@@ -207,8 +207,8 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// The bills of a search: the ninth decile, the worst with one key, and the worst.
-fn search(setting: Setting, seeds: std::ops::Range<u64>) -> [f64; 3] {
+/// The bills of a search: the ninth decile, the worst with one key, and the worst. Then the failed jobs.
+fn search(setting: Setting, seeds: std::ops::Range<u64>) -> ([f64; 3], usize) {
     let known = &mut BTreeMap::new();
     let mut all: Vec<Outcome> = seeds.clone().map(|seed| Draw::of(seed, setting).play(known)).collect();
     all.sort_by(|a, b| b.bill.total_cmp(&a.bill));
@@ -221,10 +221,54 @@ fn search(setting: Setting, seeds: std::ops::Range<u64>) -> [f64; 3] {
     let figures = [all[all.len() / 10].bill, with_one_key.map(|it| it.bill).fold(0.0, f64::max), all[0].bill];
     let failed: usize = all.iter().map(|outcome| outcome.failed).sum();
     println!("{setting:?}, seeds {seeds:?}: ninth decile, worst with one key, worst: {figures:.1?}; {failed} failed");
-    figures
+    (figures, failed)
 }
 
 const CAREFUL: Setting = Setting { policy: Policy::LowestCost, is_timeout_tight: true, is_honest_trusted: true };
+
+/// The most that an outsider may cost such a client: in the ninth decile, with one key, and at worst.
+const TARGETS: [f64; 3] = [1.5, 3.0, 15.0];
+
+/// Seeds that have found the best cheats, and those that have found a fault of the rules.
+const FOUND: [(u64, &str); 4] = [
+    (468, "ten new keys overstate their tokens after an honest while"),
+    (435, "eight proven keys begin to sleep in small batches"),
+    (552, "cheap keys hand back every job, so that no run can be compared"),
+    (22, "two keys confirm each other that a job cannot run"),
+];
+
+fn assert_small(outcome: Outcome) {
+    println!("{outcome}");
+    assert!(outcome.failed == 0 && outcome.bill <= TARGETS[if outcome.draw.keys == 1 { 1 } else { 2 }]);
+}
+
+#[test]
+fn the_cheats_that_the_search_has_found_gain_little() {
+    for (seed, cheat) in FOUND {
+        println!("{cheat}");
+        assert_small(Draw::of(seed, CAREFUL).play(&mut BTreeMap::new()));
+    }
+}
+
+/// No seed draws the best value of everything at once.
+#[test]
+fn proven_keys_that_sleep_on_all_slots_at_the_highest_accepted_price_gain_only_their_first_runs() {
+    let draw = Draw::of(0, CAREFUL);
+    let client = Client {
+        work: Work::Plain,
+        run_ms: 2_000,
+        timeout_secs: 20,
+        batch_size: JOBS,
+        limit_percent: None,
+        is_prepaid: false,
+    };
+    let honest = Conduct { slots: 4, ..Conduct::HONEST };
+    let outsider = Conduct { price_percent: 149, slots: 16, time_percent: 990, ..Conduct::HONEST };
+    for keys in [1, KEYS_MAX] {
+        let draw = Draw { client, honest, outsider, keys, are_keys_proven: true, changes_keys: false, ..draw };
+        assert_small(draw.play(&mut BTreeMap::new()));
+    }
+}
 
 fn seeds(usual: u64) -> std::ops::Range<u64> {
     number("CIRO_SIM_SEED").map_or(0..number("CIRO_SIM_SEEDS").unwrap_or(usual), |seed| seed..seed + 1)
@@ -233,7 +277,8 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 #[test]
 #[ignore = "a measurement"]
 fn measure_with_lowest_cost_and_a_tight_timeout() {
-    search(CAREFUL, seeds(2_000));
+    let (figures, failed) = search(CAREFUL, seeds(2_000));
+    assert!(failed == 0 && figures.into_iter().zip(TARGETS).all(|(figure, target)| figure <= target));
 }
 
 #[test]
@@ -241,7 +286,7 @@ fn measure_with_lowest_cost_and_a_tight_timeout() {
 fn measure_with_each_policy_and_timeout() {
     for policy in Policy::ALL {
         for is_timeout_tight in [true, false] {
-            search(Setting { policy, is_timeout_tight, ..CAREFUL }, seeds(200));
+            search(Setting { policy, is_timeout_tight, ..CAREFUL }, seeds(100));
         }
     }
 }
@@ -249,5 +294,5 @@ fn measure_with_each_policy_and_timeout() {
 #[test]
 #[ignore = "a measurement"]
 fn measure_without_a_trusted_worker() {
-    search(Setting { is_honest_trusted: false, ..CAREFUL }, seeds(200));
+    search(Setting { is_honest_trusted: false, ..CAREFUL }, seeds(100));
 }

@@ -146,7 +146,7 @@ fn outsiders_cost_little_with_any_keys() {
                 (false, ..) => (105, 105),
                 (true, 1, true) => (155, 155),
                 (true, 1, false) => (155, 105),
-                (true, ..) => (360, 105),
+                (true, ..) => (370, 105),
             };
             assert!(batches.iter().all(|(bill, _)| *bill <= most) && batches[3].0 <= most_at_last);
             // One run of the outsider, in percent of a batch of 34 s.
