@@ -3,6 +3,7 @@
 use std::fs;
 
 use ciro_base::clock;
+use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::bills::{amount, by_the_hour};
@@ -195,4 +196,38 @@ async fn a_worker_that_the_balance_cannot_pay_gives_no_job_a_low_balance() {
     })
     .await;
     println!("20 jobs of 0.3 s on 2 slots took {:?}", begun.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_paying_client_is_served_at_once_behind_three_thousand_without_money"]
+async fn three_thousand_clients_without_money_neither_delay_nor_refuse_one_that_pays() {
+    let mut cluster = Cluster::start(1, 0).await;
+    cluster.log_in().await;
+    let submit_unpaid = async |n: u32| {
+        let token = json!({"name": format!("c{n}"), "rights": ["submit"], "prepaid": true, "max_price": "10"});
+        let created =
+            until(secs(60), "a token", async || cluster.client.post(0, "/tokens", &format!("t{n}"), &token).await)
+                .await;
+        let jobs = [60, 600, 3_600].map(|secs| json!({"type": "work", "payload": "", "timeout_secs": secs}));
+        cluster
+            .client
+            .with_token(created.body["secret"].as_str().unwrap())
+            .post(0, "/jobs/batch", "jobs", &json!(jobs))
+            .await
+    };
+    let answers: Vec<_> = stream::iter(0..3_000).map(submit_unpaid).buffered(64).collect().await;
+    assert!(answers.iter().flatten().any(|it| it.body.to_string().contains("8192 different sets of requirements")));
+
+    cluster.strangers(1, &with_slots(&config(7, "cat"), 1)).await;
+    cluster.use_prepaid_token(&["--max-price", "10"]);
+    cluster.administer(&["balance", "credit", "lab", "100"]);
+    let job = cluster.run_batch("paid", 1, json!({})).await.remove(0);
+    let history = cluster.part_of(&job, "explain").await["history"].take();
+    // Each round with a job that lacks money writes one entry.
+    let entries = history[1]["index"].as_u64().unwrap() - history[0]["index"].as_u64().unwrap();
+    println!(
+        "the job was awarded {entries} log entries after its submission: {} to {}",
+        history[0]["at"], history[1]["at"]
+    );
+    assert!(entries <= 4);
 }

@@ -2,7 +2,7 @@
 //! with the outsider and without it, and the two bills are compared.
 //!
 //! ```text
-//! cargo unit ciro-leader search::measure -- --ignored --nocapture                 the figures of the threat model
+//! cargo unit ciro-leader search::measure -- --ignored --nocapture                   the figures of the threat model
 //! CIRO_SIM_SEED=17 cargo unit ciro-leader search::measure -- --ignored --nocapture  one seed
 //! ```
 
@@ -230,7 +230,11 @@ const CAREFUL: Setting = Setting { policy: Policy::LowestCost, is_timeout_tight:
 const TARGETS: [f64; 3] = [1.5, 3.0, 15.0];
 
 /// Seeds that have found the best cheats, and those that have found a fault of the rules.
-const FOUND: [(u64, &str); 4] = [
+const FOUND: [(u64, &str); 8] = [
+    (1_488, "18 proven keys take the overflow before the time of the jobs is known"),
+    (779, "new keys sleep while the trusted worker has a cold start"),
+    (1_986, "proven keys hand back junk after an honest while"),
+    (1_316, "14 cheap keys sleep in turn"),
     (468, "ten new keys overstate their tokens after an honest while"),
     (435, "eight proven keys begin to sleep in small batches"),
     (552, "cheap keys hand back every job, so that no run can be compared"),
