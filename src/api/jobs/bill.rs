@@ -31,7 +31,7 @@ impl ShareBody {
     }
 }
 
-/// What a run could have cost: its bid, which is the price of the whole timeout.
+/// The most that a run could have cost: its bid, which is the price of the whole timeout.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Exposure)]
 pub struct ExposureBody {

@@ -35,7 +35,7 @@ struct Account {
     at: Timestamp,
 }
 
-/// What the earlier jobs of a round have had.
+/// The slots and comparisons that the earlier jobs of a round have had.
 #[derive(Default)]
 pub(super) struct InRound {
     taken: Taken,

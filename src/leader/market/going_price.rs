@@ -56,7 +56,7 @@ pub(super) struct Group {
     /// The least and the most that a job may use. Both are the usual usage, once that is known.
     extremes: [Usage; 2],
     has_compared: bool,
-    /// What the client's balance has if its running jobs cost nothing.
+    /// The client's available balance if its running jobs cost nothing.
     unspent: Option<Price>,
     /// The workers whose terms are known, and that can be paid.
     pub sellers: BTreeMap<WorkerId, Seller>,
@@ -66,7 +66,7 @@ pub(super) struct Group {
 
 #[derive(Clone, Copy)]
 pub(super) struct Seller {
-    /// What an award needs of the client's balance.
+    /// The amount that an award needs of the client's balance.
     pub needed: Price,
     pub is_working: bool,
     excess: Usage,
@@ -176,7 +176,7 @@ impl Group {
             .insert(worker.id, Seller { needed, excess, is_working, bills, is_trusted, completed, serves_model });
     }
 
-    /// It is calculated once for a group, and only if it can change the bill.
+    /// A worker's excess is calculated once for a group, and only if it can change the bill.
     pub fn excess(&self, usages: &Usages, worker: &Worker, terms: Terms, at: Timestamp) -> Usage {
         match self.sellers.get(&worker.id) {
             _ if terms.price.0 == 0 || (terms.is_fixed() && !self.example.spec.is_metered()) => NO_EXCESS,

@@ -1,4 +1,4 @@
-//! What each kind of job pays for each end of an attempt, at the newest level. The bid is 1 000 for a timeout of 100 s.
+//! The payment of each kind of job for each end of an attempt. The bid is 1 000 for a timeout of 100 s.
 
 use super::*;
 use crate::check::{Check, Judge};
