@@ -31,15 +31,15 @@ RUN=$ROOT/run/test-$$
 #   first      runs before the others
 #   computes   has no time limits, and runs at idle priority beside the next kind
 #   waits      leaves the CPUs idle for much of its time
-#   strict     runs afterwards with nothing beside it, because it checks short times or causes constant load
+#   last       runs afterwards with nothing beside it, in this order, and does not begin after CIRO_TEST_LATE_SECS
 TABLE=(
   {format,build}:quick:first
   {scripts,go,alerts,python_lints,contracts,clippy,seeds}:rest:computes
   {unit,smoke}:quick:waits
-  {timers,disks,integration,scenarios,python,ui,containers,broker,demo}:rest:waits
-  {alone,chaos,payment}:rest:strict
-  {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:strict
-  {confined,manifests,kubernetes,packages,host,image,docs,dependencies,advisories,fuzz}:all:strict
+  {timers,disks,integration,scenarios,broker}:rest:waits
+  {payment,alone,python,chaos,demo,containers,ui}:rest:last
+  {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
+  {confined,manifests,kubernetes,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")
 RUST_TESTS=(unit seeds timers disks integration smoke scenarios alone) # what the name `tests` stands for
@@ -73,11 +73,19 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries && gaps_in_the_table_are_found || return
+  only_last_steps_are_skipped_when_late || return
   tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+}
+
+only_last_steps_are_skipped_when_late() {
+  local said
+  said=$(CIRO_TEST_LATE_SECS=0 && RUN=$RUN/late && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && mkdir "$RUN" &&
+    step_format() { true; } && step_ui() { false; } && run_steps format ui >/dev/null && verdict_of format && say_unchecked ui)
+  [[ $said = ok*'ui: THIS STEP WAS NOT RUN'* ]] || { say "a late run must run format, and warn that it skips ui, but it says: $said"; return 1; }
 }
 
 # The load generator for etcd and NATS.

@@ -29,19 +29,25 @@ run_steps() {
   else
     for name in "${computing[@]}" "${waiting[@]}"; do run_step "$name"; done
   fi
-  for name in $(of_kind strict "$@"); do run_step "$name"; done
+  for name in $(of_kind last "$@"); do run_step "$name"; done
 }
 
 run_step() {
   local STEP=$1 began=$SECONDS ticks verdict=ok out=$RUN/$1.out
   ticks=$(cpu_ticks)
   step "$STEP" | tee "$out"
-  "step_$STEP" 2>&1 | tee -a "$out" || verdict=FAILED
+  { is_in_time && "step_$STEP"; } 2>&1 | tee -a "$out" || verdict=FAILED
   [ ! -e "$RUN/$STEP.skip" ] || verdict=skipped
   if [ $verdict = ok ] && [ ! -e "$RUN/$STEP.left" ]; then check_tests_ran "$STEP" "$out" | tee -a "$out" || verdict=FAILED; fi
   say "$verdict $((SECONDS - began)) $((($(cpu_ticks) - ticks) / TICKS_PER_SECOND)) $PLACE" >"$RUN/$STEP.result"
   [ $verdict != FAILED ] || warn "$STEP failed"
   [ "$PLACE" = background ] || cat "$out" >>"$LOG"
+}
+
+# A run that is ended from outside gives no verdict on any step. So on a slow machine, the last steps give way.
+is_in_time() {
+  [ -n "${CIRO_TEST_LATE_SECS:-}" ] && [ "$SECONDS" -ge "$CIRO_TEST_LATE_SECS" ] && [ -n "$(of_kind last "$STEP")" ] || return 0
+  skip "THIS STEP WAS NOT RUN, because the steps before it took $((SECONDS / 60)) minutes. To run it: scripts/test.sh $STEP"
 }
 
 TICKS_PER_SECOND=$(getconf CLK_TCK)
