@@ -331,7 +331,7 @@ impl From<AccessError> for Problem {
             AccessError::UnknownInvitation => (Code::UnknownInvitation, None),
             AccessError::LastAdmin(_) | AccessError::NoAdminToken => (Code::NeedsAdminToken, None),
             AccessError::TokensFull { .. } | AccessError::ListFull { .. } => (Code::AccessListFull, None),
-            AccessError::CreditRefused(_) => (Code::InvalidField, None),
+            AccessError::CreditRefused(_) | AccessError::BooksRefused(_) => (Code::InvalidField, None),
             AccessError::TokenExists(_) | AccessError::WorkerNotAdmitted(_) => (Code::Conflict, None),
         };
         let problem = Self::new(code, detail);

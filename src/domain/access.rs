@@ -125,6 +125,12 @@ pub enum AccessCommand {
         amount: crate::Price,
         key: Digest,
     },
+    Books(Box<crate::books::BooksCommand>),
+    /// Makes a token valid for at least this time from now on, also if it has expired. `None`: for ever.
+    Renew {
+        token: TokenId,
+        ttl_ms: Option<u64>,
+    },
 }
 
 /// A token to create. The secret itself never reaches the log.
@@ -185,6 +191,8 @@ pub enum AccessError {
     ListFull { limit: u64 },
     #[error("{0}")]
     CreditRefused(String),
+    #[error("{0}")]
+    BooksRefused(String),
 }
 
 impl AccessError {
@@ -204,6 +212,7 @@ impl AccessError {
             Self::UnknownInvitation => "unknown_invitation",
             Self::ListFull { .. } => "access_list_full",
             Self::CreditRefused(_) => "credit_refused",
+            Self::BooksRefused(_) => "books_refused",
         }
     }
 }
@@ -227,7 +236,7 @@ pub struct Policy {
 pub struct Access {
     pub(super) policy: Policy,
     pub(super) tokens: Map<TokenId, Arc<Token>>,
-    /// The names of the tokens' clients. Not stored.
+    /// The names of the tokens' clients, and those that the [books](crate::books) keep. Not stored.
     pub(super) clients: Map<ClientId, Box<str>>,
     pub(super) admitted: Set<WorkerId>,
     pub(super) audit: Map<u64, Arc<AuditEntry>>,
@@ -257,16 +266,14 @@ impl Access {
         self.tokens.iter().map(|(_, token)| token)
     }
 
-    /// The name of a client, as long as one of its tokens is remembered.
-    pub fn client_name(&self, client: ClientId) -> Option<&str> {
-        self.clients.get(&client).map(|name| &**name)
+    /// The valid tokens that were made to last, with the times at which they expire.
+    pub fn lasting_tokens(&self, now: Timestamp) -> impl Iterator<Item = (Timestamp, &Arc<Token>)> {
+        self.tokens().filter_map(move |token| Some((token.announced_end(now)?, token)))
     }
 
-    pub(super) fn index_clients(&mut self) {
-        self.clients = Map::default();
-        for (_, token) in self.tokens.iter() {
-            self.clients.insert(ClientId::of(&token.client), token.client.clone());
-        }
+    /// The name of a client, as long as one of its tokens is remembered or the books need it.
+    pub fn client_name(&self, client: ClientId) -> Option<&str> {
+        self.clients.get(&client).map(|name| &**name)
     }
 
     /// The token, if it is valid now.

@@ -15,6 +15,7 @@ mod access;
 mod accounts;
 mod attempt_end;
 mod blame;
+mod books;
 mod callbacks;
 mod chain;
 mod checkpoints;
@@ -31,6 +32,7 @@ mod lot_ends;
 mod lots;
 mod membership;
 mod models;
+mod payouts;
 pub(super) mod retention;
 mod retry;
 mod trials;
@@ -44,6 +46,7 @@ use std::sync::Arc;
 
 use super::access::{ClientId, TokenId};
 use super::attempt_end::End;
+use super::books::payouts::{Payee, PaymentId};
 use super::chain::Felt;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
 use super::declaration::Part;
@@ -141,6 +144,8 @@ struct Touched {
     vault: bool,
     deposits: BTreeSet<DepositKey>,
     payees: BTreeSet<Felt>,
+    earnings: BTreeSet<Payee>,
+    payments: BTreeSet<PaymentId>,
 }
 
 impl Touched {

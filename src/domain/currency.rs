@@ -19,7 +19,7 @@ const DECIMALS_MAX: u32 = 38;
 const SHOWN_DIGITS: u32 = 6;
 const SHOWN_DECIMALS: u32 = 4;
 
-/// The token in which jobs are paid.
+/// The token in which jobs are paid, or the unit that an operator has named.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Currency {
     symbol: String,
@@ -63,15 +63,30 @@ impl Currency {
         self.decimals
     }
 
+    /// Such as `EUR with 2 decimals`.
+    pub fn describe(&self) -> String {
+        format!("{} with {}", self.symbol, crate::plural::counted(self.decimals, "decimal"))
+    }
+
+    /// An amount with its sign and all decimals, and without the symbol, such as `-2.50`.
+    pub fn exact(&self, amount: i128) -> String {
+        let number = with_point(amount.unsigned_abs(), self.decimals);
+        format!("{}{}", if amount < 0 { "-" } else { "" }, number.trim_end_matches('.'))
+    }
+
     /// Whether amounts mean the same in both. The case of the symbol does not matter.
     pub fn matches(&self, other: &Self) -> bool {
         self.symbol.eq_ignore_ascii_case(&other.symbol) && self.decimals == other.decimals
     }
 }
 
-/// An amount for people. Long fractions are rounded up, so that a displayed price is always enough.
+/// An amount for people. Long fractions are rounded up, so that a displayed price is always enough. Cents keep their
+/// zeros.
 pub fn show(amount: Price, currency: Option<&Currency>) -> String {
     let Some(Currency { symbol, decimals }) = currency else { return amount.to_string() };
+    if (1..SHOWN_DECIMALS).contains(decimals) {
+        return format!("{} {symbol}", with_point(amount.0, *decimals));
+    }
     let length = amount.0.checked_ilog10().unwrap_or(0) + 1;
     let dropped = length.saturating_sub(SHOWN_DIGITS).min(decimals.saturating_sub(SHOWN_DECIMALS));
     let digits = amount.0.div_ceil(10_u128.pow(dropped));
@@ -141,12 +156,16 @@ impl fmt::Display for Amount {
         match self {
             Self::Units(units) => units.fmt(f),
             Self::Tokens { digits, scale, symbol } => {
-                let mut number = format!("{digits:0width$}", width = *scale as usize + 1);
-                number.insert(number.len() - *scale as usize, '.');
-                write!(f, "{} {symbol}", number.trim_end_matches('0').trim_end_matches('.'))
+                write!(f, "{} {symbol}", with_point(*digits, *scale).trim_end_matches('0').trim_end_matches('.'))
             }
         }
     }
+}
+
+fn with_point(digits: u128, decimals: u32) -> String {
+    let mut number = format!("{digits:0width$}", width = decimals as usize + 1);
+    number.insert(number.len() - decimals as usize, '.');
+    number
 }
 
 /// A symbol begins with two letters, so that `1e18` and `5k` are not taken for amounts of a token.
@@ -185,6 +204,13 @@ mod tests {
         let shown = amounts.map(|units| show(Price(units), Some(&Currency::strk())));
         assert_eq!(shown, ["0 STRK", "0.138 STRK", "0.000555556 STRK", "100 STRK"]);
         assert_eq!(show(Price(1_500), None), "1500");
+    }
+
+    #[test]
+    fn ordinary_money_keeps_its_cents() {
+        let (euro, yen) = (Currency::new("EUR", 2).unwrap(), Currency::new("JPY", 0).unwrap());
+        assert_eq!([show(Price(250), Some(&euro)), show(Price(250), Some(&yen))], ["2.50 EUR", "250 JPY"]);
+        assert_eq!([euro.exact(-5), euro.exact(0), yen.exact(-50)], ["-0.05", "0.00", "-50"]);
     }
 
     proptest! {

@@ -7,7 +7,7 @@ use super::chain::ChainCommand;
 use super::command::Command;
 use super::dependencies::ChildCommand;
 use super::extension::Extension;
-use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, Rule};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::lots::LotCommand;
@@ -199,6 +199,7 @@ fn access_level(command: &AccessCommand) -> u32 {
         TrustWorker(_) | DistrustWorker(_) | BlockWorker(_) | PardonWorker(_) => MARKET,
         InviteTrusted { .. } | CreateOnlyTrusted(_) => MARKET,
         CreatePrepaid { .. } | Credit { .. } => BILLS,
+        Books(_) | Renew { .. } => OFFERS,
     }
 }
 
@@ -226,5 +227,7 @@ fn access_audit(command: &AccessCommand) -> Audit<'_> {
         AccessCommand::PardonWorker(worker) => ("worker_pardon", worker.to_string()),
         AccessCommand::Credit { client, amount, .. } => ("balance_credit", format!("{amount} for {client}")),
         AccessCommand::InviteTrusted { id, .. } => ("worker_invite_trusted", id.to_string()),
+        AccessCommand::Books(command) => command.audit(),
+        AccessCommand::Renew { token, .. } => ("token_renew", token.to_string()),
     }
 }

@@ -142,6 +142,8 @@ pub enum JobExtension {
     SharedUris(BTreeMap<String, String>),
     /// See [`JobSpec::keeps_owners_price`](crate::JobSpec::keeps_owners_price).
     OwnersPrice,
+    /// See [`JobSpec::is_paid_from_credit`](crate::JobSpec::is_paid_from_credit).
+    FromCredit,
 }
 
 /// Who adds an extension to a job.
@@ -205,6 +207,7 @@ impl JobExtension {
             Self::SaveGraceSecs(_) => ("save_grace_secs", BILLS, Client),
             Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
             Self::OwnersPrice => ("metered", OFFERS, Apply),
+            Self::FromCredit => ("prepaid", OFFERS, Apply),
         }
     }
 
@@ -246,7 +249,7 @@ impl JobExtension {
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs => 0,
-            Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice => 0,
+            Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

@@ -171,6 +171,11 @@ impl ClientShares {
         self.client(u64::from_be_bytes(id)).backlog.bytes
     }
 
+    /// The number of these jobs.
+    pub(super) fn jobs_of(&self, ClientId(id): ClientId) -> usize {
+        self.client(u64::from_be_bytes(id)).backlog.jobs
+    }
+
     fn shares_of(&mut self, flow: Flow) -> Option<(&mut FlowShare, &mut ClientShare)> {
         let flow = self.flows.get_mut(&flow)?;
         let client = self.clients.get_mut(&flow.client)?;

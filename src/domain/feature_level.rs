@@ -35,7 +35,7 @@ pub const MARKET: u32 = 4;
 /// Adds the [`Rule`]s, and [balances](super::ledger).
 pub const BILLS: u32 = 5;
 
-/// Adds [`Rule::OwnersPrice`] and [`Rule::UnfundedGiveWay`].
+/// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](super::books), and the renewal of tokens.
 pub const OFFERS: u32 = 6;
 
 /// The newest level that this build knows.
@@ -68,6 +68,10 @@ pub enum Rule {
     OwnersPrice,
     /// Jobs that their balances cannot pay do not make the cluster refuse others.
     UnfundedGiveWay,
+    /// The cluster keeps [books](super::books), and a repeated credit is in the audit once.
+    Books,
+    /// If the list of tokens is full, the one that has ended first makes room.
+    EndedTokensMakeRoom,
 }
 
 impl Rule {
@@ -76,7 +80,7 @@ impl Rule {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
-            Self::OwnersPrice | Self::UnfundedGiveWay => OFFERS,
+            Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => OFFERS,
         }
     }
 }

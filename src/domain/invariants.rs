@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test is the message")]
 
+mod books;
 mod ledger;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub fn check(state: &State) {
     check_callbacks(state);
     check_lots(state);
     ledger::check(state);
+    books::check(state);
 }
 
 /// Batches count their lots, a closed lot has a check under way, and every held file belongs to a held result.
@@ -301,6 +303,7 @@ fn check_sealed(was: &State, is: &State) {
 pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply]) {
     assert_eq!(record.commands.len(), replies.len());
     check_ledger(is);
+    books::check_step(was, is);
     assert!(is.now() >= was.now() && is.now() >= record.at, "the clock went back");
     assert_ne!(is.hash(), was.hash());
     assert!(is.journal().last_seq() >= was.journal().last_seq());

@@ -16,13 +16,14 @@ mod reservation;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{ClientId, TokenId};
+use crate::books::Books;
 use crate::cow_map::Map;
 use crate::lots::LotId;
 use crate::matching::Class;
 use crate::vault::Vault;
 use crate::{Digest, Price, Timestamp};
 
-/// Credits whose keys are remembered, so that a repeated request adds nothing.
+/// The keys that are remembered of credits without a line in a statement, so that a repeated request adds nothing.
 pub const CREDITS_MAX: usize = 4_096;
 
 /// Jobs that cannot be paid are offered again after this time, because prices may have fallen.
@@ -38,9 +39,10 @@ pub(crate) struct Ledger {
     pub funds: Map<LotId, Fund>,
     /// The class of a prepaid job includes its client.
     pub shortages: Map<Class, Shortage>,
-    /// The time and the amount of recent credits, by their keys.
+    /// The time and the amount of recent credits that no statement lists, by their keys.
     pub credits: Map<Digest, (Timestamp, Price)>,
     pub vault: Vault,
+    pub books: Books,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

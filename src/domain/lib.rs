@@ -16,6 +16,7 @@ mod attempt_fence;
 pub mod auction;
 pub mod bid_proof;
 pub mod bill;
+pub mod books;
 pub mod boxed_default;
 pub mod callback;
 pub mod chain;

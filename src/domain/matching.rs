@@ -27,6 +27,9 @@ use super::worker::Worker;
 /// The feature of workers that take only jobs which are settled on chain.
 pub const ONLY_SETTLED: &str = "only_settled";
 
+/// The feature of such workers that also take jobs which credit pays for.
+pub const ACCEPTS_CREDIT: &str = "accepts_credit";
+
 named_enum! {
     /// Named as in the REST API. `Type` is the job type, and `Input` the URI scheme of the input.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,9 +174,10 @@ fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(Requirement, &'s
     let has = &worker.capabilities;
     // An escrow can wait for a proper address, and a payout from the vault cannot.
     let is_usable = if spec.is_backed() { Felt::is_payable } else { Felt::is_address };
+    let is_accepted_credit = || spec.is_paid_from_credit() && has.has_feature(ACCEPTS_CREDIT);
     if spec.is_settled() && !has.payout_address.as_ref().is_some_and(is_usable) {
         Some((Requirement::PayoutAddress, "an account on chain to be paid to", "none"))
-    } else if !spec.is_settled() && has.has_feature(ONLY_SETTLED) {
+    } else if !spec.is_settled() && has.has_feature(ONLY_SETTLED) && !is_accepted_credit() {
         Some((Requirement::Settlement, "a worker that takes unsettled jobs", "price.only_settled"))
     } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
         Some((Requirement::Metered, "prices by the hour", "none"))
@@ -247,6 +251,8 @@ pub fn class(spec: &JobSpec) -> Class {
         let tokens = spec.model_limits().map(|it| it.tokens.input.saturating_add(it.tokens.output));
         bytes.extend(tokens.and_then(u32::checked_ilog2).into_iter().flat_map(u32::to_be_bytes));
     }
+    // The classes of the other jobs that credit pays for have their clients.
+    bytes.extend((spec.is_paid_from_credit() && spec.reserves_from().is_none()).then_some(b'k'));
     let digest: [u8; 32] = blake3::hash(&bytes).into();
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -22,7 +22,7 @@
 //!
 //! * Deterministic: all nodes of the new cluster start with the same bytes. The number of the next journal entry
 //!   depends on the time, so it is chosen when the first record is applied.
-//! * Everything else is restored unchanged.
+//! * Statements and the list of payouts note the restore. Everything else is restored unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,6 +71,7 @@ impl State {
         self.move_sinks(sinks)?;
         self.journal.passed.due = true;
         self.ledger.vault.head.read = None;
+        self.book_restore();
         let highest = self.jobs.iter().map(|(_, job)| job.attempt).max().unwrap_or(0);
         // At least one step above every attempt in the backup.
         let floor = (highest / STEP).saturating_add(2).saturating_mul(STEP);

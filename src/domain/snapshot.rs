@@ -18,6 +18,7 @@
 
 mod access;
 mod accounts;
+mod books;
 mod checks;
 mod files;
 mod ledger;
@@ -77,7 +78,7 @@ const MARKET_VERSION: u32 = 14;
 /// The format since [`BILLS`]: more extensions, and balances.
 const BILLS_VERSION: u32 = 15;
 
-/// The format since [`OFFERS`], and the newest that this build reads: more extensions.
+/// The format since [`OFFERS`], and the newest that this build reads: more extensions, and the books.
 pub const FORMAT: u32 = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -171,6 +172,9 @@ impl State {
             trust::write_trials(&self.lots, &mut writer)?;
             files::write_parts(&self.files, &mut writer)?;
         }
+        if self.format() >= FORMAT {
+            books::write(self.books(), &mut writer)?;
+        }
         writer.end()
     }
 
@@ -227,7 +231,7 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (ledger, lots, files) = read_level_5(&mut reader, layout >= BILLS_VERSION, lots, files)?;
+        let (ledger, lots, files) = read_from_level_5(&mut reader, layout, lots, files)?;
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
@@ -282,6 +286,7 @@ impl State {
     /// Adds what is not stored to a state that was just read, and checks it as a whole.
     fn completed(mut self, layout: u32) -> Result<Self, Error> {
         self.update_all_standings();
+        self.index_clients();
         let newest = self.journal.last_seq();
         check_letters(&self.kafka, newest)?;
         check_ballots(&self.jobs, &self.ballots)?;
@@ -345,16 +350,19 @@ impl State {
     }
 }
 
-fn read_level_5<R: Read>(
+fn read_from_level_5<R: Read>(
     reader: &mut Reader<'_, R>,
-    is_there: bool,
+    layout: u32,
     lots: Lots,
     files: Files,
 ) -> Result<(Ledger, Lots, Files), Error> {
-    if !is_there {
+    if layout < BILLS_VERSION {
         return Ok((Ledger::default(), lots, files));
     }
-    Ok((ledger::read(reader)?, trust::read_trials(reader, lots)?, files::read_parts(reader, files)?))
+    let ledger = ledger::read(reader)?;
+    let (lots, files) = (trust::read_trials(reader, lots)?, files::read_parts(reader, files)?);
+    let books = if layout >= FORMAT { books::read(reader)? } else { Default::default() };
+    Ok((Ledger { books, ..ledger }, lots, files))
 }
 
 fn read_chain<R: Read>(

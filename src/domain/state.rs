@@ -18,6 +18,7 @@ use super::access::{Access, ClientId, Token};
 use super::accounts::Accounts;
 use super::archive::Archive;
 use super::attempt_fence::AttemptFence;
+use super::books::Month;
 use super::callback::Callbacks;
 use super::chain::ChainState;
 use super::command::Command;
@@ -383,8 +384,8 @@ impl State {
         worker.capabilities.resources().minus(self.index.reserved.get(&worker.id).copied().unwrap_or_default())
     }
 
-    /// Whether applying an empty record at `now` would change a reputation, or end a ban, a token or
-    /// the earlier secret of a token.
+    /// Whether applying an empty record at `now` would change a reputation, or end a ban, a token, the earlier secret
+    /// of a token, or a month of the books.
     pub fn needs_tick(&self, now: Timestamp) -> bool {
         let hours = reputation::hours(self.drawn_at, now) > 0;
         let drawn = |worker: &Worker| hours && worker.reputation != REPUTATION_START;
@@ -394,6 +395,7 @@ impl State {
         };
         self.workers().any(|worker| drawn(worker) || is_banned(worker, self.now) != is_banned(worker, now))
             || self.access.tokens().any(expires)
+            || (self.books().since().is_some() && Month::of(self.now) < Month::of(now))
             || self.access.is_required(self.now) != self.access.is_required(now)
     }
 

@@ -155,6 +155,8 @@ fn access(act: &AccessCommand) -> CheckResult {
         AccessCommand::Credit { client, amount, .. } => {
             ensure(is_name(client) && amount.0 > 0, || "a credit needs a client and an amount".to_owned())
         }
+        AccessCommand::Books(command) => command.check(),
+        AccessCommand::Renew { ttl_ms, .. } => range("ttl_ms", ttl_ms.unwrap_or(1), 1, TOKEN_TTL_MAX_MS),
         AccessCommand::SetKafka(rights) => accounts(&rights.accounts),
         AccessCommand::Note { action, target } => {
             name("action", action)?;
@@ -353,6 +355,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::ResumeFrom(_)
         | JobExtension::SplitCheckpoint
         | JobExtension::OwnersPrice
+        | JobExtension::FromCredit
         | JobExtension::SaveNotes(_) => true,
         JobExtension::SharedUris(uris) => crate::files::shared::are_valid_uris(uris),
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),

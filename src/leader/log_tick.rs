@@ -2,8 +2,8 @@
 //!
 //! Reputations drift back to their initial value, and bans end, by the log's clock, which only
 //! moves with log entries. On an idle cluster this duty writes an empty entry as soon as that would
-//! change something: at most once an hour, at the end of a ban, and when a token expires. A new cluster that requires
-//! tokens gets its first entry here, if nothing else is written.
+//! change something: at most once an hour, at the end of a ban or a month, and when a token expires. A new cluster
+//! that requires tokens gets its first entry here, if nothing else is written.
 
 use std::time::Duration;
 

@@ -16,6 +16,9 @@ use crate::time::Timestamp;
 const TOKEN_PREFIX: &str = "ciro_t_";
 const INVITATION_PREFIX: &str = "ciro_w_";
 
+/// A token that is valid for at most this time is meant to end, so nobody is warned of that.
+const SHORT_LIVED_MS: u64 = 30 * 86_400_000;
+
 /// Longest text that is parsed.
 const TEXT_MAX: usize = 128;
 
@@ -95,6 +98,11 @@ impl Token {
     /// When the token ended.
     pub fn ended_at(&self, now: Timestamp) -> Option<Timestamp> {
         self.revoked_at.or(self.expires_at.filter(|end| *end <= now))
+    }
+
+    /// The coming end of a valid token, unless it is short-lived.
+    pub fn announced_end(&self, now: Timestamp) -> Option<Timestamp> {
+        self.expires_at.filter(|end| self.ended_at(now).is_none() && end.since(self.created_at) > SHORT_LIVED_MS)
     }
 
     /// Whether this is the digest of the token's secret, or of that before its last rotation while it is still valid.

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::access::{
-    AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, Identity, LASTING_MS, NewToken, REMEMBERED_MS, Right,
-    TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX,
+    AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, ClientId, Identity, LASTING_MS, NewToken, REMEMBERED_MS,
+    Right, TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX,
 };
+use crate::books::BalanceChange;
+use crate::books::statements::Cause;
 use crate::command::{Applied, Command, Rejection, Reply};
-use crate::feature_level::MARKET;
+use crate::feature_level::{MARKET, Rule};
 use crate::ids::{Digest, WorkerId};
 use crate::membership::MembershipCommand;
 use crate::reputation::is_banned;
@@ -18,7 +20,9 @@ impl Applier<'_> {
     pub(super) fn by_client(&mut self, caller: Caller, command: &Command) -> Reply {
         let allowed = self.may_change(caller, command);
         let reply = allowed.map_err(Rejection::Access).and_then(|()| self.command(command));
-        if let Some((action, target)) = command.audit() {
+        let is_for_books = matches!(command, Command::Access(AccessCommand::Credit { .. } | AccessCommand::Books(_)));
+        let is_repeated = is_for_books && reply == Ok(Applied::Unchanged) && self.state.follows(Rule::Books);
+        if let Some((action, target)) = command.audit().filter(|_| !is_repeated) {
             let outcome = reply.as_ref().map_or_else(Rejection::code, |_| "done");
             self.note(caller, action, &target, outcome);
         }
@@ -122,7 +126,12 @@ impl Applier<'_> {
             AccessCommand::CreatePrepaid { new, only_trusted, terms } => {
                 return self.create_prepaid_token(new, *only_trusted, *terms);
             }
-            AccessCommand::Credit { client, amount, key } => return self.credit(client, *amount, *key),
+            &AccessCommand::Credit { ref client, amount, key } => {
+                let change = BalanceChange { client: client.clone(), amount, key, note: Box::default() };
+                return self.change_balance(Cause::Credit, &change);
+            }
+            AccessCommand::Books(command) => return self.books(command),
+            AccessCommand::Renew { token, ttl_ms } => return self.renew_token(*token, *ttl_ms),
         }
         Ok(true)
     }
@@ -152,18 +161,13 @@ impl Applier<'_> {
 
     fn create_token(&mut self, new: &NewToken) -> Result<bool, AccessError> {
         let now = self.state.now;
-        let access = &mut self.state.access;
-        if let Some(known) = access.tokens.get(&new.id) {
+        if let Some(known) = self.state.access.tokens.get(&new.id) {
             // A repeated request: the first answer was lost.
             let same = known.digest == new.digest && known.name == new.name && known.rights == new.rights;
             return if same { Ok(false) } else { Err(AccessError::TokenExists(new.id)) };
         }
-        let long_ended = |token: &Token| token.ended_at(now).is_some_and(|end| end.after_ms(REMEMBERED_MS) <= now);
-        let forgotten: Vec<TokenId> = access.tokens().filter(|token| long_ended(token)).map(|token| token.id).collect();
-        forgotten.iter().for_each(|id| drop(access.tokens.remove(id)));
-        if !forgotten.is_empty() {
-            access.index_clients();
-        }
+        self.forget_ended_tokens();
+        let access = &mut self.state.access;
         if access.tokens.len() >= TOKENS_MAX {
             return Err(AccessError::TokensFull { limit: TOKENS_MAX as u64 });
         }
@@ -180,9 +184,39 @@ impl Applier<'_> {
             expires_at: new.ttl_ms.map(|ttl| now.after_ms(ttl)),
             revoked_at: None,
         };
-        access.clients.insert(crate::access::ClientId::of(&new.client), new.client.clone());
+        access.clients.insert(ClientId::of(&new.client), new.client.clone());
         access.tokens.insert(new.id, Arc::new(token));
         self.touched.tokens.insert(new.id);
+        Ok(true)
+    }
+
+    /// Forgets the tokens that ended long ago. If none did and the list is full, it forgets the one that ended first.
+    fn forget_ended_tokens(&mut self) {
+        let (access, now) = (&self.state.access, self.state.now);
+        let ended = || access.tokens().filter_map(|token| Some((token.ended_at(now)?, token.id)));
+        let mut forgotten: Vec<_> = ended().filter(|(end, _)| end.after_ms(REMEMBERED_MS) <= now).collect();
+        if forgotten.is_empty() && access.tokens.len() >= TOKENS_MAX && self.state.follows(Rule::EndedTokensMakeRoom) {
+            forgotten.extend(ended().min());
+        }
+        for (_, id) in &forgotten {
+            let Some(token) = self.state.access.tokens.remove(id) else { continue };
+            let client = ClientId::of(&token.client);
+            if self.state.follows(Rule::Books) && self.state.needs_name(client) {
+                self.state.ledger.books.names.insert(client, token.client.clone());
+            }
+        }
+        if !forgotten.is_empty() {
+            self.state.index_clients();
+        }
+    }
+
+    fn renew_token(&mut self, id: TokenId, ttl_ms: Option<u64>) -> Result<bool, AccessError> {
+        let token = self.state.access.token(id).ok_or(AccessError::TokenUnknown)?;
+        if token.revoked_at.is_some() {
+            return Err(AccessError::TokenRevoked(id));
+        }
+        let expires_at = token.expires_at.zip(ttl_ms).map(|(end, ttl)| end.max(self.state.now.after_ms(ttl)));
+        self.change_token(id, |token| token.expires_at = expires_at);
         Ok(true)
     }
 

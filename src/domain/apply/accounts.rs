@@ -30,13 +30,16 @@ impl Applier<'_> {
     pub(super) fn book_end(&mut self, id: JobId) {
         let shares = self.shares_of(id);
         let Some(spec) = self.state.job(id).map(|job| &job.spec) else { return };
-        let (is_settled, is_backed) = (spec.is_settled(), spec.is_backed());
+        let (is_settled, is_backed, is_from_credit) = (spec.is_settled(), spec.is_backed(), spec.is_paid_from_credit());
         for &(worker, amount) in &shares {
             self.change_account(worker, |account| {
                 add(if is_settled { &mut account.owed } else { &mut account.unsettled }, amount)
             });
             if is_backed {
                 self.owe_from_vault(id, worker, amount);
+            }
+            if is_from_credit {
+                self.owe_from_credit(worker, amount);
             }
         }
         let dues = &mut self.state.accounts.dues;

@@ -34,6 +34,9 @@ impl Applier<'_> {
         if to == Rule::KnownTime.level() {
             self.confirm_running_jobs()?;
         }
+        if to == Rule::Books.level() {
+            self.open_books()?;
+        }
         Ok(Applied::Level(to))
     }
 

@@ -4,9 +4,10 @@ use blake3::Hasher;
 use serde::Serialize;
 
 use super::{Position, Touched};
+use crate::books::Month;
 use crate::command::Reply;
 use crate::encoding::encode;
-use crate::feature_level::{ACCESS, BILLS, MARKET};
+use crate::feature_level::{ACCESS, BILLS, MARKET, Rule};
 use crate::{Digest, State, Timestamp};
 
 impl State {
@@ -64,6 +65,9 @@ impl State {
         }
         if self.level >= BILLS {
             self.absorb_ledger(touched, &mut hash, &mut buffer);
+        }
+        if self.follows(Rule::Books) {
+            self.absorb_books(touched, &mut hash, &mut buffer);
         }
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
@@ -125,6 +129,21 @@ impl State {
         }
         touched.deposits.iter().for_each(|key| absorb(hash, buffer, &(key, vault.deposits.get(key))));
         touched.payees.iter().for_each(|address| absorb(hash, buffer, &(address, vault.payees.get(address))));
+    }
+
+    fn absorb_books(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
+        let books = self.books();
+        if touched.access {
+            absorb(hash, buffer, &(&books.head, books.sheets.len(), books.names.len(), books.payments.len()));
+        }
+        for client in &touched.balances {
+            let sheet = books.sheets.get(&(Month::of(self.now), *client));
+            absorb(hash, buffer, &sheet.map(|it| (it.opening, it.spent, it.entries.len(), it.entries.last())));
+        }
+        for payee in &touched.earnings {
+            absorb(hash, buffer, &(payee, books.earned_by(*payee), books.unassigned()));
+        }
+        touched.payments.iter().for_each(|id| absorb(hash, buffer, &books.payment(*id)));
     }
 
     /// Hashes the counters, tracked transactions and items to retry. Settlements are hashed one by one, when they

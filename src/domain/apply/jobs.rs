@@ -49,7 +49,7 @@ impl Applier<'_> {
         self.check_parents(submit)?;
         self.ensure_checkable(id, &submit.spec)?;
         let bytes = submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec);
-        self.room_for(submit.source, &submit.spec, bytes)?;
+        self.room_for(submit.source, &self.with_deposit(&submit.spec), bytes)?;
         // Jobs from the chain are already paid for, and later payments are read only after they are accepted.
         if submit.source != Source::Chain {
             self.room_for_client(submit.source, &submit.spec)?;
@@ -64,7 +64,7 @@ impl Applier<'_> {
     pub(super) fn insert_job(&mut self, submit: &Submit) {
         let id = submit.id;
         let mut job = self.new_job(submit);
-        job.spec.set_backed(self.state.vault().id().is_some());
+        job.spec.set_backing(self.state.backing());
         if job.spec.is_metered() && self.state.follows(Rule::OwnersPrice) {
             job.spec.set_extension(JobExtension::OwnersPrice);
         }

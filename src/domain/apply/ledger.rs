@@ -1,12 +1,14 @@
-//! Credits balances, reserves money for awards and checks, and takes the bills of prepaid jobs: see [`crate::ledger`].
+//! Reserves money for awards and checks, and takes the bills of prepaid jobs: see [`crate::ledger`].
+
+use std::borrow::Cow;
 
 use super::Applier;
 use crate::access::{AccessCommand, AccessError, ClientId, NewToken};
 use crate::feature_level::Rule;
-use crate::ledger::{CREDITS_MAX, Fund, PrepaidToken, Shortage, Totals, cost_of_checks};
+use crate::ledger::{Fund, PrepaidToken, Shortage, Totals, cost_of_checks};
 use crate::lots::LotId;
 use crate::matching::class;
-use crate::{Digest, Job, JobId, JobSpec, Price, Worker};
+use crate::{Job, JobId, JobSpec, Price, Worker};
 
 /// The leader examines every class in each round, so at most this many times their limit are not counted.
 const UNFUNDED_LIMITS: usize = 3;
@@ -27,33 +29,6 @@ impl Applier<'_> {
         tokens.insert(new.id, terms);
         self.touched.tokens.insert(new.id);
         Ok(is_new)
-    }
-
-    pub(super) fn credit(&mut self, name: &str, amount: Price, key: Digest) -> Result<bool, AccessError> {
-        let (client, refused) = (ClientId::of(name), |why: String| Err(AccessError::CreditRefused(why)));
-        if self.state.vault().id().or(self.state.vault().wanted()).is_some() {
-            return refused("the cluster has a vault, so make a deposit for the client instead".to_owned());
-        }
-        match self.state.ledger.credits.get(&key) {
-            Some((_, known)) if *known == amount => return Ok(false),
-            Some((_, known)) => return refused(format!("a credit of {known} has the same idempotency key")),
-            None => {}
-        }
-        if self.state.access.client_name(client).is_none() {
-            return refused(format!("no token belongs to the client {name:?}"));
-        }
-        let Some(credited) = self.state.balance(client).credited.0.checked_add(amount.0) else {
-            return refused("the client's credits would exceed the largest amount".to_owned());
-        };
-        self.change_totals(client, |totals| totals.credited = Price(credited));
-        let credits = &mut self.state.ledger.credits;
-        if credits.len() >= CREDITS_MAX
-            && let Some((&oldest, _)) = credits.iter().min_by_key(|(_, (at, _))| *at)
-        {
-            credits.remove(&oldest);
-        }
-        credits.insert(key, (self.state.now, amount));
-        Ok(true)
     }
 
     /// The amount that an award needs of the job's balance, if that is more than is available.
@@ -88,6 +63,15 @@ impl Applier<'_> {
             None => shortages.remove(&class),
         };
         self.touched.shortages.insert(class);
+    }
+
+    /// A submission with the class that its job gets if a deposit pays for it.
+    pub(super) fn with_deposit<'s>(&self, spec: &'s JobSpec) -> Cow<'s, JobSpec> {
+        let mut spec = Cow::Borrowed(spec);
+        if self.state.vault().id().is_some() && self.state.follows(Rule::UnfundedGiveWay) {
+            spec.to_mut().set_backing(self.state.backing());
+        }
+        spec
     }
 
     /// Whether such a job cannot be paid, even if its client's running jobs cost nothing.
@@ -178,6 +162,9 @@ impl Applier<'_> {
         let lot = job.spec.check_of().and_then(|of| Some((of.lot, *self.state.ledger.funds.get(&of.lot)?)));
         if let Some((lot, fund)) = lot {
             self.set_fund(lot, Some(Fund { amount: Price(fund.amount.0.saturating_sub(bill.0)), ..fund }));
+        }
+        if bill.0 > 0 {
+            self.state.book_spending(client, bill);
         }
         let is_unread = self.state.vault().id().is_some() && self.state.vault().read().is_none();
         self.change_totals(client, |totals| {

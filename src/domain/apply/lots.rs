@@ -50,7 +50,7 @@ impl Applier<'_> {
     }
 
     fn ensure_trusted_fits(&self, mut spec: JobSpec) -> Result<(), Rejection> {
-        spec.set_backed(self.state.vault().id().is_some());
+        spec.set_backing(self.state.backing());
         if self.state.trusted_workers().any(|worker| may_win(&spec, worker, None)) {
             return Ok(());
         }

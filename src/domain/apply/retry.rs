@@ -47,8 +47,8 @@ impl Applier<'_> {
         };
         let payload = if keeps_payload(job) { usize::try_from(job.spec.input.size).unwrap_or(usize::MAX) } else { 0 };
         let (source, mut spec) = (job.source, self.restarted(job));
-        let is_backed = self.state.vault().id().is_some();
-        spec.set_backed(is_backed);
+        let backing = self.state.backing();
+        spec.set_backing(backing.clone());
         self.check_files(source, &spec)?;
         self.room_for(source, &spec, payload.saturating_add(text_bytes(&spec)))?;
         self.room_for_client(source, &spec)?;
@@ -59,7 +59,7 @@ impl Applier<'_> {
                 job.spec = spec;
             }
             job.clear_round();
-            job.spec.set_backed(is_backed);
+            job.spec.set_backing(backing);
             job.finished_at = None;
             job.queued_at = now;
             job.next_attempt_at = now;

@@ -26,13 +26,21 @@ impl Applier<'_> {
         if head.id == wanted || self.state.has_reservations() {
             return Ok(if is_new { Applied::ChainUpdated } else { Applied::Unchanged });
         }
+        self.book_end_of_balances();
         self.state.ledger.totals = Default::default();
         self.state.ledger.vault = Vault { head: Head { id: wanted, wanted, ..Head::default() }, ..Vault::default() };
+        self.update_backing()?;
+        Ok(Applied::ChainUpdated)
+    }
+
+    /// Notes in the unfinished prepaid jobs what pays for them now.
+    pub(super) fn update_backing(&mut self) -> Result<(), Rejection> {
         let prepaid = self.state.active_jobs_after(None).filter(|job| job.spec.prepaid_by().is_some());
         for id in prepaid.map(|job| job.id).collect::<Vec<JobId>>() {
-            self.change(id, |job| job.spec.set_backed(wanted.is_some()))?;
+            let backing = self.state.backing();
+            self.change(id, |job| job.spec.set_backing(backing))?;
         }
-        Ok(Applied::ChainUpdated)
+        Ok(())
     }
 
     fn take_reading(&mut self, reading: &Reading) -> Reply {

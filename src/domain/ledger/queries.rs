@@ -28,7 +28,7 @@ impl State {
         self.spendable(client).plus(self.balance(client).reserved)
     }
 
-    /// The balances of the clients that have had credit or a deposit, as long as one of their tokens is remembered.
+    /// The balances of the clients that have had credit or a deposit, as long as their names are known.
     pub fn balances(&self) -> impl Iterator<Item = (&str, Balance)> {
         self.ledger
             .totals

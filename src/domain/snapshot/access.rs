@@ -43,7 +43,7 @@ impl State {
 pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access, Epochs), Error> {
     let head = reader.map(Section::Access, 1, |head: (u8, Arc<AccessHead>)| head)?;
     let head = head.get(&0).ok_or_else(|| damaged("the head of access is missing"))?;
-    let mut access = Access {
+    let access = Access {
         clients: Default::default(),
         policy: head.policy.clone(),
         tokens: reader.map(Section::Tokens, head.tokens, |token: Arc<Token>| (token.id, token))?,
@@ -53,6 +53,5 @@ pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access
     if access.tokens.len() > TOKENS_MAX || access.audit.len() > AUDIT_MAX || access.admitted.len() > ADMITTED_MAX {
         return Err(damaged("access is beyond its limits"));
     }
-    access.index_clients();
     Ok((access, head.epochs.clone()))
 }

@@ -11,7 +11,8 @@ use crate::vault::{self, Vault};
 type Head = ([u64; 5], [u64; 3], vault::Head);
 
 pub(super) fn write<W: Write>(ledger: &Ledger, writer: &mut Writer<'_, W>) -> Result<(), Error> {
-    let Ledger { totals, tokens, funds, shortages, credits, vault: Vault { head, deposits, payees, shares } } = ledger;
+    let Ledger { totals, tokens, funds, shortages, credits, vault, books: _ } = ledger;
+    let Vault { head, deposits, payees, shares } = vault;
     let of_ledger = [totals.len(), tokens.len(), funds.len(), shortages.len(), credits.len()].map(|it| it as u64);
     let head: Head = (of_ledger, [deposits.len(), payees.len(), shares.len()].map(|it| it as u64), *head);
     writer.section(Section::Ledger, std::iter::once((0u8, head)))?;
@@ -41,5 +42,6 @@ pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>) -> Result<Ledger, Error>
             payees: reader.map(Section::VaultPayees, payees, |entry| entry)?,
             shares: reader.map(Section::VaultShares, shares, |entry| entry)?,
         },
+        books: Default::default(),
     })
 }

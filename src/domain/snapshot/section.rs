@@ -53,4 +53,9 @@ pub(super) enum Section {
     Trials = 49,
     PartsCount = 50,
     Parts = 51,
+    Books = 52,
+    Sheets = 53,
+    ClientNames = 54,
+    Earnings = 55,
+    Payments = 56,
 }

@@ -104,6 +104,7 @@ pub(super) fn reread(state: &State) -> State {
     assert_eq!(read.chain, state.chain);
     assert_eq!(read.files, state.files);
     assert_eq!(read.accounts, state.accounts);
+    assert_eq!((&read.ledger, &read.access), (&state.ledger, &state.access));
     assert_eq!(read.callbacks, state.callbacks);
     read
 }

@@ -115,6 +115,8 @@ fn access_kind(act: &AccessCommand) -> &'static str {
         AccessCommand::CreateOnlyTrusted(_) => "access create_only_trusted",
         AccessCommand::CreatePrepaid { .. } => "access create_prepaid",
         AccessCommand::Credit { .. } => "access credit",
+        AccessCommand::Books(_) => "access books",
+        AccessCommand::Renew { .. } => "access renew",
     }
 }
 

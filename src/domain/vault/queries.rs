@@ -4,6 +4,7 @@ use super::{Deposit, Terms, Vault, VaultId};
 use crate::access::ClientId;
 use crate::chain::Felt;
 use crate::extension::{JobExtension, find_extension};
+use crate::feature_level::Rule;
 use crate::{JobSpec, Price, State, Timestamp, WorkerId};
 
 /// Why no prepaid job is awarded, whatever its client has.
@@ -67,11 +68,11 @@ impl JobSpec {
         find_extension!(self, Payees)?.iter().find(|(known, _)| *known == worker).map(|(_, payee)| *payee)
     }
 
-    /// Lets a deposit pay for a prepaid job, or credit.
-    pub(crate) fn set_backed(&mut self, is_backed: bool) {
+    /// Notes what pays for a prepaid job. `backing` is that of [`State::backing`].
+    pub(crate) fn set_backing(&mut self, backing: Option<JobExtension>) {
         if self.prepaid_by().is_some() {
-            self.remove_extensions(|extension| matches!(extension, JobExtension::Payees(_)));
-            is_backed.then(|| self.set_extension(JobExtension::Payees(Box::default())));
+            self.remove_extensions(|extension| matches!(extension, JobExtension::Payees(_) | JobExtension::FromCredit));
+            backing.into_iter().for_each(|extension| self.set_extension(extension));
         }
     }
 }
@@ -169,6 +170,14 @@ impl State {
     /// `None` if the vault owes the worker's payout address nothing.
     pub fn next_payout(&self, worker: WorkerId) -> Option<NextPayout> {
         self.vault().next_payout(self.payout_address(worker)?)
+    }
+
+    /// The extension that says whether a deposit or credit pays for prepaid jobs. Before the books, credit had none.
+    pub(crate) fn backing(&self) -> Option<JobExtension> {
+        match self.vault().id() {
+            Some(_) => Some(JobExtension::Payees(Box::default())),
+            None => self.follows(Rule::Books).then_some(JobExtension::FromCredit),
+        }
     }
 
     /// Whether a job or a lot has reserved money.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::access::ClientId;
 use crate::apply::Applier;
+use crate::ledger::Totals;
 use crate::vault::{Deposit, Reading};
 use crate::{JobId, Price};
 
@@ -67,12 +68,16 @@ impl Applier<'_> {
         }
         deposits.iter_mut().for_each(|deposit| deposit.is_leaving = deposit.on_chain.notice_end.is_some());
 
-        self.change_totals(client, |totals| {
-            totals.credited = deposits.iter().map(|deposit| deposit.on_chain.amount).sum();
-            totals.withdrawn = rest_of(&deposits, |it| it.on_chain.is_closed);
-            totals.under_notice = rest_of(&deposits, |it| it.is_leaving && !it.on_chain.is_closed);
-            (totals.spent, totals.since_restore) = (spent, Price(0));
-        });
+        let as_read = Totals {
+            credited: deposits.iter().map(|deposit| deposit.on_chain.amount).sum(),
+            withdrawn: rest_of(&deposits, |it| it.on_chain.is_closed),
+            under_notice: rest_of(&deposits, |it| it.is_leaving && !it.on_chain.is_closed),
+            spent,
+            since_restore: Price(0),
+            ..totals
+        };
+        self.book_reading(client, totals, as_read);
+        self.change_totals(client, |totals| *totals = as_read);
         for deposit in deposits {
             let key = deposit.on_chain.key();
             if self.state.vault().deposits.get(&key) != Some(&deposit) {

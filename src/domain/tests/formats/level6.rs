@@ -1,15 +1,34 @@
-//! Samples of what the sixth feature level added: jobs that keep the owner's price.
+//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, and renewed tokens.
 
 use super::{assert_states, kinds_in, update};
+use crate::access::{AccessCommand, TokenId};
+use crate::books::payouts::{NewPayment, Payee, PaymentId};
+use crate::books::{BalanceChange, BooksCommand};
+use crate::currency::Currency;
 use crate::extension::JobExtension;
 use crate::feature_level::OFFERS;
-use crate::tests::fixture::{bytes, job, spec, submit};
+use crate::fixtures::payee;
+use crate::tests::fixture::{bytes, job, spec, submit, worker};
 use crate::tests::life_cycle;
-use crate::{Command, JobSpec};
+use crate::{Command, Digest, JobSpec, Price};
 
 /// Also with the extensions that only `apply` adds, because stored jobs have them.
 pub(super) fn commands() -> Vec<Command> {
-    vec![submit(job(1), JobSpec { extensions: [JobExtension::OwnersPrice].into(), ..spec(b"") }, b"")]
+    let extensions = [JobExtension::OwnersPrice, JobExtension::FromCredit].into();
+    let change = BalanceChange { client: "alice".into(), amount: Price(7), key: Digest([1; 32]), note: "note".into() };
+    let payment = |payee| NewPayment { id: PaymentId::of(payee, "key"), payee, amount: Price(5), note: "note".into() };
+    let (to_address, to_worker) = (payment(Payee::Address(payee(1))), payment(Payee::Worker(worker(1))));
+    let of_books = [
+        BooksCommand::Credit(change.clone()),
+        BooksCommand::Set(change),
+        BooksCommand::ReversePayment { id: to_address.id, note: "note".into() },
+        BooksCommand::RecordPayment(to_address),
+        BooksCommand::RecordPayment(to_worker),
+        BooksCommand::NameUnit { unit: Currency::new("EUR", 2), relabel: true },
+    ];
+    let renew = AccessCommand::Renew { token: TokenId([1; 8]), ttl_ms: Some(9) };
+    let of_access = of_books.map(|command| AccessCommand::Books(command.into())).into_iter().chain([renew]);
+    of_access.map(Command::Access).chain([submit(job(1), JobSpec { extensions, ..spec(b"") }, b"")]).collect()
 }
 
 /// Several states, one after the other.
@@ -20,6 +39,6 @@ pub(super) fn states() -> Vec<u8> {
 #[test]
 fn formats_of_the_sixth_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level6.txt", OFFERS), 1);
+    assert_eq!(kinds_in("level6.txt", OFFERS), 3);
     assert_states("level6.state", OFFERS, &states());
 }

@@ -4,6 +4,8 @@
 
 use super::generator::{Dice, Generator};
 use crate::access::{AccessCommand, ClientId, Right, TokenId};
+use crate::books::payouts::{NewPayment, PaymentId};
+use crate::books::{BalanceChange, BooksCommand};
 use crate::feature_level::{BILLS, Rule};
 use crate::{Command, Digest, LogEntry, Price, State, fixtures};
 
@@ -14,7 +16,29 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
     let LogEntry { at, commands } = generator.entry(state);
     let credit = credit(state, &mut generator.dice);
     let varied = commands.into_iter().map(|it| vary(it, state, &mut generator.dice));
-    LogEntry { at, commands: varied.chain(credit).collect() }
+    let mut entry = LogEntry { at, commands: varied.chain(credit).collect() };
+    if state.follows(Rule::Books) {
+        entry.commands.extend(for_books(state, &mut generator.dice));
+        entry.at = at.after_ms(if generator.dice.one_in(150) { 31 * 86_400_000 } else { 0 });
+    }
+    entry
+}
+
+/// Few keys, so that many commands are repeats or conflicts.
+fn for_books(state: &State, dice: &mut Dice) -> Option<Command> {
+    let (amount, key) = (Price([1, 7, 700, 45_000][dice.below(4) as usize]), dice.below(20).to_string());
+    let payee = dice.pick(&state.books().payees().map(|(payee, _)| payee).collect::<Vec<_>>());
+    let payment = dice.pick(&state.books().payments().map(|it| it.noted.id).collect::<Vec<_>>());
+    let note = Box::from("a note");
+    let command = match dice.below(40) {
+        0 => BooksCommand::Set(BalanceChange { client: PAYER.into(), amount, key: Digest::of(key.as_bytes()), note }),
+        1..4 => {
+            BooksCommand::RecordPayment(NewPayment { id: PaymentId::of(payee?, &key), payee: payee?, amount, note })
+        }
+        4 => BooksCommand::ReversePayment { id: payment?, note },
+        _ => return None,
+    };
+    Some(Command::Access(AccessCommand::Books(command.into())))
 }
 
 /// Little money, so that it often runs out. Some credits are sent twice.
