@@ -2,6 +2,7 @@
 
 mod access;
 mod archive;
+mod books;
 mod callbacks;
 mod chain;
 mod classes;

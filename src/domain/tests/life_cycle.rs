@@ -9,6 +9,7 @@ mod recorded;
 
 use std::collections::BTreeSet;
 
+pub(super) use self::generator::Dice;
 use self::generator::Generator;
 use crate::apply::Position;
 use crate::command::Reply;
@@ -45,7 +46,7 @@ pub(super) fn samples(level: u32) -> Vec<State> {
     (0..4).map(|seed| play(Generator::new(level, seed), later::entry, |_, _, _, _| {})).collect()
 }
 
-fn seeds(usual: u64) -> std::ops::Range<u64> {
+pub(super) fn seeds(usual: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     number("CIRO_SIM_SEED").map_or(0..number("CIRO_SIM_SEEDS").unwrap_or(usual), |seed| seed..seed + 1)
 }

@@ -12,26 +12,26 @@ use crate::{Applied, Command, Digest, JobState, LogEntry, Price, State};
 
 const WEEK: u64 = 7 * 24 * 3_600;
 
-fn alice() -> ClientId {
+pub(super) fn alice() -> ClientId {
     ClientId::of("alice")
 }
 
 #[derive(Clone)]
-struct World {
-    state: State,
-    chain: Contents,
+pub(super) struct World {
+    pub state: State,
+    pub chain: Contents,
     jobs: u8,
 }
 
 impl World {
     /// Workers 1 and 2 have addresses of their own, and worker 3 has that of worker 2.
-    fn without_vault() -> Self {
+    pub fn without_vault() -> Self {
         let mut world = Self { state: cluster(), chain: fixtures::vault(), jobs: 0 };
         [(1, 1), (2, 2), (3, 2)].into_iter().for_each(|(number, address)| world.register(number, address));
         world
     }
 
-    fn with_deposit(amount: u128) -> Self {
+    pub fn with_deposit(amount: u128) -> Self {
         let mut world = Self::without_vault();
         world.command(VaultCommand::Use(Some(world.chain.vault)));
         world.chain.deposit(1, alice(), amount);
@@ -47,11 +47,11 @@ impl World {
         apply(&mut self.state, command).unwrap();
     }
 
-    fn command(&mut self, command: VaultCommand) {
+    pub fn command(&mut self, command: VaultCommand) {
         apply(&mut self.state, Command::Vault(command)).unwrap();
     }
 
-    fn pass(&mut self, secs: u64) {
+    pub fn pass(&mut self, secs: u64) {
         self.chain.time += secs;
         let position = Position { index: self.state.applied() + 1, term: self.state.applied_term };
         self.state.apply(position, &LogEntry { at: self.state.now().after_ms(secs * 1_000), commands: vec![] });
@@ -70,14 +70,14 @@ impl World {
     }
 
     /// Lets a second pass, as a leader does whose transaction lands.
-    fn round(&mut self) {
+    pub fn round(&mut self) {
         self.pass(1);
         self.read();
         self.send();
         self.read();
     }
 
-    fn submit(&mut self) -> crate::JobId {
+    pub fn submit(&mut self) -> crate::JobId {
         let mut prepaid = spec(b"input");
         prepaid.make_prepaid(alice(), Some(Price(1_000)));
         self.jobs += 1;
@@ -85,17 +85,17 @@ impl World {
         job(self.jobs)
     }
 
-    fn run(&mut self, on: u8, price: u128) {
+    pub fn run(&mut self, on: u8, price: u128) {
         let id = self.submit();
         run(&mut self.state, id, on, price, b"output");
     }
 
-    fn awards(&mut self, price: u128) -> bool {
+    pub fn awards(&mut self, price: u128) -> bool {
         let id = self.submit();
         assign(&mut self.state, id, 1, price) != Applied::Unchanged
     }
 
-    fn finish(&mut self, number: u8) {
+    pub fn finish(&mut self, number: u8) {
         apply(&mut self.state, complete(job(number), 1, worker(1), b"output")).unwrap();
     }
 

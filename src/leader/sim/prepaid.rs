@@ -1,8 +1,9 @@
 //! A client whose jobs are paid from a balance that often runs out, in the seeds with strangers.
 
 use ciro_domain::access::{AccessCommand, ClientId, Right, TokenId};
-use ciro_domain::feature_level::BILLS;
-use ciro_domain::{Command, Digest, Price, fixtures};
+use ciro_domain::books::{BalanceChange, BooksCommand};
+use ciro_domain::feature_level::{BILLS, Rule};
+use ciro_domain::{Command, Digest, Price, State, fixtures};
 use rand::Rng as _;
 
 use super::world::{NODES, World};
@@ -15,6 +16,14 @@ pub(super) fn credit(amount: u128, number: u64) -> Vec<Command> {
     let (amount, key) = (Price(amount), Digest::of(&number.to_be_bytes()));
     let token = fixtures::create_token(TokenId([9; 8]), Right::Submit);
     [token, AccessCommand::Credit { client: PAYER.into(), amount, key }].map(Command::Access).into()
+}
+
+/// Sets the balance of [`PAYER`] to a little more than a node knows, whose state may be old.
+fn correction(state: &State, number: u64) -> Command {
+    let amount = state.unspent(ClientId::of(PAYER)).plus(Price(75));
+    let change =
+        BalanceChange { client: PAYER.into(), amount, key: Digest::of(&number.to_le_bytes()), note: "".into() };
+    Command::Access(AccessCommand::Books(BooksCommand::Set(change).into()))
 }
 
 impl World {
@@ -32,7 +41,10 @@ impl World {
     /// Two requests in a row often have the same key.
     fn add_credit(&mut self) {
         let node = self.rng.random_range(0..NODES);
-        if self.nodes[node].state.level() >= BILLS {
+        let state = &self.nodes[node].state;
+        if state.follows(Rule::Books) && (self.now / 2_000).is_multiple_of(3) {
+            self.submit(node, None, vec![correction(state, self.now)], |_, _| {});
+        } else if state.level() >= BILLS {
             self.submit(node, None, credit(150, self.now / 2_000), |_, _| {});
         }
         self.after(1_000, "credit", Self::add_credit);

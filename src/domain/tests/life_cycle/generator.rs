@@ -38,7 +38,7 @@ const CODES: &[&str] = &[
 ];
 
 /// SplitMix64.
-pub(super) struct Dice(pub u64);
+pub(crate) struct Dice(pub u64);
 
 impl Dice {
     pub fn below(&mut self, end: u64) -> u64 {
