@@ -152,6 +152,9 @@ pub struct Payment {
     /// it is metered, and pays by tokens if the worker has the feature `tokens_first`
     #[prost(bool, tag = "7")]
     pub owners_price: bool,
+    /// credit pays for it, and the operator's books list its bill as owed
+    #[prost(bool, tag = "8")]
+    pub from_credit: bool,
 }
 /// The most tokens that a request pays for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -360,6 +363,17 @@ pub struct Standing {
     /// also in a short answer, but only the leader knows it
     #[prost(message, optional, tag = "15")]
     pub refused: ::core::option::Option<RefusedJob>,
+    /// also in a short answer; it labels amounts while symbol is empty
+    #[prost(message, optional, tag = "16")]
+    pub unit: ::core::option::Option<Unit>,
+}
+/// The currency that the operator has named. Nothing is paid on chain in it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unit {
+    #[prost(string, tag = "1")]
+    pub symbol: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub decimals: u32,
 }
 /// The last job that the leader has kept from the worker, although it meets the requirements.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -413,6 +427,18 @@ pub struct Earnings {
     /// absent if the vault owes the worker's payout address nothing
     #[prost(message, optional, tag = "7")]
     pub next_payout: ::core::option::Option<NextPayout>,
+    /// absent unless jobs paid from credit have earned something
+    #[prost(message, optional, tag = "8")]
+    pub by_hand: ::core::option::Option<ByHand>,
+}
+/// The amounts of jobs paid from credit, for all workers with this payout address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ByHand {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub owed: ::prost::bytes::Bytes,
+    /// as the operator has noted it
+    #[prost(bytes = "bytes", tag = "2")]
+    pub paid: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NextPayout {

@@ -207,7 +207,8 @@ pub(super) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<P
         None => terms.rates.price(terms.price, job, expected_ms, capacity.load_permille),
     };
     let price = price.ok_or(Skip::RefusedClient)?;
-    require(payment.settled || !terms.rates.only_settled, Skip::NotSettled)?;
+    let is_accepted_credit = payment.from_credit && terms.rates.accept_credit;
+    require(payment.settled || is_accepted_credit || !terms.rates.only_settled, Skip::NotSettled)?;
     require(!payment.metered || price.0 == 0 || terms.rates.rent(job).0 > 0, Skip::Metered)?;
     require(!capacity.unpaid_clients.contains(&payment.client), Skip::UnpaidClient)?;
     Ok(price)

@@ -6,6 +6,7 @@
 mod causes;
 mod changes;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,8 +37,10 @@ pub(super) struct Monitor {
     pub gate: Mutex<Gate>,
     pub activity: Mutex<Activity>,
     pub share: Arc<Share>,
-    /// The last token that a coordinator has named.
+    /// The last token or unit that a coordinator has named.
     pub currency: watch::Sender<Option<Currency>>,
+    /// Whether that is a token on a chain.
+    pub has_token: AtomicBool,
     /// The fields that never change.
     fixed: Status,
     job_types: Vec<String>,
@@ -82,6 +85,7 @@ impl Monitor {
             activity: Mutex::new(activity),
             share: Arc::new(share),
             currency: watch::Sender::new(None),
+            has_token: AtomicBool::new(false),
             fixed,
             job_types: capabilities.job_types.clone(),
             reloaded: Mutex::default(),
@@ -144,7 +148,7 @@ impl Monitor {
         };
         let standing = answer.clone().ok().flatten().unwrap_or_default();
         let mut market = Market::of(&standing);
-        market.currency = self.learn_currency(market.currency);
+        self.learn_currency(&mut market);
         let blocking = self.blocking_causes(&answer);
         let warnings = self.warnings();
         let (prices, hours) = {
@@ -186,12 +190,15 @@ impl Monitor {
     }
 
     /// A node that is still starting may know no token, so the last one stays.
-    fn learn_currency(&self, told: Option<Currency>) -> Option<Currency> {
+    fn learn_currency(&self, market: &mut Market) {
+        let told = market.currency.take();
         if told.is_some() && told != *self.currency.borrow() {
             self.typed.lock().price_list.unit_warning(told.as_ref()).inspect(|warning| tracing::warn!("{warning}"));
+            self.has_token.store(!market.is_unit, Ordering::Relaxed);
             self.currency.send_replace(told);
         }
-        self.currency.borrow().clone()
+        market.currency = self.currency.borrow().clone();
+        market.is_unit = market.currency.is_some() && !self.has_token.load(Ordering::Relaxed);
     }
 
     /// The causes for which the worker can get no job at all.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::currency::Currency;
-use ciro_domain::matching::ONLY_SETTLED;
+use ciro_domain::matching::{ACCEPTS_CREDIT, ONLY_SETTLED};
 use ciro_domain::metering::{self, HourlyPrices};
 use ciro_domain::tokens::TokenPrices;
 use ciro_domain::{Price, models};
@@ -78,8 +78,13 @@ impl PriceList {
             (meters, metering::FEATURE),
             (meters && self.common.charge_time_used && !self.models.is_empty(), metering::TOKENS_FIRST),
             (self.common.only_settled, ONLY_SETTLED),
+            (self.accepts_credit(), ACCEPTS_CREDIT),
         ];
         all.into_iter().filter_map(|(has, feature)| has.then_some(feature))
+    }
+
+    pub fn accepts_credit(&self) -> bool {
+        self.common.accept_credit
     }
 
     pub fn sells_gpus(&self) -> bool {

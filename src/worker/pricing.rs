@@ -30,6 +30,8 @@ pub struct Rates {
     /// Expected run time of job types that have not run yet, in milliseconds.
     pub assumed_ms: u32,
     pub only_settled: bool,
+    /// Whether a job that credit pays for is taken in spite of `only_settled`.
+    pub accept_credit: bool,
     /// Whether a completed job pays the hourly prices only for the time that it has used.
     pub charge_time_used: bool,
     /// Addresses of clients whose jobs are refused.

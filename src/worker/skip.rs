@@ -77,7 +77,7 @@ impl Skip {
             Self::PastHours => {
                 ("past_hours", "have a timeout past this worker's hours (worker.run_past_hours, hand_back_after_hours)")
             }
-            Self::NotSettled => ("not_settled", "are not paid on chain (price.only_settled)"),
+            Self::NotSettled => ("not_settled", "are not paid on chain (price.only_settled, price.accept_credit)"),
             Self::NoPayoutAddress => ("no_payout_address", "are paid on chain, and need worker.payout_address"),
             Self::Metered => ("metered", "are metered, and need prices by the hour"),
             Self::NoTokenPrices => {

@@ -111,8 +111,16 @@ pub struct Earnings {
     pub parked: Price,
     pub paid: Price,
     pub unsettled: Price,
+    pub by_hand: Option<ByHand>,
     pub last_payment: Option<Felt>,
     pub next_payout: Option<NextPayout>,
+}
+
+/// See [`proto::ByHand`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ByHand {
+    pub owed: Price,
+    pub paid: Price,
 }
 
 /// See [`proto::NextPayout`].
@@ -139,6 +147,9 @@ pub struct Market {
     /// Whether the cluster pays on chain.
     pub settles: bool,
     pub currency: Option<Currency>,
+    /// Whether `currency` is a unit that the operator has named, and no token on a chain.
+    #[serde(default)]
+    pub is_unit: bool,
     /// By job type, the median of what recent completed jobs owed.
     pub going_prices: BTreeMap<String, Price>,
     /// The median run time of those jobs. Nodes of version 0.3.0 name none, and their going price is a bid.
@@ -163,15 +174,19 @@ impl Earnings {
             min_payout: amount(&next.min_payout),
             in_secs: next.in_secs,
         });
-        Self { held, owed, parked, paid, unsettled, last_payment: told.last_payment.parse().ok(), next_payout }
+        let by_hand = told.by_hand.as_ref().map(|it| ByHand { owed: amount(&it.owed), paid: amount(&it.paid) });
+        Self { held, owed, parked, paid, unsettled, by_hand, last_payment: told.last_payment.parse().ok(), next_payout }
     }
 }
 
 impl Market {
     pub(super) fn of(standing: &Standing) -> Self {
+        let token = Currency::new(&standing.symbol, standing.decimals);
+        let unit = standing.unit.as_ref().and_then(|unit| Currency::new(&unit.symbol, unit.decimals));
         Self {
             settles: standing.settles,
-            currency: Currency::new(&standing.symbol, standing.decimals),
+            is_unit: token.is_none() && unit.is_some(),
+            currency: token.or(unit),
             going_prices: standing.going_prices.iter().map(|it| (it.r#type.clone(), amount(&it.price))).collect(),
             run_ms: standing
                 .going_prices

@@ -81,6 +81,7 @@ fn standing(state: &State, id: WorkerId) -> proto::Standing {
         settles: state.chain().target().is_some(),
         symbol: state.currency().map(|currency| currency.symbol().to_owned()).unwrap_or_default(),
         decimals: state.currency().map_or(0, |currency| currency.decimals()),
+        unit: state.books().unit().map(|it| proto::Unit { symbol: it.symbol().to_owned(), decimals: it.decimals() }),
         unsuitable: worker.map(|worker| unsuitable(state, worker)).unwrap_or_default(),
         ..Default::default()
     }
@@ -122,6 +123,9 @@ fn earnings(state: &State, worker: WorkerId) -> proto::Earnings {
         parked: wire::price_to_bytes(state.parked_amount(worker)),
         paid: wire::price_to_bytes(account.paid),
         unsettled: wire::price_to_bytes(account.unsettled),
+        by_hand: state
+            .owed_and_paid_by_hand(worker)
+            .map(|(owed, paid)| proto::ByHand { owed: wire::price_to_bytes(owed), paid: wire::price_to_bytes(paid) }),
         last_payment: account.last_payment.map(|hash| hash.to_string()).unwrap_or_default(),
         next_payout: state.next_payout(worker).map(|next| proto::NextPayout {
             owed: wire::price_to_bytes(next.owed),

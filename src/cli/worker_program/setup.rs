@@ -92,6 +92,9 @@ fn ask_cluster(interview: &mut Interview, given: &[String], runtime: &Runtime) -
         runtime.block_on(survey::cluster(settings)).map_err(|why| format!("no coordinator answers: {why}"))
     })?;
     let pay = match &cluster.market.currency {
+        Some(unit) if cluster.market.is_unit => {
+            format!("It counts in {}, and its operator pays by hand.", unit.symbol())
+        }
         Some(currency) => format!("It pays in {}.", currency.symbol()),
         None if cluster.market.settles => "It pays on chain; amounts are in its token's smallest unit.".to_owned(),
         None => "It reports no payments on chain, so amounts are plain numbers.".to_owned(),

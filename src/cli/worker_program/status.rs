@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_worker::status::{DiskUsage, Earnings, JobCounts, Market, NextPayout, Status};
+use ciro_worker::status::{ByHand, DiskUsage, Earnings, JobCounts, Market, NextPayout, Status};
 
 use indicatif::HumanBytes;
 
@@ -107,7 +107,8 @@ fn rejected(status: &Status) -> Option<String> {
 }
 
 fn earnings(status: &Status) -> Vec<String> {
-    let Some(Earnings { held, owed, parked, paid, unsettled, last_payment, next_payout }) = status.earnings else {
+    let Some(Earnings { held, owed, parked, paid, unsettled, by_hand, last_payment, next_payout }) = status.earnings
+    else {
         return vec!["no coordinator reports them now".to_owned()];
     };
     let [paid, owed, held] = [paid, owed, held].map(|amount| status.market.show(amount));
@@ -122,9 +123,18 @@ fn earnings(status: &Status) -> Vec<String> {
             .filter(|(amount, _)| amount.0 > 0)
             .map(|(amount, what)| format!("{} {what}", status.market.show(*amount))),
     );
+    lines.extend(by_hand.map(|amounts| paid_by_hand(&status.market, amounts)));
     lines.extend(next_payout.map(|next| payout(status, next)));
     lines.extend(last_payment.map(|hash| format!("last payment {hash}")));
     lines
+}
+
+fn paid_by_hand(market: &Market, ByHand { owed, paid }: ByHand) -> String {
+    format!(
+        "for jobs paid from credit, the operator owes {} and has paid {} by hand",
+        market.show(owed),
+        market.show(paid)
+    )
 }
 
 fn payout(status: &Status, NextPayout { owed, min_payout, in_secs }: NextPayout) -> String {

@@ -1,5 +1,7 @@
 //! Counts which of this worker's runs are paid.
 
+use std::sync::atomic::Ordering;
+
 use ciro_base::clock;
 use tracing::info;
 
@@ -14,7 +16,9 @@ impl Agent {
         let Some(is_billed) = done.is_billed else { return };
         let may_be_free = done.failure.is_some() && done.worked.as_millis() < payment.free_failure_ms.into();
         // In a cluster without a token, what is owed counts as paid.
-        let is_paid = is_billed && !may_be_free && (payment.settled || self.currency.borrow().is_none());
+        let is_unsettled_paid = !self.parts.monitor.has_token.load(Ordering::Relaxed);
+        let is_accepted_credit = payment.from_credit && self.settings.price_list.accepts_credit();
+        let is_paid = is_billed && !may_be_free && (payment.settled || is_unsettled_paid || is_accepted_credit);
         if payment.checked && done.failure.is_none() {
             let held =
                 HeldResult { client: payment.client.clone(), worked: done.worked, bid: price, counts_as_paid: is_paid };

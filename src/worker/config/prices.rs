@@ -20,6 +20,7 @@ pub struct Prices {
     pub busy_percent: u32,
     pub assumed_secs: u32,
     pub only_settled: bool,
+    pub accept_credit: bool,
     pub by_type: BTreeMap<String, Amount>,
 }
 
@@ -37,6 +38,7 @@ impl Default for Prices {
             busy_percent: 0,
             assumed_secs: 10,
             only_settled: false,
+            accept_credit: false,
             by_type: BTreeMap::new(),
         }
     }

@@ -71,7 +71,8 @@ impl Settings {
 
     /// The probable mistakes, and the reasons for which this worker would earn nothing.
     pub fn all_warnings(&self) -> Vec<String> {
-        let unpaid = "this worker has no payout address, so it gets no paid jobs: set worker.payout_address";
+        let unpaid =
+            "this worker has no payout address, so it gets no jobs that are paid on chain: set worker.payout_address";
         let unpaid = self.capabilities.payout_address.is_none().then(|| unpaid.to_owned());
         let own = self.shortfalls.iter().chain(&self.warnings).chain(self.owner.hours.warnings()).cloned();
         own.chain(self.price_list.warning()).chain(unpaid).chain(self.doubt_about_address()).collect()

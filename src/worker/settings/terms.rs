@@ -20,6 +20,7 @@ pub(super) fn rates(layered: &Layered, refused_clients: &Arc<BTreeSet<String>>) 
     range(layered, "price.assumed_secs", price.assumed_secs.into(), 0..=86_400)?;
     Ok(Rates {
         only_settled: price.only_settled,
+        accept_credit: price.accept_credit,
         charge_time_used: price.charge_time_used,
         busy_percent: price.busy_percent,
         assumed_ms: price.assumed_secs.saturating_mul(1_000),
