@@ -62,14 +62,15 @@ impl Connection {
         let sql = format!(
             "delete from ciro.hourly where kind in ('all', 'type', 'client', 'worker', 'error', 'failure') and hour = {hour};
              {INSERT}
-             select case 0 when grouping(type) then 'type' when grouping(client) then 'client'
+             select case 0 when grouping(type) then 'type' when grouping(billed) then 'client'
                            when grouping(error_code) then 'error' when grouping(failure) then 'failure' else 'all' end,
-                    {hour}, coalesce(type, client, error_code, failure, ''), {COUNTS}, coalesce(sum(price), 0)
+                    {hour}, coalesce(type, billed, error_code, failure, ''), {COUNTS}, coalesce(sum(price), 0)
              from ciro.job_ends, lateral (
-                 select case state when 'failed' then concat_ws(' ', type || ':', error_code, exit_code) end
-             ) as named (failure)
+                 select case state when 'failed' then concat_ws(' ', type || ':', error_code, exit_code) end,
+                        coalesce(paid_by, client)
+             ) as named (failure, billed)
              where {in_hour}
-             group by grouping sets ((), (type), (client), (error_code), (failure))
+             group by grouping sets ((), (type), (billed), (error_code), (failure))
              having count(*) > 0;
              {INSERT}
              select 'worker', {hour}, coalesce(share.key, worker_id, ''), {COUNTS},

@@ -29,6 +29,8 @@ pub struct Include {
 pub struct Row {
     pub job: Arc<Job>,
     pub(super) client: Option<String>,
+    /// A client chooses its `client_address`, but not this name.
+    pub(super) paid_by: Option<String>,
     pub(super) attempt: Option<AttemptTimes>,
     pub(super) steps: Option<String>,
     pub(super) tags: Option<String>,
@@ -49,6 +51,7 @@ impl Row {
         let error = job.error.as_ref().filter(|_| include.error_text && job.state != JobState::Completed);
         Self {
             client: named.or_else(|| owner(job.source)),
+            paid_by: job.spec.prepaid_by().and_then(|_| token_client.map(str::to_owned).or_else(|| owner(job.source))),
             attempt: job.deciding_attempt(),
             steps: steps(&job),
             tags: array(&job.spec.tags),
@@ -94,6 +97,7 @@ impl Row {
     pub fn remove_texts(&mut self) {
         (self.tags, self.error_text, self.input_uri) = (None, None, None);
         self.client = self.client.take().filter(|client| client.is_ascii());
+        self.paid_by = self.paid_by.take().filter(|client| client.is_ascii());
     }
 
     /// The rows of the job's earlier ends, one for each millisecond.
@@ -102,6 +106,7 @@ impl Row {
             let archived = Archived { job: Arc::new(job), payload: None, output: None, settlement: None };
             Self {
                 client: self.client.clone(),
+                paid_by: self.paid_by.clone(),
                 tags: self.tags.clone(),
                 ..Self::of(archived, None, Include::default())
             }

@@ -95,9 +95,25 @@ impl Connection {
         }))
     }
 
+    /// The time before which the history may lack jobs. `None` if it has all that the cluster has passed.
+    pub async fn complete_since(&self) -> Result<Option<Timestamp>, Error> {
+        // `kept_from` also advances while no day is that old. The column `skipped` is missing until a leader with this
+        // build has migrated the schema.
+        let sql = "select greatest(
+                case when kept_from > least((select min(applied_at) from ciro.migrations),
+                                            (select min(hour) from ciro.hourly where kind = 'all')) then kept_from end,
+                (select max(last) from ciro.gaps),
+                case when to_jsonb(own) ->> 'skipped' is distinct from '0'
+                     then coalesce((select min(ended_at) from ciro.job_ends), now()) end) as since
+            from ciro.source as own";
+        let rows = self.query(sql, &[]).await?;
+        let since = rows.first().map(|row| get::<Option<SystemTime>>(row, "since")).transpose()?;
+        Ok(since.flatten().map(timestamp))
+    }
+
     /// Makes the cluster the writer of the schema, if it may be, and returns where it continues.
     pub async fn claim(&self, network: &str, cluster: &Cluster) -> Result<Source, Error> {
-        let sql = "insert into ciro.source as old (network, origin, life, passed) values ($1, $2, $3, $4)
+        let sql = "insert into ciro.source as old (network, origin, life, passed, skipped) values ($1, $2, $3, $4, $4)
             on conflict (single) do update
             set network = $1, life = $3, passed = $4, former = old.former || old.life, taken_over_at = $5,
                 batch = old.batch + 1, through = 'epoch'
