@@ -27,6 +27,18 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{alertname="CiroNoLeader"}', value: 1}]
 
+  - name: a token that ends in 20 days fires one alert for its cluster
+    interval: 1m
+    input_series:
+      - {series: 'ciro_raft_is_leader{job="soon"}', values: '1x70'}
+      - {series: 'ciro_token_expires_timestamp_seconds{job="soon", instance="a"}', values: '1728000x70'}
+      - {series: 'ciro_token_expires_timestamp_seconds{job="soon", instance="b"}', values: '1728000x70'}
+      - {series: 'ciro_token_expires_timestamp_seconds{job="later", instance="c"}', values: '1900800x70'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples: [{labels: '{alertname="CiroTokenExpires", job="soon"}', value: 1}]
+
   - name: three nodes do not triple the failed jobs
     interval: 1m
     input_series:

@@ -142,6 +142,16 @@ groups:
           description: The certificate of the API expires in {{ $value | humanizeDuration }}. Replace its files; a restart is not needed.
           runbook_url: docs/guides/https.md#https-and-a-proxy-in-front
 
+      - alert: CiroTokenExpires
+        expr: min by (job) (ciro_token_expires_timestamp_seconds) - time() < 21 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: A token of the cluster expires soon
+          description: A token expires in {{ $value | humanizeDuration }}. The component `tokens` of `/health` names it. Renew or revoke it.
+          runbook_url: docs/guides/access.md#renew-tokens
+
       - alert: CiroLogLost
         expr: increase(ciro_log_lines_lost_total[15m]) > 0
         for: 15m

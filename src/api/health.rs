@@ -23,7 +23,7 @@ use super::request::Request;
 use super::respond;
 use super::route::Route;
 use super::status::worker_counts;
-use super::{Api, separate_cluster};
+use super::{Api, separate_cluster, token_ends};
 use crate::access::Need;
 
 /// Silence of the leader beyond which the node is unhealthy. An ordinary election is much shorter.
@@ -61,7 +61,7 @@ struct HealthBody {
     status: Condition,
     node_id: String,
     version: String,
-    /// By name: raft, storage, files, mesh, workers, backup, kafka, blockchain, tls, database.
+    /// By name: raft, storage, files, mesh, workers, backup, kafka, blockchain, tls, tokens, database.
     components: BTreeMap<&'static str, Component>,
 }
 
@@ -85,6 +85,7 @@ impl Component {
 
 async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let status = api.client().status();
+    let chain = || blockchain(&super::chain::Summary::of(&api.context));
     let mut components = BTreeMap::from([
         ("raft", separate_cluster(&api).unwrap_or_else(|| raft(&status))),
         ("storage", storage(api.client().storage())),
@@ -93,8 +94,12 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
         ("workers", workers(&api)),
         ("backup", backup(&api)),
         ("kafka", unless_not_enabled(&api, "kafka", kafka(&Summary::of(&api.context)))),
-        ("blockchain", unless_not_enabled(&api, "blockchain", blockchain(&super::chain::Summary::of(&api.context)))),
+        (
+            "blockchain",
+            api.client().read(other_unit).unwrap_or_else(|| unless_not_enabled(&api, "blockchain", chain())),
+        ),
         ("tls", tls(&api)),
+        ("tokens", tokens(&api)),
         ("database", database(&api)),
     ]);
     if !request.caller.sees_details(api.client().read(State::requires_tokens)) {
@@ -353,12 +358,30 @@ fn blockchain(summary: &super::chain::Summary) -> Component {
     Component::new(Condition::Healthy, detail)
 }
 
+/// Reports a chain that was added to a cluster whose amounts are in another currency.
+fn other_unit(state: &State) -> Option<Component> {
+    let (unit, token) = (state.books().unit()?.symbol(), state.currency()?.symbol());
+    let detail = format!(
+        "balances are in {unit}, but prices are now in {token}, and nothing was converted: save the statements and \
+         payouts, set each balance again, and run `balance unit none --relabel`"
+    );
+    Some(Component::new(Condition::Degraded, detail))
+}
+
 fn tls(api: &Api) -> Component {
     let certificates = &api.context.certificates;
     let valid = || format!("the certificate is valid until {}", super::json_format::time(certificates.expires()));
     match certificates.warning() {
         Some(warning) => Component::new(Condition::Degraded, warning),
         None => Component::new(Condition::Healthy, valid()),
+    }
+}
+
+fn tokens(api: &Api) -> Component {
+    let now = api.client().log_now();
+    match api.client().read(|state| token_ends::for_operator(state, now)) {
+        Some(warning) => Component::new(Condition::Degraded, warning),
+        None => Component::new(Condition::Healthy, "no token expires soon"),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Old jobs themselves are read through `/jobs`, see `jobs::ended`.
 
 mod check;
+mod coverage;
 mod stats;
 mod summary;
 
@@ -42,6 +43,7 @@ pub fn routes() -> Vec<Route> {
         .problems(PROBLEMS),
         stats::route().problems(PROBLEMS),
         check::route().problems(PROBLEMS),
+        coverage::route(),
     ]
 }
 

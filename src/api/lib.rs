@@ -27,6 +27,8 @@ mod catch_up;
 mod chain;
 mod cluster;
 mod consistency;
+mod csv;
+mod currency_body;
 mod download;
 mod elections;
 mod end_cursor;
@@ -60,6 +62,7 @@ mod settlement;
 mod shares;
 mod status;
 mod tls;
+mod token_ends;
 mod ui;
 mod workers;
 

@@ -102,6 +102,7 @@ pub fn gauges(context: &Context) -> Gauges {
         sync_p50_us: storage.sync.p50_us,
         sync_p99_us: storage.sync.p99_us,
         uptime_secs: clock::now().since(context.info.started) / 1_000,
+        token_expires_secs: state.access().lasting_tokens(state.now()).map(|(end, _)| end.0 / 1_000).min(),
         tls_expires_secs: context.certificates.expires().0 / 1_000,
         kafka,
         chain,

@@ -33,6 +33,8 @@ pub enum Kind {
     /// A lower-case identifier.
     Name,
     Time,
+    /// Such as `2027-01`.
+    Month,
     JobId,
     PeerId,
     /// The cursor of a list: one of these numbers of bytes, in hex.
@@ -56,6 +58,7 @@ impl Param {
             Kind::Text(max) => json!({"type": "string", "minLength": 1, "maxLength": max}),
             Kind::Name => json!({"type": "string", "pattern": NAME}),
             Kind::Time => json!({"type": "string", "format": "date-time"}),
+            Kind::Month => json!({"type": "string", "pattern": "^[0-9]{4}-(0[1-9]|1[0-2])$"}),
             Kind::JobId => json!({"type": "string", "format": "uuid"}),
             Kind::PeerId => json!({"type": "string", "pattern": PEER_ID}),
             Kind::Cursor(lengths) => {
@@ -81,6 +84,7 @@ impl Param {
             Kind::Text(max) => ((1..=*max).contains(&value.chars().count()), format!("text of 1 to {max} characters")),
             Kind::Name => (is_name(value), NAME_RULE.to_owned()),
             Kind::Time => (json_format::parse_time(value).is_some(), json_format::TIME_RULE.to_owned()),
+            Kind::Month => (value.parse::<ciro_domain::books::Month>().is_ok(), "a month such as 2027-01".to_owned()),
             Kind::JobId => (value.parse::<ciro_domain::JobId>().is_ok(), "a UUID".to_owned()),
             Kind::PeerId => (looks_like_peer_id(value), "a peer id (12D3KooW…)".to_owned()),
             Kind::Cursor(lengths) => {

@@ -43,6 +43,14 @@ pub fn text(content_type: &'static str, body: impl Into<Vec<u8>>) -> Response {
     response
 }
 
+/// Adds a warning for people, which the command line and the Python package show once.
+pub fn with_warning(mut response: Response, warning: Option<impl TryInto<HeaderValue>>) -> Response {
+    if let Some(warning) = warning.and_then(|text| text.try_into().ok()) {
+        response.headers_mut().append("x-ciro-warning", warning);
+    }
+    response
+}
+
 pub fn empty() -> Response {
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;

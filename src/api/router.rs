@@ -21,7 +21,7 @@ use super::problem::{Code, Problem};
 use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::Route;
 use super::shares::{Holder, Pool};
-use super::{Api, Context, catch_up, consistency, origins, params, respond, session};
+use super::{Api, Context, catch_up, consistency, origins, params, respond, session, token_ends};
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -225,7 +225,9 @@ impl Router {
         inbound.before.staleness_ms = client.summary().staleness_ms.unwrap_or(UNHEARD);
         inbound.before.applied = (route.method == Method::GET).then(|| client.read(State::applied));
         self.check_job(route, &request).await?;
-        caller::scope(request.caller.caller, (route.handler)(self.api.clone(), request)).await
+        let warning = request.caller.token.as_ref().and_then(|token| token_ends::for_user(token, client.log_now()));
+        let response = caller::scope(request.caller.caller, (route.handler)(self.api.clone(), request)).await?;
+        Ok(respond::with_warning(response, warning))
     }
 
     async fn read_body(&self, route: &Route, inbound: &Inbound) -> Result<bytes::Bytes, Problem> {

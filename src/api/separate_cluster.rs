@@ -1,7 +1,7 @@
 //! Warns if this node forms a cluster of its own although its operator may expect it to belong to another one.
 //!
 //! Such a node works, so nobody notices that the other nodes do not know the jobs submitted to it. Its health is
-//! therefore degraded, and each answer to a submission carries a warning in the header [`HEADER`].
+//! therefore degraded, and each answer to a submission carries a warning in the header `X-Ciro-Warning`.
 
 use std::time::{Duration, Instant};
 
@@ -12,9 +12,7 @@ use parking_lot::Mutex;
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
-use super::Context;
-
-pub const HEADER: &str = "x-ciro-warning";
+use super::{Context, respond};
 
 /// For a node that is alone although it expects others.
 pub const IGNORED_EXPECT_WARNING: &str = "\
@@ -34,11 +32,8 @@ pub struct WarningCache(Mutex<Option<(Instant, Option<HeaderValue>)>>);
 
 impl WarningCache {
     /// Adds the warning, if there is one, to the answer to an accepted submission.
-    pub fn add_to(&self, context: &Context, mut response: Response) -> Response {
-        if let Some(warning) = self.read(context) {
-            response.headers_mut().insert(HEADER, warning);
-        }
-        response
+    pub fn add_to(&self, context: &Context, response: Response) -> Response {
+        respond::with_warning(response, self.read(context))
     }
 
     fn read(&self, context: &Context) -> Option<HeaderValue> {

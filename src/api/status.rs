@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::Api;
+use super::currency_body::CurrencyBody;
 use super::member_body::{MemberBody, members};
 use super::member_views;
 use super::problem::Problem;
@@ -67,14 +68,8 @@ struct StatusBody {
     uptime_secs: u64,
     /// The token in which jobs are paid. Null without a chain, and below feature level 4.
     currency: Option<CurrencyBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = Currency)]
-struct CurrencyBody {
-    symbol: String,
-    /// One token is 10^decimals of the unit in which the API writes amounts.
-    decimals: u32,
+    /// The currency that the operator has named. It labels amounts while `currency` is null.
+    unit: Option<CurrencyBody>,
 }
 
 /// Where finished jobs are stored.
@@ -147,7 +142,8 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         journal_cursors: state.journal().cursors().map(|(sink, cursor)| (sink.as_str(), cursor)).collect(),
         staleness_ms: status.staleness_ms,
         ready: status.ready,
-        currency: state.currency().map(|it| CurrencyBody { symbol: it.symbol().to_owned(), decimals: it.decimals() }),
+        currency: state.currency().map(CurrencyBody::of),
+        unit: state.books().unit().map(CurrencyBody::of),
         started_at: super::json_format::time(info.started),
         uptime_secs: clock::now().since(info.started) / 1_000,
     });

@@ -41,8 +41,8 @@ use self::pair::{Pair, PairError};
 /// How often the operator's files are read.
 const CHECK_EVERY: Duration = Duration::from_secs(30);
 
-/// How long before its end a certificate is reported.
-const WARN_MS: u64 = 21 * 24 * 3_600 * 1_000;
+/// How long before its end a certificate or a token is reported.
+pub const WARN_MS: u64 = 21 * 24 * 3_600 * 1_000;
 
 /// The certificate of the API. Cheap to clone; clones share it.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! `/access`, `/tokens`, `/audit`, `/admission`, `/trust` and `/balances`: who may do what, and who did what.
+//! `/access`, `/tokens`, `/audit`, `/admission`, `/trust`, `/balances` and `/payouts`: who may do what, and who did what.
 //!
 //! This file has `/access`: the settings, and the caller's own rights. The other resources have a file each.
 
@@ -6,8 +6,11 @@ mod admission;
 mod audit;
 mod balances;
 mod fields;
+mod payouts;
+mod statements;
 mod tokens;
 mod trust;
+mod unit;
 
 use ciro_domain::access::{AccessCommand, Accounts, Identity, KafkaRights, Right, Rights};
 use ciro_domain::{Command, State};
@@ -21,12 +24,14 @@ use crate::decode::{self, Int};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, json_format, respond};
+use crate::{Api, json_format, respond, token_ends};
 
 const BODY_MAX: usize = 8 << 10;
 
 pub fn routes() -> Vec<Route> {
-    [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes(), balances::routes()].concat()
+    let rights = [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes()];
+    let books = [balances::routes(), vec![statements::route(), unit::route()], payouts::routes()];
+    [rights.concat(), books.concat()].concat()
 }
 
 fn settings() -> Vec<Route> {
@@ -66,6 +71,8 @@ struct Me {
     accounts: Vec<String>,
     #[schema(format = DateTime)]
     expires_at: Option<String>,
+    /// Set if the token expires soon.
+    warning: Option<String>,
     /// Whether the cluster requires a token.
     required: bool,
 }
@@ -117,6 +124,7 @@ async fn me(api: Api, request: Request) -> Result<Response, Problem> {
         rights: right_names(rights),
         accounts: account_names(token.map_or(&Accounts::Any, |token| &token.accounts)),
         expires_at: token.and_then(|token| token.expires_at).map(json_format::time),
+        warning: token.and_then(|token| token_ends::for_user(token, api.client().log_now())),
         required: api.client().read(State::requires_tokens),
     })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::ends::{EndKey, Order};
 use ciro_domain::{Job, JobState, Price, State, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -23,6 +24,9 @@ pub(super) struct Totals {
     first_submitted_at: Option<String>,
     #[schema(format = DateTime)]
     last_finished_at: Option<String>,
+    /// Jobs that ended before this time have left memory, and are not counted. Null if none has.
+    #[schema(format = DateTime)]
+    counted_since: Option<String>,
     /// An estimate, from the jobs that have completed since the oldest unfinished one was queued.
     left_secs: Option<u64>,
 }
@@ -41,9 +45,16 @@ impl Totals {
             checks,
             first_submitted_at: jobs.iter().map(|job| job.submitted_at).min().map(json_format::time),
             last_finished_at: jobs.iter().filter_map(|job| job.finished_at).max().map(json_format::time),
+            counted_since: counted_since(state).map(json_format::time),
             left_secs: left_secs(jobs, now),
         }
     }
+}
+
+fn counted_since(state: &State) -> Option<Timestamp> {
+    let oldest = state.ended_in_memory(EndKey::default()..EndKey::MAX, Order::OldestFirst).next();
+    let since = oldest.and_then(|ended| ended.job.finished_at).unwrap_or(state.now());
+    (state.finished_total() > state.hot_jobs() as u64).then_some(since)
 }
 
 fn left_secs(jobs: &[&Job], now: Timestamp) -> Option<u64> {

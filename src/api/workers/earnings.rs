@@ -1,6 +1,7 @@
 //! `GET /workers/{id}/earnings`: the amounts of a worker's jobs in memory, and the totals of its key.
 
 use ciro_domain::access::Right;
+use ciro_domain::accounts::Account;
 use ciro_domain::feature_level::MARKET;
 use ciro_domain::{State, WorkerId};
 use serde::Serialize;
@@ -44,8 +45,18 @@ struct Totals {
     paid: String,
     /// For jobs without settlement, which the cluster does not pay.
     unsettled: String,
+    /// Null unless jobs paid from credit have earned something for the worker or its payout address.
+    by_hand: Option<ByHand>,
     /// Null if the vault owes the worker's payout address nothing.
     next_payout: Option<NextPayout>,
+}
+
+/// For all workers with this payout address. See `GET /payouts`.
+#[derive(Serialize, ToSchema)]
+#[schema(as = EarningsByHand)]
+struct ByHand {
+    owed: String,
+    paid: String,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -59,13 +70,14 @@ struct NextPayout {
 }
 
 fn totals(state: &State, worker: WorkerId) -> Totals {
-    let account = state.account(worker);
+    let (account, by_hand) = (state.account(worker), state.owed_and_paid_by_hand(worker));
     Totals {
         held: state.held_amount(worker).to_string(),
         owed: account.owed.to_string(),
         parked: state.parked_amount(worker).to_string(),
         paid: account.paid.to_string(),
         unsettled: account.unsettled.to_string(),
+        by_hand: by_hand.map(|(owed, paid)| ByHand { owed: owed.to_string(), paid: paid.to_string() }),
         next_payout: state.next_payout(worker).map(|next| NextPayout {
             owed: next.owed.to_string(),
             min_payout: next.min_payout.to_string(),
@@ -89,6 +101,8 @@ fn earnings(state: &State, worker: WorkerId) -> Earnings {
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let (worker, view) = (request.worker()?, api.client().view());
-    view.worker(worker).ok_or_else(|| Problem::new(Code::UnknownWorker, format!("worker {worker} is not known")))?;
+    if view.worker(worker).is_none() && view.account(worker) == Account::default() {
+        return Err(Problem::new(Code::UnknownWorker, format!("worker {worker} is not known")));
+    }
     respond::json(&api.run_blocking(move || earnings(&view, worker)).await?)
 }

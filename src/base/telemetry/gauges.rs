@@ -42,6 +42,8 @@ pub struct Gauges {
     pub uptime_secs: u64,
     /// When the certificate of the API expires, in seconds since 1970.
     pub tls_expires_secs: u64,
+    /// The same for the next token, apart from short-lived ones. `None`: no such token expires.
+    pub token_expires_secs: Option<u64>,
     pub files: super::files::Gauges,
     pub balances: super::balances::Gauges,
     pub checks: super::checks::Gauges,

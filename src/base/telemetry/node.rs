@@ -102,6 +102,10 @@ fn local(g: &Gauges) -> Vec<Metric> {
             g.tls_expires_secs,
         ),
     ];
+    if let Some(secs) = g.token_expires_secs {
+        let help = "When the next token expires that was made for more than 30 days";
+        metrics.push(gauge("ciro_token_expires_timestamp", Unit::Seconds, help, secs));
+    }
     if let Some(ms) = g.staleness_ms {
         let secs = Value::Gauge(histogram::as_f64(ms) / 1e3);
         metrics.push(Metric::one(

@@ -1,17 +1,18 @@
-//! `/balance` and `/balances`: what clients have for their prepaid jobs, and credits by administrators.
+//! `/balance` and `/balances`: what clients have for their prepaid jobs, and changes by administrators.
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, ClientId};
+use ciro_domain::books::{BalanceChange, BooksCommand};
 use ciro_domain::job::Source;
 use ciro_domain::ledger::Balance;
 use ciro_domain::vault::Vault;
-use ciro_domain::{Command, Digest, State};
+use ciro_domain::{Command, Digest, Price, State};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::BODY_MAX;
-use super::fields::name;
+use super::fields::{name, note, positive_amount};
 use crate::access::Need;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
@@ -20,10 +21,10 @@ use crate::route::{Header, Route};
 use crate::settlement::chain_name;
 use crate::{Api, decode, respond};
 
-const IDEMPOTENCY_KEY: Header = Header {
+pub(super) const IDEMPOTENCY_KEY: Header = Header {
     name: "Idempotency-Key",
     pattern: "^[!-~]{1,255}$",
-    about: "Names this credit. A repeated request with the same key adds nothing.",
+    about: "Names this change for its client or payee. A repeated request with the same key changes nothing.",
 };
 
 pub fn routes() -> Vec<Route> {
@@ -41,6 +42,11 @@ pub fn routes() -> Vec<Route> {
             .takes::<Credit>(true, BODY_MAX)
             .answers::<BalanceBody>(200, "The new balance")
             .write(),
+        Route::post(Need::AlwaysAdmin, "/balances/set", "Set the unspent credit of a client", set)
+            .header(IDEMPOTENCY_KEY)
+            .takes::<Correction>(true, BODY_MAX)
+            .answers::<BalanceBody>(200, "The new balance")
+            .write(),
     ]
 }
 
@@ -54,7 +60,7 @@ struct BalanceBody {
     /// For the bids of running jobs, for held results, and for their checks.
     reserved: String,
     spent: String,
-    /// All credits, or with a vault all deposits.
+    /// All credits and corrections, or with a vault all deposits.
     credited: String,
     /// In deposits under notice, which pay for no new jobs.
     withdrawing: String,
@@ -103,6 +109,23 @@ struct Credit {
     /// In the payment token's smallest unit.
     #[schema(pattern = "^[1-9][0-9]{0,37}$")]
     amount: String,
+    /// For the statement and the audit. Needs feature level 6.
+    #[schema(max_length = 200)]
+    note: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = BalanceCorrection, example = json!({"client": "alice", "amount": "1000"}))]
+struct Correction {
+    #[schema(min_length = 1, max_length = 64)]
+    client: String,
+    /// The new sum of `available` and `reserved`. If more than this is reserved, nothing is available afterwards.
+    #[schema(pattern = "^[0-9]{1,38}$")]
+    amount: String,
+    /// For the statement and the audit.
+    #[schema(max_length = 200)]
+    note: Option<String>,
 }
 
 impl BalanceBody {
@@ -120,15 +143,20 @@ fn may_see(request: &Request, client: &str) -> bool {
     request.caller.scope.lists(Source::Client(ClientId::of(client)))
 }
 
-async fn get(api: Api, request: Request) -> Result<Response, Problem> {
+/// The client that the request names, or else the caller's own.
+pub(super) fn visible_client<'r>(api: &Api, request: &'r Request) -> Result<&'r str, Problem> {
     let own = request.caller.token.as_ref().map(|token| &*token.client);
     let unknown = |detail: String| Problem::new(Code::UnknownClient, detail);
     let client = request.text("client").or(own).ok_or_else(|| unknown("without a token, name a client".to_owned()))?;
     let is_known = api.client().read(|state| state.access().client_name(ClientId::of(client)).is_some());
-    if !is_known || !may_see(&request, client) {
+    if !is_known || !may_see(request, client) {
         return Err(unknown(format!("the client {client:?} is not known")));
     }
-    answer(&api, client)
+    Ok(client)
+}
+
+async fn get(api: Api, request: Request) -> Result<Response, Problem> {
+    answer(&api, visible_client(&api, &request)?)
 }
 
 fn answer(api: &Api, client: &str) -> Result<Response, Problem> {
@@ -145,12 +173,30 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
 
 async fn credit(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Credit = decode::json(&request.body)?;
-    let (client, amount) = (name("client", &wish.client)?, ciro_submission::price("amount", &wish.amount)?);
-    if amount.0 == 0 {
-        return Err(Problem::new(Code::InvalidField, "amount must be more than 0").field("amount"));
+    let change = change(&request, &wish.client, positive_amount(&wish.amount)?, wish.note)?;
+    if change.note.is_empty() {
+        // This command also works below the feature level of the books.
+        let BalanceChange { client, amount, key, .. } = change;
+        api.write(Command::Access(AccessCommand::Credit { client, amount, key })).await?;
+    } else {
+        write(&api, BooksCommand::Credit(change)).await?;
     }
+    answer(&api, &wish.client)
+}
+
+async fn set(api: Api, request: Request) -> Result<Response, Problem> {
+    let wish: Correction = decode::json(&request.body)?;
+    let amount = ciro_submission::price("amount", &wish.amount)?;
+    write(&api, BooksCommand::Set(change(&request, &wish.client, amount, wish.note)?)).await?;
+    answer(&api, &wish.client)
+}
+
+fn change(request: &Request, client: &str, amount: Price, text: Option<String>) -> Result<BalanceChange, Problem> {
     let key = request.idempotency_key()?.unwrap_or_else(|| clock::uuid().to_string());
     let key = Digest::of(format!("{client}\0{key}").as_bytes());
-    api.write(Command::Access(AccessCommand::Credit { client: client.clone(), amount, key })).await?;
-    answer(&api, &client)
+    Ok(BalanceChange { client: name("client", client)?, amount, key, note: note(text)? })
+}
+
+pub(super) async fn write(api: &Api, command: BooksCommand) -> Result<(), Problem> {
+    api.write(Command::Access(AccessCommand::Books(command.into()))).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! `/tokens`: create, list, rotate and revoke tokens.
+//! `/tokens`: create, list, rotate, renew and revoke tokens.
 //!
 //! The node draws the secret. The answer shows it once, and the log gets only its digest.
 
@@ -47,6 +47,11 @@ pub fn routes() -> Vec<Route> {
         Route::post(Need::AlwaysAdmin, "/tokens/{id}/rotate", "Give a token a new secret", rotate)
             .takes::<Rotation>(false, BODY_MAX)
             .answers::<Created>(200, "The token with its new secret, which is not shown again")
+            .write()
+            .problems(&[Code::UnknownTokenId]),
+        Route::post(Need::AlwaysAdmin, "/tokens/{id}/renew", "Extend a token, which keeps its secret and terms", renew)
+            .takes::<Renewal>(false, BODY_MAX)
+            .answers::<TokenBody>(200, "The token. An expired one is valid again")
             .write()
             .problems(&[Code::UnknownTokenId]),
         Route::delete(Need::AlwaysAdmin, "/tokens/{id}", "Revoke a token", revoke)
@@ -135,6 +140,15 @@ struct Rotation {
     grace_secs: Int,
 }
 
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = TokenRenewal)]
+struct Renewal {
+    /// Validity in seconds from now on, by default a year; 0: forever. A later end stays.
+    #[schema(value_type = Option<u64>, minimum = 0, maximum = 3_153_600_000_i64)]
+    ttl_secs: Option<Int>,
+}
+
 impl Default for Rotation {
     fn default() -> Self {
         Self { grace_secs: Int(GRACE_SECS.into()) }
@@ -192,10 +206,6 @@ impl TokenRequest {
     }
 
     fn check(self, secret: &TokenSecret) -> Result<NewToken, Problem> {
-        let ttl_secs = match self.ttl_secs {
-            Some(ttl) => within("ttl_secs", ttl, 0, TTL_MAX_SECS)?,
-            None => TTL_SECS,
-        };
         let rate = match self.rate {
             Some(rate) => u32::try_from(within("rate", rate, 1, RATE_MAX.into())?).ok(),
             None => None,
@@ -208,16 +218,32 @@ impl TokenRequest {
             client: name("client", self.client.as_ref().unwrap_or(&self.name))?,
             accounts: accounts(self.accounts)?,
             rate,
-            ttl_ms: (ttl_secs > 0).then_some(ttl_secs * 1_000),
+            ttl_ms: ttl_ms(self.ttl_secs)?,
         })
     }
 }
 
-/// The token as it is in the state now, with the secret that was just drawn.
+/// `None`: forever.
+fn ttl_ms(ttl_secs: Option<Int>) -> Result<Option<u64>, Problem> {
+    let secs = ttl_secs.map_or(Ok(TTL_SECS), |ttl| within("ttl_secs", ttl, 0, TTL_MAX_SECS))?;
+    Ok((secs > 0).then_some(secs * 1_000))
+}
+
+/// The token as it is in the state now.
+fn current(api: &Api, id: TokenId) -> Result<TokenBody, Problem> {
+    let token = api.client().read(|state| state.access().token(id).map(|token| body(token, state)));
+    token.ok_or_else(|| Problem::new(Code::Conflict, "the token was removed meanwhile"))
+}
+
 fn created(api: &Api, secret: &TokenSecret) -> Result<Created, Problem> {
-    let token = api.client().read(|state| state.access().token(secret.id).map(|token| body(token, state)));
-    let token = token.ok_or_else(|| Problem::new(Code::Conflict, "the token was removed meanwhile"))?;
-    Ok(Created { secret: secret.to_string(), token })
+    Ok(Created { secret: secret.to_string(), token: current(api, secret.id)? })
+}
+
+async fn renew(api: Api, request: Request) -> Result<Response, Problem> {
+    let wish: Renewal = if request.body.is_empty() { Renewal::default() } else { decode::json(&request.body)? };
+    let token = token_id(&request)?;
+    change(&api, &request, AccessCommand::Renew { token, ttl_ms: ttl_ms(wish.ttl_secs)? }).await?;
+    respond::json(&current(&api, token)?)
 }
 
 async fn rotate(api: Api, request: Request) -> Result<Response, Problem> {
@@ -247,9 +273,8 @@ async fn change(api: &Api, request: &Request, act: AccessCommand) -> Result<(), 
     let may_write = api.client().read(|state| decide(state.access(), state.now(), Need::AlwaysAdmin, caller).is_ok());
     Err(match problem.code {
         Code::TokenUnknown if may_write => Problem::new(Code::UnknownTokenId, "no token has this id").field("id"),
-        Code::TokenExpired | Code::TokenRevoked if may_write => {
-            Problem::new(Code::Conflict, problem.detail).hint("Create another token.")
-        }
+        Code::TokenExpired if may_write => Problem::new(Code::Conflict, problem.detail).hint("Renew it first."),
+        Code::TokenRevoked if may_write => Problem::new(Code::Conflict, problem.detail).hint("Create another token."),
         _ => problem,
     })
 }

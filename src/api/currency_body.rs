@@ -1,0 +1,19 @@
+//! A currency in answers.
+
+use ciro_domain::currency::Currency;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Currency)]
+pub struct CurrencyBody {
+    symbol: String,
+    /// One of this currency is 10^decimals of the unit in which the API writes amounts.
+    decimals: u32,
+}
+
+impl CurrencyBody {
+    pub fn of(currency: &Currency) -> Self {
+        Self { symbol: currency.symbol().to_owned(), decimals: currency.decimals() }
+    }
+}

@@ -1,0 +1,54 @@
+//! `GET /history/coverage`: since when lists of finished jobs are complete, so that a client can judge its sums.
+
+use ciro_domain::{State, Timestamp};
+use serde::Serialize;
+use utoipa::ToSchema;
+use warp::reply::Response;
+
+use crate::access::Need;
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, json_format, respond};
+
+pub fn route() -> Route {
+    Route::get(Need::SeeJobs, "/history/coverage", "Get since when finished jobs are kept", get)
+        .follows_session()
+        .answers::<Coverage>(200, "For the nodes, and for the history")
+}
+
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = HistoryCoverage)]
+struct Coverage {
+    /// Retention has removed jobs that ended before this time from the nodes. Null if it has removed none.
+    #[schema(format = DateTime)]
+    on_nodes_since: Option<String>,
+    /// Whether `GET /jobs?order=ended` can add removed jobs from the history now.
+    uses_history: bool,
+    /// Even that list may lack jobs that ended before this time. Null if it lacks none.
+    #[schema(format = DateTime)]
+    complete_since: Option<String>,
+}
+
+/// `None` if the history lacks none of the `removed` jobs. `on_nodes` is the oldest end that the nodes have.
+async fn complete_since(api: &Api, removed: u64, on_nodes: Timestamp) -> Result<Option<Timestamp>, Problem> {
+    let (connection, source) = super::reader(api).await?;
+    if removed > source.passed {
+        return Ok(Some(on_nodes));
+    }
+    Ok(connection.complete_since().await?.map(|since| since.min(on_nodes)))
+}
+
+async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
+    let oldest = |state: &State| state.first_end_since(Timestamp(0)).unwrap_or(state.now());
+    let (removed, on_nodes) = api.client().read(|state| (state.archive().removed_total(), oldest(state)));
+    if removed == 0 {
+        return respond::json(&Coverage::default());
+    }
+    let with_history = complete_since(&api, removed, on_nodes).await;
+    respond::json(&Coverage {
+        on_nodes_since: Some(json_format::time(on_nodes)),
+        uses_history: with_history.is_ok(),
+        complete_since: with_history.unwrap_or(Some(on_nodes)).map(json_format::time),
+    })
+}
