@@ -2,13 +2,13 @@
 
 use ciro_base::clock;
 use ciro_domain::currency::Amount;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::chain::args::{Deposit, Withdraw};
 use super::client::{Call, Client, fresh};
 use super::error::Failure;
 use super::members::rows;
-use super::{Remote, chain, currency, output};
+use super::{Remote, books, chain, currency, output};
 
 const COLUMNS: &[(&str, &str)] =
     &[("client", "client"), ("available", "available"), ("reserved", "reserved"), ("spent", "spent")];
@@ -23,20 +23,41 @@ pub enum Command {
     },
     /// List the balances that you may see
     List,
+    /// Show one month: the opening balance, each credit, correction, deposit and withdrawal, and the spending
+    Statement(books::StatementArgs),
     /// Add to a client's balance, as a budget. No money is moved
-    Credit {
-        /// The client of a token, as shown by `token list`
-        client: String,
-        /// Such as 10STRK, or a whole number in the token's smallest unit
-        amount: Amount,
-        /// A repeated command with the same key adds nothing
-        #[arg(long, value_name = "KEY")]
-        idempotency_key: Option<String>,
+    Credit(Change),
+    /// Set a client's unspent credit, which is what is available plus what is reserved. It never falls below the latter
+    Set(Change),
+    /// Name the currency of a cluster without a chain, so that amounts such as 2.50EUR work everywhere
+    Unit {
+        /// Such as EUR; none removes the unit
+        symbol: String,
+        /// The stored number 1 is 10^-DECIMALS of the currency. Choose more than 2 if a job can cost less than a cent
+        #[arg(long, value_name = "NUMBER")]
+        decimals: Option<u32>,
+        /// Replace a unit that is set. No balance, price or statement is converted
+        #[arg(long)]
+        relabel: bool,
     },
     /// Put money into the cluster's vault. Without --keystore, print the calls for a wallet
     Deposit(Box<Deposit>),
     /// Get the rest of a deposit back: once to give notice, and again after the notice period
     Withdraw(Box<Withdraw>),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Change {
+    /// The client of a token, as shown by `token list`
+    client: String,
+    /// Such as 2.50EUR or 10STRK, or a whole number in the smallest unit
+    amount: Amount,
+    /// For the statement and the audit, such as the number of an invoice
+    #[arg(long, value_name = "TEXT")]
+    note: Option<String>,
+    /// A repeated command with the same client and key changes nothing
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
@@ -59,11 +80,33 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             show(&nodes, &fresh("/balance").query("client", client), remote).await
         }
         Command::List => rows(&nodes, &fresh("/balances"), "balances", COLUMNS, remote).await,
-        Command::Credit { client, amount, idempotency_key } => {
-            let body = json!({"client": client, "amount": currency::units("amount", &amount, &nodes).await?});
-            let key = idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
-            show(&nodes, &Call::post("/balances/credit").body(body).key(key), remote).await
+        Command::Statement(args) => books::statement(&args, &nodes, remote).await,
+        Command::Credit(args) => change("/balances/credit", args, &nodes, remote).await,
+        Command::Set(args) => change("/balances/set", args, &nodes, remote).await,
+        Command::Unit { symbol, decimals, relabel } => {
+            let body =
+                json!({"symbol": (symbol != "none").then_some(symbol), "decimals": decimals, "relabel": relabel});
+            name_unit(body, &nodes, remote).await
         }
+    }
+}
+
+async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
+    let mut body = json!({"client": args.client, "amount": currency::units("amount", &args.amount, nodes).await?});
+    // Nodes of earlier versions refuse this field.
+    if let Some(note) = args.note {
+        body["note"] = note.into();
+    }
+    let key = args.idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
+    show(nodes, &Call::post(path).body(body).key(key), remote).await
+}
+
+async fn name_unit(body: Value, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
+    let answer = nodes.call(&Call::post("/balances/unit").body(body).idempotent()).await?.body;
+    match currency::of(&answer["unit"]) {
+        _ if remote.json => output::json(&answer),
+        Some(unit) => output::line(&format!("the plain amount 1 now means {} {}", unit.exact(1), unit.symbol())),
+        None => output::line("the cluster has no unit"),
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Bill {
 
 impl Bill {
     pub async fn of(jobs: &[Value], client: &Client) -> Result<Self, Failure> {
-        let checks = checks_of(jobs, client).await?;
+        let checks = checks_of(jobs, client, ("state", "all")).await?;
         Ok(Self::sum(&distinct(jobs, &checks)))
     }
 
@@ -82,12 +82,12 @@ pub(super) fn distinct<'a>(jobs: &'a [Value], checks: &'a [Value]) -> Vec<&'a Va
     jobs.iter().chain(checks).filter(|job| seen.insert(job["id"].as_str())).collect()
 }
 
-/// Checks have no tags, so they are found by the jobs that they checked.
-pub(super) async fn checks_of(jobs: &[Value], client: &Client) -> Result<Vec<Value>, Failure> {
+/// Checks have no tags, so they are found by the jobs that they checked. `list` is the parameter that chooses the list.
+pub(super) async fn checks_of(jobs: &[Value], client: &Client, list: (&str, &str)) -> Result<Vec<Value>, Failure> {
     let checked = jobs.iter().filter(|job| job["check"].is_object());
     let Some(since) = checked.clone().filter_map(|job| job["submitted_at"].as_str()).min() else { return Ok(vec![]) };
     let ids: HashSet<_> = checked.map(|job| job["id"].as_str()).collect();
-    let call = fresh("/jobs").query("state", "all").query("checks", "true").query("since", since);
+    let call = fresh("/jobs").query(list.0, list.1).query("checks", "true").query("since", since);
     let mut checks = pages(client, &call, "jobs", usize::MAX).await?.items;
     checks.retain(|check| ids.contains(&check["check_of"].as_str()));
     Ok(checks)

@@ -72,6 +72,11 @@ impl Call {
     }
 
     #[must_use]
+    pub fn query_if(self, name: &str, value: Option<impl ToString>) -> Self {
+        value.into_iter().fold(self, |call, value| call.query(name, value))
+    }
+
+    #[must_use]
     pub fn body(mut self, body: Value) -> Self {
         self.body = Some(body);
         self

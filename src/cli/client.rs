@@ -5,8 +5,9 @@
 //! its outcome is unknown. That is safe for reads, for submissions with an idempotency key, and for other idempotent
 //! calls.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ const STREAM_LIMIT: Duration = Duration::from_secs(15);
 /// The header with the client's session: how new a state it has seen.
 const SESSION: &str = "X-Ciro-Session";
 
-/// The header with a warning that the node may belong to another cluster than the client expects.
+/// The header with a warning for people, such as that their token expires soon.
 const WARNING: &str = "X-Ciro-Warning";
 
 /// Maximum size of an answer that is read into memory, such as that to a batch or a full page of a list.
@@ -53,8 +54,8 @@ pub struct Client {
     patience: Duration,
     /// The newest session token, so that no later call to any node returns an older state.
     session: Mutex<Option<HeaderValue>>,
-    /// Whether a node's warning was already printed.
-    warned: AtomicBool,
+    /// The warnings of nodes that were printed. `None`: none are.
+    warnings: Option<Mutex<BTreeSet<String>>>,
     /// The token that calls show.
     credential: Option<Credential>,
     /// The socket that all calls go through, whatever the node's URL.
@@ -110,7 +111,7 @@ impl Client {
             current: AtomicUsize::new(0),
             patience,
             session: Mutex::default(),
-            warned: AtomicBool::new(false),
+            warnings: Some(Mutex::default()),
             credential: None,
             socket: None,
         })
@@ -145,7 +146,7 @@ impl Client {
             current: AtomicUsize::new(self.current.load(Ordering::Relaxed)),
             patience: self.patience,
             session: Mutex::new(self.session.lock().clone()),
-            warned: AtomicBool::new(true),
+            warnings: None,
             credential: None,
             socket: self.socket.clone(),
         }
@@ -316,9 +317,10 @@ impl Client {
     }
 
     fn warn_once(&self, response: &reqwest::Response) {
-        let Some(warning) = response.headers().get(WARNING).and_then(|warning| warning.to_str().ok()) else { return };
-        if !self.warned.swap(true, Ordering::Relaxed) {
-            super::output::say(&format!("warning: {warning}"));
+        for warning in response.headers().get_all(WARNING).iter().filter_map(|warning| warning.to_str().ok()) {
+            if self.warnings.as_ref().is_some_and(|said| said.lock().insert(warning.to_owned())) {
+                super::output::say(&format!("warning: {warning}"));
+            }
         }
     }
 

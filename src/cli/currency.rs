@@ -1,4 +1,4 @@
-//! Asks the cluster for its payment token, to read and show amounts such as `0.138 STRK`.
+//! Asks the cluster for its payment token or its unit, to read and show amounts such as `0.138 STRK`.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -48,11 +48,18 @@ pub(super) async fn units(name: &str, amount: &Amount, client: &Client) -> Resul
     Ok(units.map_err(|problem| Failure::usage(format!("{name}: {problem}")))?.to_string())
 }
 
+/// The currency of prices.
 pub(super) async fn fetch(client: &Client) -> Result<Option<Currency>, Failure> {
     let status = client.call(&Call::get("/status")).await?.body;
-    let decimals = status["currency"]["decimals"].as_u64().and_then(|decimals| decimals.try_into().ok());
-    Ok(status["currency"]["symbol"]
-        .as_str()
-        .zip(decimals)
-        .and_then(|(symbol, decimals)| Currency::new(symbol, decimals)))
+    Ok(of(&status["currency"]).or_else(|| of(&status["unit"])))
+}
+
+/// The currency of statements and payouts. It differs only if a chain was added to a cluster with a unit.
+pub(super) async fn of_books(client: &Client) -> Result<Option<Currency>, Failure> {
+    let status = client.call(&Call::get("/status")).await?.body;
+    Ok(of(&status["unit"]).or_else(|| of(&status["currency"])))
+}
+
+pub(super) fn of(body: &Value) -> Option<Currency> {
+    Currency::new(body["symbol"].as_str()?, body["decimals"].as_u64()?.try_into().ok()?)
 }

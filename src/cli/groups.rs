@@ -1,4 +1,4 @@
-//! `job wait`, `cost`, `cancel` and `retry`, for jobs that are named by their ids, by a tag or by their client.
+//! `job wait`, `cancel` and `retry`, for jobs that are named by their ids, by a tag or by their client.
 //!
 //! A tag or a client stands for the jobs that have it when the command begins, however many they are.
 
@@ -11,12 +11,13 @@ use serde_json::{Value, json};
 
 use super::bill::{self, Bill};
 use super::client::{Call, Client, fresh, job_path};
+use super::coverage::{Coverage, warn_of_removed_jobs};
 use super::error::{Failure, Kind};
 use super::output::{self, say};
 use super::pages::pages_from;
 use super::submission_log::interrupted;
-use super::wait::{Limit, is_final, judge, warn_of_unused_time};
-use super::{Remote, bill_by_worker, submit};
+use super::wait::{Limit, is_final, judge};
+use super::{Remote, submit};
 
 /// How long an interrupted command may ask for the jobs that have ended.
 const LAST_LOOK: Duration = Duration::from_secs(2);
@@ -55,7 +56,7 @@ pub struct Selection {
 }
 
 /// The name and the value of the filter that selects a group of jobs.
-type Group<'a> = (&'static str, &'a str);
+pub(super) type Group<'a> = (&'static str, &'a str);
 
 impl Selection {
     pub fn group(&self) -> Option<Group<'_>> {
@@ -74,7 +75,10 @@ impl Selection {
 ///
 /// Also if there is none, since its name is then probably misspelt.
 pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Value>, Failure> {
-    let mut jobs = filtered(client, group, ("state", "all"), remote).await?;
+    without_checks(filtered(client, group, ("state", "all"), remote).await?, group)
+}
+
+pub(super) fn without_checks(mut jobs: Vec<Value>, group: Group<'_>) -> Result<Vec<Value>, Failure> {
     // A client's checks are not its work. A bill finds them by the jobs that they have checked.
     jobs.retain(|job| job["check_of"].is_null());
     let none = || Failure::new(Kind::Refused, format!("no job has the {} {:?}", group.0, group.1));
@@ -82,7 +86,7 @@ pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -
 }
 
 /// The jobs of a group that pass one more filter, in the order of their submission.
-async fn filtered(
+pub(super) async fn filtered(
     client: &Client,
     group: Group<'_>,
     filter: (&str, &str),
@@ -212,37 +216,6 @@ async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
     Ok(client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?.body)
 }
 
-pub async fn cost(client: &Client, jobs: &Selection, by_worker: bool, remote: &Remote) -> Result<(), Failure> {
-    let mut all = match jobs.group() {
-        Some(group) => all_of(client, group, remote).await?,
-        None => vec![],
-    };
-    for id in &jobs.ids {
-        all.push(client.call(&fresh(&job_path(id))).await?.body);
-    }
-    warn_of_unused_time(&all);
-    if by_worker {
-        return cost_by_worker(client, &all, remote).await;
-    }
-    let bill = Bill::of(&all, client).await?;
-    if remote.json { output::json(&json!(bill)) } else { output::line(&bill.sentence(&std::io::stdout())) }
-}
-
-async fn cost_by_worker(client: &Client, jobs: &[Value], remote: &Remote) -> Result<(), Failure> {
-    let checks = bill::checks_of(jobs, client).await?;
-    let all = bill::distinct(jobs, &checks);
-    let bill = Bill::sum(&all);
-    let rows: Vec<Value> = bill_by_worker::rows(&all, client).await?.iter().map(|row| json!(row)).collect();
-    if remote.json {
-        let mut shown = json!(bill);
-        shown["workers"] = rows.into();
-        return output::json(&shown);
-    }
-    output::list(&rows, bill_by_worker::COLUMNS)?;
-    say(&bill.sentence(&std::io::stderr()));
-    Ok(())
-}
-
 pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
     let (mut ended, waiting): (Vec<Value>, Vec<_>) = match jobs.group() {
         Some(group) => {
@@ -285,6 +258,16 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
         && let Ok(bill) = Bill::of(&ended, client).await
     {
         say(&bill.sentence(&std::io::stderr()));
+        warn_if_older_than_kept(client, &ended).await;
     }
     failures.into_iter().next().map_or_else(|| judge(&ended), Err)
+}
+
+/// A batch that began before the oldest job that is kept has probably lost some of its jobs.
+async fn warn_if_older_than_kept(client: &Client, jobs: &[Value]) {
+    let first = jobs.iter().filter_map(|job| job["submitted_at"].as_str()).min();
+    let kept = Coverage::of(client).await.ok().and_then(|coverage| coverage.on_nodes_since);
+    if let Some(kept) = kept.filter(|kept| first.is_some_and(|first| first <= kept.as_str())) {
+        warn_of_removed_jobs(&kept);
+    }
 }

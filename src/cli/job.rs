@@ -232,7 +232,7 @@ pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::RetryAll(args) => job_filters::change_all(&client, "/jobs/retry", &args, remote).await,
         Command::Summary(filters) => summary(&client, &filters, remote).await,
         Command::Rerun(args) => super::rerun::run(args, &client, remote).await,
-        Command::Cost { jobs, by_worker } => groups::cost(&client, &jobs, by_worker, remote).await,
+        Command::Cost { jobs, by_worker } => super::cost::run(&client, &jobs, by_worker, remote).await,
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;

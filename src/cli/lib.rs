@@ -14,11 +14,14 @@ mod backup_file;
 mod balance;
 mod bill;
 mod bill_by_worker;
+mod books;
 mod call;
 mod chain;
 mod checkpoint_warnings;
 mod client;
 mod cluster;
+mod cost;
+mod coverage;
 mod credential;
 mod currency;
 #[cfg(feature = "kafka")]
@@ -279,6 +282,9 @@ enum Command {
     /// The balances from which the jobs of prepaid tokens are paid
     #[command(subcommand)]
     Balance(balance::Command),
+    /// The earnings of owners from jobs that credit has paid, and your payments to them
+    #[command(subcommand)]
+    Payout(books::PayoutCommand),
     /// Whether the API requires tokens, and what jobs from Kafka may do
     #[command(subcommand)]
     Access(access::Command),
@@ -375,6 +381,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Metrics(args) => block_on(series::run(&args, &remote)),
         Command::Token(command) => block_on(token::run(command, &remote)),
         Command::Balance(command) => block_on(balance::run(command, &remote)),
+        Command::Payout(command) => block_on(books::payout(command, &remote)),
         Command::Access(command) => block_on(access::run(command, &remote)),
         Command::Audit(args) => block_on(audit::run(&args, &remote)),
         Command::Login(args) => block_on(login::login(&args, &remote)),

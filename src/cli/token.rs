@@ -1,4 +1,4 @@
-//! `token …`: create, list, rotate and revoke tokens.
+//! `token …`: create, list, rotate, renew and revoke tokens.
 
 use ciro_base::text_input::parse_duration;
 use ciro_domain::currency::Amount;
@@ -42,13 +42,21 @@ pub enum Command {
         /// The token's id, as shown by `token list`
         id: String,
     },
-    /// Give a token a new secret. Standard output gets only the new token, which is not shown again
+    /// Give a token a new secret, with the same end. Standard output gets only the new token, which is not shown again
     Rotate {
         /// The token's id, as shown by `token list`
         id: String,
         /// How long the old secret stays valid: a number and s, m, h or d
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = overlap)]
         grace: u64,
+    },
+    /// Extend a token, also an expired one. It keeps its secret and its terms
+    Renew {
+        /// The token's id, as shown by `token list`
+        id: String,
+        /// How long it is valid from now on: a number and s, m, h or d, or never. By default a year. A later end stays
+        #[arg(long, value_name = "DURATION", value_parser = validity)]
+        expires: Option<u64>,
     },
     /// Revoke a token: within a second, no node accepts it any more
     Revoke {
@@ -128,6 +136,11 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Rotate { id, grace } => {
             let call = Call::post(format!("{}/rotate", path(&id))).body(json!({ "grace_secs": grace }));
             issue(&client, &call, remote).await
+        }
+        Command::Renew { id, expires } => {
+            let call = Call::post(format!("{}/renew", path(&id))).body(json!({ "ttl_secs": expires })).idempotent();
+            let token = client.call(&call).await?.body;
+            if remote.json { output::json(&token) } else { output::line(&described(&token)) }
         }
         Command::Revoke { id, force } => {
             let call = Call::delete(path(&id));

@@ -20,6 +20,7 @@ mod access;
 mod archive;
 mod backup;
 mod balances;
+mod books;
 mod callbacks;
 #[cfg(feature = "chain")]
 mod chain;

@@ -334,7 +334,7 @@ impl Cluster {
     }
 
     /// The command line with `--node` for this node, and with the client's token.
-    fn remote(&self, node: usize, args: &[&str]) -> Command {
+    pub fn remote(&self, node: usize, args: &[&str]) -> Command {
         let (mut command, token) = (clean(coordinator()), self.client.token());
         command.args(["--node", &self.api(node)]).args(args);
         if !token.is_empty() {
