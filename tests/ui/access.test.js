@@ -142,4 +142,12 @@ test("a client with a prepaid token sees its balance, and that its jobs wait for
   await logIn(page, secret);
   await sees(page.getByRole("row", { name: "lab" }), /30\s*0\s*100/);
   await follow(page, "1 job of type sha256: the balance is too low");
+
+  await cluster.call("/balances/unit", { symbol: "EUR", decimals: 2 });
+  await cluster.call("/balances/set", { client: "lab", amount: "10", note: "<b>too much</b>" });
+  await follow(page, "Overview");
+  await sees(page.getByRole("row", { name: "lab" }), /0\.10\sEUR\s*0\.00\sEUR\s*1\.00\sEUR/);
+  await follow(page, "Statement");
+  await sees(page.getByRole("row", { name: "Correction" }), /<b>too much<\/b>\s*-0\.20\sEUR/);
+  await sees(page.getByRole("row", { name: "Closing balance" }), /0\.10\sEUR/);
 });

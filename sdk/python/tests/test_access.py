@@ -66,3 +66,21 @@ def test_a_wrong_url_is_refused_at_once(url):
     with pytest.raises(CiroError, match="invalid_node") as raised:
         Client(url)
     assert "secret" not in str(raised.value)
+
+
+def test_a_client_pays_in_euros_and_reads_only_its_own_statement(secure):
+    administer(secure, "balance", "unit", "EUR", "--decimals", "2")
+    token = create_token(secure, "billed", "--prepaid")["secret"]
+    administer(secure, "balance", "credit", "billed", "12.50EUR", "--note", "invoice 17")
+    administer(secure, "balance", "set", "billed", "10EUR")
+    with Client(secure.urls(), token=token) as ciro:
+        job = ciro.submit("cat", "a", max_price="2.50 EUR")
+        job.result()
+        statement = ciro.statement()
+        assert (job.info()["max_price"], statement.symbol, statement.decimals) == ("250", "EUR", 2)
+        entries = [(entry.kind, entry.amount, entry.note) for entry in statement.entries]
+        assert entries == [("credit", 1250, "invoice 17"), ("correction", -250, "")]
+        assert statement.closing == 1000 - int(job.info()["owed"]) == ciro.balance().available
+        assert ciro.statement(month=statement.month) == statement
+        with pytest.raises(ApiError, match="unknown_client"):
+            ciro.statement("admin")

@@ -54,6 +54,8 @@ READ = {
     "LogPart": ["data", "offset", "next_offset", "size", "ended"],
     "OutputRef": ["size"],
     "Problem": ["code", "detail", "hint", "field"],
+    "Statement": ["client", "month", "is_final", "currency", "opening", "entries", "spent", "closing"],
+    "StatementEntry": ["at", "kind", "amount", "note"],
     "Upload": ["stored", "offset"],
 }
 WRITTEN = {

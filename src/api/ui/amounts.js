@@ -1,4 +1,4 @@
-// Amounts in the payment token, such as "0.138 STRK". The rules are those of domain/currency.rs.
+// Amounts in the payment token or the operator's unit, such as "0.138 STRK". The rules are those of domain/currency.rs.
 
 import { count } from "./format.js";
 
@@ -16,16 +16,30 @@ export function setCurrency(known) {
 export const symbol = () => currency?.symbol;
 
 /**
- * Long fractions are rounded up, to six significant digits and at least four decimals.
+ * Long fractions are rounded up, to six significant digits and at least four decimals. Cents keep their zeros.
  * @param {Maybe<string>} units
  */
 export function amount(units, token = currency) {
   if (units == null || !token) return count(units);
+  if (token.decimals < 4) return exactAmount(units, token);
   const step = 10n ** BigInt(Math.max(0, Math.min(units.length - 6, token.decimals - 4)));
   const digits = String(((BigInt(units) + step - 1n) / step) * step).padStart(token.decimals + 1, "0");
   const point = digits.length - token.decimals;
   const fraction = digits.slice(point).replace(/0+$/, "");
   return `${digits.slice(0, point)}${fraction && "."}${fraction}\u00a0${token.symbol}`;
+}
+
+/**
+ * An amount with its sign and all decimals.
+ * @param {string} units
+ * @param {Maybe<Api["Currency"]>} token
+ */
+export function exactAmount(units, token) {
+  if (!token) return BigInt(units).toLocaleString();
+  const digits = units.replace("-", "").padStart(token.decimals + 1, "0");
+  const point = digits.length - token.decimals;
+  const number = `${digits.slice(0, point)}.${digits.slice(point)}`.replace(/\.$/, "");
+  return `${units.startsWith("-") ? "-" : ""}${number}\u00a0${token.symbol}`;
 }
 
 /**

@@ -29,6 +29,7 @@ import {
   submitted,
 } from "./parts.js";
 import { searchPage } from "./search.js";
+import { statementPage } from "./statement.js";
 import { submitPage } from "./submit.js";
 import { workerPage } from "./worker.js";
 import { workersPage } from "./workers.js";
@@ -44,6 +45,7 @@ const SECTIONS = [
   { path: "jobs", name: "Jobs", rights: ["read", "submit"], page: jobsPage, one: jobPage },
   { path: "batches", name: "Batches", rights: ["read", "submit"], page: batchesPage },
   { path: "search", name: "Search", rights: ["read", "submit"], page: searchPage },
+  { path: "statement", name: "Statement", rights: ["read", "submit"], page: statementPage },
   { path: "submit", name: "Submit", rights: ["submit"], page: submitPage },
   { path: "workers", name: "Workers", rights: ["read"], page: workersPage, one: workerPage },
   { path: "cluster", name: "Cluster", rights: ["read"], page: clusterPage },
@@ -89,7 +91,7 @@ async function loadHeader() {
   const [wasKnown, member] = [api.me !== null, api.otherMember()];
   try {
     const status = await api.status();
-    setCurrency(status.currency);
+    setCurrency(status.currency ?? status.unit);
     const [health] = await Promise.all([api.get("/health"), api.identify()]);
     [header, needsLogin] = [{ status, health, at: Date.now() }, false];
     if (!wasKnown || member !== api.otherMember()) reloadPage();
@@ -195,7 +197,7 @@ function topBar() {
 
 function sideBar() {
   const entry = (/** @type {(typeof SECTIONS)[number]} */ section) =>
-    section.path !== "search" &&
+    !["search", "statement"].includes(section.path) &&
     section.rights.some(api.can) &&
     h(
       "a",

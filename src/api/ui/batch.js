@@ -83,6 +83,7 @@ const unfinished = (counts) => total(counts, ["pending", "assigned", "running"])
 function overall({ counts, totals, waiting }, filter) {
   if (!totals) return null;
   const { left_secs, first_submitted_at: first, last_finished_at: last, checks } = totals;
+  const isCut = first != null && totals.counted_since != null && first <= totals.counted_since;
   const isMoving = left_secs != null && !waiting.some((group) => isStuck(group.reason));
   const links = parts(counts).map(({ name, jobs }) =>
     link(address("jobs", { tab: name, ...filter }), `${count(jobs)} ${name}`),
@@ -99,6 +100,7 @@ function overall({ counts, totals, waiting }, filter) {
     h("nav.groups", { "aria-label": "States" }, links),
     facts([
       [unfinished(counts) ? "Cost so far" : "Cost", amount(`${BigInt(totals.owed) + BigInt(totals.owed_for_checks)}`)],
+      ["Not counted", isCut && `jobs that ended before ${time(totals.counted_since)}, which have left memory`],
       ["Of that for checks", total(checks) > 0 && amount(totals.owed_for_checks)],
       [
         "Checks",

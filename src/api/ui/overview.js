@@ -1,10 +1,10 @@
 // The overview: what needs a person, the numbers of jobs, the last day in charts, and the last failures.
 
 import { amount } from "./amounts.js";
-import { can, get, optional, orNull } from "./api.js";
+import { can, get, me, optional, orNull } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { ago, count, dated, duration, isStuck, reason, several, withShortIds } from "./format.js";
+import { ago, count, dated, duration, isStuck, reason, sentence, several, withShortIds } from "./format.js";
 import { JOB_COLUMNS, endedJobs, failureOf, groupAddress } from "./jobs.js";
 import { address, card, foreign, heading, link, note, state, table, tabs } from "./parts.js";
 
@@ -22,6 +22,7 @@ const PAGE_OF_COMPONENT = {
   kafka: "#/connections",
   blockchain: "#/connections",
   database: "#/connections",
+  tokens: "#/access",
 };
 
 /** @type {Column<Api["Balance"]>[]} */
@@ -30,6 +31,7 @@ const BALANCES = [
   { name: "Available", kind: "number", cell: ({ available }) => amount(available) },
   { name: "Reserved", kind: "number", cell: ({ reserved }) => amount(reserved) },
   { name: "Spent", kind: "number", cell: ({ spent }) => amount(spent) },
+  { name: "By month", cell: ({ client }) => link(address("statement", { client }), "Statement") },
 ];
 
 /**
@@ -102,6 +104,7 @@ function attention(health, summary) {
     ([, { status, detail }]) => detail && ["degraded", "unhealthy"].includes(status),
   );
   const items = [
+    ...(me?.warning ? [item(state("degraded", "token"), null, sentence(me.warning))] : []),
     ...ill.map(([name, { status, detail }]) =>
       item(state(status, name), can("read") ? (PAGE_OF_COMPONENT[name] ?? "#/cluster") : null, withShortIds(detail)),
     ),

@@ -10,6 +10,7 @@ from ._functions.function import AsyncFunction
 from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs
 from ._results import AsyncResult
+from ._statement import Statement, StatementEntry
 from ._submission import Input, JobOptions, Url
 
 __all__ = [
@@ -35,6 +36,8 @@ __all__ = [
     "Jobs",
     "RemoteError",
     "Result",
+    "Statement",
+    "StatementEntry",
     "SubmissionRefused",
     "Unreachable",
     "Url",

@@ -24,7 +24,8 @@ async def resolve_amount(amount: object, transport: Transport) -> str:
     written = _IN_TOKENS.fullmatch(str(amount).strip())
     if not written:
         return str(amount)
-    currency = (await transport.call("GET", "/status")).get("currency")
+    status = await transport.call("GET", "/status")
+    currency = status.get("currency") or status.get("unit")
     if not currency:
         raise ValueError(f"{amount} names a token, but the cluster knows none: write a whole number")
     if written[2].lower() != currency["symbol"].lower():

@@ -24,6 +24,7 @@ from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs, JobList
 from ._map import groups
 from ._results import AsyncResult, ResultFields
+from ._statement import Statement
 from ._submission import Input, JobId, JobOptions
 
 if TYPE_CHECKING:
@@ -115,6 +116,10 @@ class Client:
     def balance(self, client: str | None = None) -> Balance:
         """What a client has for its prepaid jobs; by default the client of the token."""
         return self._loop.run(self._twin.balance(client))
+
+    def statement(self, client: str | None = None, *, month: str | None = None) -> Statement:
+        """One month in UTC, such as "2027-01". By default the current one, for the client of the token."""
+        return self._loop.run(self._twin.statement(client, month=month))
 
     @overload
     def function(self, function: Callable[P, R], /) -> "Function[P, R]": ...

@@ -21,6 +21,7 @@ from ._jobs import AsyncJob, AsyncJobs
 from ._map import Mapper, groups, ids_of_map, name_jobs
 from ._results import AsyncResult
 from ._settings import find_nodes
+from ._statement import Statement, read_statement
 from ._submission import Input, JobId, JobOptions, common_fields, job_ids, submission
 from ._transport import Transport
 from ._uploads import Uploads
@@ -59,6 +60,10 @@ class AsyncClient:
     async def balance(self, client: str | None = None) -> Balance:
         """What a client has for its prepaid jobs; by default the client of the token."""
         return await read_balance(self._transport, client)
+
+    async def statement(self, client: str | None = None, *, month: str | None = None) -> Statement:
+        """One month in UTC, such as "2027-01". By default the current one, for the client of the token."""
+        return await read_statement(self._transport, client, month)
 
     @overload
     def function(self, function: Callable[P, R], /) -> AsyncFunction[P, R]: ...

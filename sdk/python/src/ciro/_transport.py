@@ -53,6 +53,7 @@ class Transport:
         self._pools: dict[bool, aiohttp.ClientSession] = {}
         self._is_closed = self._has_answered = False
         self._session, self._session_index = "", -1
+        self._warnings: set[str] = set()
         self.has_warned_of_unused_time = False
 
     async def close(self) -> None:
@@ -163,6 +164,9 @@ class Transport:
             timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
         )
         self._note_session(response.headers)
+        for warning in set(response.headers.getall("X-Ciro-Warning", [])) - self._warnings:
+            self._warnings.add(warning)
+            log.warning("%s", warning)
         return response
 
     def _note_session(self, headers: Mapping[str, str]) -> None:

@@ -1,0 +1,72 @@
+// A client's statement for one month.
+
+import { exactAmount } from "./amounts.js";
+import { get, urlOf } from "./api.js";
+import { sentence, time } from "./format.js";
+import { address, card, download, foreign, heading, note, table, tabs } from "./parts.js";
+
+/** @typedef {{at?: Maybe<string>, kind: string, amount: string, note?: string}} Row */
+
+/**
+ * The month before or after this one.
+ * @param {string} month
+ * @param {number} step
+ */
+function neighbour(month, step) {
+  const [year, number] = month.split("-").map(Number);
+  return new Date(Date.UTC(year, number - 1 + step)).toISOString().slice(0, 7);
+}
+
+/** @param {Api["Statement"]} statement */
+function months({ client, month, first_month, is_final }) {
+  const shown = [
+    ...(month > first_month ? [neighbour(month, -1)] : []),
+    month,
+    ...(is_final ? [neighbour(month, 1)] : []),
+  ];
+  return tabs(
+    "Months",
+    shown.map((other) => [other, address("statement", { client, month: other }), other === month]),
+  );
+}
+
+/** @param {Api["Statement"]} statement */
+function entries({ since, opening, entries, spent, closing, currency }) {
+  /** @type {Row[]} */
+  const rows = [
+    { at: since, kind: "opening balance", amount: opening },
+    ...entries,
+    { kind: "spending", amount: `${-BigInt(spent)}` },
+    { kind: "closing balance", amount: closing },
+  ];
+  /** @type {Column<Row>[]} */
+  const columns = [
+    { name: "Entry", cell: (row) => sentence(row.kind) },
+    { name: "Time", kind: "extra", cell: (row) => time(row.at) },
+    { name: "Note", kind: "text", cell: (row) => foreign(row.note) },
+    { name: "Amount", kind: "number", cell: (row) => exactAmount(row.amount, currency) },
+  ];
+  return table(columns, rows);
+}
+
+/**
+ * @param {Context} context
+ * @returns {Page}
+ */
+export function statementPage({ query }) {
+  async function load() {
+    const statement = await get("/balance/statement", { client: query.client, month: query.month });
+    const { client, month, is_final } = statement;
+    const csv = urlOf("/balance/statement", { client, month, format: "csv" });
+    return () => [
+      heading(["Statement for ", foreign(client)], download("Save as CSV", csv, `statement-${month}.csv`)),
+      months(statement),
+      card(
+        null,
+        entries(statement),
+        note("Balances include reserved money. Months are in UTC.", !is_final && " This one is not over."),
+      ),
+    ];
+  }
+  return { title: "Statement", load };
+}
