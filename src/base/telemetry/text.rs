@@ -171,6 +171,7 @@ mod tests {
                 ..database::Gauges::default()
             }),
             staleness_ms: Some(1),
+            token_expires_secs: Some(1),
             followers: vec![Follower { id: "a".to_owned(), lag: 1, behind: Duration::ZERO }],
             kafka: Kafka {
                 connected: Some(true),
