@@ -11,12 +11,13 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 23] = [
+const REFUSED: [(&str, &str); 24] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
     ("DELETE /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("GET /balance", "unknown_client"),
+    ("GET /balance/statement", "unknown_client"),
     ("GET /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("GET /blockchain/events", "operation_not_available"),
     ("GET /history/check", "no_history"),
