@@ -74,6 +74,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
+            Self::Vault(VaultCommand::WriteOff(_)) => (OFFERS, Part::Records),
             Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
@@ -101,6 +102,7 @@ impl Command {
                 ("vault_use", vault.map(|vault| vault.address.to_string()).unwrap_or_default())
             }
             Self::Vault(VaultCommand::PayNow) => ("vault_pay_now", String::new()),
+            Self::Vault(VaultCommand::WriteOff(address)) => ("vault_write_off", address.to_string()),
             Self::UnregisterWorker { worker } => ("worker_remove", worker.to_string()),
             Self::Drain { worker } => ("worker_drain", worker.to_string()),
             Self::Resume { worker } => ("worker_resume", worker.to_string()),

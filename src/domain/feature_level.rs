@@ -72,6 +72,12 @@ pub enum Rule {
     Books,
     /// If the list of tokens is full, the one that has ended first makes room.
     EndedTokensMakeRoom,
+    /// Before a notice ends, the lots that only its deposit pays for end too, and bills go to the notice that ends last.
+    CollectBeforeNotice,
+    /// A reading of the [vault](super::vault) is as old as its block.
+    AgeOfBlock,
+    /// Small charges wait, and a payout is cut to what has been charged.
+    SmallChargesWait,
 }
 
 impl Rule {
@@ -81,6 +87,7 @@ impl Rule {
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
             Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => OFFERS,
+            Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait => OFFERS,
         }
     }
 }

@@ -108,7 +108,7 @@ pub fn command(command: &Command) -> CheckResult {
             })
         }
         Command::CalledBack { .. }
-        | Command::Vault(VaultCommand::Use(_) | VaultCommand::PayNow)
+        | Command::Vault(VaultCommand::Use(_) | VaultCommand::PayNow | VaultCommand::WriteOff(_))
         | Command::Retain(_)
         | Command::ReplayLetter { .. }
         | Command::DropLetter { .. }

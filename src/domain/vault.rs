@@ -12,8 +12,9 @@
 //! Invariants
 //!
 //! * A deposit is charged only for its own client. Spending that is assigned to it stays there while it can pay.
-//! * A round that makes a payout due also assigns all spending to deposits, and charges are sent before payouts. So
-//!   the totals on chain are never ahead for a payee without being ahead for the clients that it worked for.
+//! * No more is made due than is assigned to deposits, and charges are sent before payouts. Small spending is assigned
+//!   within a week, or at a notice.
+//! * From the last quarter of a notice on, no job or lot that only its deposit could pay for is unfinished.
 //! * Totals on chain that are ahead of the log are adopted. After a restore, nothing is awarded or sent before that.
 
 #[cfg(any(test, feature = "testing"))]
@@ -34,9 +35,7 @@ use crate::{Price, Timestamp, WorkerId};
 /// Changed deposits and payees in one [`Reading`].
 pub const CHANGES_MAX: usize = 2_000;
 
-/// A payee that is owed this fraction of [`Terms::min_payout`] is paid after [`SMALL_PAYOUT_MS`].
-const SMALL_PAYOUT_DIVISOR: u128 = 10;
-const SMALL_PAYOUT_MS: u64 = 7 * 24 * 3_600_000;
+pub(crate) const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultId {
@@ -64,6 +63,12 @@ impl Terms {
 
     pub(crate) fn notice_ms(&self) -> u64 {
         self.notice_secs.saturating_mul(1_000)
+    }
+
+    /// The least that is worth its gas in a transaction that is sent anyway. A payee that is owed this much is paid after
+    /// a week.
+    pub(crate) fn small_amount(&self) -> Price {
+        Price((self.min_payout.0 / 10).max(1))
     }
 
     /// The operator's part of an amount, rounded down.
@@ -95,6 +100,11 @@ pub type DepositKey = (ClientId, Felt);
 impl OnChain {
     pub fn key(&self) -> DepositKey {
         (self.client, self.id)
+    }
+
+    /// What is neither charged nor withdrawn.
+    pub fn rest(&self) -> Price {
+        self.amount.minus(self.charged).minus(self.withdrawn)
     }
 }
 
@@ -130,10 +140,9 @@ pub(crate) struct Payee {
 impl Payee {
     /// The earliest time of a round that makes its earnings due. `None` if they are too small.
     pub fn payable_at(&self, terms: &Terms) -> Option<Timestamp> {
-        let owed = self.earned.minus(self.due).0;
-        let is_small = owed < terms.min_payout.0;
-        (owed >= (terms.min_payout.0 / SMALL_PAYOUT_DIVISOR).max(1))
-            .then(|| self.owed_since.after_ms(if is_small { SMALL_PAYOUT_MS } else { 0 }))
+        let owed = self.earned.minus(self.due);
+        let wait_ms = if owed < terms.min_payout { WEEK_MS } else { 0 };
+        (owed >= terms.small_amount()).then(|| self.owed_since.after_ms(wait_ms))
     }
 }
 
@@ -160,7 +169,7 @@ pub(crate) struct Head {
     /// Replaces `id` once no job has a reservation. Until then, nothing is awarded.
     pub wanted: Option<VaultId>,
     pub terms: Terms,
-    /// The time and the block of the last complete reading. `None` at first, and after a restore.
+    /// The block of the last complete reading, with its time first. `None` at first, and after a restore.
     pub read: Option<(Timestamp, u64)>,
     pub round_at: Timestamp,
     /// Since when charges wait, and none has landed.
@@ -207,4 +216,6 @@ pub enum VaultCommand {
     Read(Box<Reading>),
     /// Begins a round in which everybody is paid.
     PayNow,
+    /// Gives up the debt to an address whose payout waits, because the token refuses it.
+    WriteOff(Felt),
 }

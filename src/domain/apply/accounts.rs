@@ -67,6 +67,14 @@ impl Applier<'_> {
         });
     }
 
+    /// The cluster will not pay this amount.
+    pub(super) fn book_written_off(&mut self, worker: WorkerId, amount: Price) {
+        self.change_account(worker, |account| {
+            subtract(&mut account.owed, amount);
+            add(&mut account.unsettled, amount);
+        });
+    }
+
     /// Takes back a payment that the chain has lost. That of a job which has left memory stays booked.
     pub(super) fn unbook_payment(&mut self, id: JobId) {
         for (worker, amount) in self.shares_of(id) {

@@ -32,6 +32,8 @@ pub(super) enum LotEnd {
     },
     /// This check has no result. A junk output can make a judge crash, so the lot does not count.
     Unconfirmed(JobId),
+    /// The deposit that pays for the lot is about to be withdrawn.
+    Unpaid,
 }
 
 impl Applier<'_> {
@@ -59,6 +61,11 @@ impl Applier<'_> {
             LotEnd::Unconfirmed(check) => {
                 self.reject_lot(&lot, &jobs, jobs.len() == 1, &format!("check {check} did not complete"))?;
             }
+            LotEnd::Unpaid => {
+                let detail = "its deposit is being withdrawn, and the result has not passed its check".to_owned();
+                let error = JobError { code: "deposit_withdrawn".to_owned(), detail };
+                jobs.iter().try_for_each(|job| self.give_up_result(*job, Cause::Failed, error.clone()))?;
+            }
         }
         self.forget_batch_if_over(lot.batch);
         Ok(())
@@ -80,7 +87,7 @@ impl Applier<'_> {
         totals.cost = Price(totals.cost.0.saturating_add(lot.cost.0));
         let ended = match end {
             LotEnd::Passed => &mut totals.passed,
-            LotEnd::Unchecked => &mut totals.unchecked,
+            LotEnd::Unchecked | LotEnd::Unpaid => &mut totals.unchecked,
             LotEnd::Wrong { .. } | LotEnd::Unconfirmed(_) => &mut totals.rejected,
         };
         ended.lots += u64::from(results > 0);

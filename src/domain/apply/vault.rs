@@ -5,8 +5,9 @@ mod payees;
 
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
-use crate::vault::{Head, Reading, Vault, VaultCommand, VaultId};
-use crate::{JobId, Price};
+use crate::feature_level::Rule;
+use crate::vault::{Head, Reading, Vault, VaultCommand, VaultId, WEEK_MS};
+use crate::{JobId, Price, Timestamp};
 
 use deposits::Assign;
 
@@ -17,6 +18,7 @@ impl Applier<'_> {
             VaultCommand::Use(wanted) => self.use_vault(*wanted),
             VaultCommand::Read(reading) => self.take_reading(reading),
             VaultCommand::PayNow => self.pay_now(),
+            VaultCommand::WriteOff(address) => self.write_off(*address),
         }
     }
 
@@ -52,8 +54,10 @@ impl Applier<'_> {
         if !reading.is_complete {
             return Ok(Applied::ChainUpdated);
         }
-        let (now, head) = (self.state.now, &mut self.state.ledger.vault.head);
-        (head.terms, head.read) = (reading.terms, Some((now, reading.block)));
+        let (now, block_at) = (self.state.now, Timestamp(reading.time.saturating_mul(1_000)));
+        let read_at = if self.state.follows(Rule::AgeOfBlock) { block_at.min(now) } else { now };
+        let head = &mut self.state.ledger.vault.head;
+        (head.terms, head.read) = (reading.terms, Some((read_at, reading.block)));
         self.adopt_payments();
         self.update_clients(Assign::AtNotice);
         self.cancel_jobs_beyond_notice(reading.time);
@@ -77,12 +81,26 @@ impl Applier<'_> {
     }
 
     fn begin_round(&mut self, pays_everybody: bool) {
-        self.state.ledger.vault.head.round_at = self.state.now;
+        let last = std::mem::replace(&mut self.state.ledger.vault.head.round_at, self.state.now);
         self.forget_smallest_payees();
-        let has_new_payouts = self.make_payouts_due(pays_everybody);
-        let vault = self.state.vault();
-        let lacks_charges = vault.payees.iter().map(|(_, payee)| payee.due).sum::<Price>() > vault.assigned();
-        self.update_clients(if has_new_payouts || lacks_charges { Assign::Always } else { Assign::IfUrgent });
+        let payees = self.payable(pays_everybody);
+        if !self.state.follows(Rule::SmallChargesWait) {
+            payees.iter().for_each(|address| self.make_due(*address, Price(u128::MAX)));
+            let charges_all = !payees.is_empty() || self.lacks_charges();
+            return self.update_clients(if charges_all { Assign::Always } else { Assign::IfUrgent });
+        }
+        let is_new_week = last.0 / WEEK_MS < self.state.now.0 / WEEK_MS;
+        self.update_clients(match pays_everybody || is_new_week || self.lacks_charges() {
+            true => Assign::Always,
+            false if payees.is_empty() => Assign::IfUrgent,
+            false => Assign::IfWorthGas,
+        });
+        self.make_due_from_pool(payees, pays_everybody);
+    }
+
+    /// Whether more is due than is assigned, as after a reorganisation that has removed a deposit.
+    fn lacks_charges(&self) -> bool {
+        self.state.vault().due() > self.state.vault().assigned()
     }
 
     fn note_waiting(&mut self) {

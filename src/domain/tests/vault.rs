@@ -1,5 +1,7 @@
 //! The books of the vault, against a model of the contract.
 
+mod offers;
+
 use super::fixture::{complete, job, register, reread, spec, submit, worker};
 use super::ledger::{amounts, apply, assign, cluster, credit, run};
 use crate::access::ClientId;

@@ -1,6 +1,6 @@
 //! What the state says about the vault.
 
-use super::{Deposit, Terms, Vault, VaultId};
+use super::{Deposit, Share, Terms, Vault, VaultId};
 use crate::access::ClientId;
 use crate::chain::Felt;
 use crate::extension::{JobExtension, find_extension};
@@ -31,7 +31,7 @@ pub struct NextPayout {
     /// To all keys with this address, without the operator's fee.
     pub owed: Price,
     pub min_payout: Price,
-    /// `None`: not before more is owed.
+    /// The earliest time. `None`: not before more is owed.
     pub at: Option<Timestamp>,
 }
 
@@ -148,6 +148,18 @@ impl Vault {
     /// The spending that is assigned to deposits.
     pub(crate) fn assigned(&self) -> Price {
         self.deposits.iter().map(|(_, deposit)| deposit.spent).sum()
+    }
+
+    /// The payouts that were ever made due.
+    pub(crate) fn due(&self) -> Price {
+        self.payees.iter().map(|(_, payee)| payee.due).sum()
+    }
+
+    pub(crate) fn shares_of(&self, address: Felt) -> Vec<(WorkerId, Share)> {
+        let first = (address, crate::PeerId([0; 32]));
+        let later = self.shares.after(Some(first)).take_while(|((payee, _), _)| *payee == address);
+        let shares = self.shares.get(&first).map(|share| (&first, share)).into_iter().chain(later);
+        shares.map(|((_, worker), share)| (*worker, *share)).collect()
     }
 
     /// `None` if the address is owed nothing.

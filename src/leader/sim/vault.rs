@@ -70,7 +70,9 @@ impl World {
     /// Does what the leader's duty does. After the faults have ended, an operator has everybody paid.
     fn read_vault(&mut self) {
         let Some(node) = self.log.leader.filter(|node| self.nodes[*node].up && !self.is_paused(*node)) else { return };
-        let (vault, state) = (self.contract.vault(), &self.nodes[node].state);
+        let (mut vault, state) = (self.contract.vault(), &self.nodes[node].state);
+        // The simulated blocks only count seconds, so their times fall behind the clock.
+        vault.time = vault.time.max(state.now().0 / 1_000);
         let commands = if state.level() < BILLS {
             vec![]
         } else if state.vault().id().is_none() {

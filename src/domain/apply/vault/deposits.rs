@@ -1,10 +1,14 @@
 //! Turns deposits into balances, and assigns the spending of clients to their deposits.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use crate::access::ClientId;
 use crate::apply::Applier;
+use crate::apply::lot_ends::LotEnd;
+use crate::feature_level::Rule;
 use crate::ledger::Totals;
+use crate::lots::LotId;
 use crate::vault::{Deposit, Reading};
 use crate::{JobId, Price};
 
@@ -17,6 +21,8 @@ pub(super) enum Assign {
     AtNotice,
     /// Also if the sum is worth a payout, or if only a deposit under notice can pay it.
     IfUrgent,
+    /// Also if the sum is worth the gas of a charge in a transaction that is sent anyway.
+    IfWorthGas,
     Always,
 }
 
@@ -61,10 +67,16 @@ impl Applier<'_> {
         let unassigned = spent.minus(assigned);
 
         let has_new_notice = deposits.iter().any(|it| it.on_chain.notice_end.is_some() && !it.is_leaving);
-        let is_urgent = unassigned >= self.state.vault().head.terms.min_payout
-            || unassigned > rest_of(&deposits, |it| !it.is_leaving);
-        if has_new_notice || when == Assign::Always || (when == Assign::IfUrgent && is_urgent) {
-            assign(&mut deposits, unassigned);
+        let terms = &self.state.vault().head.terms;
+        let is_urgent = unassigned >= terms.min_payout || unassigned > rest_of(&deposits, |it| !it.is_leaving);
+        let is_due = match when {
+            Assign::AtNotice => false,
+            Assign::IfUrgent => is_urgent,
+            Assign::IfWorthGas => is_urgent || unassigned >= terms.small_amount(),
+            Assign::Always => true,
+        };
+        if has_new_notice || is_due {
+            assign(&mut deposits, unassigned, self.state.follows(Rule::CollectBeforeNotice));
         }
         deposits.iter_mut().for_each(|deposit| deposit.is_leaving = deposit.on_chain.notice_end.is_some());
 
@@ -87,8 +99,7 @@ impl Applier<'_> {
         }
     }
 
-    /// In the last quarter of a notice, cancels the newest jobs that only that deposit could pay for. `time` is the
-    /// chain's.
+    /// In the last quarter of a notice, ends the newest jobs that only that deposit could pay for. `time` is the chain's.
     pub(super) fn cancel_jobs_beyond_notice(&mut self, time: u64) {
         let soon = time.max(self.state.now.0 / 1_000).saturating_add(self.state.vault().head.terms.notice_secs / 4);
         let ends_soon = |it: &Deposit| !it.on_chain.is_closed && it.on_chain.notice_end.is_some_and(|end| end <= soon);
@@ -102,8 +113,29 @@ impl Applier<'_> {
                     drop(self.cancel(job, CANCELLED));
                 }
             }
+            for lot in self.funded_lots(client) {
+                if self.state.follows(Rule::CollectBeforeNotice) && !self.is_covered_without(client, leaving) {
+                    self.end_unpaid_lot(lot);
+                }
+            }
             self.update_client(client, Assign::IfUrgent);
         }
+    }
+
+    /// The newest first.
+    fn funded_lots(&self, client: ClientId) -> Vec<LotId> {
+        let own = self.state.ledger.funds.iter().filter(|(_, fund)| fund.client == client);
+        let mut lots: Vec<LotId> = own.map(|(lot, _)| *lot).collect();
+        lots.reverse();
+        lots
+    }
+
+    /// A client can delay its checks for longer than a notice, so the held results cannot wait for them.
+    fn end_unpaid_lot(&mut self, lot: LotId) {
+        for job in self.state.running_in(lot).map(|job| job.id).collect::<Vec<_>>() {
+            drop(self.cancel(job, CANCELLED));
+        }
+        drop(self.end_lot(lot, LotEnd::Unpaid));
     }
 
     fn is_covered_without(&self, client: ClientId, leaving: Price) -> bool {
@@ -126,8 +158,12 @@ fn rest_of(deposits: &[Deposit], counts: impl Fn(&Deposit) -> bool) -> Price {
 }
 
 /// The oldest deposit pays first, and those under notice last. If they hold too little, the rest stays unassigned.
-fn assign(deposits: &mut [Deposit], mut amount: Price) {
-    deposits.sort_by_key(|deposit| (deposit.is_leaving, deposit.on_chain.number));
+///
+/// With `is_latest_first`, the notice that ends last pays before the others. Otherwise a client with many notices can
+/// withdraw each deposit just before its charge lands, until none is left.
+fn assign(deposits: &mut [Deposit], mut amount: Price, is_latest_first: bool) {
+    let end = |it: &Deposit| it.on_chain.notice_end.filter(|_| it.is_leaving && is_latest_first);
+    deposits.sort_by_key(|deposit| (deposit.is_leaving, Reverse(end(deposit)), deposit.on_chain.number));
     for deposit in deposits.iter_mut().filter(|deposit| !deposit.on_chain.is_closed) {
         let part = amount.min(deposit.rest());
         deposit.spent = deposit.spent.plus(part);

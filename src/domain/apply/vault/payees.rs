@@ -2,6 +2,7 @@
 
 use crate::apply::Applier;
 use crate::chain::Felt;
+use crate::command::{Applied, Rejection, Reply};
 use crate::extension::{JobExtension, find_extension};
 use crate::vault::{Payee, Share};
 use crate::{Job, JobId, Price, WorkerId};
@@ -75,24 +76,61 @@ impl Applier<'_> {
         }
     }
 
-    /// Returns whether there were any.
-    pub(super) fn make_payouts_due(&mut self, pays_everybody: bool) -> bool {
+    /// The addresses that are owed enough for a payout.
+    pub(super) fn payable(&self, pays_everybody: bool) -> Vec<Felt> {
         let (now, terms) = (self.state.now, self.state.vault().head.terms);
         let is_payable = |it: &Payee| pays_everybody || it.payable_at(&terms).is_some_and(|at| at <= now);
-        let addresses = self.payees_where(|it| it.earned > it.due && is_payable(it));
-        for address in &addresses {
-            self.change_payee(*address, |payee| {
-                if payee.due == payee.paid {
-                    payee.due_since = now;
-                }
-                payee.due = payee.earned;
-            });
+        self.payees_where(|it| it.earned > it.due && is_payable(it))
+    }
+
+    /// Divides what is charged among these payees, beginning with the one that has waited longest. A payout that would be
+    /// cut to less than half of the minimum waits for further charges.
+    pub(super) fn make_due_from_pool(&mut self, addresses: Vec<Felt>, pays_everybody: bool) {
+        let vault = self.state.vault();
+        let mut pool = vault.assigned().minus(vault.due());
+        let least = Price(if pays_everybody { 1 } else { (vault.head.terms.min_payout.0 / 2).max(1) });
+        let mut payees: Vec<_> = addresses.into_iter().filter_map(|to| Some((to, *vault.payees.get(&to)?))).collect();
+        payees.sort_by_key(|(_, payee)| payee.owed_since);
+        for (address, payee) in payees {
+            let owed = payee.earned.minus(payee.due);
+            if pool >= owed.min(least) {
+                self.make_due(address, pool);
+                pool = pool.minus(owed);
+            }
         }
-        let shares = &mut self.state.ledger.vault.shares;
-        for (key, share) in shares.clone().iter().filter(|((address, _), _)| addresses.binary_search(address).is_ok()) {
-            shares.insert(*key, Share { due: share.earned, ..*share });
+    }
+
+    /// Makes the earnings of an address due, up to `most`.
+    pub(super) fn make_due(&mut self, address: Felt, most: Price) {
+        let Some(was) = self.state.vault().payees.get(&address).copied() else { return };
+        let (now, owed) = (self.state.now, was.earned.minus(was.due));
+        self.change_payee(address, |payee| {
+            if payee.due == payee.paid {
+                payee.due_since = now;
+            }
+            if most < owed {
+                payee.owed_since = now;
+            }
+            payee.due = payee.due.plus(owed.min(most));
+        });
+        for (worker, share) in self.state.vault().shares_of(address) {
+            let due = share.due.plus(part_of(share.earned.minus(share.due), most, owed));
+            self.state.ledger.vault.shares.insert((address, worker), Share { due, ..share });
         }
-        !addresses.is_empty()
+    }
+
+    /// What was charged for the payee becomes [unassigned](crate::vault::Figures::unassigned).
+    pub(super) fn write_off(&mut self, address: Felt) -> Reply {
+        if self.state.vault().payees.get(&address).is_none_or(|payee| payee.due <= payee.paid) {
+            return Err(Rejection::NotPlanned(format!("no payout to {address} is waiting")));
+        }
+        self.change_payee(address, |it| (it.earned, it.due, it.since_restore) = (it.paid, it.paid, Price(0)));
+        for (worker, share) in self.state.vault().shares_of(address) {
+            self.state.ledger.vault.shares.remove(&(address, worker));
+            self.book_written_off(worker, share.earned);
+        }
+        self.note_waiting();
+        Ok(Applied::ChainUpdated)
     }
 
     /// Moves the amounts of landed payouts from `owed` to `paid` in the workers' accounts.
@@ -138,4 +176,11 @@ impl Applier<'_> {
         self.state.ledger.vault.payees.insert(address, payee);
         self.touched.payees.insert(address);
     }
+}
+
+/// `amount` times `part / whole`, rounded down to millionths so that nothing overflows. At most `amount`.
+fn part_of(amount: Price, part: Price, whole: Price) -> Price {
+    const ONE: u128 = 1_000_000;
+    let millionths = if part >= whole { ONE } else { part.0.saturating_mul(ONE) / whole.0 };
+    Price(amount.0 / ONE * millionths + amount.0 % ONE * millionths / ONE)
 }

@@ -1,4 +1,4 @@
-//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, and renewed tokens.
+//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, renewed tokens and write-offs.
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, TokenId};
@@ -10,6 +10,7 @@ use crate::feature_level::OFFERS;
 use crate::fixtures::payee;
 use crate::tests::fixture::{bytes, job, spec, submit, worker};
 use crate::tests::life_cycle;
+use crate::vault::VaultCommand;
 use crate::{Command, Digest, JobSpec, Price};
 
 /// Also with the extensions that only `apply` adds, because stored jobs have them.
@@ -28,7 +29,8 @@ pub(super) fn commands() -> Vec<Command> {
     ];
     let renew = AccessCommand::Renew { token: TokenId([1; 8]), ttl_ms: Some(9) };
     let of_access = of_books.map(|command| AccessCommand::Books(command.into())).into_iter().chain([renew]);
-    of_access.map(Command::Access).chain([submit(job(1), JobSpec { extensions, ..spec(b"") }, b"")]).collect()
+    let submission = submit(job(1), JobSpec { extensions, ..spec(b"") }, b"");
+    of_access.map(Command::Access).chain([submission, Command::Vault(VaultCommand::WriteOff(payee(1)))]).collect()
 }
 
 /// Several states, one after the other.
@@ -39,6 +41,6 @@ pub(super) fn states() -> Vec<u8> {
 #[test]
 fn formats_of_the_sixth_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level6.txt", OFFERS), 3);
+    assert_eq!(kinds_in("level6.txt", OFFERS), 4);
     assert_states("level6.state", OFFERS, &states());
 }
