@@ -55,6 +55,7 @@ enabled = true
 rpc_url = "$CIRO_RPC_URL"
 keystore = "$PWD/operator.keystore"
 idle_poll_secs = 1
+max_block_age_secs = 0 # this chain makes blocks only for transactions
 TEXT
 CIRO_CONFIG=node.toml start_node
 add_worker trusted 20000000000000000 # 0.02 STRK for a job

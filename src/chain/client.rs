@@ -1,6 +1,7 @@
 //! The Starknet client. Only this folder may use the client crate `starknet`.
 
 mod account;
+mod block_age;
 mod convert;
 pub mod deploy;
 pub(super) mod errors;
@@ -16,6 +17,7 @@ mod vault;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use starknet_core::types::{BlockId, BlockTag};
@@ -59,19 +61,24 @@ impl Handle {
     ///
     /// [`Error::Key`]: the key is not available. [`Error::Refused`]: a setting is invalid.
     pub fn start(options: Options, tasks: &Tasks) -> Result<Self, Error> {
-        let handle = Self::for_one_use(options, tasks)?;
+        let block_age = options.timing.block_age;
+        let handle = Self::new(options, block_age, tasks)?;
         tasks.spawn_until_stopped("chain-probe", probe::run(handle.clone()));
         Ok(handle)
     }
 
-    /// For short-lived use: without a probe, and so without a [view](Self::view) of the chain.
+    /// For short-lived use: without a probe, and so without a [view](Self::view) of the chain. It takes blocks of any age.
     ///
     /// # Errors
     ///
     /// Like [`Self::start`].
     pub fn for_one_use(options: Options, tasks: &Tasks) -> Result<Self, Error> {
+        Self::new(options, None, tasks)
+    }
+
+    fn new(options: Options, block_age: Option<Duration>, tasks: &Tasks) -> Result<Self, Error> {
         let key = keys::load(&options.signer)?.map(Arc::new);
-        let transport = Transport::new(&options, tasks.token().clone())?;
+        let transport = Transport::new(&options, block_age, tasks.token().clone())?;
         let client = Client { provider: Provider::new(transport.clone()), transport, key, made: Mutex::default() };
         let (view, alarms) = (RwLock::new(View::new(State::Connecting)), Alarms::new("chain"));
         Ok(Self(Arc::new(Shared { options, view, alarms, activity: Default::default(), client })))

@@ -98,6 +98,8 @@ pub struct View {
     pub gas_prices: Option<GasPrices>,
     /// Why the chain is down or paused.
     pub last_error: Option<String>,
+    /// Names an endpoint that is not used because its newest block is too old.
+    pub lag: Option<String>,
     /// The alarms of this node's duties; only a leader has any.
     pub alarms: Vec<DutyAlarm>,
     /// When the view was updated.
@@ -115,6 +117,7 @@ impl View {
             account: None,
             gas_prices: None,
             last_error: None,
+            lag: None,
             alarms: vec![],
             as_of: None,
         }

@@ -69,11 +69,21 @@ pub struct Timing {
     pub idle: Duration,
     /// Limit for one request to one endpoint.
     pub request: Duration,
+    /// A node does not use an endpoint whose newest block is older. `None`: the chain makes blocks only for transactions.
+    pub block_age: Option<Duration>,
+}
+
+impl Timing {
+    /// How long an endpoint must lack a block before that counts as a reorganisation: at least `least`.
+    pub fn lag_limit(&self, least: Duration) -> Duration {
+        self.block_age.unwrap_or_default().max(least)
+    }
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { probe: Duration::from_secs(2), idle: Duration::from_secs(30), request: Duration::from_secs(10) }
+        let [probe, idle, request] = [2, 30, 10].map(Duration::from_secs);
+        Self { probe, idle, request, block_age: None }
     }
 }
 

@@ -227,6 +227,15 @@ pub(super) const IDLE_POLL_SECS: Key = integer(
      idle nodes follow this pace.",
 );
 
+pub(super) const MAX_BLOCK_AGE_SECS: Key = integer(
+    "blockchain.max_block_age_secs",
+    0,
+    86_400,
+    300,
+    "An endpoint whose newest block is older than this is not used, and raises an alarm. Set 0 for a development \
+     chain that makes blocks only for transactions.",
+);
+
 pub(super) const REQUEST_TIMEOUT_MS: Key = integer(
     "blockchain.request_timeout_ms",
     100,

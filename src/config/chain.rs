@@ -60,6 +60,7 @@ pub struct Blockchain {
     #[serde(deserialize_with = "optional")]
     pub follow_from_block: Option<u64>,
     pub idle_poll_secs: u64,
+    pub max_block_age_secs: u64,
     pub request_timeout_ms: u64,
 }
 

@@ -324,6 +324,7 @@ impl Config {
             timing: chain::Timing {
                 idle: Duration::from_secs(told.idle_poll_secs),
                 request: Duration::from_millis(told.request_timeout_ms),
+                block_age: Some(Duration::from_secs(told.max_block_age_secs)).filter(|age| !age.is_zero()),
                 ..chain::Timing::default()
             },
         }

@@ -254,6 +254,7 @@ const KEYS: &[Key] = &[
     blockchain_keys::WATCH_BLOCKS,
     blockchain_keys::FOLLOW_FROM_BLOCK,
     blockchain_keys::IDLE_POLL_SECS,
+    blockchain_keys::MAX_BLOCK_AGE_SECS,
     blockchain_keys::REQUEST_TIMEOUT_MS,
     // kafka
     flag("kafka.enabled", OFF, "The leader reads jobs from Kafka and publishes results there. On all nodes or none."),

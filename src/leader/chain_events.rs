@@ -42,7 +42,7 @@ const EVENTS: usize = 1_000;
 const BLOCKS: u64 = 64;
 const COMMIT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a block must be missing before it counts as abandoned. Until then, the node that answers may only lag.
+/// The least time that a block must be missing to count as abandoned. Until then, the node that answers may only lag.
 const MISSING_BLOCK_LIMIT: Duration = Duration::from_secs(5);
 
 /// Exponential back-off after an error: first and longest pause, with up to 50 % jitter.
@@ -294,7 +294,7 @@ impl ChainEvents {
             Some(_) => {}
             None => {
                 let since = *self.missing.get_or_insert_with(clock::instant);
-                if since.elapsed() < MISSING_BLOCK_LIMIT {
+                if since.elapsed() < self.chain.options().timing.lag_limit(MISSING_BLOCK_LIMIT) {
                     return Ok(false);
                 }
             }

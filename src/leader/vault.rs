@@ -21,8 +21,8 @@ use super::chain_error::Error;
 /// The pause between two readings while settlement has work.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A chain that is shorter than at the last reading counts as reorganised after this time. Until then, the node that
-/// answers may only lag.
+/// A chain that is shorter than at the last reading counts as reorganised after at least this time. Until then, the node
+/// that answers may only lag.
 const LAG_LIMIT: Duration = Duration::from_secs(10);
 
 /// Exponential back-off after an error: first and longest pause, with up to 50 % jitter.
@@ -39,12 +39,14 @@ struct VaultReader {
     /// The last contents that were read, and their digest.
     known: Option<(Felt, Contents)>,
     lags_since: Option<Instant>,
+    /// Why the vault, as last read, will refuse the cluster's charges.
+    refusal: Option<String>,
 }
 
 /// Runs until the term ends. Cancel-safe.
 pub(super) async fn run(term: TermContext) {
     let Some(chain) = term.context.chain.clone() else { return };
-    VaultReader { term, alarm: chain.alarm("vault"), chain, known: None, lags_since: None }.run().await;
+    VaultReader { term, alarm: chain.alarm("vault"), chain, known: None, lags_since: None, refusal: None }.run().await;
 }
 
 impl VaultReader {
@@ -53,7 +55,7 @@ impl VaultReader {
         loop {
             match self.step().await {
                 Ok(idle) => {
-                    self.alarm.set(None);
+                    self.alarm.set(self.refusal.clone().map(|why| (AlarmKind::Vault, why)));
                     backoff.reset();
                     self.chain.pause(POLL_INTERVAL, idle).await;
                 }
@@ -115,13 +117,18 @@ impl VaultReader {
         }
         let (summary, _) = self.chain.check_vault(id.address).await?;
         self.terms(&summary, options)?;
-        let account = self.chain.options().account;
-        if summary.coordinator != account {
-            let text = format!("account {account} is not its coordinator. Its admin can change that (set_coordinator)");
-            return Err(chain::Error::Unfit(text).into());
+        if let Some(why) = self.other_coordinator(&summary) {
+            return Err(chain::Error::Unfit(why).into());
         }
         info!(vault = %id.address, "deposits in this vault pay for prepaid jobs");
         self.record(VaultCommand::Use(Some(id))).await
+    }
+
+    fn other_coordinator(&self, summary: &Summary) -> Option<String> {
+        let account = self.chain.options().account;
+        (summary.coordinator != account).then(|| {
+            format!("account {account} is not the vault's coordinator. Its admin can change that (set_coordinator)")
+        })
     }
 
     fn terms(&self, summary: &Summary, options: VaultOptions) -> Result<Terms, chain::Error> {
@@ -143,12 +150,16 @@ impl VaultReader {
         }
         let summary = self.chain.vault_summary(vault.address, head).await?;
         let terms = self.terms(&summary, options)?;
+        self.refusal = self.other_coordinator(&summary);
         let (deposits, payees) = match self.known.take() {
             Some((digest, known)) if digest == summary.digest && known.vault == vault => (known.deposits, known.payees),
             _ => self.chain.vault_contents(vault.address, head, &summary).await?,
         };
-        let contents = Contents { vault, terms, block: head.number, time: summary.time, deposits, payees };
         let client = &self.term.context.client;
+        // The newest block of a chain that makes blocks only for transactions is up to date at any age.
+        let is_timed = self.chain.options().timing.block_age.is_some();
+        let time = if is_timed { summary.time } else { summary.time.max(client.log_now().0.div_ceil(1_000)) };
+        let contents = Contents { vault, terms, block: head.number, time, deposits, payees };
         let news = contents.news(&client.view(), client.log_now());
         self.known = Some((summary.digest, contents));
         let Some(reading) = news else { return Ok(true) };
@@ -160,7 +171,7 @@ impl VaultReader {
     fn may_lag(&mut self, head: Block) -> bool {
         let is_behind = self.read(|state| state.vault().read()).is_some_and(|(_, read)| head.number < read);
         self.lags_since = is_behind.then(|| self.lags_since.unwrap_or_else(clock::instant));
-        self.lags_since.is_some_and(|since| since.elapsed() < LAG_LIMIT)
+        self.lags_since.is_some_and(|since| since.elapsed() < self.chain.options().timing.lag_limit(LAG_LIMIT))
     }
 
     async fn record(&self, command: VaultCommand) -> Result<(), Error> {

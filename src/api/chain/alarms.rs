@@ -26,6 +26,7 @@ impl Monitored for Summary {
     const SCHEMA: &'static str = "ChainAlarm";
     const ALARMS: &'static [(&'static str, Check<Self>)] = &[
         ("down", down),
+        ("endpoint_lags", endpoint_lags),
         ("paused", paused),
         ("other_chain", other_chain),
         ("balance_low", balance_low),
@@ -60,6 +61,10 @@ fn down(summary: &Summary) -> Option<String> {
         counted(summary.unsettled, "event"),
         counted(summary.waiting, "transaction")
     ))
+}
+
+fn endpoint_lags(summary: &Summary) -> Option<String> {
+    Some(format!("this node does not use {}", summary.own.as_ref()?.view.lag.as_ref()?))
 }
 
 /// The chain answers, but the contract or the account does not permit settlement.
@@ -100,7 +105,8 @@ fn balance_low(summary: &Summary) -> Option<String> {
     })
 }
 
-/// Raised if jobs wait because their escrow can not be paid, or if the account could not pay for one more job.
+/// Raised if jobs wait because their escrow cannot be paid. Without a vault, also if the account could not pay for one
+/// more job.
 fn escrow_low(summary: &Summary) -> Option<String> {
     let own = summary.own.as_ref()?;
     let account = own.view.account.as_ref()?;
@@ -117,7 +123,7 @@ fn escrow_low(summary: &Summary) -> Option<String> {
             account.address
         ));
     }
-    let payment = account.payment?;
+    let payment = account.payment.filter(|_| own.options.vault.is_none())?;
     let least = own.view.contract.as_ref().and_then(|contract| contract.min_payment).unwrap_or_default();
     let usual = U256 { high: 0, low: own.options.default_max_price.map_or(1, |price| price.0.max(1)) };
     let least = least.max(usual);

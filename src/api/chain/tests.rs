@@ -171,6 +171,7 @@ pub(crate) fn own() -> LocalView {
         account: Some(account),
         gas_prices: Some(chain::GasPrices { l1: 1, l2: 2, l1_data: 3 }),
         last_error: None,
+        lag: None,
         alarms: vec![],
         as_of: Some(Timestamp(1_764_000_000_000)),
     };

@@ -352,11 +352,14 @@ pub async fn invoke(handle: &Handle, calls: Vec<Call>) -> Result<Felt, Error> {
     Ok(transaction.hash)
 }
 
-/// Waits until a transaction is accepted.
+/// Waits until a transaction is in a closed block. Before that, public networks neither find its class nor take a
+/// declaration with the next nonce. A development chain may not close its block at all.
 async fn wait(handle: &Handle, hash: Felt) -> Result<(), Error> {
+    let closes_blocks = handle.options().timing.block_age.is_some();
     let give_up = clock::instant() + CONFIRM_LIMIT;
     while clock::instant() < give_up {
         let done = match handle.provider().get_transaction_status(to_starknet(hash)).await {
+            Ok(TransactionStatus::PreConfirmed(ExecutionResult::Succeeded)) if closes_blocks => None,
             Ok(TransactionStatus::PreConfirmed(done) | TransactionStatus::AcceptedOnL2(done)) => Some(done),
             Ok(TransactionStatus::AcceptedOnL1(done)) => Some(done),
             Ok(TransactionStatus::Received | TransactionStatus::Candidate) => None,

@@ -37,7 +37,7 @@ fn transport(error: ProviderError) -> Error {
         }
         Some(Fault::OldNode(found)) => Error::OldNode { found: found.clone() },
         Some(Fault::Stopping) => Error::Stopping,
-        Some(Fault::NotSent(text) | Fault::Lost(text)) => Error::Down(text.clone()),
+        Some(Fault::NotSent(text) | Fault::Lost(text) | Fault::Lags(text)) => Error::Down(text.clone()),
         None => match error {
             ProviderError::RateLimited => Error::Busy { retry_in_ms: 1_000 },
             error => Error::Down(cut(&error.to_string())),

@@ -77,6 +77,8 @@ pub(super) async fn run(handle: Handle) {
         let looked = probe.looked;
         let seen = probe.query().await;
         probe.tell(seen);
+        let lag = handle.0.client.transport.lag().await;
+        handle.0.view.write().lag = lag;
         if probe.looked != looked {
             handle.0.activity.checked_at.send_replace(probe.looked.map(|(at, _)| at));
         }

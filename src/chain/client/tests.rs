@@ -4,6 +4,7 @@
 //! starts its own.
 
 mod failures;
+mod lag;
 mod settling;
 mod sites;
 mod transport;

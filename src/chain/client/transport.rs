@@ -2,7 +2,7 @@
 //!
 //! An endpoint that failed is tried last. One that asked for a pause is not used until that is over. Before an
 //! endpoint's first answer counts, and after each failure, its chain id is checked: endpoints of another chain are not
-//! used.
+//! used, nor are those whose newest block is [too old](super::block_age).
 //!
 //! A read request may be sent to several endpoints. A transaction is sent to the next endpoint only if it certainly did
 //! not reach the previous one.
@@ -26,6 +26,7 @@ use starknet_providers::ProviderRequestData;
 use starknet_providers::jsonrpc::{JsonRpcMethod, JsonRpcResponse, JsonRpcTransport};
 use tokio_util::sync::CancellationToken;
 
+use super::block_age;
 use crate::{Error, Options, Secret};
 
 /// The maximum size of an answer, in bytes. Larger ones are refused.
@@ -61,6 +62,9 @@ pub(super) enum Fault {
     /// The version of its JSON-RPC.
     #[error("its version {0} is too old")]
     OldNode(String),
+    /// The endpoint does not follow the chain.
+    #[error("{0}")]
+    Lags(String),
     #[error("this node is stopping")]
     Stopping,
 }
@@ -68,7 +72,7 @@ pub(super) enum Fault {
 impl Fault {
     /// Whether a transaction may be sent to another endpoint.
     pub(super) fn is_harmless(&self) -> bool {
-        matches!(self, Self::NotSent(_) | Self::Busy(_) | Self::OtherChain { .. } | Self::OldNode(_))
+        !matches!(self, Self::Lost(_) | Self::Stopping)
     }
 }
 
@@ -86,6 +90,7 @@ struct Inner {
     chain: OnceLock<Felt>,
     /// The endpoint that answered last.
     last: AtomicUsize,
+    block_age: Option<Duration>,
     stopping: CancellationToken,
 }
 
@@ -103,6 +108,10 @@ struct Condition {
     left_alone: bool,
     /// Whether its chain id was confirmed since its last failure.
     verified: bool,
+    /// Until then, a block that it has shown is young enough.
+    fresh_until: Option<Instant>,
+    /// Set if its last failure was an old block.
+    lag: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -120,7 +129,11 @@ struct Said {
 }
 
 impl Transport {
-    pub(super) fn new(options: &Options, stopping: CancellationToken) -> Result<Self, Error> {
+    pub(super) fn new(
+        options: &Options,
+        block_age: Option<Duration>,
+        stopping: CancellationToken,
+    ) -> Result<Self, Error> {
         let request = options.timing.request;
         // A redirect could send credentials in the URL to another server.
         let builder =
@@ -134,7 +147,7 @@ impl Transport {
             chain.get_or_init(|| expected);
         }
         let endpoints = options.rpc.iter().map(endpoint).collect();
-        let inner = Inner { http, endpoints, chain, last: AtomicUsize::new(0), stopping };
+        let inner = Inner { http, endpoints, chain, last: AtomicUsize::new(0), block_age, stopping };
         Ok(Self { inner: Arc::new(inner), limit: request })
     }
 
@@ -153,6 +166,20 @@ impl Transport {
         self.inner.endpoints.get(last).map(|endpoint| endpoint.shown.clone())
     }
 
+    /// Describes an endpoint that lags. Those that did are asked again, because a fallback may get no other request.
+    pub(super) async fn lag(&self) -> Option<String> {
+        for endpoint in &self.inner.endpoints {
+            let is_due = |it: &Condition| it.lag.is_some() && it.rest_until.is_none_or(|end| end <= clock::instant());
+            if is_due(&endpoint.condition())
+                && let Err(fault) = self.check_block_age(endpoint).await
+            {
+                endpoint.note_fault(&fault);
+            }
+        }
+        self.inner.endpoints.iter().find_map(|it| Some(format!("{}: {}", it.shown, it.condition().lag.as_ref()?)))
+    }
+
+    /// Waits for the pauses that endpoints ask for, as long as they fit into the time of a request.
     async fn request<P: Serialize>(&self, method: JsonRpcMethod, params: P) -> Result<Bytes, Fault> {
         let repeatable = !matches!(
             method,
@@ -160,11 +187,22 @@ impl Transport {
                 | JsonRpcMethod::AddDeclareTransaction
                 | JsonRpcMethod::AddDeployAccountTransaction
         );
-        let body = encode(method, params)?;
+        let (body, give_up) = (encode(method, params)?, clock::instant() + self.limit);
+        loop {
+            let pause = match self.ask_in_order(&body, repeatable).await {
+                Err(Fault::Busy(pause)) if clock::instant() + pause < give_up => pause,
+                answer => return answer,
+            };
+            self.inner.stopping.run_until_cancelled(tokio::time::sleep(pause)).await.ok_or(Fault::Stopping)?;
+        }
+    }
+
+    async fn ask_in_order(&self, body: &Bytes, repeatable: bool) -> Result<Bytes, Fault> {
         let mut last = None;
         for endpoint in self.in_order()? {
             let asked = async {
                 self.verify(endpoint).await?;
+                self.check_block_age(endpoint).await?;
                 self.exchange(endpoint, body.clone()).await
             };
             let Some(answer) = self.inner.stopping.run_until_cancelled(asked).await else {
@@ -211,7 +249,8 @@ impl Transport {
     }
 
     fn note_answer(&self, endpoint: &Endpoint) {
-        *endpoint.condition() = Condition { verified: true, ..Condition::default() };
+        let fresh_until = endpoint.condition().fresh_until;
+        *endpoint.condition() = Condition { verified: true, fresh_until, ..Condition::default() };
         let index = self.inner.endpoints.iter().position(|known| std::ptr::eq(known, endpoint)).unwrap_or_default();
         self.inner.last.store(index, Ordering::Relaxed);
     }
@@ -221,11 +260,6 @@ impl Transport {
         if endpoint.condition().verified {
             return Ok(());
         }
-        // Any error here means that the request itself was not sent.
-        let unsent = |fault: Fault| match fault {
-            Fault::Lost(text) => Fault::NotSent(text),
-            other => other,
-        };
         let answer = self.exchange(endpoint, encode(JsonRpcMethod::ChainId, [(); 0])?).await.map_err(unsent)?;
         let found = said(&answer).and_then(|chain| chain.parse::<Felt>().ok());
         let found = found.ok_or_else(|| Fault::NotSent(no_starknet(&answer)))?;
@@ -239,6 +273,16 @@ impl Transport {
             return Err(Fault::OldNode(version));
         }
         endpoint.condition().verified = true;
+        Ok(())
+    }
+
+    async fn check_block_age(&self, endpoint: &Endpoint) -> Result<(), Fault> {
+        let is_fresh = endpoint.condition().fresh_until.is_some_and(|until| until > clock::instant());
+        let Some(limit) = self.inner.block_age.filter(|_| !is_fresh) else { return Ok(()) };
+        let newest = encode(JsonRpcMethod::GetBlockWithTxHashes, ["latest"])?;
+        let left = block_age::time_left(&self.exchange(endpoint, newest).await.map_err(unsent)?, limit)?;
+        let mut condition = endpoint.condition();
+        (condition.fresh_until, condition.lag) = (Some(clock::instant() + left), None);
         Ok(())
     }
 
@@ -286,14 +330,23 @@ impl Endpoint {
         let (rest, left_alone) = match fault {
             Fault::Busy(wait) => (*wait, true),
             Fault::OtherChain { .. } | Fault::OldNode(_) => (OTHER_CHAIN_REST, true),
-            Fault::NotSent(_) | Fault::Lost(_) => (self.next_rest(), false),
+            Fault::NotSent(_) | Fault::Lost(_) | Fault::Lags(_) => (self.next_rest(), false),
             Fault::Stopping => return,
         };
         let mut condition = self.condition();
         condition.failures = condition.failures.saturating_add(1);
         condition.rest_until = Some(clock::instant() + rest);
         condition.left_alone = left_alone;
-        condition.verified &= matches!(fault, Fault::Busy(_));
+        condition.verified &= matches!(fault, Fault::Busy(_) | Fault::Lags(_));
+        condition.lag = matches!(fault, Fault::Lags(_)).then(|| fault.to_string());
+    }
+}
+
+/// After an error in a check of the endpoint, the request itself was not sent.
+fn unsent(fault: Fault) -> Fault {
+    match fault {
+        Fault::Lost(text) => Fault::NotSent(text),
+        other => other,
     }
 }
 

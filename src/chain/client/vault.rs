@@ -1,6 +1,7 @@
 //! Read requests to the vault.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ciro_domain::Price;
 use ciro_domain::access::ClientId;
@@ -18,6 +19,10 @@ use crate::{Error, Handle};
 
 /// Deposits or payees in one request. Nodes limit the gas of a request.
 const PAGE: u64 = 100;
+
+/// How often a page is asked for, and the pause after a failure unless the endpoint names one.
+const PAGE_TRIES: u32 = 4;
+const PAGE_PAUSE_MS: u64 = 500;
 
 /// By hash, so that a node which lags or is on another fork returns an error.
 fn by_hash(block: Block) -> BlockId {
@@ -65,6 +70,7 @@ impl Handle {
         Ok((deposits, payees.await?.into_iter().collect()))
     }
 
+    /// The pages of one block stay valid, so a failed request is repeated alone.
     async fn pages<T>(
         &self,
         vault: Felt,
@@ -74,10 +80,23 @@ impl Handle {
         read: fn(&mut Reader<'_>, u64) -> Option<Vec<T>>,
     ) -> Result<Vec<T>, Error> {
         let mut all = vec![];
-        for first in (0..count.div_ceil(PAGE)).map(|page| page * PAGE) {
+        let mut failures = 0;
+        while (all.len() as u64) < count {
+            let first = all.len() as u64;
             let whole =
                 |felts: &mut Reader<'_>| read(felts, first).filter(|it| it.len() as u64 == PAGE.min(count - first));
-            all.extend(self.ask_in(by_hash(block), vault, name, &[first.into(), PAGE.into()], whole).await?);
+            match self.ask_in(by_hash(block), vault, name, &[first.into(), PAGE.into()], whole).await {
+                Ok(page) => {
+                    all.extend(page);
+                    failures = 0;
+                }
+                Err(error) if error.is_retryable() && failures + 1 < PAGE_TRIES => {
+                    let pause_ms = if let Error::Busy { retry_in_ms } = error { retry_in_ms } else { PAGE_PAUSE_MS };
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                    failures += 1;
+                }
+                Err(error) => return Err(error),
+            }
         }
         Ok(all)
     }

@@ -92,6 +92,7 @@ impl Devnet {
                 probe: Duration::from_millis(100),
                 idle: Duration::from_millis(100),
                 request: Duration::from_secs(20),
+                block_age: None,
             },
             ..endpoint::options(&[])
         }

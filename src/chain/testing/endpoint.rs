@@ -45,6 +45,7 @@ pub fn options(endpoints: &[&Endpoint]) -> Options {
             probe: Duration::from_millis(50),
             idle: Duration::from_millis(50),
             request: Duration::from_secs(5),
+            block_age: None,
         },
     }
 }

@@ -36,6 +36,7 @@ pub(super) const RULES: Rules = Rules {
     replace: Duration::from_secs(60),
     patience: Duration::from_secs(3),
     long_patience: Duration::from_secs(30),
+    lag: Duration::ZERO,
     watch_blocks: 20,
 };
 
@@ -108,7 +109,8 @@ impl<E: Environment> Settler<E> {
             ContractVersion::SubmissionOnly => RULES.long_patience,
             _ => RULES.patience,
         };
-        Rules { replace: options.replace_after, watch_blocks: options.watch_blocks, patience, ..RULES }
+        let lag = options.timing.lag_limit(RULES.lag);
+        Rules { replace: options.replace_after, watch_blocks: options.watch_blocks, patience, lag, ..RULES }
     }
 
     // ------------------------------------------------------------ pending transactions

@@ -68,6 +68,8 @@ pub(super) struct Rules {
     pub patience: Duration,
     /// The same, for cases where sent transactions would be given up.
     pub long_patience: Duration,
+    /// How long an endpoint that lags may lack a closed block.
+    pub lag: Duration,
     pub watch_blocks: u64,
 }
 
@@ -135,7 +137,8 @@ impl Rules {
         let Some(found) = &answers.found else {
             // If its nonce is free again, it has to be sent again. Otherwise another chain node may know it.
             let patience = if answers.account_nonce > nonce { self.long_patience } else { self.patience };
-            return if lasts(status.contradicted, patience) { Decision::Lost } else { Decision::Wait };
+            let lag = if known.confirmation > Confirmation::Preconfirmed { self.lag } else { Duration::ZERO };
+            return if lasts(status.contradicted, patience.max(lag)) { Decision::Lost } else { Decision::Wait };
         };
         if found.hash != known.hash || found.reverted.is_some() != known.reverted.is_some() {
             return Decision::Lost;

@@ -14,6 +14,7 @@ const RULES: Rules = Rules {
     replace: Duration::from_secs(60),
     patience: Duration::from_secs(3),
     long_patience: Duration::from_secs(30),
+    lag: Duration::ZERO,
     watch_blocks: 10,
 };
 
@@ -145,6 +146,18 @@ fn what_landed() {
     ];
     for (what, known, answers, status, decision) in rows {
         assert_eq!(RULES.for_landed(NONCE, known, &answers, &status), decision, "{what}");
+    }
+}
+
+#[test]
+fn a_closed_block_counts_as_lost_only_when_a_lagging_endpoint_would_have_it() {
+    let rules = Rules { lag: Duration::from_secs(300), ..RULES };
+    let (closed, open) = (landed(Confirmation::AcceptedL2, Some(9)), landed(Confirmation::Preconfirmed, None));
+    for (known, since, decision) in
+        [(&closed, 299, Decision::Wait), (&closed, 300, Decision::Lost), (&open, 3, Decision::Lost)]
+    {
+        let status = SendStatus { contradicted: secs(since), ..SendStatus::default() };
+        assert_eq!(rules.for_landed(NONCE, known, &answers(NONCE), &status), decision);
     }
 }
 
