@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 24] = [
+const REFUSED: [(&str, &str); 25] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
@@ -26,6 +26,7 @@ const REFUSED: [(&str, &str); 24] = [
     ("POST /blockchain/dead-letter-queue/{id}/retry", "unknown_dead_letter"),
     ("POST /blockchain/pay-now", "conflict"),
     ("POST /blockchain/reset", "operation_not_available"),
+    ("POST /blockchain/write-off", "conflict"),
     ("POST /cluster/transfer-leadership", "conflict"),
     ("POST /history/rewind", "no_history"),
     ("POST /kafka/dead-letter-queue/{id}/replay", "unknown_dead_letter"),
@@ -101,6 +102,7 @@ impl Things {
             "/history/rewind" => json!({}),
             "/kafka/intake/seek" => json!({"topic": "ciro.jobs", "partition": 0, "offset": 0}),
             "/kafka/intake/reset" => json!({"cluster_id": "another"}),
+            "/blockchain/write-off" => json!({"payee": "0x1"}),
             "/blockchain/reset" => {
                 json!({"chain_id": "SN_SEPOLIA", "job_manager_address": "0x1", "account_address": "0x2"})
             }

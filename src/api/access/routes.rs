@@ -71,6 +71,8 @@ struct Me {
     accounts: Vec<String>,
     #[schema(format = DateTime)]
     expires_at: Option<String>,
+    /// Whether the client's balance pays for the token's jobs.
+    prepaid: bool,
     /// Set if the token expires soon.
     warning: Option<String>,
     /// Whether the cluster requires a token.
@@ -124,6 +126,7 @@ async fn me(api: Api, request: Request) -> Result<Response, Problem> {
         rights: right_names(rights),
         accounts: account_names(token.map_or(&Accounts::Any, |token| &token.accounts)),
         expires_at: token.and_then(|token| token.expires_at).map(json_format::time),
+        prepaid: token.is_some_and(|token| api.client().read(|state| state.prepaid_token(token.id).is_some())),
         warning: token.and_then(|token| token_ends::for_user(token, api.client().log_now())),
         required: api.client().read(State::requires_tokens),
     })

@@ -1,9 +1,10 @@
-//! The vault over REST: its part of the status, its alarms, and `POST /blockchain/pay-now`.
+//! The vault over REST: its part of the status, its alarms, and the operator's orders to pay and to write off.
 
 use ciro_domain::Command;
 use ciro_domain::access::Right;
+use ciro_domain::chain::Felt;
 use ciro_domain::vault::{Figures, Standstill, VaultCommand, VaultId};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
@@ -11,14 +12,29 @@ use super::summary::{Summary, VaultSummary};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, json_format, respond};
+use crate::{Api, decode, json_format, respond};
+
+const BODY_MAX: usize = 1 << 10;
 
 pub fn routes() -> Vec<Route> {
     vec![
         Route::post(Right::Admin, "/blockchain/pay-now", "Pay everything that the vault owes", pay_now)
             .answers::<VaultBody>(200, "The payouts are due, and the leader sends them")
             .write(),
+        Route::post(Right::Admin, "/blockchain/write-off", "Give up a payout that the token refuses", write_off)
+            .takes::<WriteOff>(true, BODY_MAX)
+            .answers::<VaultBody>(200, "The address is owed nothing, and the money is unassigned")
+            .write(),
     ]
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = VaultWriteOff, example = json!({"payee": "0x1234"}))]
+struct WriteOff {
+    /// An address whose payout is waiting.
+    #[schema(value_type = String, pattern = "^0x[0-9a-fA-F]{1,64}$")]
+    payee: Felt,
 }
 
 /// Amounts are in the payment token's smallest unit. The settings are null until the leader has read the vault.
@@ -46,7 +62,7 @@ pub struct VaultBody {
     missing: String,
     /// The fees of the vault's transactions so far, in the fee token's smallest unit.
     gas: String,
-    /// When the leader last logged what the vault holds.
+    /// The time of the block in which the leader last read the vault.
     #[schema(format = DateTime)]
     read_at: Option<String>,
 }
@@ -77,6 +93,12 @@ impl VaultBody {
 
 async fn pay_now(api: Api, _request: Request) -> Result<Response, Problem> {
     api.write(Command::Vault(VaultCommand::PayNow)).await?;
+    respond::json(&VaultBody::of(&Summary::of(&api.context).vault))
+}
+
+async fn write_off(api: Api, request: Request) -> Result<Response, Problem> {
+    let WriteOff { payee } = decode::json(&request.body)?;
+    api.write(Command::Vault(VaultCommand::WriteOff(payee))).await?;
     respond::json(&VaultBody::of(&Summary::of(&api.context).vault))
 }
 
@@ -120,7 +142,8 @@ pub fn shortfall(summary: &Summary) -> Option<String> {
 pub fn stuck(summary: &Summary) -> Option<String> {
     let since = summary.vault.waiting_since.filter(|_| summary.vault.is_stuck)?;
     Some(format!(
-        "the vault's charges or payouts have waited since {}, and {} is due. The leader's other alarms give the cause",
+        "the vault's charges or payouts have waited since {}, and {} is due. The leader's other alarms give the cause. \
+         If the token refuses an address forever, run `ciro-coordinator blockchain write-off ADDRESS`",
         json_format::time(since),
         summary.vault.figures.due
     ))

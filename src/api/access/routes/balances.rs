@@ -5,8 +5,8 @@ use ciro_domain::access::{AccessCommand, ClientId};
 use ciro_domain::books::{BalanceChange, BooksCommand};
 use ciro_domain::job::Source;
 use ciro_domain::ledger::Balance;
-use ciro_domain::vault::Vault;
-use ciro_domain::{Command, Digest, Price, State};
+use ciro_domain::vault::{OnChain, Vault};
+use ciro_domain::{Command, Digest, Price, State, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -19,7 +19,9 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::{Header, Route};
 use crate::settlement::chain_name;
-use crate::{Api, decode, respond};
+use crate::{Api, decode, json_format, respond};
+
+const DEPOSITS_MAX: usize = 100;
 
 pub(super) const IDEMPOTENCY_KEY: Header = Header {
     name: "Idempotency-Key",
@@ -79,17 +81,47 @@ struct BalanceVault {
     min_deposit: String,
     /// The time between the request of a withdrawal and the withdrawal.
     notice_secs: u64,
+    /// The client's name in the vault's calls.
+    client_id: String,
+    /// The client's deposits that hold something, the oldest first. At most 100.
+    deposits: Vec<VaultDeposit>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct VaultDeposit {
+    id: String,
+    /// The account that can withdraw it.
+    depositor: String,
+    /// What is neither charged nor withdrawn.
+    rest: String,
+    /// Null until it is given notice.
+    #[schema(format = DateTime)]
+    notice_ends_at: Option<String>,
+}
+
+impl VaultDeposit {
+    fn of(deposit: &OnChain) -> Option<Self> {
+        (deposit.rest().0 > 0).then(|| Self {
+            id: deposit.id.to_string(),
+            depositor: deposit.depositor.to_string(),
+            rest: deposit.rest().to_string(),
+            notice_ends_at: deposit.notice_end.map(|end| json_format::time(Timestamp(end.saturating_mul(1_000)))),
+        })
+    }
 }
 
 impl BalanceVault {
-    fn of(vault: &Vault) -> Option<Self> {
+    fn of(vault: &Vault, client: ClientId) -> Option<Self> {
         let (id, terms) = vault.id().filter(|id| vault.wanted() == Some(*id)).zip(vault.terms())?;
+        let deposits = vault.deposits_of(client).into_iter().filter_map(|it| VaultDeposit::of(&it.on_chain));
         Some(Self {
             address: id.address.to_string(),
             chain_id: chain_name(id.chain_id),
             token: terms.token.to_string(),
             min_deposit: terms.min_deposit.to_string(),
             notice_secs: terms.notice_secs,
+            client_id: ciro_chain::vault::client_felt(client).to_string(),
+            deposits: deposits.take(DEPOSITS_MAX).collect(),
         })
     }
 }
@@ -134,7 +166,7 @@ impl BalanceBody {
             state.balance(ClientId::of(client));
         let [available, reserved, spent, credited, withdrawing, withdrawn, missing] =
             [available, reserved, spent, credited, withdrawing, withdrawn, missing].map(|it| it.to_string());
-        let (client, vault) = (client.to_owned(), BalanceVault::of(state.vault()));
+        let (client, vault) = (client.to_owned(), BalanceVault::of(state.vault(), ClientId::of(client)));
         Self { client, available, reserved, spent, credited, withdrawing, withdrawn, missing, vault }
     }
 }
