@@ -5,6 +5,8 @@
 mod account;
 pub(super) mod args;
 #[cfg(feature = "chain")]
+mod audit;
+#[cfg(feature = "chain")]
 mod deploy;
 #[cfg(feature = "chain")]
 pub(super) mod deposits;
@@ -28,6 +30,9 @@ pub enum Command {
     /// The account from which the nodes send transactions, and its key
     #[command(subcommand, args(idle(&["node", "patience"])))]
     Account(Box<args::Account>),
+    /// Show what a vault holds, has charged and has paid, from the chain alone
+    #[command(args(idle(&["node", "patience"])))]
+    Audit(Box<args::Audit>),
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
@@ -37,8 +42,10 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Deploy(args) => deploy::run(*args, remote).await,
         #[cfg(feature = "chain")]
         Command::Account(command) => account::run(*command, remote).await,
+        #[cfg(feature = "chain")]
+        Command::Audit(args) => audit::run(&args, remote).await,
         #[cfg(not(feature = "chain"))]
-        Command::Deploy(_) | Command::Account(_) => Err(absent()),
+        Command::Deploy(_) | Command::Account(_) | Command::Audit(_) => Err(absent()),
     }
 }
 

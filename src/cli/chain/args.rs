@@ -1,4 +1,4 @@
-//! The arguments of `blockchain deploy`, `blockchain account`, `balance deposit` and `balance withdraw`.
+//! The arguments of `blockchain deploy|account|audit` and `balance deposit|withdraw`.
 
 use std::path::PathBuf;
 
@@ -135,6 +135,19 @@ pub struct Show {
     pub offline: bool,
 }
 
+#[derive(Debug, clap::Args)]
+pub struct Audit {
+    /// Address of the vault
+    #[arg(long, value_name = "ADDRESS")]
+    pub vault: Felt,
+    /// URL of a Starknet JSON-RPC endpoint that you trust
+    #[arg(long, value_name = "URL", env = "CIRO_RPC_URL", hide_env_values = true)]
+    pub rpc_url: String,
+    /// Also show what this payout address was paid
+    #[arg(long, value_name = "ADDRESS")]
+    pub payee: Option<Felt>,
+}
+
 /// The account of a depositor.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Wallet {
@@ -161,6 +174,9 @@ pub struct Deposit {
     /// The client whose jobs the deposit pays for; by default that of your token
     #[arg(long, value_name = "NAME")]
     pub client: Option<String>,
+    /// Refuse unless the cluster names the vault at this address
+    #[arg(long, value_name = "ADDRESS")]
+    pub vault: Option<Felt>,
     #[command(flatten)]
     pub wallet: Wallet,
 }
@@ -180,6 +196,9 @@ pub struct Withdraw {
     /// Take at most this much now, for a token that refuses large transfers
     #[arg(long, value_name = "AMOUNT")]
     pub at_most: Option<Amount>,
+    /// Give notice for a newer deposit, although the notice of an earlier one is running
+    #[arg(long)]
+    pub new_notice: bool,
     #[command(flatten)]
     pub wallet: Wallet,
 }

@@ -1,4 +1,7 @@
 //! `balance deposit` and `balance withdraw`: a client's calls of the vault, sent with a keystore or printed for a wallet.
+//!
+//! What is signed follows from the chain. A node only names the vault, and a deposit is refused if the node says anything
+//! else about it than the chain.
 
 use std::time::Duration;
 
@@ -49,7 +52,23 @@ type Named = (&'static str, Call);
 /// Returns the client, unless the calls were only printed.
 pub async fn deposit(args: &Deposit, nodes: &Client) -> Result<Option<String>, Failure> {
     let (Balance { client, credited, .. }, target) = ask(nodes, args.client.as_deref()).await?;
-    let currency = crate::currency::fetch(nodes).await?;
+    if let Some(pinned) = args.vault.filter(|pinned| *pinned != target.address) {
+        return Err(Failure::new(
+            Kind::Refused,
+            format!("the cluster uses the vault {}, not {pinned}", target.address),
+        ));
+    }
+    let stated = crate::currency::fetch(nodes).await?;
+    let can_check = args.wallet.rpc_url.is_some() || args.wallet.keystore.is_some();
+    let wallet = Wallet {
+        account: args.wallet.account.or(args.wallet.keystore.is_none().then_some(Felt::ZERO)),
+        ..args.wallet.clone()
+    };
+    let chain = can_check.then(|| connect(&wallet, Some(&target.chain_id))).transpose()?;
+    let currency = match &chain {
+        Some((_, handle)) => checked_currency(handle, &target, stated.as_ref()).await?,
+        None => stated,
+    };
     let show = |amount| currency::show(amount, currency.as_ref());
     let amount = args.amount.resolve(currency.as_ref()).map_err(|why| Failure::usage(format!("amount: {why}")))?;
     if amount < target.min_deposit {
@@ -59,23 +78,65 @@ pub async fn deposit(args: &Deposit, nodes: &Client) -> Result<Option<String>, F
         ("approve", calls::approve(target.token, target.address, U256 { high: 0, low: amount.0 })),
         ("deposit", vault::deposit(target.address, ClientId::of(&client), amount)),
     ];
-    let notice = duration(target.notice_secs);
-    say(&format!("depositing {} for {client} on {}; a withdrawal takes {notice}", show(amount), target.chain_id));
-    if args.wallet.keystore.is_none() {
-        return print(&calls).map(|()| None);
-    }
-    let (_session, handle) = connect(&args.wallet, Some(&target.chain_id))?;
-    let (summary, _) = handle.check_vault(target.address).await.map_err(|error| failed(&error))?;
-    let account = handle.options().account;
-    let owned = handle.balance(summary.token, account).await.map_err(|error| failed(&error))?;
+    warn_unless_prepaid(nodes, &client).await;
+    let Vault { address, chain_id, notice_secs, .. } = &target;
+    let notice = duration(*notice_secs);
+    say(&format!(
+        "depositing {} for {client} in vault {address} on {chain_id}; a withdrawal takes {notice}",
+        show(amount)
+    ));
+    let Some((_session, handle)) = chain.filter(|_| args.wallet.keystore.is_some()) else {
+        return print(&calls, can_check).map(|()| None);
+    };
+    let owned = handle.balance(target.token, handle.options().account).await.map_err(|error| failed(&error))?;
     if owned < (U256 { high: 0, low: amount.0 }) {
-        let failure = Failure::new(Kind::Refused, format!("account {account} has only {}", show(Price(owned.low))));
-        return Err(failure.hint(format!("send it more of the token {}", summary.token)));
+        return Err(too_poor(&args.wallet, handle.options().account, &show(Price(owned.low)), target.token));
     }
     let hash = send(&handle, calls).await?;
     say(&format!("deposited in transaction {hash}; waiting until the cluster has seen it"));
     wait_until_seen(nodes, &client, credited.plus(amount)).await;
     Ok(Some(client))
+}
+
+/// The currency of the vault's token, if the node has said the same about the vault as the chain does.
+async fn checked_currency(
+    handle: &Handle,
+    target: &Vault,
+    stated: Option<&Currency>,
+) -> Result<Option<Currency>, Failure> {
+    let (summary, currency) = handle.check_vault(target.address).await.map_err(|error| failed(&error))?;
+    let name = |it: Option<&Currency>| {
+        it.map_or("none".to_owned(), |it| format!("{} with {} decimals", it.symbol(), it.decimals()))
+    };
+    let facts = [
+        ("token", target.token.to_string(), summary.token.to_string()),
+        ("currency", name(stated.or(currency.as_ref())), name(currency.as_ref())),
+        ("notice period in seconds", target.notice_secs.to_string(), summary.notice_secs.to_string()),
+        ("smallest deposit", target.min_deposit.to_string(), summary.min_deposit.to_string()),
+    ];
+    let Some((what, said, real)) = facts.into_iter().find(|(_, said, real)| said != real) else { return Ok(currency) };
+    let text = format!("the node says that the vault's {what} is {said}, but the chain says {real}");
+    Err(Failure::new(Kind::Refused, text)
+        .hint("nothing was signed. Do not deposit before the operator has explained this"))
+}
+
+async fn warn_unless_prepaid(nodes: &Client, client: &str) {
+    let Ok(me) = nodes.call(&fresh("/access/me")).await else { return };
+    if me.body["client"] == client && me.body["prepaid"] == false {
+        say(
+            "warning: your token is not prepaid, so its jobs will not use this deposit. Ask the operator for a prepaid one",
+        );
+    }
+}
+
+fn too_poor(wallet: &Wallet, account: Felt, owned: &str, token: Felt) -> Failure {
+    let hint = match wallet.account {
+        Some(_) => format!("send it more of the token {token}"),
+        None => format!(
+            "with an imported key, name your account with --account. Otherwise send this one more of the token {token}"
+        ),
+    };
+    Failure::new(Kind::Refused, format!("account {account} has only {owned}")).hint(hint)
 }
 
 /// The money is deposited whatever happens here, so nothing is an error: a script might deposit again.
@@ -107,14 +168,17 @@ pub async fn withdraw(args: &Withdraw, remote: &Remote) -> Result<(), Failure> {
     let deposits = handle.own_deposits(address, ClientId::of(&client)).await.map_err(|error| failed(&error))?;
     let account = handle.options().account;
     let none = || Failure::new(Kind::Refused, format!("account {account} has no deposit for {client} in {address}"));
-    let step = Step::next(&deposits, &summary, at_most).ok_or_else(none)?;
+    let step = Step::next(&deposits, &summary, at_most, args.new_notice).ok_or_else(none)?;
     let (calls, text) = (step.calls(address), step.describe(currency.as_ref()));
     if calls.is_empty() {
-        return Err(Failure::new(Kind::Refused, text));
+        let has_newer = deposits.iter().any(|deposit| deposit.notice_end.is_none());
+        let hint = has_newer.then(|| "to give notice for your newer deposit too, add --new-notice".to_owned());
+        return Err(Failure { hint, ..Failure::new(Kind::Refused, text) });
     }
+    say(&format!("vault {address} has a notice period of {}", duration(summary.notice_secs)));
     if args.wallet.keystore.is_none() {
         say(&text);
-        return print(&calls);
+        return print(&calls, true);
     }
     let hash = send(&handle, calls).await?;
     match remote.json {
@@ -132,15 +196,15 @@ enum Step {
 }
 
 impl Step {
-    /// A command that completes a withdrawal gives no notice for a newer deposit.
-    fn next(deposits: &[OnChain], summary: &Summary, at_most: Price) -> Option<Self> {
-        let rest = |it: &OnChain| it.amount.minus(it.charged).minus(it.withdrawn);
+    /// A notice cannot be undone. So while one runs, a newer deposit gets one only with `new_notice`.
+    fn next(deposits: &[OnChain], summary: &Summary, at_most: Price, new_notice: bool) -> Option<Self> {
+        let rest = OnChain::rest;
         let is_ripe = |it: &&OnChain| it.notice_end.is_some_and(|end| end <= summary.time);
         let ripe: Vec<_> = deposits.iter().filter(is_ripe).map(|it| (it.id, rest(it).min(at_most))).collect();
         if !ripe.is_empty() {
             return Some(Self::Withdraw(ripe));
         }
-        let first = deposits.iter().min_by_key(|it| it.notice_end)?;
+        let first = deposits.iter().min_by_key(|it| (it.notice_end.is_some() == new_notice, it.notice_end))?;
         Some(match first.notice_end {
             None => Self::GiveNotice { deposit: first.id, rest: rest(first), secs: summary.notice_secs },
             Some(end) => Self::Wait { rest: rest(first), secs: end - summary.time },
@@ -190,6 +254,9 @@ async fn ask(nodes: &Client, client: Option<&str>) -> Result<(Balance, Vault), F
     let body = nodes.call(&call).await?.body;
     let mut balance: Balance =
         serde_json::from_value(body).map_err(|error| Failure::because("read the balance", &error))?;
+    if let Some(asked) = client.filter(|asked| *asked != balance.client) {
+        return Err(Failure::new(Kind::Refused, format!("the node answers for {}, not for {asked}", balance.client)));
+    }
     let vault = balance.vault.take().ok_or_else(|| {
         Failure::new(Kind::Refused, "the cluster has no vault")
             .hint("an administrator adds to budgets: `balance credit`")
@@ -223,11 +290,14 @@ async fn send(handle: &Handle, calls: Vec<Named>) -> Result<Felt, Failure> {
 }
 
 /// In the form that `wallet_addInvokeTransaction` of Starknet's wallet API takes.
-fn print(calls: &[Named]) -> Result<(), Failure> {
-    say("nothing was sent: send these calls in one transaction from your wallet, or set --keystore");
+fn print(calls: &[Named], is_checked: bool) -> Result<(), Failure> {
+    if !is_checked {
+        say("warning: these calls are unchecked. The node has named the token and its decimals: --rpc-url checks them");
+    }
+    say("nothing was sent: use your browser wallet on the page Deposits of the web UI, or set --keystore");
     let call =
         |(name, call): &Named| json!({"contract_address": call.to, "entry_point": name, "calldata": call.calldata});
-    output::json(&json!({"calls": calls.iter().map(call).collect::<Vec<_>>()}))
+    output::json(&json!({"calls": calls.iter().map(call).collect::<Vec<_>>(), "checked": is_checked}))
 }
 
 #[cfg(test)]
@@ -235,9 +305,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_withdrawal_that_ends_leaves_a_newer_deposit_alone() {
+    fn a_withdrawal_leaves_a_newer_deposit_alone_unless_it_is_asked() {
         let mut vault = ciro_domain::fixtures::vault();
-        let next = |vault: &ciro_domain::vault::Contents| {
+        let step = |vault: &ciro_domain::vault::Contents, new_notice| {
             let (none, time) = (Felt::ZERO, vault.time);
             let (notice_secs, min_deposit) = (vault.terms.notice_secs, Price(1));
             let summary = Summary {
@@ -250,16 +320,18 @@ mod tests {
                 digest: none,
                 time,
             };
-            Step::next(&vault.deposits, &summary, Price(60))
+            Step::next(&vault.deposits, &summary, Price(60), new_notice)
         };
+        let next = |vault: &ciro_domain::vault::Contents| step(vault, false);
         assert_eq!(next(&vault), None);
         vault.deposit(1, ClientId::of("lab"), 100);
         vault.settle(&[(1u64.into(), Price(30))], &[]);
         assert_eq!(next(&vault), Some(Step::GiveNotice { deposit: 1u64.into(), rest: Price(70), secs: 1_000 }));
         vault.request_withdrawal(1);
         vault.time = 999;
-        assert_eq!(next(&vault), Some(Step::Wait { rest: Price(70), secs: 1 }));
         vault.deposit(2, ClientId::of("lab"), 5);
+        assert_eq!(next(&vault), Some(Step::Wait { rest: Price(70), secs: 1 }));
+        assert_eq!(step(&vault, true), Some(Step::GiveNotice { deposit: 2u64.into(), rest: Price(5), secs: 1_000 }));
         vault.time = 1_000;
         assert_eq!(next(&vault), Some(Step::Withdraw(vec![(1u64.into(), Price(60))])));
     }

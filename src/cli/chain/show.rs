@@ -1,5 +1,7 @@
-//! `blockchain status|transactions|metrics|job|events|dlq|pay-now|reset|forget`: commands that ask the nodes about the chain.
+//! `blockchain status|transactions|metrics|job|events|dlq|pay-now|write-off|reset|forget`: commands that ask the nodes
+//! about the chain.
 
+use ciro_domain::chain::Felt;
 use serde_json::{Value, json};
 
 use crate::client::{Call, Client, fresh, segment};
@@ -92,6 +94,11 @@ pub enum Command {
     Dlq(Letters),
     /// Pay everything that the vault owes, also small amounts
     PayNow,
+    /// Give up the debt to an address whose payouts the token refuses. The next pay-now pays it to the recipient of the fee
+    WriteOff {
+        /// The payout address
+        address: Felt,
+    },
     /// Accept the contracts, account and chain of a node's configuration, in place of those used so far
     Reset {
         /// Make the change. Without this option, the change is only shown
@@ -158,6 +165,9 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Events { from, to } => events(&client, from, to, remote).await,
         Command::Dlq(letters) => dlq(letters, &client, remote).await,
         Command::PayNow => show(&client, &Call::post("/blockchain/pay-now").idempotent(), remote).await,
+        Command::WriteOff { address } => {
+            show(&client, &Call::post("/blockchain/write-off").body(json!({"payee": address})), remote).await
+        }
         Command::Reset { yes } => reset(&client, yes, remote).await,
         Command::Forget => show(&client, &Call::delete("/blockchain/cursor"), remote).await,
     }
