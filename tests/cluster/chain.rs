@@ -10,6 +10,7 @@ mod fees;
 mod fixture;
 mod funds;
 mod harness_tests;
+mod hosted;
 mod idle;
 mod leader_kills;
 mod metered;

@@ -49,6 +49,7 @@ impl Operator {
             ("KEYSTORE", self.path("account.json")),
             ("KEYSTORE_PASSWORD_FILE", self.path("password")),
             ("SETTLEMENT", "settle_later".to_owned()),
+            ("MAX_BLOCK_AGE_SECS", "0".to_owned()),
             ("FOLLOW_FROM_BLOCK", deployed["follow_from_block"].to_string()),
         ];
         pairs.map(|(name, value)| (format!("CIRO__BLOCKCHAIN__{name}"), value)).to_vec()

@@ -41,6 +41,8 @@ pub enum Kind {
     Archived,
     /// A block is made every second, as on a public network, and not for each transaction.
     Timed,
+    /// A block is made every four seconds, so that a command can outrun it. Old states are kept.
+    Slow,
 }
 
 /// An account that exists on the devnet from the start.
@@ -96,13 +98,21 @@ impl Devnet {
         devnet
     }
 
+    pub fn has_timed_blocks(&self) -> bool {
+        matches!(self.kind, Kind::Timed | Kind::Slow)
+    }
+
     /// An account that no other test has.
     pub fn account(&self) -> Account {
         self.accounts.lock().unwrap().pop().expect("there are accounts for every test: raise ACCOUNTS")
     }
 
     async fn launch(&self) {
-        let blocks = if self.kind == Kind::Timed { "1" } else { "transaction" };
+        let blocks = match self.kind {
+            Kind::Timed => "1",
+            Kind::Slow => "4",
+            Kind::Fleeting | Kind::Kept | Kind::Archived => "transaction",
+        };
         let mut arguments = vec!["--seed", "0", "--block-generation-on", blocks];
         let (accounts, port) = (ACCOUNTS.to_string(), self.port.to_string());
         arguments.extend(["--accounts", &accounts, "--port", &port]);
@@ -110,7 +120,7 @@ impl Devnet {
         match self.kind {
             Kind::Fleeting | Kind::Timed => {}
             Kind::Kept => arguments.extend(["--dump-on", "block", "--dump-path", dump.to_str().unwrap()]),
-            Kind::Archived => arguments.extend(["--state-archive-capacity", "full"]),
+            Kind::Archived | Kind::Slow => arguments.extend(["--state-archive-capacity", "full"]),
         }
         *self.kept.lock().unwrap() = Some(Kept::start(&binary(), &arguments, self.dir.path(), self.remove_dir));
         until(secs(180), "starknet-devnet is up", async || {

@@ -11,6 +11,7 @@ use starknet_core::utils::cairo_short_string_to_felt;
 
 use crate::chain::account::{AccountClient, call, u256, view};
 use crate::chain::devnet::{Account, Devnet, hex, u128_of};
+use crate::chain::hosted::Hosted;
 use crate::chain::proxy::Proxy;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -30,6 +31,8 @@ pub const FUNDS: u128 = 1_000_000_000_000;
 pub struct Fixture<'a> {
     pub devnet: &'a Devnet,
     pub proxy: Proxy,
+    /// Between the proxy and a devnet with timed blocks.
+    hosted: Option<Hosted>,
     /// The contract's admin, which is also allowed as a coordinator.
     pub admin: AccountClient,
     /// The nodes' account.
@@ -82,9 +85,11 @@ impl<'a> Fixture<'a> {
                 admin.deploy(class, vec![admin.address, token, fee_recipient, fee_recipient]).await
             }
         };
+        let hosted = if devnet.has_timed_blocks() { Some(Hosted::start(&devnet.url, tasks).await) } else { None };
         Self {
             devnet,
-            proxy: Proxy::start(&devnet.url, rand::random(), tasks).await,
+            proxy: Proxy::start(hosted.as_ref().map_or(&devnet.url, |it| &it.url), rand::random(), tasks).await,
+            hosted,
             admin,
             first_nonce: devnet.nonce(coordinator.address).await,
             coordinator,
@@ -93,6 +98,10 @@ impl<'a> Fixture<'a> {
             fee_recipient,
             first_block,
         }
+    }
+
+    pub fn hosted(&self) -> &Hosted {
+        self.hosted.as_ref().expect("a devnet with timed blocks")
     }
 
     /// The nodes' settings.
@@ -108,6 +117,7 @@ impl<'a> Fixture<'a> {
             ("CONFIRMATION", "accepted_l2".to_owned()),
             ("BATCH_WAIT_MS", "200".to_owned()),
             ("IDLE_POLL_SECS", "1".to_owned()),
+            ("MAX_BLOCK_AGE_SECS", if self.devnet.has_timed_blocks() { "300" } else { "0" }.to_owned()),
             ("REQUEST_TIMEOUT_MS", "3000".to_owned()),
             ("FOLLOW_FROM_BLOCK", self.first_block.to_string()),
         ];

@@ -1,5 +1,6 @@
 //! Jobs that deposits pay for: every token balance is exact, whatever happens to leaders, endpoints and the chain.
 
+mod public;
 mod site;
 
 use ciro_base::tasks::Tasks;
@@ -7,7 +8,7 @@ use serde_json::json;
 use starknet_core::types::Felt;
 
 use self::site::{DEPOSIT, FEE, NOTICE_SECS, Site, number};
-use crate::chain::account::{call, u256};
+use crate::chain::account::{AccountClient, call, u256};
 use crate::chain::devnet::{Devnet, Kind, hex};
 use crate::chain::fixture::{Jobs, PRICE, payout};
 use crate::chain::proxy::{Fault, Rule, SEND};
@@ -216,11 +217,40 @@ async fn chain_a_payee_whom_the_token_refuses_delays_no_other() {
     assert!(site.until_alarm(&cluster, "duty").await.contains(&hex(payout(1))));
     let rest = 5 * (PRICE - FEE);
     site.until_status(&cluster, "the others are paid", |it| number(&it["vault"]["owed"]) == rest).await;
+    let audit = site.audit(payout(2));
+    let amounts = ["on_deposit", "not_paid_out", "paid_to_payee"].map(|name| number(&audit[name]));
+    assert_eq!(amounts, [DEPOSIT - 15 * PRICE, rest, rest]);
 
     // The token now refuses only a transfer of the whole amount.
     site.fixture.admin.invoke(vec![only_small]).await;
     site.check_exact(&cluster, 1, 15).await;
     cluster.finish().await;
+    tasks.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs starknet-devnet"]
+async fn chain_the_alarm_about_a_refused_payee_ends_with_a_write_off_and_another_coordinator_raises_one() {
+    let tasks = Tasks::new();
+    let mut site = Site::with_picky_token(Devnet::shared().await, &tasks).await;
+    let refuse = call(site.fixture.token, "behave", [&[payout(1)][..], &u256(0), &[Felt::ZERO]].concat());
+    site.fixture.admin.invoke(vec![refuse]).await;
+    let mut cluster = site.cluster(1, NEVER).await;
+    let token = site.clients(&cluster, 1).remove(0);
+    site.run(&cluster, &token, 5).await;
+    cluster.administer(&["blockchain", "pay-now"]);
+    site.until_alarm(&cluster, "duty").await;
+    cluster.administer(&["blockchain", "write-off", &hex(payout(1))]);
+    site.until_paid(&cluster).await;
+    assert_eq!(site.fixture.balance(site.fixture.fee_recipient).await, 5 * PRICE);
+    let leader = cluster.leader().await;
+    let is_quiet =
+        async || (cluster.client.get(leader, "/blockchain/status").await?.body["alarms"] == json!([])).then_some(());
+    until(secs(90), "the alarm ends", is_quiet).await;
+
+    let admin = AccountClient::of(site.fixture.devnet, &site.fixture.coordinator).await;
+    admin.invoke(vec![call(site.vault, "set_coordinator", vec![site.depositor])]).await;
+    assert!(site.until_alarm(&cluster, "duty").await.contains("not the vault's coordinator"));
     tasks.cancel();
 }
 

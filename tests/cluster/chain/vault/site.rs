@@ -1,5 +1,6 @@
 //! A vault that the command line deploys, a cluster that uses it, and an account that deposits for its clients.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 
 use ciro_base::tasks::Tasks;
@@ -24,6 +25,9 @@ pub struct Site<'a> {
     /// The nodes' nonce after the deployment.
     pub first_nonce: u64,
     pub depositor: Felt,
+    pub notice_secs: u64,
+    /// Other values for keys of the nodes' section `blockchain`.
+    pub settings: Vec<(&'static str, &'static str)>,
     dir: tempfile::TempDir,
     payees: u64,
 }
@@ -32,14 +36,18 @@ pub fn number(amount: &Value) -> u128 {
     amount.as_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| panic!("no amount: {amount}"))
 }
 
-fn parse(text: &str) -> Value {
+pub fn parse(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
 impl<'a> Site<'a> {
     /// The vault is added to an existing Job Manager.
     pub async fn open(devnet: &'a Devnet, tasks: &Tasks) -> Self {
-        let mut site = Self::with_depositor(Fixture::open(devnet, tasks).await).await;
+        Self::with_notice(devnet, NOTICE_SECS, tasks).await
+    }
+
+    pub async fn with_notice(devnet: &'a Devnet, notice_secs: u64, tasks: &Tasks) -> Self {
+        let mut site = Self { notice_secs, ..Self::with_depositor(Fixture::open(devnet, tasks).await).await };
         site.deploy(&["--job-manager", &hex(site.fixture.contract)]);
         site.fixture.admin.invoke(vec![transfer(site.fixture.token, site.depositor, 100 * DEPOSIT)]).await;
         site
@@ -62,7 +70,16 @@ impl<'a> Site<'a> {
         let password = dir.path().join("password");
         std::fs::write(&password, "correct horse battery staple\n").unwrap();
         std::fs::set_permissions(&password, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let mut site = Self { fixture, vault: Felt::ZERO, first_nonce: 0, depositor: Felt::ZERO, dir, payees: 0 };
+        let mut site = Self {
+            fixture,
+            vault: Felt::ZERO,
+            first_nonce: 0,
+            depositor: Felt::ZERO,
+            notice_secs: NOTICE_SECS,
+            settings: vec![],
+            dir,
+            payees: 0,
+        };
         let made = run(clean(coordinator()).args(["--json", "blockchain", "account", "new"]).args(site.wallet()));
         site.depositor = felt(&parse(&made)["account_address"]);
         let funds = json!({"address": hex(site.depositor), "amount": 10_u64.pow(19), "unit": "FRI"});
@@ -70,14 +87,14 @@ impl<'a> Site<'a> {
         site
     }
 
-    fn wallet(&self) -> [String; 3] {
+    pub fn wallet(&self) -> [String; 3] {
         let dir = self.dir.path().display();
         let url = &self.fixture.devnet.url;
         [format!("--rpc-url={url}"), format!("--keystore={dir}/key"), format!("--password-file={dir}/password")]
     }
 
     pub fn deploy(&mut self, options: &[&str]) {
-        let (account, notice) = (&self.fixture.coordinator, NOTICE_SECS.to_string());
+        let (account, notice) = (&self.fixture.coordinator, self.notice_secs.to_string());
         let mut command = clean(coordinator());
         command.args(["--json", "blockchain", "deploy", "--vault", "--min-deposit", "1000", "--notice-secs", &notice]);
         command.args(["--rpc-url", &self.fixture.devnet.url, "--account", &hex(account.address)]).args(options);
@@ -95,8 +112,9 @@ impl<'a> Site<'a> {
             ("MIN_PAYOUT", min_payout.to_string()),
             ("PAYOUT_INTERVAL_SECS", "1".into()),
         ];
-        let mut settings = self.fixture.settings();
-        settings.extend(vault.map(|(name, value)| (format!("CIRO__BLOCKCHAIN__{name}"), value)));
+        let own = vault.into_iter().chain(self.settings.iter().map(|(name, value)| (*name, (*value).to_owned())));
+        let own = own.map(|(name, value)| (format!("CIRO__BLOCKCHAIN__{name}"), value));
+        let settings = Vec::from_iter(BTreeMap::from_iter(self.fixture.settings().into_iter().chain(own)));
         let mut cluster =
             Cluster::start_as(3, 0, &format!("ciro-vault-{:016x}", rand::random::<u64>()), settings).await;
         for payee in 1..=payees {
@@ -114,22 +132,24 @@ impl<'a> Site<'a> {
     /// Makes a token and a deposit for each client, and returns the tokens.
     pub fn clients(&self, cluster: &Cluster, count: usize) -> Vec<String> {
         let client = |n| {
-            let (name, most) = (format!("client-{n}"), PRICE_MAX.to_string());
-            let token = cluster.administer(&[
-                "token",
-                "create",
-                "--name",
-                &name,
-                "--can",
-                "submit,read",
-                "--prepaid",
-                "--max-price",
-                &most,
-            ]);
+            let name = format!("client-{n}");
+            let token = self.token(cluster, &name, PRICE_MAX);
             self.deposit(cluster, &name);
-            token.trim().to_owned()
+            token
         };
         (0..count).map(client).collect()
+    }
+
+    pub fn token(&self, cluster: &Cluster, client: &str, max_price: u128) -> String {
+        let terms = ["--can", "submit,read", "--prepaid", "--max-price", &max_price.to_string()];
+        cluster.administer(&[&["token", "create", "--name", client], &terms[..]].concat()).trim().to_owned()
+    }
+
+    /// Asks no node.
+    pub fn audit(&self, payee: Felt) -> Value {
+        let mut command = clean(coordinator());
+        command.args(["--json", "blockchain", "audit", "--vault", &hex(self.vault), "--payee", &hex(payee)]);
+        parse(&run(command.args(["--rpc-url", &self.fixture.devnet.url])))
     }
 
     pub fn deposit(&self, cluster: &Cluster, client: &str) {
