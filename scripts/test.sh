@@ -304,6 +304,7 @@ step_chain() {
   at_a_time 2
   own_tests || status=1
   debug_programs && PATH=$CIRO_BIN_DIR:$PATH examples/paid/run.sh "$ROOT/run/paid" || status=1
+  scripts/ui.sh test wallet || status=1
   need_tools kcat
   debug_network demo && demo_on 'up 3 --kafka apache --chain' tried_on_chain || status=1
   return "$status"

@@ -14,7 +14,7 @@ scripts/ui.sh — work on the web UI
   scripts/ui.sh serve URL           serve the files on disk with the API of this node, so that a change needs no build
   scripts/ui.sh format              format the source and its tests
   scripts/ui.sh check               format, lint, and types against the API of a real node
-  scripts/ui.sh test [NAME...]      scenarios in Chromium: all, or those of tests/ui/NAME.test.js
+  scripts/ui.sh test [NAME...]      scenarios in Chromium: the usual ones, or tests/ui/NAME.test.js, such as wallet
   scripts/ui.sh screenshots [DIR]   the pictures in docs/images; with DIR, every page in all sizes and colours
 
 The programs are those in CIRO_BIN_DIR, or in target/debug. With CIRO_UI_FROM_DISK=1, scenarios and pictures use the files

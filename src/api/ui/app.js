@@ -31,6 +31,7 @@ import {
 import { searchPage } from "./search.js";
 import { statementPage } from "./statement.js";
 import { submitPage } from "./submit.js";
+import { walletPage } from "./wallet.js";
 import { workerPage } from "./worker.js";
 import { workersPage } from "./workers.js";
 
@@ -46,6 +47,7 @@ const SECTIONS = [
   { path: "batches", name: "Batches", rights: ["read", "submit"], page: batchesPage },
   { path: "search", name: "Search", rights: ["read", "submit"], page: searchPage },
   { path: "statement", name: "Statement", rights: ["read", "submit"], page: statementPage },
+  { path: "wallet", name: "Deposits", rights: ["read", "submit"], page: walletPage },
   { path: "submit", name: "Submit", rights: ["submit"], page: submitPage },
   { path: "workers", name: "Workers", rights: ["read"], page: workersPage, one: workerPage },
   { path: "cluster", name: "Cluster", rights: ["read"], page: clusterPage },
@@ -197,7 +199,7 @@ function topBar() {
 
 function sideBar() {
   const entry = (/** @type {(typeof SECTIONS)[number]} */ section) =>
-    !["search", "statement"].includes(section.path) &&
+    !["search", "statement", "wallet"].includes(section.path) &&
     section.rights.some(api.can) &&
     h(
       "a",

@@ -31,8 +31,23 @@ const BALANCES = [
   { name: "Available", kind: "number", cell: ({ available }) => amount(available) },
   { name: "Reserved", kind: "number", cell: ({ reserved }) => amount(reserved) },
   { name: "Spent", kind: "number", cell: ({ spent }) => amount(spent) },
-  { name: "By month", cell: ({ client }) => link(address("statement", { client }), "Statement") },
+  {
+    name: "More",
+    kind: "text",
+    cell: ({ client, vault }) => [
+      link(address("statement", { client }), "Statement"),
+      vault && [" ", link(address("wallet", { client }), "Deposits")],
+    ],
+  },
 ];
+
+/** The list lacks the caller's own balance until its first credit or deposit. */
+async function visibleBalances() {
+  const listed = orNull(await optional(get("/balances")))?.balances ?? [];
+  const isMissing = me?.prepaid && listed.every(({ client }) => client !== me?.client);
+  const own = isMissing ? orNull(await optional(get("/balance"))) : null;
+  return own ? [own, ...listed] : listed;
+}
 
 /**
  * @param {Context} context
@@ -41,19 +56,18 @@ const BALANCES = [
 export function overviewPage({ query }) {
   const range = Object.hasOwn(RANGES, query.range) ? query.range : "day";
   async function load() {
-    const [status, health, summary, failed, prepaid] = await Promise.all([
+    const [status, health, summary, failed, balances] = await Promise.all([
       get("/status"),
       get("/health"),
       get("/jobs/summary"),
       endedJobs({ state: "failed" }, 10),
-      optional(get("/balances")),
+      visibleBalances(),
     ]);
     const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, RANGES[range]) / POINTS));
     const from = new Date(Date.parse(status.started_at) + (status.uptime_secs - RANGES[range]) * 1000).toISOString();
     const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from }))) : null;
     const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
     const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Owed"].includes(name));
-    const balances = orNull(prepaid)?.balances ?? [];
     return () => [
       heading("Overview"),
       tiles(can("read") ? status.jobs : summary.counts, can("read") ? status.workers : null),
