@@ -26,7 +26,7 @@ use starknet_providers::ProviderRequestData;
 use starknet_providers::jsonrpc::{JsonRpcMethod, JsonRpcResponse, JsonRpcTransport};
 use tokio_util::sync::CancellationToken;
 
-use super::block_age;
+use super::block_age::Header;
 use crate::{Error, Options, Secret};
 
 /// The maximum size of an answer, in bytes. Larger ones are refused.
@@ -280,7 +280,9 @@ impl Transport {
         let is_fresh = endpoint.condition().fresh_until.is_some_and(|until| until > clock::instant());
         let Some(limit) = self.inner.block_age.filter(|_| !is_fresh) else { return Ok(()) };
         let newest = encode(JsonRpcMethod::GetBlockWithTxHashes, ["latest"])?;
-        let left = block_age::time_left(&self.exchange(endpoint, newest).await.map_err(unsent)?, limit)?;
+        let header = Header::of(&self.exchange(endpoint, newest).await.map_err(unsent)?);
+        let header = header.ok_or_else(|| Fault::NotSent("it does not report its newest block".to_owned()))?;
+        let left = header.time_left(limit).map_err(Fault::Lags)?;
         let mut condition = endpoint.condition();
         (condition.fresh_until, condition.lag) = (Some(clock::instant() + left), None);
         Ok(())
