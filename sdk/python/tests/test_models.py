@@ -295,9 +295,10 @@ def test_streams_outlast_a_rolling_restart_and_a_cut_one_pays_only_for_its_time(
     with (
         worker(devnet, server.url, more=f"{flat(600_000)}\n[worker]\nmax_parallel_jobs = 20"),
         worker(devnet, server.url, more=flat(600_000)),
+        contextlib.ExitStack() as stack,
     ):
         for node in range(3):
-            client = client_of(devnet, node=node)[0]
+            client = stack.enter_context(client_of(devnet, node=node)[0])
             until_ready(client, MODEL, 2)
             server.go.clear()
             streams = [chat(client, "a !wait b", stream=True) for _ in range(20)]
