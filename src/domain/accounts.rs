@@ -28,7 +28,7 @@ pub(crate) struct Accounts {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// What the cluster does not pay: jobs without settlement, and debts that were written off.
+    /// The amount that the cluster does not pay: jobs without settlement, and debts that were written off.
     pub unsettled: Price,
     /// For settled jobs whose payment has not landed.
     pub owed: Price,

@@ -102,7 +102,7 @@ impl OnChain {
         (self.client, self.id)
     }
 
-    /// What is neither charged nor withdrawn.
+    /// The amount that is neither charged nor withdrawn.
     pub fn rest(&self) -> Price {
         self.amount.minus(self.charged).minus(self.withdrawn)
     }

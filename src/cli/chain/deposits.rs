@@ -1,6 +1,6 @@
 //! `balance deposit` and `balance withdraw`: a client's calls of the vault, sent with a keystore or printed for a wallet.
 //!
-//! What is signed follows from the chain. A node only names the vault, and a deposit is refused if the node says anything
+//! The signed calls follow from the chain. A node only names the vault, and a deposit is refused if the node says anything
 //! else about it than the chain.
 
 use std::time::Duration;

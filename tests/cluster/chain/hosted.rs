@@ -1,6 +1,6 @@
 //! Makes a devnet with timed blocks answer as a hosted endpoint of a public network does.
 //!
-//! It always has the gateway's two rules for open blocks. A test can add a rate limit, or stop it at one block.
+//! The proxy always has the gateway's two rules for open blocks. A test can add a rate limit, or stop it at one block.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -92,7 +92,7 @@ struct VaultDeposit {
     id: String,
     /// The account that can withdraw it.
     depositor: String,
-    /// What is neither charged nor withdrawn.
+    /// The amount that is neither charged nor withdrawn.
     rest: String,
     /// Null until it is given notice.
     #[schema(format = DateTime)]

@@ -119,7 +119,7 @@ impl Applier<'_> {
         }
     }
 
-    /// What was charged for the payee becomes [unassigned](crate::vault::Figures::unassigned).
+    /// The amount that was charged for the payee becomes [unassigned](crate::vault::Figures::unassigned).
     pub(super) fn write_off(&mut self, address: Felt) -> Reply {
         if self.state.vault().payees.get(&address).is_none_or(|payee| payee.due <= payee.paid) {
             return Err(Rejection::NotPlanned(format!("no payout to {address} is waiting")));
