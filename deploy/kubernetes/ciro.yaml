@@ -88,6 +88,10 @@ metadata:
   name: ciro-worker
 spec:
   replicas: 2
+  # A full cluster has no room for a new worker before an old one has stopped.
+  strategy:
+    rollingUpdate:
+      maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: ciro-coordinator

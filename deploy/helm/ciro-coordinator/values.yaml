@@ -1,4 +1,4 @@
-# See docs/guides/kubernetes.md.
+# See docs/guides/kubernetes.md. With these defaults, the pods request 5.5 CPUs and 5.5 GiB of memory in all.
 
 image:
   # Build it with `docker build`, and push it to a registry that your cluster can read.

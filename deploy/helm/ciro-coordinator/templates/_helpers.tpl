@@ -43,6 +43,28 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{/* Not empty if a pod is ready. Takes the root context and the pod's name. */}}
+{{- define "ciro.isReady" -}}
+{{- range lookup "v1" "Pod" (first .).Release.Namespace (last .) | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}yes{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The number of nodes before this upgrade. It is 0 for an installation, and for `helm template`. */}}
+{{- define "ciro.runningNodes" -}}
+{{ lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-node" .Release.Name) | dig "spec" "replicas" 0 }}
+{{- end }}
+
+{{/* Not empty if there are nodes and none is ready, as after a failed installation. An upgrade is then a repair. */}}
+{{- define "ciro.isDown" -}}
+{{- $running := include "ciro.runningNodes" . | int }}
+{{- $ready := false }}
+{{- range until $running }}
+{{- $ready = or $ready (include "ciro.isReady" (list $ (printf "%s-node-%d" $.Release.Name .))) }}
+{{- end }}
+{{- if and $running (not $ready) }}yes{{ end }}
+{{- end }}
+
 {{- define "ciro.tlsSecret" -}}
 {{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) }}
 {{- end }}

@@ -5,6 +5,15 @@ metadata:
   name: {{ .Release.Name }}-worker
 spec:
   replicas: {{ $worker.replicas }}
+  # A full cluster has no room for a new worker before an old one has stopped.
+  strategy:
+    rollingUpdate:
+      {{- if include "ciro.isDown" . }}
+      # No new worker becomes ready without nodes, and the old ones may hold the CPUs that the nodes need.
+      maxUnavailable: 100%
+      {{- else }}
+      maxUnavailable: {{ max 1 (div $worker.replicas 4) }}
+      {{- end }}
   selector:
     matchLabels:
       {{- include "ciro.selector" (list . "worker") | nindent 6 }}
