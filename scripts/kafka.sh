@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A real Apache Kafka on this machine: one node in KRaft mode, without Docker.
+# A real Apache Kafka on this machine: one node in KRaft mode, alone or as one of three, without Docker.
 #
 # See `scripts/kafka.sh help`. The jars are fetched once from Maven Central into the cache. All files of a broker are in
 # its run directory. The script signals only processes that it started, which it identifies by pid and start time.
@@ -12,6 +12,8 @@ VERSION=$(sed -n 's:.*<kafka.version>\(.*\)</kafka.version>.*:\1:p' "$POM")
 HOME_DIR=$(cache_dir)/kafka-$VERSION
 READY_SECS=120
 STOP_SECS=30
+MEMBER=1       # the broker's node.id
+CONTROLLERS='' # the ports of all members' controllers; empty for a broker that is alone
 JAVA_FLAGS=(-XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Djava.awt.headless=true
   -Dlog4j2.configurationFile="$ROOT/scripts/kafka/log4j2.properties")
 
@@ -19,7 +21,7 @@ usage() {
   cat <<TEXT
 scripts/kafka.sh — one Apache Kafka $VERSION on this machine
 
-  scripts/kafka.sh start [--port N] [--sasl USER:PASSWORD [--tls]] [--for PID]
+  scripts/kafka.sh start [--port N] [--sasl USER:PASSWORD [--tls]] [--for PID] [--member N --controllers A,B,C]
                                                   start the broker and print its address; existing data is kept
   scripts/kafka.sh stop                           stop the broker; its data is kept
   scripts/kafka.sh status [--json]                show its state, address and cluster id
@@ -33,6 +35,9 @@ options
                 the port in DIR/sasl-port; only possible at the first start
   --tls         use TLS for that listener (SASL_SSL); its certificate is DIR/ca.pem
   --for PID     for tests: stop the broker and delete the run directory when process PID ends
+  --member N --controllers A,B,C
+                be broker N of three, whose controllers have these ports; topics get three replicas. Start all
+                three at the same time, each with its own --dir
 
 To start another cluster at the same address, use another --dir with the same --port.
 TEXT
@@ -89,7 +94,8 @@ bootstrap() { printf '127.0.0.1:%s' "$(cat "$RUN/port")"; }
 cluster_id() { sed -n 's/^cluster.id=//p' "$RUN/data/meta.properties" 2>/dev/null; }
 
 write_properties() { # PORT CONTROLLER_PORT SASL_PORT SASL_LOGIN TLS
-  local listener='' protocol=''
+  local listener='' protocol='' replicas=1 in_sync=1
+  [ -z "$CONTROLLERS" ] || replicas=3 in_sync=2
   if [ -n "$3" ]; then
     listener=",SASL://127.0.0.1:$3"
     protocol=",SASL:SASL_PLAINTEXT"
@@ -97,8 +103,8 @@ write_properties() { # PORT CONTROLLER_PORT SASL_PORT SASL_LOGIN TLS
   fi
   cat >"$RUN/server.properties" <<TEXT
 process.roles=broker,controller
-node.id=1
-controller.quorum.bootstrap.servers=127.0.0.1:$2
+node.id=$MEMBER
+$(quorum_properties "$2")
 listeners=PLAINTEXT://127.0.0.1:$1$listener,CONTROLLER://127.0.0.1:$2
 advertised.listeners=PLAINTEXT://127.0.0.1:$1$listener
 inter.broker.listener.name=PLAINTEXT
@@ -107,11 +113,12 @@ listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT$protocol
 log.dirs=$RUN/data
 auto.create.topics.enable=false
 num.partitions=4
-default.replication.factor=1
-offsets.topic.replication.factor=1
+default.replication.factor=$replicas
+min.insync.replicas=$in_sync
+offsets.topic.replication.factor=$replicas
 offsets.topic.num.partitions=4
-transaction.state.log.replication.factor=1
-transaction.state.log.min.isr=1
+transaction.state.log.replication.factor=$replicas
+transaction.state.log.min.isr=$in_sync
 transaction.state.log.num.partitions=4
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
@@ -125,6 +132,16 @@ log.index.size.max.bytes=1048576
 TEXT
   [ -z "$3" ] || write_login "$4"
   [ "$5" = no ] || write_certificate
+}
+
+# The time limits are longer than Kafka's own, because three brokers share this machine's CPUs.
+quorum_properties() { # CONTROLLER_PORT
+  local first second third
+  [ -n "$CONTROLLERS" ] || { say "controller.quorum.bootstrap.servers=127.0.0.1:$1"; return; }
+  IFS=, read -r first second third <<<"$CONTROLLERS"
+  say "controller.quorum.voters=1@127.0.0.1:$first,2@127.0.0.1:$second,3@127.0.0.1:$third"
+  say controller.quorum.fetch.timeout.ms=6000
+  say controller.quorum.election.timeout.ms=3000
 }
 
 write_login() { # USER:PASSWORD
@@ -158,9 +175,15 @@ kafka_java() { # HEAP ARGUMENTS...
   java "-Xmx$heap" "${JAVA_FLAGS[@]}" -cp "$HOME_DIR/lib/*" "$@"
 }
 
+# The members of a cluster need the same id, so theirs follows from their ports.
+new_cluster_id() {
+  [ -n "$CONTROLLERS" ] || { kafka_java 128m kafka.tools.StorageTool random-uuid; return; }
+  say "$(md5sum <<<"$CONTROLLERS" | cut -c 1-21)A"
+}
+
 prepare() { # PORT or nothing, LOGIN or nothing, TLS
   local port=$1 login=$2 tls=$3 controller id sasl=''
-  local -a user=()
+  local -a user=() alone=(--standalone)
   mkdir -p "$RUN" || die "cannot write to $RUN"
   if [ -e "$RUN/this-is-a-kafka" ]; then
     [ -z "$port" ] || [ "$port" = "$(cat "$RUN/port")" ] || die "the broker in $RUN uses port $(cat "$RUN/port"), not $port"
@@ -173,16 +196,21 @@ prepare() { # PORT or nothing, LOGIN or nothing, TLS
     PORTS_TAKEN+="$port "
     port_free "$port" || die "port $port is in use"
   fi
-  free_port controller
+  if [ -z "$CONTROLLERS" ]; then
+    free_port controller
+  else
+    controller=$(cut -d , -f "$MEMBER" <<<"$CONTROLLERS")
+    alone=()
+  fi
   if [ -n "$login" ]; then
     free_port sasl
     printf '%s\n' "$sasl" >"$RUN/sasl-port"
     user=(--add-scram "SCRAM-SHA-512=[name=${login%%:*},password=${login#*:}]")
   fi
   write_properties "$port" "$controller" "$sasl" "$login" "$tls"
-  id=$(kafka_java 128m kafka.tools.StorageTool random-uuid 2>>"$RUN/log") && [ -n "$id" ] \
+  id=$(new_cluster_id 2>>"$RUN/log") && [ -n "$id" ] \
     || { tail_of_log "$RUN/log"; die "could not create a cluster id"; }
-  kafka_java 128m kafka.tools.StorageTool format --standalone "${user[@]}" -t "$id" -c "$RUN/server.properties" >>"$RUN/log" 2>&1 \
+  kafka_java 128m kafka.tools.StorageTool format "${alone[@]}" "${user[@]}" -t "$id" -c "$RUN/server.properties" >>"$RUN/log" 2>&1 \
     || { tail_of_log "$RUN/log"; die "could not format $RUN/data"; }
   printf '%s\n' "$port" >"$RUN/port"
   : >"$RUN/this-is-a-kafka"
@@ -260,6 +288,8 @@ main() {
       --port) port=${2:-}; [[ "$port" =~ ^[1-9][0-9]{0,4}$ ]] || die "--port needs a port"; shift 2 ;;
       --for) owner=${2:-}; [[ "$owner" =~ ^[1-9][0-9]*$ ]] || die "--for needs a pid"; shift 2 ;;
       --sasl) login=${2:-}; [[ "$login" =~ ^[a-z0-9_]+:[^\",]+$ ]] || die "--sasl needs a name and a password: USER:PASSWORD"; shift 2 ;;
+      --member) MEMBER=${2:-}; [[ "$MEMBER" =~ ^[123]$ ]] || die "--member needs 1, 2 or 3"; shift 2 ;;
+      --controllers) CONTROLLERS=${2:-}; [[ "$CONTROLLERS" =~ ^[0-9]+,[0-9]+,[0-9]+$ ]] || die "--controllers needs three ports: A,B,C"; shift 2 ;;
       --tls) tls=yes; shift ;;
       --json) json=yes; shift ;;
       *) break ;; # the tool's own
