@@ -38,6 +38,8 @@ struct ProbeResult {
     brokers: Vec<String>,
     watermarks: Marks,
     missing: Vec<(String, u32)>,
+    /// Why the watermarks are those of an earlier check.
+    failure: Option<String>,
 }
 
 pub(super) fn start(handle: &Handle) -> Result<(), Error> {
@@ -69,22 +71,45 @@ impl Probe {
 
     fn query(&self) -> Result<ProbeResult, Error> {
         let options = self.handle.options();
-        // Each request has its own deadline: a slow broker is not an unreachable one.
-        let deadline = || Deadline::new(options.timing.request, self.handle.tasks().token().clone());
-        let mut found =
-            ProbeResult { cluster_id: String::new(), brokers: vec![], watermarks: Marks::default(), missing: vec![] };
+        let mut brokers = vec![];
+        let mut missing = vec![];
         let mut partitions = vec![];
         for (topic, wanted) in options.topics.all(options.delivery) {
-            let shape = metadata::shape(&self.consumer, &topic, &deadline())?;
-            found.brokers = shape.brokers;
+            let shape = self.shape(&topic)?;
+            brokers = shape.brokers;
             match shape.partitions {
                 Some(numbers) => partitions.extend(numbers.into_iter().map(|number| (topic.clone(), number))),
-                None => found.missing.push((topic, wanted)),
+                None => missing.push((topic, wanted)),
             }
         }
-        found.cluster_id = metadata::cluster_id(self.consumer.client(), &deadline())?;
-        found.watermarks = metadata::watermarks(&self.consumer, &partitions, &deadline())?;
-        Ok(found)
+        let cluster_id = metadata::cluster_id(self.consumer.client(), &self.deadline())?;
+        let (watermarks, failure) = match metadata::watermarks(&self.consumer, &partitions, &self.deadline()) {
+            Ok(watermarks) => (watermarks, None),
+            Err(error) if brokers.len() < 2 || matches!(error, Error::Stopping) => return Err(error),
+            // A broker has just answered, so another one fails, which leads some of the partitions.
+            Err(error) => (Marks { ranges: self.handle.view().watermarks, ..Marks::default() }, Some(self.why(&error))),
+        };
+        Ok(ProbeResult { cluster_id, brokers, watermarks, missing, failure })
+    }
+
+    /// Each request has its own deadline: a slow broker is not an unreachable one.
+    fn deadline(&self) -> Deadline {
+        Deadline::new(self.handle.options().timing.request, self.handle.tasks().token().clone())
+    }
+
+    /// The request goes to any broker, which may be the only one that fails. So it is tried once for each.
+    fn shape(&self, topic: &str) -> Result<metadata::TopicMetadata, Error> {
+        let ask = || metadata::shape(&self.consumer, topic, &self.deadline());
+        (1..self.handle.view().brokers.len()).fold(ask(), |answer, _| answer.or_else(|_| ask()))
+    }
+
+    /// librdkafka's own reason names the broker.
+    fn why(&self, error: &Error) -> String {
+        metadata::serve(&self.consumer);
+        match (error, self.consumer.client().context().reason()) {
+            (Error::Down(_), Some(reason)) => reason,
+            _ => error.to_string(),
+        }
     }
 
     fn renew(&mut self, saw: bool) {
@@ -114,13 +139,7 @@ impl Probe {
                 connected(found)
             }
             Err(Error::Stopping) => return,
-            Err(error) => {
-                let why = match (&error, callbacks.reason()) {
-                    (Error::Down(_), Some(reason)) => reason,
-                    _ => error.to_string(),
-                };
-                View { state: State::Down, last_error: Some(why), ..before.clone() }
-            }
+            Err(error) => View { state: State::Down, last_error: Some(self.why(&error)), ..before.clone() },
         };
         match (before.state, after.state) {
             (State::Connected, State::Connected) if before.last_error == after.last_error => {}
@@ -170,7 +189,10 @@ impl Probe {
 fn connected(found: ProbeResult) -> View {
     let missing: Vec<String> = found.missing.into_iter().map(|(topic, _)| topic).collect();
     let last_error = match missing.as_slice() {
-        [] => leaderless(&found.watermarks.leaderless),
+        [] => match found.failure {
+            Some(why) => Some(format!("the leader of some partitions does not answer: {why}")),
+            None => leaderless(&found.watermarks.leaderless),
+        },
         [topic] => Some(format!("topic {topic} does not exist")),
         topics => Some(format!("topics {} do not exist", topics.join(", "))),
     };

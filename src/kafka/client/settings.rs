@@ -29,7 +29,10 @@ pub(super) fn common(options: &Options) -> ClientConfig {
     config
         .set("bootstrap.servers", options.bootstrap_servers.join(","))
         .set("client.id", &options.client_id)
-        .set("broker.address.family", if is_loopback(&options.bootstrap_servers) { "v4" } else { "any" })
+        .set(
+            "broker.address.family",
+            if is_loopback(&options.bootstrap_servers) && has_ipv4_network() { "v4" } else { "any" },
+        )
         // librdkafka adds jitter of ±20 %.
         .set("reconnect.backoff.ms", "100")
         .set("reconnect.backoff.max.ms", "5000")
@@ -126,4 +129,10 @@ fn secure(config: &mut ClientConfig, security: &Security) {
 /// A listener on the loopback interface often uses IPv4 only, while `localhost` resolves to IPv6 too.
 fn is_loopback(servers: &[String]) -> bool {
     servers.iter().all(|server| server.starts_with("localhost:") || server.starts_with("127."))
+}
+
+/// Without an IPv4 address beside loopback, glibc resolves nothing for that family, not even 127.0.0.1. This looks for a
+/// route to an address for examples, and sends no packet.
+fn has_ipv4_network() -> bool {
+    std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9")).is_ok()
 }
