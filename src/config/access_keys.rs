@@ -11,6 +11,13 @@ pub(super) const TOKENS: Key = word(
      `ciro-coordinator access require` and `access optional` decide.",
 );
 
+pub(super) const CLOSED: Key = flag(
+    "cluster.closed",
+    always(Const::Bool(false)),
+    "Whether a new cluster takes only invited or admitted workers, from its first moment on. Later, \
+     `ciro-coordinator worker admission` decides.",
+);
+
 pub(super) const ADMIN_SOCKET: Key = word(
     "node.admin_socket",
     rule::any,

@@ -231,6 +231,8 @@ impl Network {
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
     pub tokens: Tokens,
+    /// Whether a new cluster takes only admitted workers.
+    pub closed: bool,
     /// Hosts of the other nodes.
     pub peers: Vec<String>,
     /// 0 if this node starts no cluster with the secret.

@@ -111,6 +111,7 @@ impl Config {
             newest_level: newest_level(),
             lease_reads: self.api.lease_reads,
             new_cluster_requires_tokens: cluster.tokens == Tokens::Required,
+            new_cluster_is_closed: cluster.closed,
             slow_disk: Duration::from_millis(cluster.slow_disk_ms),
             slow_disk_for: Duration::from_secs(cluster.slow_disk_for_secs),
         }

@@ -159,6 +159,7 @@ const KEYS: &[Key] = &[
     integer("network.max_connections", 8, 100_000, 12_000, "Maximum number of connected peers, including workers."),
     // cluster
     access_keys::TOKENS,
+    access_keys::CLOSED,
     membership::PEERS,
     membership::EXPECT,
     membership::SECRET,

@@ -129,7 +129,9 @@ pub(super) fn not_enabled(config: &Config, layered: &Layered) -> Vec<&'static st
 /// Valid settings that are probably not intended.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut warnings = vec![];
-    if !config.api.bind.ip().is_loopback() {
+    // Other clusters may be older than their key `cluster.tokens`.
+    let began_closed = config.cluster.closed && config.cluster.tokens == super::Tokens::Required;
+    if !config.api.bind.ip().is_loopback() && !began_closed {
         warnings.push(format!(
             "the API on {} is reachable from other machines: as long as the cluster requires no tokens, everybody who \
              reaches it can submit and cancel jobs; see docs/guides/access.md",

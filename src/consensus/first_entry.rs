@@ -1,8 +1,9 @@
 //! The first log entry of a new cluster.
 //!
-//! With [`super::Options::new_cluster_requires_tokens`] it requires tokens before any other command is applied, so that
-//! the cluster is never open for a moment. Every entry that is proposed before the first one is applied begins with the
-//! same commands; repeating them changes nothing.
+//! It requires tokens ([`super::Options::new_cluster_requires_tokens`]) and closes the cluster for unknown workers
+//! ([`super::Options::new_cluster_is_closed`]) before any other command is applied, so that the cluster is never open
+//! for a moment. Every entry that is proposed before the first one is applied begins with the same commands; repeating
+//! them changes nothing.
 
 use std::io;
 
@@ -21,14 +22,19 @@ pub(super) fn commands(context: &NodeContext) -> io::Result<(Option<Encoded>, u3
     if !is_due(context) {
         return Ok((None, level));
     }
-    let commands = [Command::RaiseLevel { to: ACCESS }, Command::Access(AccessCommand::Require { trial_ms: None })];
-    let bytes = commands.iter().map(encode).collect::<io::Result<Vec<_>>>()?.concat();
-    Ok((Some(Encoded { count: 2, bytes: Blob(bytes.into()) }), ACCESS))
+    let require = context.options.new_cluster_requires_tokens.then_some(AccessCommand::Require { trial_ms: None });
+    let close = context.options.new_cluster_is_closed.then_some(AccessCommand::CloseAdmission);
+    let rules = require.into_iter().chain(close).map(Command::Access);
+    let commands = std::iter::once(Command::RaiseLevel { to: ACCESS }).chain(rules);
+    let encoded = commands.map(|command| encode(&command)).collect::<io::Result<Vec<_>>>()?;
+    let count = encoded.len().try_into().map_err(io::Error::other)?;
+    Ok((Some(Encoded { count, bytes: Blob(encoded.concat().into()) }), ACCESS))
 }
 
-/// Whether this is a new cluster that still has to require tokens.
+/// Whether this is a new cluster whose first entry has rules, and is still missing.
 pub(super) fn is_due(context: &NodeContext) -> bool {
-    context.options.new_cluster_requires_tokens && context.applied.read(State::cluster_id) == 0
+    let has_rules = context.options.new_cluster_requires_tokens || context.options.new_cluster_is_closed;
+    has_rules && context.applied.read(State::cluster_id) == 0
 }
 
 /// Whether nothing was applied yet, or only entries from before the node was admitted to its cluster. A later one may

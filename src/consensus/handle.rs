@@ -154,7 +154,7 @@ impl Handle {
         self.context.room()
     }
 
-    /// Whether this is a new cluster whose first log entry is still missing, and must require tokens.
+    /// Whether this is a new cluster whose first log entry is still missing, and must require tokens or close it.
     pub fn needs_first_entry(&self) -> bool {
         first_entry::is_due(&self.context)
     }

@@ -294,6 +294,8 @@ pub struct Options {
     pub lease_reads: bool,
     /// Whether the first log entry of a new cluster requires tokens; see [`ciro_domain::access`].
     pub new_cluster_requires_tokens: bool,
+    /// Whether that entry closes the cluster for workers that are not admitted.
+    pub new_cluster_is_closed: bool,
     /// A leader whose p99 sync time exceeds this for `slow_disk_for` hands leadership over. 0: never.
     pub slow_disk: Duration,
     pub slow_disk_for: Duration,

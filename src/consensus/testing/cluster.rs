@@ -53,6 +53,7 @@ pub fn options() -> Options {
         newest_level: ciro_domain::feature_level::FIRST,
         lease_reads: false,
         new_cluster_requires_tokens: false,
+        new_cluster_is_closed: false,
         slow_disk: Duration::ZERO,
         slow_disk_for: Duration::from_secs(10),
     }

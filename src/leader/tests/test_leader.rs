@@ -86,6 +86,7 @@ fn raft_options(initial_members: Vec<String>) -> consensus::Options {
         newest_level: ciro_domain::feature_level::FIRST,
         lease_reads: false,
         new_cluster_requires_tokens: false,
+        new_cluster_is_closed: false,
         slow_disk: Duration::ZERO,
         slow_disk_for: Duration::from_secs(10),
     }
