@@ -81,6 +81,9 @@ pub struct Capabilities {
     /// the server has /v1/responses
     #[prost(bool, tag = "24")]
     pub has_responses: bool,
+    /// they take only jobs of known clients; feature level 6
+    #[prost(string, repeated, tag = "25")]
+    pub client_code_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelTerms {

@@ -155,6 +155,9 @@ pub struct Payment {
     /// credit pays for it, and the operator's books list its bill as owed
     #[prost(bool, tag = "8")]
     pub from_credit: bool,
+    /// it was submitted with a token while the cluster was closed, and that is still so
+    #[prost(bool, tag = "9")]
+    pub known_client: bool,
 }
 /// The most tokens that a request pays for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -317,10 +320,13 @@ pub mod worker_request {
     }
 }
 /// A worker asks about itself. It need not be registered.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Inquiry {
     #[prost(bool, tag = "1")]
     pub full: bool,
+    /// the id of a secret in a person's invitation; asking does not use it up
+    #[prost(bytes = "bytes", tag = "2")]
+    pub invitation: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Standing {
@@ -366,6 +372,18 @@ pub struct Standing {
     /// also in a short answer; it labels amounts while symbol is empty
     #[prost(message, optional, tag = "16")]
     pub unit: ::core::option::Option<Unit>,
+    /// of the one in the inquiry; absent if the node does not know it
+    #[prost(message, optional, tag = "17")]
+    pub invitation: ::core::option::Option<InvitationState>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InvitationState {
+    /// why it admits no worker; empty if it does
+    #[prost(string, tag = "1")]
+    pub refusal: ::prost::alloc::string::String,
+    /// the key of the worker that has used it, while that is admitted
+    #[prost(bytes = "bytes", tag = "2")]
+    pub worker: ::prost::bytes::Bytes,
 }
 /// The currency that the operator has named. Nothing is paid on chain in it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -9,14 +9,16 @@
 //! * Secrets are never stored, only their digests.
 //! * Times are compared with the log's clock, so all nodes agree on them.
 //! * The rights of a token never change.
-//! * Tokens, workers and audit entries are limited in number.
+//! * Tokens, workers, tickets and audit entries are limited in number.
 //!
 //! Everything here belongs to feature level [`ACCESS`]. At the first level no token exists, and none is needed.
 //!
 //! [`ACCESS`]: super::feature_level::ACCESS
 
 mod audit;
+mod invitation;
 mod right;
+mod ticket;
 mod token;
 
 use std::collections::BTreeMap;
@@ -25,7 +27,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use audit::{AUDIT_MAX, AuditEntry, Caller, Identity};
+pub use invitation::{ClientSecret, INVITATION_PREFIX, Invitation, NodeAddresses};
 pub use right::{Right, Rights};
+pub use ticket::{Grant, Holder, TICKETS_MAX, TOKEN_TTL_MS, Ticket, TicketCommand, TicketRefusal};
 pub use token::{Accounts, ClientId, Token, TokenId, TokenSecret, WorkerInvitation, is_name};
 
 use super::cow_map::{Map, Set};
@@ -131,6 +135,7 @@ pub enum AccessCommand {
         token: TokenId,
         ttl_ms: Option<u64>,
     },
+    Ticket(TicketCommand),
 }
 
 /// A token to create. The secret itself never reaches the log.
@@ -193,6 +198,8 @@ pub enum AccessError {
     CreditRefused(String),
     #[error("{0}")]
     BooksRefused(String),
+    #[error("{0}")]
+    Ticket(TicketRefusal),
 }
 
 impl AccessError {
@@ -209,7 +216,10 @@ impl AccessError {
             Self::LastAdmin(_) => "last_admin",
             Self::NoAdminToken => "no_admin_token",
             Self::WorkerNotAdmitted(_) => "worker_not_admitted",
-            Self::UnknownInvitation => "unknown_invitation",
+            Self::UnknownInvitation | Self::Ticket(TicketRefusal::Unknown) => "unknown_invitation",
+            Self::Ticket(TicketRefusal::Used) => "invitation_used",
+            Self::Ticket(TicketRefusal::Expired) => "invitation_expired",
+            Self::Ticket(TicketRefusal::Revoked) => "invitation_revoked",
             Self::ListFull { .. } => "access_list_full",
             Self::CreditRefused(_) => "credit_refused",
             Self::BooksRefused(_) => "books_refused",
@@ -240,6 +250,7 @@ pub struct Access {
     pub(super) clients: Map<ClientId, Box<str>>,
     pub(super) admitted: Set<WorkerId>,
     pub(super) audit: Map<u64, Arc<AuditEntry>>,
+    pub(super) tickets: Map<Digest, Arc<Ticket>>,
 }
 
 impl Access {

@@ -35,6 +35,7 @@ mod models;
 mod payouts;
 pub(super) mod retention;
 mod retry;
+mod tickets;
 mod trials;
 mod trust;
 mod vault;
@@ -53,7 +54,7 @@ use super::declaration::Part;
 use super::extension::JobExtension;
 use super::feature_level::{EXTENSIONS, MARKET, needs};
 use super::files::FileKey;
-use super::ids::{JobId, WorkerId};
+use super::ids::{Digest, JobId, WorkerId};
 use super::index::{IndexEntries, state_index};
 use super::job::{Cause, HISTORY_MAX, Job, JobState, Transition};
 use super::journal::Event;
@@ -128,6 +129,7 @@ struct Touched {
     /// Access, except its tokens.
     access: bool,
     tokens: BTreeSet<TokenId>,
+    tickets: BTreeSet<Digest>,
     files: BTreeSet<FileKey>,
     parent_outputs: BTreeSet<JobId>,
     /// The quotas and sums of files.

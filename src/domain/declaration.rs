@@ -201,7 +201,7 @@ fn access_level(command: &AccessCommand) -> u32 {
         TrustWorker(_) | DistrustWorker(_) | BlockWorker(_) | PardonWorker(_) => MARKET,
         InviteTrusted { .. } | CreateOnlyTrusted(_) => MARKET,
         CreatePrepaid { .. } | Credit { .. } => BILLS,
-        Books(_) | Renew { .. } => OFFERS,
+        Books(_) | Renew { .. } | Ticket(_) => OFFERS,
     }
 }
 
@@ -230,6 +230,7 @@ fn access_audit(command: &AccessCommand) -> Audit<'_> {
         AccessCommand::Credit { client, amount, .. } => ("balance_credit", format!("{amount} for {client}")),
         AccessCommand::InviteTrusted { id, .. } => ("worker_invite_trusted", id.to_string()),
         AccessCommand::Books(command) => command.audit(),
+        AccessCommand::Ticket(command) => command.audit(),
         AccessCommand::Renew { token, .. } => ("token_renew", token.to_string()),
     }
 }

@@ -144,6 +144,8 @@ pub enum JobExtension {
     OwnersPrice,
     /// See [`JobSpec::is_paid_from_credit`](crate::JobSpec::is_paid_from_credit).
     FromCredit,
+    /// See [`JobSpec::is_from_known_client`](crate::JobSpec::is_from_known_client).
+    KnownClient,
 }
 
 /// Who adds an extension to a job.
@@ -208,6 +210,7 @@ impl JobExtension {
             Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
             Self::OwnersPrice => ("metered", OFFERS, Apply),
             Self::FromCredit => ("prepaid", OFFERS, Apply),
+            Self::KnownClient => ("client", OFFERS, Apply),
         }
     }
 
@@ -248,7 +251,7 @@ impl JobExtension {
             Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
-            Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs => 0,
+            Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
@@ -276,6 +279,8 @@ pub enum WorkerExtension {
     HourlyPrices(HourlyPrices),
     Models(Models),
     ModelDetails(ModelDetails),
+    /// The job types that run clients' own code without a sandbox, and so take only jobs of known clients.
+    RunsClientCode(Vec<String>),
 }
 
 impl Extension for WorkerExtension {
@@ -284,6 +289,7 @@ impl Extension for WorkerExtension {
             Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
             Self::Name(_) | Self::HourlyPrices(_) | Self::Models(_) => MARKET,
             Self::ModelDetails(_) => BILLS,
+            Self::RunsClientCode(_) => OFFERS,
         }
     }
 }

@@ -35,7 +35,8 @@ pub const MARKET: u32 = 4;
 /// Adds the [`Rule`]s, and [balances](super::ledger).
 pub const BILLS: u32 = 5;
 
-/// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](super::books), and the renewal of tokens.
+/// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](super::books), the renewal of tokens, and
+/// [invitations](super::access::Invitation) for people.
 pub const OFFERS: u32 = 6;
 
 /// The newest level that this build knows.
@@ -78,6 +79,8 @@ pub enum Rule {
     AgeOfBlock,
     /// Small charges wait, and a payout is cut to what has been charged.
     SmallChargesWait,
+    /// A new job notes whether it is [from a known client](crate::JobSpec::is_from_known_client).
+    KnownClients,
 }
 
 impl Rule {
@@ -87,7 +90,7 @@ impl Rule {
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
             Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => OFFERS,
-            Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait => OFFERS,
+            Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => OFFERS,
         }
     }
 }

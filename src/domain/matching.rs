@@ -218,7 +218,7 @@ pub fn class(spec: &JobSpec) -> Class {
     // A job without these adds nothing, so it keeps the class that earlier feature levels gave it.
     bytes.extend(spec.has_files().then_some(b'f'));
     bytes.extend(spec.is_metered().then_some(b'm'));
-
+    bytes.extend(spec.is_from_known_client().then_some(b'n'));
     bytes.extend(spec.needs_trees().then_some(b't'));
     bytes.extend(spec.saves().then_some(b'c'));
     bytes.extend(spec.has_split_checkpoint().then_some(b'p'));

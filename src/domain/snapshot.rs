@@ -35,6 +35,7 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use self::access::read_access;
 use self::checks::{check_ballots, check_bytes, check_chain, check_jobs, check_letters, check_rest, check_shares};
+use super::access::Access;
 use super::archive::{Archive, Segment};
 use super::attempt_fence::AttemptFence;
 use super::callback::{Callbacks, PendingCallback};
@@ -78,7 +79,7 @@ const MARKET_VERSION: u32 = 14;
 /// The format since [`BILLS`]: more extensions, and balances.
 const BILLS_VERSION: u32 = 15;
 
-/// The format since [`OFFERS`], and the newest that this build reads: more extensions, and the books.
+/// The format since [`OFFERS`], and the newest that this build reads: more extensions, the books and tickets.
 pub const FORMAT: u32 = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -174,6 +175,7 @@ impl State {
         }
         if self.format() >= FORMAT {
             books::write(self.books(), &mut writer)?;
+            access::write_tickets(&self.access, &mut writer)?;
         }
         writer.end()
     }
@@ -231,7 +233,7 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (ledger, lots, files) = read_from_level_5(&mut reader, layout, lots, files)?;
+        let (ledger, lots, files, access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
         reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
@@ -355,14 +357,16 @@ fn read_from_level_5<R: Read>(
     layout: u32,
     lots: Lots,
     files: Files,
-) -> Result<(Ledger, Lots, Files), Error> {
+    access: Access,
+) -> Result<(Ledger, Lots, Files, Access), Error> {
     if layout < BILLS_VERSION {
-        return Ok((Ledger::default(), lots, files));
+        return Ok((Ledger::default(), lots, files, access));
     }
     let ledger = ledger::read(reader)?;
     let (lots, files) = (trust::read_trials(reader, lots)?, files::read_parts(reader, files)?);
     let books = if layout >= FORMAT { books::read(reader)? } else { Default::default() };
-    Ok((Ledger { books, ..ledger }, lots, files))
+    let access = if layout >= FORMAT { access::read_tickets(reader, access)? } else { access };
+    Ok((Ledger { books, ..ledger }, lots, files, access))
 }
 
 fn read_chain<R: Read>(

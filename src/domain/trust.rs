@@ -19,7 +19,7 @@ use super::extension::{JobExtension, find_extension};
 use super::ids::{Digest, WorkerId};
 use super::job::JobSpec;
 use super::time::Timestamp;
-use super::worker::Worker;
+use super::worker::{Capabilities, Worker};
 
 mod queries;
 
@@ -59,6 +59,7 @@ pub struct Standing {
     pub is_blocked: bool,
     /// The worker is neither trusted nor admitted, so it gets secrets only from jobs that name it.
     pub is_outsider: bool,
+    pub is_in_closed_cluster: bool,
 }
 
 /// The workers that a client allows for a job. All three conditions must hold.
@@ -98,7 +99,19 @@ impl Worker {
     }
 }
 
+impl Capabilities {
+    /// See [`crate::extension::WorkerExtension::RunsClientCode`].
+    pub fn client_code_types(&self) -> &[String] {
+        find_extension!(self, WorkerExtension::RunsClientCode).map_or(&[], Vec::as_slice)
+    }
+}
+
 impl JobSpec {
+    /// Whether the job was submitted with a token, while the cluster was closed.
+    pub fn is_from_known_client(&self) -> bool {
+        self.extensions.contains(&JobExtension::KnownClient)
+    }
+
     pub fn workers(&self) -> Option<&WorkerChoice> {
         find_extension!(self, Workers).map(AsRef::as_ref)
     }
@@ -116,7 +129,8 @@ impl JobSpec {
 
     /// What the job asks for and what the worker is, if the job does not allow this worker.
     pub fn objection_to(&self, worker: &Worker) -> Option<(&'static str, &'static str)> {
-        let Standing { is_trusted, is_outsider, .. } = worker.standing;
+        let Standing { is_trusted, is_outsider, is_in_closed_cluster, .. } = worker.standing;
+        let is_known = is_in_closed_cluster && self.is_from_known_client();
         let anybody = WorkerChoice::default();
         let choice = self.workers().unwrap_or(&anybody);
         if choice.trusted && !is_trusted {
@@ -129,6 +143,8 @@ impl JobSpec {
             Some(("an admitted or trusted worker, for the job's secrets", "no admission"))
         } else if !is_trusted && self.checking().is_some_and(|checking| checking.needs_trusted) {
             Some(("a trusted worker, after a failure or a rejected result", "no trust"))
+        } else if !is_known && worker.capabilities.client_code_types().contains(&self.kind) {
+            Some(("a worker for any client", "this type only for jobs with a token, in a closed cluster"))
         } else {
             None
         }

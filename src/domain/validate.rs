@@ -156,6 +156,7 @@ fn access(act: &AccessCommand) -> CheckResult {
             ensure(is_name(client) && amount.0 > 0, || "a credit needs a client and an amount".to_owned())
         }
         AccessCommand::Books(command) => command.check(),
+        AccessCommand::Ticket(command) => ensure(command.is_sound(), || "the invitation is not valid".to_owned()),
         AccessCommand::Renew { ttl_ms, .. } => range("ttl_ms", ttl_ms.unwrap_or(1), 1, TOKEN_TTL_MAX_MS),
         AccessCommand::SetKafka(rights) => accounts(&rights.accounts),
         AccessCommand::Note { action, target } => {
@@ -356,6 +357,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         | JobExtension::SplitCheckpoint
         | JobExtension::OwnersPrice
         | JobExtension::FromCredit
+        | JobExtension::KnownClient
         | JobExtension::SaveNotes(_) => true,
         JobExtension::SharedUris(uris) => crate::files::shared::are_valid_uris(uris),
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),
@@ -406,6 +408,7 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
             range("models", it.terms.len() as u64, 0, crate::models::MODELS_MAX as u64)
         }
         WorkerExtension::Features(features) => list("features", features),
+        WorkerExtension::RunsClientCode(types) => list("client_code_types", types),
         WorkerExtension::WaitingSlots(slots) => range("waiting_slots", (*slots).into(), 1, PARALLEL_MAX.into()),
         WorkerExtension::AcceptedInputs(all) => {
             range("accepted_inputs", all.len() as u64, 0, LIST_MAX as u64)?;

@@ -138,7 +138,7 @@ impl Submission {
             E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
             E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
             E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) => {}
-            E::RepeatsFor(_) | E::UntrustedInputs | E::OwnersPrice | E::FromCredit => {}
+            E::RepeatsFor(_) | E::UntrustedInputs | E::OwnersPrice | E::FromCredit | E::KnownClient => {}
         }
     }
 

@@ -25,7 +25,7 @@ pub struct Args {
     /// Address of a coordinator: HOST, HOST:PORT, or a multiaddr that proves its identity, such as
     /// /ip4/192.0.2.1/tcp/4001/p2p/12D3KooW…; repeat the option for several, in case one is down. Replaces the
     /// addresses of the file. The worker learns the other coordinators from the leader
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub coordinator: Vec<String>,
 
     /// Directory for the key, undelivered results and working directories
@@ -65,11 +65,11 @@ pub struct Args {
 
     /// The invitation printed by `ciro-coordinator worker invite`, for a closed cluster; use the variable or
     /// --invitation-file to keep it out of the process list
-    #[arg(long, value_name = "INVITATION", env = "CIRO_WORKER_INVITATION", hide_env_values = true)]
+    #[arg(long, value_name = "INVITATION", env = "CIRO_WORKER_INVITATION", hide_env_values = true, global = true)]
     pub invitation: Option<String>,
 
     /// The invitation in a file
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     pub invitation_file: Option<PathBuf>,
 
     /// Unregister from the cluster when the worker stops
@@ -143,6 +143,8 @@ pub enum Dishonest {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    /// Offer this machine to the cluster that has invited you: set up a worker, start it, and try its job types
+    Join(Box<Join>),
     /// Ask a few questions, test this machine, and write a configuration that earns
     Setup(Box<Setup>),
     /// Show the connection, jobs and earnings of a running worker, and why it gets no jobs
@@ -194,6 +196,19 @@ pub enum Command {
     RunLimited(rlimits::Args),
 }
 
+#[derive(Clone, Debug, clap::Args)]
+#[command(
+    after_help = "As root with the package, this sets up the service, as --service does. Otherwise the worker runs in \
+                        the background, as this account."
+)]
+pub struct Join {
+    /// The line that `ciro-coordinator invite` printed; - reads it from standard input. Or use --invitation-file
+    #[arg(value_name = "LINE")]
+    pub line: Option<String>,
+    #[command(flatten)]
+    pub setup: Setup,
+}
+
 /// Each option answers one question.
 #[derive(Clone, Debug, clap::Args)]
 #[command(
@@ -202,7 +217,7 @@ pub enum Command {
 )]
 pub struct Setup {
     /// Address of a coordinator; repeat the option for several
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub coordinator: Vec<String>,
     /// A label that the cluster shows; by default the host name
     #[arg(long)]
@@ -240,6 +255,10 @@ pub struct Setup {
     /// Job types to run, with commas between them: container, wasm, and those of the built-in example
     #[arg(long, value_name = "TYPES")]
     pub run: Option<String>,
+    /// Also offer a shell and this machine's Python, without a sandbox, to the clients of a closed cluster. --yes
+    /// confirms that each of them can act as the worker's account
+    #[arg(long)]
+    pub run_here: bool,
     /// Images that the type container allows, with commas between them; by default docker.io/library/
     #[arg(long)]
     pub images: Option<String>,
@@ -276,6 +295,7 @@ finish; the rest is returned to the cluster. A second signal exits at once. RUST
 Exit codes: 0 stopped by a signal or by `stop`, 1 failed, 2 wrong usage or configuration, 130 second signal.
 
 Examples:
+  sudo ciro-worker join ciro_j_…
   sudo ciro-worker setup --service
   ciro-worker setup
   ciro-worker --coordinator 127.0.0.1
@@ -329,6 +349,9 @@ impl Args {
             }
             (None, None) => return Ok(None),
         };
+        if text.trim().starts_with(ciro_domain::access::INVITATION_PREFIX) {
+            return Err(format!("{origin}: this is a person's invitation: use it with `ciro-worker join`"));
+        }
         text.parse::<WorkerInvitation>().map(Some).map_err(|problem| format!("{origin}: {problem}"))
     }
 }

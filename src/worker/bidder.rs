@@ -202,6 +202,7 @@ pub(super) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<P
     let expected_ms = capacity.expected_ms.get(&job.r#type).copied();
     let unknown = Default::default();
     let payment = job.payment.as_ref().unwrap_or(&unknown);
+    require(takes_client(capacity.capabilities, &job.r#type, payment), Skip::UnknownClient)?;
     let price = match cost_of_tokens(job, payment, terms, capacity.capabilities)? {
         Some(cost) => terms.rates.price_of_tokens(cost, job, capacity.load_permille),
         None => terms.rates.price(terms.price, job, expected_ms, capacity.load_permille),
@@ -212,6 +213,11 @@ pub(super) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<P
     require(!payment.metered || price.0 == 0 || terms.rates.rent(job).0 > 0, Skip::Metered)?;
     require(!capacity.unpaid_clients.contains(&payment.client), Skip::UnpaidClient)?;
     Ok(price)
+}
+
+/// The cluster has the same rule, but not below feature level 6.
+pub(super) fn takes_client(own: &Capabilities, kind: &String, payment: &Payment) -> bool {
+    payment.known_client || !own.client_code_types().contains(kind)
 }
 
 /// The cost of the most tokens that a request may use. `None` if it is not paid by its tokens.

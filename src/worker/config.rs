@@ -106,6 +106,8 @@ pub struct Network {
     /// Empty: the name that the coordinators use.
     pub name: String,
     pub coordinators: Vec<String>,
+    /// Empty: none.
+    pub invitation: String,
 }
 
 /// For 0 and missing values, the machine's properties are detected.
@@ -254,6 +256,12 @@ fn any_content() -> String {
     "application/octet-stream".to_owned()
 }
 
+impl File {
+    pub fn runs_client_code(&self) -> bool {
+        self.jobs.values().any(|job| job.runs_client_code)
+    }
+}
+
 /// How jobs of one type are run: with `command`, `http`, `images` or `builtin`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -282,6 +290,9 @@ pub struct Job {
     pub client_secrets: Vec<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checkpoints: bool,
+    /// The command has no sandbox and runs what clients send, so it takes only jobs of known clients.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub runs_client_code: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permanent_exit_codes: Vec<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -61,7 +61,11 @@ impl CoordinatorClient {
 
     /// Asks about this worker. Coordinators of version 0.2.0 and earlier answer with `None`.
     pub async fn inquire(&self, full: bool) -> Result<Option<Standing>, NoAnswer> {
-        let request = WorkerRequest { inquiry: Some(Inquiry { full }), ..empty_request() };
+        self.ask_standing(Inquiry { full, ..Inquiry::default() }).await
+    }
+
+    pub async fn ask_standing(&self, inquiry: Inquiry) -> Result<Option<Standing>, NoAnswer> {
+        let request = WorkerRequest { inquiry: Some(inquiry), ..empty_request() };
         Ok(self.request(&request, 0).await?.standing)
     }
 

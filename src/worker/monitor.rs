@@ -41,6 +41,9 @@ pub(super) struct Monitor {
     pub currency: watch::Sender<Option<Currency>>,
     /// Whether that is a token on a chain.
     pub has_token: AtomicBool,
+    /// Whether a coordinator has said that its cluster has money.
+    has_money: AtomicBool,
+    has_invitation: bool,
     /// The fields that never change.
     fixed: Status,
     job_types: Vec<String>,
@@ -59,12 +62,13 @@ struct Typed {
     price_list: PriceList,
     hours: String,
     warnings: Vec<String>,
+    money_warnings: Vec<String>,
 }
 
 impl Typed {
     fn of(settings: &Settings) -> Self {
         let (price_list, hours) = (settings.price_list.clone(), settings.owner.hours.describe());
-        Self { price_list, hours, warnings: settings.all_warnings() }
+        Self { price_list, hours, warnings: settings.all_warnings(), money_warnings: settings.money_warnings() }
     }
 }
 
@@ -86,6 +90,8 @@ impl Monitor {
             share: Arc::new(share),
             currency: watch::Sender::new(None),
             has_token: AtomicBool::new(false),
+            has_money: AtomicBool::new(false),
+            has_invitation: settings.invitation.is_some(),
             fixed,
             job_types: capabilities.job_types.clone(),
             reloaded: Mutex::default(),
@@ -102,7 +108,15 @@ impl Monitor {
         let of_unit = typed.price_list.unit_warning(self.currency.borrow().as_ref());
         let of_engine = self.started_parts.get().and_then(|(_, runner)| runner.executor.engine_warning());
         let others = [of_unit, self.share.weight_problem(), of_engine, self.activity.lock().awake_problem.clone()];
-        typed.warnings.iter().chain(&self.share.problems).cloned().chain(others.into_iter().flatten()).collect()
+        let of_money = typed.money_warnings.iter().filter(|_| self.has_money.load(Ordering::Relaxed));
+        typed
+            .warnings
+            .iter()
+            .chain(of_money)
+            .chain(&self.share.problems)
+            .cloned()
+            .chain(others.into_iter().flatten())
+            .collect()
     }
 
     pub fn reload(&self, settings: Settings) {
@@ -191,6 +205,9 @@ impl Monitor {
 
     /// A node that is still starting may know no token, so the last one stays.
     fn learn_currency(&self, market: &mut Market) {
+        if market.has_money() && !self.has_money.swap(true, Ordering::Relaxed) {
+            self.typed.lock().money_warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        }
         let told = market.currency.take();
         if told.is_some() && told != *self.currency.borrow() {
             self.typed.lock().price_list.unit_warning(told.as_ref()).inspect(|warning| tracing::warn!("{warning}"));
@@ -209,7 +226,8 @@ impl Monitor {
             Ok(standing) => {
                 let problem = self.typed.lock().price_list.problem(self.currency.borrow().as_ref());
                 all.extend(problem.map(|problem| Cause::new("invalid_price", format!("the price {problem}"))));
-                all.extend(standing.as_ref().and_then(causes::of_standing));
+                let is_joining = self.has_invitation && self.started.elapsed() < INTERVAL;
+                all.extend(standing.as_ref().and_then(|standing| causes::of_standing(standing, is_joining)));
             }
         }
         all

@@ -27,7 +27,8 @@ use ciro_domain::job::TIMEOUT_MAX_SECS;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_mesh::Host;
 
-use self::client_inputs::extensions;
+use self::client_inputs::{client_code, extensions};
+pub use self::commands::PATH as COMMAND_PATH;
 use super::bid_hook::Rule;
 use super::bidder::JobTypeTerms;
 use super::config::{self, Builtin, Layered, LogFormat, range};
@@ -125,7 +126,12 @@ impl Settings {
             hosts: file.network.coordinators.iter().filter_map(|address| bare(address).parse().ok()).collect(),
             capabilities: Capabilities {
                 input_schemes: transfers.inputs.schemes.iter().cloned().chain([files::SCHEME.to_owned()]).collect(),
-                extensions: declared.into_iter().chain(waiting).chain(owner::name(layered)?).collect(),
+                extensions: declared
+                    .into_iter()
+                    .chain(waiting)
+                    .chain(owner::name(layered)?)
+                    .chain(client_code(file))
+                    .collect(),
                 ..capabilities
             },
             gpus,
@@ -141,7 +147,7 @@ impl Settings {
             tick: TICK,
             shutdown_grace: Duration::from_secs(file.worker.shutdown_grace_secs),
             leave: false,
-            invitation: None,
+            invitation: invitation(layered)?,
             log_format: file.log.format,
             warnings,
             shortfalls,
@@ -161,6 +167,11 @@ fn network(layered: &Layered) -> Result<String, config::Error> {
         let detail = format!("{name:?} is not valid: expected 1 to 32 lower-case letters, digits and hyphens");
         layered.refuse("network.name", detail)
     })
+}
+
+fn invitation(layered: &Layered) -> Result<Option<WorkerInvitation>, config::Error> {
+    let text = Some(bare(&layered.file.network.invitation)).filter(|text| !text.is_empty());
+    text.map(str::parse).transpose().map_err(|problem: &str| layered.refuse("network.invitation", problem))
 }
 
 /// Applies the coordinators' rule for job types: jobs of other types cannot be submitted.

@@ -21,6 +21,7 @@ pub(super) enum Skip {
     NoTokenPrices,
     Checked,
     RefusedClient,
+    UnknownClient,
     UnpaidClient,
     BidHook,
     Unavailable,
@@ -87,6 +88,9 @@ impl Skip {
                 ("checked", "are checked, and wait for a check or a trusted worker, or limits.refuse_checked is set")
             }
             Self::RefusedClient => ("refused_client", "are from a client in limits.refused_clients"),
+            Self::UnknownClient => {
+                ("unknown_client", "have no token or come from an open cluster, for a type with runs_client_code")
+            }
             Self::UnpaidClient => ("unpaid_client", "are from a client above limits.max_unpaid_percent"),
             Self::BidHook => ("bid_hook", "the [bidding] command has not accepted"),
             Self::Unavailable => {

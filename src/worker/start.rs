@@ -53,6 +53,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval of the log message that no coordinator has answered.
 const UNANSWERED: Duration = Duration::from_secs(10);
 
+pub(crate) const ADVICE: &str = "A node listens on port 4001, which a firewall must let pass. In the environment development \
+                                 it listens only on loopback, until network.listen_address is set";
+
 /// The administrators' socket of a node that runs on this machine with the default data directory.
 const ADMIN_SOCKET: &str = "/var/lib/ciro-coordinator/admin.sock";
 
@@ -141,7 +144,7 @@ pub(super) async fn with_network(settings: Settings, stop: &CancellationToken) -
         tokio::select! {
             completed = ask_coordinators(settings.clone()) => return completed.map(Some),
             () = stop.cancelled() => return Ok(None),
-            () = tokio::time::sleep(UNANSWERED) => warn!("no coordinator answers yet: check their addresses"),
+            () = tokio::time::sleep(UNANSWERED) => warn!("no coordinator answers yet: check their addresses. {ADVICE}"),
         }
     }
 }

@@ -198,6 +198,11 @@ impl Market {
         }
     }
 
+    /// Whether the cluster pays on chain, or counts in a currency.
+    pub fn has_money(&self) -> bool {
+        self.settles || self.currency.is_some()
+    }
+
     /// An amount for people.
     pub fn show(&self, amount: Price) -> String {
         ciro_domain::currency::show(amount, self.currency.as_ref())

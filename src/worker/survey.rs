@@ -4,21 +4,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
+use ciro_base::wire::proto::mesh::v1::{Inquiry, InvitationState, Standing};
 use ciro_mesh::{self as mesh, Identity};
 
 use super::Settings;
 use super::coordinator_client::{CoordinatorClient, backoff};
 use super::coordinators::Coordinators;
 use super::executor::Action;
-use super::start::mesh_options;
+use super::start::{ADVICE, mesh_options};
 use super::status::Market;
 
 /// Enough for three connections in a row on a slow link.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
+/// A node may not know an invitation yet that was just made on another one, so it is asked this often.
+const INVITATION_TRIES: u32 = 8;
+
 pub struct Cluster {
     pub network: String,
     pub needs_invitation: bool,
+    /// Of the invitation in the settings, if it is a person's that the cluster knows.
+    pub invitation: Option<InvitationState>,
     pub market: Market,
 }
 
@@ -27,17 +33,20 @@ pub struct Cluster {
 /// # Errors
 ///
 /// Says why none has answered.
-pub async fn cluster(settings: Settings) -> Result<Cluster, String> {
+pub async fn cluster(settings: Settings, is_joining: bool) -> Result<Cluster, String> {
     let tasks = Tasks::new();
-    let answer = tokio::time::timeout(ANSWER_LIMIT, ask(settings, &tasks)).await;
+    let answer = tokio::time::timeout(ANSWER_LIMIT, ask(settings, is_joining, &tasks)).await;
     tasks.cancel();
-    answer.map_err(|_| format!("no answer within {} s", ANSWER_LIMIT.as_secs()))?
+    answer.map_err(|_| format!("no answer within {} s. {ADVICE}", ANSWER_LIMIT.as_secs()))?
 }
 
-async fn ask(mut settings: Settings, tasks: &Tasks) -> Result<Cluster, String> {
+async fn ask(mut settings: Settings, is_joining: bool, tasks: &Tasks) -> Result<Cluster, String> {
+    if is_joining && let Some(other) = mesh::other_peer_at(&settings.coordinators).await {
+        return Err(format!("{other}. Nothing was sent to it"));
+    }
     settings.coordinators.extend(mesh::find(&settings.hosts).await);
     if settings.coordinators.is_empty() {
-        return Err(mesh::unanswered(&settings.hosts, &[]).await.join("; "));
+        return Err(format!("{}. {ADVICE}", mesh::unanswered(&settings.hosts, &[]).await.join("; ")));
     }
     let coordinators = Coordinators::new(&settings.coordinators, PathBuf::new());
     let network =
@@ -47,18 +56,28 @@ async fn ask(mut settings: Settings, tasks: &Tasks) -> Result<Cluster, String> {
         mesh::start(Identity::from_secret(rand::random()), mesh_options(&settings, &coordinators), tasks).await;
     let (mesh, _inbox) = started.map_err(|error| error.to_string())?;
     let client = CoordinatorClient { mesh, coordinators, tasks: tasks.clone() };
-    let mut backoff = backoff();
-    let standing = loop {
-        match client.inquire(true).await {
-            Ok(standing) => break standing.unwrap_or_default(),
-            Err(_) => backoff.pause().await,
-        }
-    };
+    let invitation = settings.invitation.filter(|_| is_joining).map(|it| it.id().0.to_vec()).unwrap_or_default();
+    let standing = inquire(&client, Inquiry { full: true, invitation: invitation.into() }).await;
     Ok(Cluster {
         network: settings.network,
         needs_invitation: standing.state == "not_admitted",
         market: Market::of(&standing),
+        invitation: standing.invitation,
     })
+}
+
+async fn inquire(client: &CoordinatorClient, inquiry: Inquiry) -> Standing {
+    let mut backoff = backoff();
+    let mut answers = 0;
+    loop {
+        if let Ok(standing) = client.ask_standing(inquiry.clone()).await.map(Option::unwrap_or_default) {
+            answers += 1;
+            if inquiry.invitation.is_empty() || standing.invitation.is_some() || answers == INVITATION_TRIES {
+                return standing;
+            }
+        }
+        backoff.pause().await;
+    }
 }
 
 /// Tests the container engine, if a job type needs one. Returns why images get no GPUs, if so.

@@ -12,13 +12,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_consensus::{self as consensus, Leadership};
-use ciro_domain::access::{Access, AccessCommand, AccessError, WorkerInvitation};
+use ciro_domain::access::{Access, AccessCommand, AccessError, Holder, WorkerInvitation};
 use ciro_domain::command::{Applied, Rejection, Reply};
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::reputation::is_banned;
-use ciro_domain::{Command, State, WorkerId};
+use ciro_domain::{Command, State, Timestamp, WorkerId};
 use ciro_mesh::Handle;
 use tracing::info;
 
@@ -60,8 +61,8 @@ pub(super) async fn redeem(
     if let Err(error) = client.wait_linearizable(COMMIT_LIMIT).await {
         return undecided(&error);
     }
-    if client.read(|state| state.access().admits(worker) && !state.trust().is_granted_by(invitation.id())) {
-        return answer(&Ok(Applied::Unchanged));
+    if let Some(reply) = client.read(|state| reply_without_change(state, worker, invitation)) {
+        return answer(&reply);
     }
     // Members with an older build could not read the command.
     if client.read(State::level) < ACCESS {
@@ -75,6 +76,34 @@ pub(super) async fn redeem(
         None => {}
     }
     reply
+}
+
+/// The reply to an invitation that needs no log entry. A person's ticket is used in an open cluster too, so that it
+/// admits no second worker.
+fn reply_without_change(state: &State, worker: WorkerId, invitation: WorkerInvitation) -> Option<Reply> {
+    let (access, id) = (state.access(), invitation.id());
+    if access.ticket(id).is_none() {
+        return (access.admits(worker) && !state.trust().is_granted_by(id)).then_some(Ok(Applied::Unchanged));
+    }
+    match access.usable_ticket(id, Holder::Worker(worker), state.now()) {
+        Ok(ticket) => ticket.is_none().then_some(Ok(Applied::Unchanged)),
+        Err(refusal) => Some(Err(Rejection::Access(refusal.into()))),
+    }
+}
+
+/// The state of the ticket with this id, for `ciro-worker join` before it changes anything. The time of
+/// the state stands still in an idle cluster, so `now` is that of a new entry.
+pub(super) fn invitation_state(state: &State, id: &[u8], now: Timestamp) -> Option<proto::InvitationState> {
+    let (access, id) = (state.access(), wire::digest(id)?);
+    let ticket = access.ticket(id)?;
+    let worker = match ticket.holder {
+        Some(holder @ Holder::Worker(worker)) if access.usable_ticket(id, holder, now).is_ok() => {
+            worker.0.to_vec().into()
+        }
+        _ => Default::default(),
+    };
+    let refusal = ticket.refusal(now).map(|refusal| refusal.to_string()).unwrap_or_default();
+    Some(proto::InvitationState { refusal, worker })
 }
 
 /// Tells the mesh which workers are admitted, whenever that changes. On the leader, also removes workers that are no

@@ -66,9 +66,11 @@ pub async fn serve(
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
     let is_crowd = || client.read(|state| state.is_crowd() && refuse_unregistered(state, worker, 0).is_none());
     let reply = match request.body.ok_or(MALFORMED)? {
-        _ if let Some(inquiry) = request.inquiry => {
-            let standing = Some(inquiries.answer(client, worker, inquiry.full).await);
-            proto::WorkerReply { standing, ..Default::default() }
+        _ if let Some(inquiry) = &request.inquiry => {
+            let mut standing = inquiries.answer(client, worker, inquiry.full).await;
+            let now = client.log_now();
+            standing.invitation = client.read(|state| admission::invitation_state(state, &inquiry.invitation, now));
+            proto::WorkerReply { standing: Some(standing), ..Default::default() }
         }
         _ if !request.heartbeat.is_empty() => {
             let accepted = is_crowd() && take_heartbeat(request.heartbeat);

@@ -101,6 +101,7 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         http_types: from.models().types.clone(),
         model_terms: from.model_details().iter().flat_map(|it| &it.terms).map(model_terms_to_proto).collect(),
         has_responses: from.model_details().is_some_and(|it| it.has_responses),
+        client_code_types: from.client_code_types().to_vec(),
         name: from.name().unwrap_or_default().to_owned(),
         hourly_prices: from.hourly_prices().map(hourly_to_proto),
     }
@@ -133,6 +134,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         .chain(accepted)
         .chain(&from.models)
         .chain(&from.http_types)
+        .chain(&from.client_code_types)
         .map(|name| name.len() + size_of::<String>())
         .sum();
     if names > NAMES_MAX {
@@ -146,6 +148,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
     let accepted: Vec<_> = from.accepted_inputs.into_iter().map(accepted_from_proto).collect();
     let accepted = (!accepted.is_empty()).then_some(WorkerExtension::AcceptedInputs(accepted));
     let waiting = (from.waiting_slots > 0).then_some(WorkerExtension::WaitingSlots(from.waiting_slots));
+    let code = Some(from.client_code_types).filter(|types| !types.is_empty()).map(WorkerExtension::RunsClientCode);
     let name = (!from.name.is_empty()).then_some(WorkerExtension::Name(from.name));
     let hourly = from.hourly_prices.as_ref().and_then(hourly_from_proto).map(WorkerExtension::HourlyPrices);
     let terms = from.model_terms.iter().take(from.models.len()).map(model_terms_from_proto).collect::<Option<_>>();
@@ -168,7 +171,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly, models, details]
+        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly, models, details, code]
             .into_iter()
             .flatten()
             .collect(),

@@ -40,6 +40,7 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
         token_limits: limits.map(|it| proto::TokenLimits { input: it.input, output: it.output }),
         settled: job.spec.is_settled(),
         from_credit: job.spec.is_paid_from_credit(),
+        known_client: job.spec.is_from_known_client() && state.access().is_closed(),
         metered: job.spec.is_metered(),
         owners_price: job.spec.keeps_owners_price(),
         checked: job.spec.check().is_some(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Applier;
 use crate::access::{
     AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, ClientId, Identity, LASTING_MS, NewToken, REMEMBERED_MS,
-    Right, TOKENS_MAX, Token, TokenId, WORKER_INVITATIONS_MAX,
+    Right, TOKENS_MAX, TicketCommand, Token, TokenId, WORKER_INVITATIONS_MAX,
 };
 use crate::books::BalanceChange;
 use crate::books::statements::Cause;
@@ -33,6 +33,9 @@ impl Applier<'_> {
     /// token in an open cluster, and use it after tokens became required.
     fn may_change(&self, caller: Caller, command: &Command) -> Result<(), AccessError> {
         let (access, now) = (&self.state.access, self.state.now);
+        if matches!(command, Command::Access(AccessCommand::Ticket(TicketCommand::Exchange { .. }))) {
+            return Ok(());
+        }
         access.check(&caller, now)?;
         // The operator who requires tokens must have one, and for longer than a moment.
         let requires = matches!(command, Command::Access(AccessCommand::Require { .. }));
@@ -91,13 +94,9 @@ impl Applier<'_> {
             }
             AccessCommand::SetKafka(rights) => policy.kafka = rights.clone(),
             AccessCommand::CloseAdmission => return self.close_admission(),
-            AccessCommand::OpenAdmission => return Ok(std::mem::take(&mut policy.closed)),
+            AccessCommand::OpenAdmission => return Ok(self.set_closed(false)),
             AccessCommand::AdmitWorker { worker } => return self.admit(*worker),
-            AccessCommand::DismissWorker { worker } => {
-                let was_admitted = self.state.access.admitted.remove(worker).is_some();
-                self.state.update_standing(*worker);
-                return Ok(was_admitted);
-            }
+            AccessCommand::DismissWorker { worker } => return Ok(self.dismiss(*worker)),
             AccessCommand::InviteWorker { id, ttl_ms } => {
                 policy.worker_invitations.retain(|_, end| now < *end);
                 if policy.worker_invitations.len() >= WORKER_INVITATIONS_MAX {
@@ -132,6 +131,7 @@ impl Applier<'_> {
             }
             AccessCommand::Books(command) => return self.books(command),
             AccessCommand::Renew { token, ttl_ms } => return self.renew_token(*token, *ttl_ms),
+            AccessCommand::Ticket(command) => return self.tickets(command),
         }
         Ok(true)
     }
@@ -159,7 +159,7 @@ impl Applier<'_> {
         open.into_iter().for_each(|id| drop(self.member(&MembershipCommand::Revoke { id })));
     }
 
-    fn create_token(&mut self, new: &NewToken) -> Result<bool, AccessError> {
+    pub(super) fn create_token(&mut self, new: &NewToken) -> Result<bool, AccessError> {
         let now = self.state.now;
         if let Some(known) = self.state.access.tokens.get(&new.id) {
             // A repeated request: the first answer was lost.
@@ -231,7 +231,7 @@ impl Applier<'_> {
         Ok(true)
     }
 
-    fn revoke_token(&mut self, id: TokenId, force: bool) -> Result<bool, AccessError> {
+    pub(super) fn revoke_token(&mut self, id: TokenId, force: bool) -> Result<bool, AccessError> {
         let now = self.state.now;
         let access = &self.state.access;
         let token = access.tokens.get(&id).ok_or(AccessError::TokenUnknown)?;
@@ -262,11 +262,24 @@ impl Applier<'_> {
         let present: Vec<WorkerId> =
             present.filter(|worker| !worker.draining || self.state.level < MARKET).map(|worker| worker.id).collect();
         present.into_iter().try_for_each(|worker| self.admit(worker).map(drop))?;
-        self.state.access.policy.closed = true;
-        Ok(true)
+        Ok(self.set_closed(true))
     }
 
-    fn admit(&mut self, worker: WorkerId) -> Result<bool, AccessError> {
+    /// Returns whether that is a change.
+    fn set_closed(&mut self, is_closed: bool) -> bool {
+        let was_closed = std::mem::replace(&mut self.state.access.policy.closed, is_closed);
+        self.state.update_all_standings();
+        was_closed != is_closed
+    }
+
+    /// Returns whether the worker was admitted.
+    pub(super) fn dismiss(&mut self, worker: WorkerId) -> bool {
+        let was_admitted = self.state.access.admitted.remove(&worker).is_some();
+        self.state.update_standing(worker);
+        was_admitted
+    }
+
+    pub(super) fn admit(&mut self, worker: WorkerId) -> Result<bool, AccessError> {
         let is_new = super::trust::add(&mut self.state.access.admitted, worker)?;
         self.state.update_standing(worker);
         Ok(is_new)
@@ -274,6 +287,9 @@ impl Applier<'_> {
 
     /// A worker that is on the list already keeps its place, so it may repeat its request.
     fn redeem(&mut self, id: Digest, worker: WorkerId) -> Result<bool, AccessError> {
+        if self.state.access.tickets.contains(&id) {
+            return self.admit_by_ticket(id, worker);
+        }
         let now = self.state.now;
         let access = &mut self.state.access;
         let gives_trust = self.state.trust.grants.invitations.remove(&id);

@@ -52,6 +52,9 @@ impl State {
         for id in &touched.tokens {
             absorb(&mut hash, &mut buffer, &(id, self.access.token(*id)));
         }
+        for id in &touched.tickets {
+            absorb(&mut hash, &mut buffer, &(id, self.access.ticket(*id)));
+        }
         if touched.members {
             absorb(&mut hash, &mut buffer, &self.members);
         }

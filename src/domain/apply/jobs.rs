@@ -68,6 +68,10 @@ impl Applier<'_> {
         if job.spec.is_metered() && self.state.follows(Rule::OwnersPrice) {
             job.spec.set_extension(JobExtension::OwnersPrice);
         }
+        let is_known = matches!(job.source, Source::Client(_)) && self.state.access.is_closed();
+        if is_known && self.state.follows(Rule::KnownClients) {
+            job.spec.set_extension(JobExtension::KnownClient);
+        }
         self.note_split_start(job.source, &mut job.spec);
         let entries = IndexEntries::of(&job, self.state.now, self.state.level);
         self.state.index.change(None, Some(&entries), &mut self.state.shares);

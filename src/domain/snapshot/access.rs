@@ -1,4 +1,4 @@
-//! The sections of a snapshot with tokens, admitted workers and the audit.
+//! The sections of a snapshot with tokens, admitted workers, the audit and tickets.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stream::{Reader, Writer};
 use super::{Error, Section, damaged};
-use crate::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TOKENS_MAX, Token};
+use crate::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TICKETS_MAX, TOKENS_MAX, Token};
 use crate::ids::WorkerId;
 use crate::kafka::Epochs;
 use crate::state::State;
@@ -45,6 +45,7 @@ pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access
     let head = head.get(&0).ok_or_else(|| damaged("the head of access is missing"))?;
     let access = Access {
         clients: Default::default(),
+        tickets: Default::default(),
         policy: head.policy.clone(),
         tokens: reader.map(Section::Tokens, head.tokens, |token: Arc<Token>| (token.id, token))?,
         admitted: reader.map(Section::Admitted, head.admitted, |worker: WorkerId| (worker, ()))?,
@@ -54,4 +55,16 @@ pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access
         return Err(damaged("access is beyond its limits"));
     }
     Ok((access, head.epochs.clone()))
+}
+
+pub(super) fn write_tickets<W: Write>(access: &Access, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+    writer.section(Section::TicketCount, std::iter::once((0u8, access.tickets.len() as u64)))?;
+    writer.section(Section::Tickets, access.tickets.iter())
+}
+
+pub(super) fn read_tickets<R: Read>(reader: &mut Reader<'_, R>, access: Access) -> Result<Access, Error> {
+    let count = reader.map(Section::TicketCount, 1, |count: (u8, u64)| count)?;
+    let count = count.get(&0).filter(|count| **count <= TICKETS_MAX as u64);
+    let count = *count.ok_or_else(|| damaged("the number of tickets is missing or too high"))?;
+    Ok(Access { tickets: reader.map(Section::Tickets, count, |entry| entry)?, ..access })
 }

@@ -58,4 +58,6 @@ pub(super) enum Section {
     ClientNames = 54,
     Earnings = 55,
     Payments = 56,
+    TicketCount = 57,
+    Tickets = 58,
 }

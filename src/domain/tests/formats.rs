@@ -117,6 +117,7 @@ fn access_kind(act: &AccessCommand) -> &'static str {
         AccessCommand::Credit { .. } => "access credit",
         AccessCommand::Books(_) => "access books",
         AccessCommand::Renew { .. } => "access renew",
+        AccessCommand::Ticket(_) => "access ticket",
     }
 }
 

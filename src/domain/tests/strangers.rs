@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod early_checks;
+mod invitations;
 mod lots;
 mod metering;
 mod models;

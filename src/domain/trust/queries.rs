@@ -30,7 +30,8 @@ impl State {
     pub(crate) fn standing(&self, id: WorkerId) -> Standing {
         let is_trusted = self.trust.trusted.contains(&id);
         let is_outsider = self.level >= MARKET && !is_trusted && !self.access.admitted.contains(&id);
-        Standing { is_trusted, is_blocked: self.trust.blocked.contains(&id), is_outsider }
+        let is_blocked = self.trust.blocked.contains(&id);
+        Standing { is_trusted, is_blocked, is_outsider, is_in_closed_cluster: self.access.is_closed() }
     }
 
     pub(crate) fn update_standing(&mut self, id: WorkerId) {

@@ -87,6 +87,9 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if agent.is_closed() || agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
         return Err(wire::NOT_READY);
     }
+    if !crate::bidder::takes_client(&agent.settings.capabilities, &work.kind, &payment) {
+        return Err(wire::NOT_READY);
+    }
     if agent.takes_none() || agent.is_type_paused(&work.kind) {
         return Err("no_room");
     }

@@ -20,6 +20,7 @@ pub(super) fn model() -> Value {
     let (text, number) = (String::new(), Some(0));
     let texts = BTreeMap::from([(ANY.to_owned(), text.clone())]);
     let job = Job {
+        runs_client_code: true,
         command: vec![text.clone()],
         builtin: Some(Builtin::Noop),
         http: Some(Http {

@@ -23,14 +23,15 @@ pub(super) fn is_usual_at_start(cause: &Cause) -> bool {
     matches!(cause.code.as_str(), "no_coordinator" | "no_leader" | "unregistered" | "offline" | "invalid_price")
 }
 
-/// Why the cluster awards nothing to this worker.
-pub(super) fn of_standing(standing: &Standing) -> Option<Cause> {
+/// Why the cluster awards nothing to this worker. `is_joining`: it is about to show an invitation.
+pub(super) fn of_standing(standing: &Standing, is_joining: bool) -> Option<Cause> {
     let minutes = standing.banned_for_ms.div_ceil(60_000);
     Some(match standing.state.as_str() {
         _ if !standing.has_leader => Cause::new("no_leader", "the cluster has no leader"),
         "draining" => Cause::new("drained", "the cluster's operator has drained this worker"),
         code @ "blocked" => Cause::new(code, "the cluster's operator has blocked this worker"),
         code @ "banned" => Cause::new(code, format!("this worker is banned for another {minutes} min")),
+        "not_admitted" if is_joining => Cause::new("unregistered", "the cluster has not registered this worker yet"),
         code @ "not_admitted" => Cause::new(code, "the cluster is closed: ask its operator for an invitation"),
         code @ "unregistered" => Cause::new(code, "the cluster has not registered this worker yet"),
         code @ "offline" => Cause::new(code, "the leader does not get this worker's heartbeats"),

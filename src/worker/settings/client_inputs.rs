@@ -40,6 +40,11 @@ pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<
     }
 }
 
+pub(super) fn client_code(file: &config::File) -> Option<WorkerExtension> {
+    let types = file.jobs.iter().filter(|(_, job)| job.runs_client_code).map(|(kind, _)| kind.clone());
+    file.runs_client_code().then(|| WorkerExtension::RunsClientCode(types.collect()))
+}
+
 pub(super) fn extensions(
     job_types: &BTreeMap<String, JobTypeConfig>,
     of_prices: impl Iterator<Item = &'static str>,

@@ -11,7 +11,7 @@ use crate::exec_error;
 use crate::executor::{Action, ClientVariables, Program};
 
 /// The default search path for programs, which `env` can replace.
-pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 const STOP_GRACE_MAX_SECS: u64 = 300;
 

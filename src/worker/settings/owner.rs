@@ -69,13 +69,18 @@ impl Settings {
             others.cloned().chain(is_declared.then_some(WorkerExtension::HourlyPrices(hourly))).collect();
     }
 
-    /// The probable mistakes, and the reasons for which this worker would earn nothing.
+    /// The probable mistakes.
     pub fn all_warnings(&self) -> Vec<String> {
+        let own = self.shortfalls.iter().chain(&self.warnings).chain(self.owner.hours.warnings()).cloned();
+        own.chain(self.doubt_about_address()).collect()
+    }
+
+    /// The reasons for which this worker would earn nothing in a cluster that has money.
+    pub fn money_warnings(&self) -> Vec<String> {
         let unpaid =
             "this worker has no payout address, so it gets no jobs that are paid on chain: set worker.payout_address";
         let unpaid = self.capabilities.payout_address.is_none().then(|| unpaid.to_owned());
-        let own = self.shortfalls.iter().chain(&self.warnings).chain(self.owner.hours.warnings()).cloned();
-        own.chain(self.price_list.warning()).chain(unpaid).chain(self.doubt_about_address()).collect()
+        self.price_list.warning().into_iter().chain(unpaid).collect()
     }
 
     /// Wallets show 64 digits, or 63 without a leading 0. Only one address in about a hundred has fewer.

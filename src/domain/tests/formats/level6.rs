@@ -1,7 +1,8 @@
-//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, renewed tokens and write-offs.
+//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, renewed tokens, write-offs
+//! and invitations.
 
 use super::{assert_states, kinds_in, update};
-use crate::access::{AccessCommand, TokenId};
+use crate::access::{AccessCommand, Grant, TicketCommand, TokenId};
 use crate::books::payouts::{NewPayment, Payee, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
 use crate::currency::Currency;
@@ -15,7 +16,7 @@ use crate::{Command, Digest, JobSpec, Price};
 
 /// Also with the extensions that only `apply` adds, because stored jobs have them.
 pub(super) fn commands() -> Vec<Command> {
-    let extensions = [JobExtension::OwnersPrice, JobExtension::FromCredit].into();
+    let extensions = [JobExtension::OwnersPrice, JobExtension::FromCredit, JobExtension::KnownClient].into();
     let change = BalanceChange { client: "alice".into(), amount: Price(7), key: Digest([1; 32]), note: "note".into() };
     let payment = |payee| NewPayment { id: PaymentId::of(payee, "key"), payee, amount: Price(5), note: "note".into() };
     let (to_address, to_worker) = (payment(Payee::Address(payee(1))), payment(Payee::Worker(worker(1))));
@@ -29,6 +30,13 @@ pub(super) fn commands() -> Vec<Command> {
     ];
     let renew = AccessCommand::Renew { token: TokenId([1; 8]), ttl_ms: Some(9) };
     let of_access = of_books.map(|command| AccessCommand::Books(command.into())).into_iter().chain([renew]);
+    let tickets = [Grant::TrustedWorker, Grant::Token].map(|grant| (Digest([2; 32]), grant)).into();
+    let of_tickets = [
+        TicketCommand::Issue { name: "ben".into(), ttl_ms: 9, tickets },
+        TicketCommand::Exchange { ticket: Digest([2; 32]), token: TokenId([1; 8]), digest: Digest([3; 32]) },
+        TicketCommand::Revoke { name: "ben".into() },
+    ];
+    let of_access = of_access.chain(of_tickets.map(AccessCommand::Ticket));
     let submission = submit(job(1), JobSpec { extensions, ..spec(b"") }, b"");
     of_access.map(Command::Access).chain([submission, Command::Vault(VaultCommand::WriteOff(payee(1)))]).collect()
 }
@@ -41,6 +49,6 @@ pub(super) fn states() -> Vec<u8> {
 #[test]
 fn formats_of_the_sixth_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level6.txt", OFFERS), 4);
+    assert_eq!(kinds_in("level6.txt", OFFERS), 5);
     assert_states("level6.state", OFFERS, &states());
 }

@@ -3,7 +3,7 @@
 //! The histories of level 5 are [recorded](super::recorded), so a new rule may draw numbers only at a later level.
 
 use super::generator::{Dice, Generator};
-use crate::access::{AccessCommand, ClientId, Right, TokenId};
+use crate::access::{AccessCommand, ClientId, Grant, Right, TicketCommand, TokenId};
 use crate::books::payouts::{NewPayment, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
 use crate::feature_level::{BILLS, Rule};
@@ -19,6 +19,7 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
     let mut entry = LogEntry { at, commands: varied.chain(credit).collect() };
     if state.follows(Rule::Books) {
         entry.commands.extend(for_books(state, &mut generator.dice));
+        entry.commands.extend(for_tickets(state, &mut generator.dice).map(Command::Access));
         entry.at = at.after_ms(if generator.dice.one_in(150) { 31 * 86_400_000 } else { 0 });
     }
     entry
@@ -39,6 +40,22 @@ fn for_books(state: &State, dice: &mut Dice) -> Option<Command> {
         _ => return None,
     };
     Some(Command::Access(AccessCommand::Books(command.into())))
+}
+
+/// Few tickets, so that many are shown twice, too late, or for the wrong purpose.
+fn for_tickets(state: &State, dice: &mut Dice) -> Option<AccessCommand> {
+    let ticket = Digest::of(&dice.below(6).to_be_bytes());
+    let name = Box::from(["ben", "eva"][dice.below(2) as usize]);
+    let grant = [Grant::Worker, Grant::TrustedWorker, Grant::Token][dice.below(3) as usize];
+    let worker = dice.pick(&state.workers().map(|worker| worker.id).collect::<Vec<_>>());
+    let token = TokenId((100 + dice.below(3)).to_be_bytes());
+    Some(AccessCommand::Ticket(match dice.below(60) {
+        0..2 => TicketCommand::Issue { name, ttl_ms: 600_000, tickets: vec![(ticket, grant)] },
+        2..5 => return Some(AccessCommand::RedeemWorker { id: ticket, worker: worker? }),
+        5..7 => TicketCommand::Exchange { ticket, token, digest: ticket },
+        7 => TicketCommand::Revoke { name },
+        _ => return None,
+    }))
 }
 
 /// Little money, so that it often runs out. Some credits are sent twice.
