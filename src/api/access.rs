@@ -37,7 +37,7 @@ pub use transport::PlainHttp;
 use ciro_base::clock;
 use ciro_consensus as consensus;
 use ciro_domain::State;
-use ciro_domain::access::{AccessError, Caller, Identity, Right, Token, TokenSecret};
+use ciro_domain::access::{AccessError, Caller, Identity, Right, TicketRefusal, Token, TokenSecret};
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::job::Source;
 
@@ -268,15 +268,19 @@ async fn identify(
     if level < ACCESS || !is_needed {
         return Ok(first?);
     }
-    if let Some(address) = address {
-        let counted = api.access.wrong.count(Key::of_address(address), WRONG_TOKENS, clock::instant());
-        counted.map_err(|_| Problem::new(Code::RateLimited, "too many wrong tokens came from this address"))?;
-    }
+    count_wrong_secret(api, address)?;
     // The token may have been made a moment ago on another node.
     if api.access.may_look() {
         let _ = api.client().wait_linearizable(api.limits().read_deadline).await;
     }
     Ok(proved()?)
+}
+
+/// Fails if too many unknown tokens or invitations came from this address.
+fn count_wrong_secret(api: &Api, address: Option<IpAddr>) -> Result<(), Problem> {
+    let Some(address) = address else { return Ok(()) };
+    let counted = api.access.wrong.count(Key::of_address(address), WRONG_TOKENS, clock::instant());
+    counted.map_err(|_| Problem::new(Code::RateLimited, "too many wrong tokens came from this address"))
 }
 
 /// The token in an `Authorization` header.
@@ -323,6 +327,7 @@ impl From<AccessError> for Problem {
     fn from(error: AccessError) -> Self {
         let detail = error.to_string();
         let (code, field) = match error {
+            AccessError::Ticket(refusal) => return refusal.into(),
             AccessError::TokenMissing => (Code::TokenMissing, None),
             AccessError::TokenUnknown => (Code::TokenUnknown, None),
             AccessError::TokenExpired(_) => (Code::TokenExpired, None),
@@ -339,6 +344,18 @@ impl From<AccessError> for Problem {
             Some(field) => problem.field(field),
             None => problem,
         }
+    }
+}
+
+impl From<TicketRefusal> for Problem {
+    fn from(refusal: TicketRefusal) -> Self {
+        let code = match refusal {
+            TicketRefusal::Unknown => Code::UnknownInvitation,
+            TicketRefusal::Used => Code::InvitationUsed,
+            TicketRefusal::Expired => Code::InvitationExpired,
+            TicketRefusal::Revoked => Code::InvitationRevoked,
+        };
+        Self::new(code, refusal.to_string()).hint(Code::InvitationExpired.hint())
     }
 }
 

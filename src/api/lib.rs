@@ -46,6 +46,7 @@ mod network;
 mod newcomers;
 mod openapi;
 mod origins;
+mod own_addresses;
 mod pagination;
 mod params;
 mod problem;
@@ -145,6 +146,9 @@ pub struct NodeInfo {
     pub ignored_join: Vec<NodeId>,
     /// The URL at which browsers reach this node, if it is known.
     pub api_url: Option<String>,
+    /// `api.public_url`, which may be empty, and the address at which the API listens.
+    pub public_url: String,
+    pub api_bound: std::net::SocketAddr,
     /// `cluster.expect`.
     pub expected_nodes: u32,
     /// Sections of the configuration that are filled in, but not enabled.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_domain::NodeId;
+use ciro_domain::access::NodeAddresses;
 use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,9 @@ const OLD_AFTER: Duration = Duration::from_secs(3);
 struct View {
     id: NodeId,
     api_url: Option<String>,
+    /// Those for an invitation.
+    #[serde(default)]
+    addresses: Vec<String>,
     storage: StorageBody,
     round_trips_us: BTreeMap<String, u32>,
     members: Vec<MemberBody>,
@@ -42,6 +46,7 @@ impl View {
         Self {
             id: status.node,
             api_url: context.info.api_url.clone(),
+            addresses: super::own_addresses::of(context).addresses,
             storage: context.client.storage().into(),
             round_trips_us: connected.filter_map(|it| Some((it.id.to_string(), context.mesh.rtt_us(it.id)?))).collect(),
             members: members(&status),
@@ -100,6 +105,13 @@ pub fn api_urls(context: &Context) -> BTreeMap<String, String> {
     let others = views.iter().map(|(id, (_, view))| (*id, &view.api_url));
     let all = others.chain([(context.identity.id(), &context.info.api_url)]);
     all.filter_map(|(id, url)| Some((id.to_string(), url.clone()?))).collect()
+}
+
+/// The last known addresses of the other members.
+pub fn addresses_of_others(context: &Context) -> Vec<NodeAddresses> {
+    let views = context.member_views.views.lock();
+    let known = views.iter().filter(|(_, (_, view))| !view.addresses.is_empty());
+    known.map(|(id, (_, view))| NodeAddresses { id: *id, addresses: view.addresses.clone() }).collect()
 }
 
 /// Whether the leader has just told that a member is dead. A connection to it may still look alive.

@@ -97,6 +97,8 @@ codes! {
     NeedsForce 409 "needs_force" "The change is dangerous and needs force" "The detail describes the risk. To make the change anyway, repeat the request with force."
     MemberUnreachable 409 "member_unreachable" "The member is not reachable" "Start it first: a dead voter still counts for the majority."
     MembersFull 409 "members_full" "The cluster has the maximum number of members" "Remove one first."
+    InvitationExpired 409 "invitation_expired" "The invitation has expired" "Ask the cluster's operator for a new invitation."
+    InvitationRevoked 409 "invitation_revoked" "The invitation was revoked" "Ask the cluster's operator for a new invitation."
     InvitationUsed 409 "invitation_used" "The invitation was used" "An invitation admits one node. To remove that node, use DELETE /cluster/members/{node_id}."
     JobForgotten 410 "job_forgotten" "The job ended and was deleted" "A job with this Idempotency-Key ended some time ago. To run it again, use a new key."
     FileLost 410 "file_lost" "The bytes of the file are lost" "Upload it again, or submit its job again. Only backups made with --with-files have files."

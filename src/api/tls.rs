@@ -91,6 +91,11 @@ impl Certificates {
         Ok(certificates)
     }
 
+    /// Whether the operator has named no certificate, so that the node's proves its peer id.
+    pub(crate) fn is_own(&self) -> bool {
+        self.0.files.is_none()
+    }
+
     /// Reads the operator's files again and again.
     pub async fn watch(self, tasks: Tasks) {
         if self.0.files.is_none() && self.0.clients.is_none() {

@@ -257,6 +257,8 @@ fn node_info(config: &Config, ignored_join: Vec<NodeId>, bound: SocketAddr) -> a
         expected_nodes,
         not_enabled,
         api_url: config.api_url(bound),
+        public_url: config.api.public_url.trim_end_matches('/').to_owned(),
+        api_bound: bound,
     }
 }
 

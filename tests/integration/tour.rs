@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 25] = [
+const REFUSED: [(&str, &str); 26] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
@@ -23,6 +23,7 @@ const REFUSED: [(&str, &str); 25] = [
     ("GET /history/check", "no_history"),
     ("GET /history/stats", "no_history"),
     ("GET /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
+    ("POST /access/login", "unknown_invitation"),
     ("POST /blockchain/dead-letter-queue/{id}/retry", "unknown_dead_letter"),
     ("POST /blockchain/pay-now", "conflict"),
     ("POST /blockchain/reset", "operation_not_available"),
@@ -83,7 +84,11 @@ impl Things {
         };
         let empty_file = ciro_domain::Digest::of(b"").to_string();
         let path = pattern.replace("{id}", id).replace("{node_id}", &self.node).replace("{sha256}", &empty_file);
-        let path = path.replace("{file}", "app.js").replace("{model}", "tiny").replace("/upload", "/upload?size=0");
+        let path = path
+            .replace("{file}", "app.js")
+            .replace("{model}", "tiny")
+            .replace("{name}", "ben")
+            .replace("/upload", "/upload?size=0");
         match pattern {
             "/jobs/cancel" | "/jobs/retry" => path + "?tag=none",
             "/jobs/keyed" => path + "?key=none",
@@ -99,6 +104,7 @@ impl Things {
             "/jobs/batch" => json!([{"type": "nobody", "payload": ""}]),
             "/workers" => json!({"id": ciro_domain::PeerId([7; 32]).to_string(), "capabilities": capabilities}),
             "/cluster/members" => json!({"node_id": self.node}),
+            "/access/login" => json!({"secret": "0".repeat(64), "key": "0".repeat(64)}),
             "/history/rewind" => json!({}),
             "/kafka/intake/seek" => json!({"topic": "ciro.jobs", "partition": 0, "offset": 0}),
             "/kafka/intake/reset" => json!({"cluster_id": "another"}),

@@ -1,4 +1,5 @@
-//! `/access`, `/tokens`, `/audit`, `/admission`, `/trust`, `/balances` and `/payouts`: who may do what, and who did what.
+//! `/access`, `/tokens`, `/audit`, `/admission`, `/invitations`, `/trust`, `/balances` and `/payouts`: who may do what,
+//! and who did what.
 //!
 //! This file has `/access`: the settings, and the caller's own rights. The other resources have a file each.
 
@@ -6,6 +7,7 @@ mod admission;
 mod audit;
 mod balances;
 mod fields;
+mod invitations;
 mod payouts;
 mod statements;
 mod tokens;
@@ -31,7 +33,7 @@ const BODY_MAX: usize = 8 << 10;
 pub fn routes() -> Vec<Route> {
     let rights = [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes()];
     let books = [balances::routes(), vec![statements::route(), unit::route()], payouts::routes()];
-    [rights.concat(), books.concat()].concat()
+    [rights.concat(), invitations::routes(), books.concat()].concat()
 }
 
 fn settings() -> Vec<Route> {

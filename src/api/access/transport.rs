@@ -62,6 +62,15 @@ pub fn check(
     }
 }
 
+/// Refuses a request whose answer would have a token that others can read on its way.
+pub fn check_for_secret(options: &Options, connection: &Connection) -> Result<(), Problem> {
+    let is_safe = connection.is_tls || connection.is_local || connection.address.is_none_or(|it| options.is_proxy(it));
+    if is_safe || options.plain_http == PlainHttp::All {
+        return Ok(());
+    }
+    Err(Problem::new(Code::PlainHttp, "the secret came over plain HTTP, so others could read it on its way"))
+}
+
 /// The address of the client, also behind a trusted proxy. `None` for the node's socket.
 pub fn client_address(options: &Options, connection: &Connection, headers: &HeaderMap) -> Option<IpAddr> {
     let address = connection.address?;

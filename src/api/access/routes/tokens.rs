@@ -21,7 +21,7 @@ use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, json_format, respond};
+use crate::{Api, json_format, own_addresses, respond};
 
 /// Validity of a token, unless the request says otherwise.
 const TTL_SECS: u64 = 365 * DAY_SECS;
@@ -129,6 +129,8 @@ struct Created {
     /// The secret: for `Authorization: Bearer`, or a file that CIRO_TOKEN_FILE names.
     secret: String,
     token: TokenBody,
+    /// The URLs of this node for `ciro-coordinator login`.
+    urls: Vec<String>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -236,7 +238,8 @@ fn current(api: &Api, id: TokenId) -> Result<TokenBody, Problem> {
 }
 
 fn created(api: &Api, secret: &TokenSecret) -> Result<Created, Problem> {
-    Ok(Created { secret: secret.to_string(), token: current(api, secret.id)? })
+    let urls = own_addresses::of(&api.context).urls().collect();
+    Ok(Created { secret: secret.to_string(), token: current(api, secret.id)?, urls })
 }
 
 async fn renew(api: Api, request: Request) -> Result<Response, Problem> {
