@@ -18,9 +18,8 @@ use serde_json::Value;
 pub use super::call::Call;
 use super::credential::Credential;
 use super::error::{Failure, Kind, chain};
-use super::local;
 use super::node_url::{parse, without_credentials};
-use super::tls;
+use super::{advice, local, tls};
 use ciro_api::is_older_session;
 use ciro_base::{clock, egress};
 
@@ -49,6 +48,7 @@ const ALERT: &str = "received fatal alert";
 pub struct Client {
     http: reqwest::Client,
     nodes: Vec<Url>,
+    has_peer_ids: bool,
     /// The node that answered last. The next call starts with it.
     current: AtomicUsize,
     patience: Duration,
@@ -95,19 +95,21 @@ impl Client {
             true => egress::system_authorities(|name| std::env::var_os(name)),
             false => vec![],
         };
+        let has_peer_ids = !peer_ids.is_empty();
         let mut builder = with_settings(tls::trusting(peer_ids, &authorities, certificate)?);
         if let Some(url) = std::env::var("CIRO_PROXY").ok().filter(|url| !url.is_empty()) {
             let invalid = |_| Failure::usage("CIRO_PROXY is no URL").hint("write it as http://proxy.example:3128");
             builder = builder.proxy(reqwest::Proxy::all(url).map_err(invalid)?);
         }
-        let http = builder.build();
-        Self::with(http.map_err(|error| Failure::because("start HTTP client", &error))?, nodes, patience)
+        let http = builder.build().map_err(|error| Failure::because("start HTTP client", &error))?;
+        Ok(Self { has_peer_ids, ..Self::with(http, nodes, patience)? })
     }
 
     fn with(http: reqwest::Client, nodes: Vec<Url>, patience: Duration) -> Result<Self, Failure> {
         Ok(Self {
             http,
             nodes,
+            has_peer_ids: false,
             current: AtomicUsize::new(0),
             patience,
             session: Mutex::default(),
@@ -143,6 +145,7 @@ impl Client {
         Self {
             http: self.http.clone(),
             nodes: self.nodes.clone(),
+            has_peer_ids: self.has_peer_ids,
             current: AtomicUsize::new(self.current.load(Ordering::Relaxed)),
             patience: self.patience,
             session: Mutex::new(self.session.lock().clone()),
@@ -383,14 +386,13 @@ impl Client {
         };
         let message = format!("{} is not reachable: {reason}", self.name(node));
         let failure = Failure::new(Kind::Unreachable, message);
+        let url = &self.nodes[node % self.nodes.len()];
         let hint = match is_distrust(&failure) {
-            true if failure.message.contains(ALERT) => tls::REFUSED,
-            true => {
-                "if the node made its certificate itself, name it with its peer id: https://PEER_ID@host:port. If it has \
-                 one of your own authority, set SSL_CERT_FILE to the authority's certificate (PEM)"
-            }
-            false if self.socket.is_some() => local::OTHERS,
-            false => "check that the node is running, or choose others with --node or CIRO_NODE",
+            true if failure.message.contains(ALERT) => tls::REFUSED.to_owned(),
+            true if self.has_peer_ids => advice::OTHER_SERVER.to_owned(),
+            true => advice::unknown_certificate(url),
+            false if self.socket.is_some() => local::OTHERS.to_owned(),
+            false => advice::unreachable(url),
         };
         failure.hint(hint)
     }

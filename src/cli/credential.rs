@@ -31,8 +31,8 @@ pub struct Credential {
     header: Mutex<HeaderValue>,
     /// The token's file, which may get another token while the command runs.
     file: Option<PathBuf>,
-    /// The only node that may see the token. `None`: every node that was named.
-    only: Option<Url>,
+    /// The only nodes that may see the token. `None`: every node that was named.
+    only: Option<Vec<Url>>,
 }
 
 impl Credential {
@@ -72,7 +72,7 @@ impl Credential {
         Ok(Self { header: Mutex::new(header), file: is_regular.then(|| path.to_owned()), only: None })
     }
 
-    /// The token that `login` stored, for the node that it was stored with.
+    /// The token that `login` stored, for the nodes that it was stored with.
     ///
     /// # Errors
     ///
@@ -80,15 +80,15 @@ impl Credential {
     pub fn of_login(login: &Login) -> Result<Self, Failure> {
         let header = bearer(login.token.expose());
         let header = header.ok_or_else(|| Failure::usage("the stored token is damaged").hint("repeat `login`"))?;
-        let mut node = node_url::parse(&login.url)?;
+        let mut nodes = login.urls().iter().map(|url| node_url::parse(url)).collect::<Result<Vec<_>, _>>()?;
         // The client removes peer ids from the URLs of its nodes.
-        tls::take_peer_ids(std::slice::from_mut(&mut node))?;
-        Ok(Self { header: Mutex::new(header), file: None, only: Some(node) })
+        tls::take_peer_ids(&mut nodes)?;
+        Ok(Self { header: Mutex::new(header), file: None, only: Some(nodes) })
     }
 
     /// The header for a node, if the token is for that node.
     pub fn header_for(&self, node: &Url) -> Option<HeaderValue> {
-        let is_for_node = self.only.as_ref().is_none_or(|only| only == node);
+        let is_for_node = self.only.as_ref().is_none_or(|only| only.contains(node));
         is_for_node.then(|| self.header.lock().clone())
     }
 
@@ -129,7 +129,7 @@ pub fn choose(
         Some(given) => given,
         None => Credential::of_login(&login)?,
     };
-    let nodes = if named.is_empty() { vec![login.url] } else { named };
+    let nodes = if named.is_empty() { login.urls() } else { named };
     Ok((nodes, Some(credential)))
 }
 
@@ -173,7 +173,7 @@ mod tests {
     }
 
     fn login() -> Login {
-        Login { url: "http://a:1".to_owned(), token: Secret::new("of-login") }
+        Login::new(vec!["http://a:1".to_owned()], Secret::new("of-login"))
     }
 
     #[test]

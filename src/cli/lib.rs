@@ -6,6 +6,7 @@
 
 mod access;
 mod admission;
+mod advice;
 mod amounts;
 mod audit;
 mod award;
@@ -40,6 +41,7 @@ mod screen;
 mod views;
 
 mod input_uri;
+mod invite;
 mod job;
 mod job_filters;
 mod kafka;
@@ -66,6 +68,8 @@ mod restore_files;
 mod run;
 mod saved;
 mod series;
+mod server_setup;
+mod service_manager;
 mod setup;
 mod start;
 mod status;
@@ -237,6 +241,16 @@ impl Remote {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// As root, with the package: make this server a closed cluster that other machines can reach, and start it
+    #[command(args(idle(&["node", "json"])))]
+    Setup(server_setup::Args),
+    /// Print one line with which a person adds a worker and gets a token. It works once for each
+    Invite(invite::Args),
+    /// Take back all that a person's invitations gave: unused lines, tokens, and the admission and trust of workers
+    Uninvite {
+        /// The name that was invited
+        name: String,
+    },
     /// Run a node until SIGTERM or SIGINT
     #[command(args(idle(&["node", "patience", "json"])))]
     Start(start::Args),
@@ -290,8 +304,8 @@ enum Command {
     Access(access::Command),
     /// Show who did what: changes of tokens, members, workers and more. With --json, each line is one entry
     Audit(audit::Args),
-    /// Store a node's URL and a token for it, which later commands use. Reads the token from the terminal or standard
-    /// input
+    /// Store the nodes' URLs and a token, which later commands use. Takes an invitation, or reads a token from the
+    /// terminal or standard input
     #[command(args(idle(&["token_file", "local", "json"])))]
     Login(login::Args),
     /// Remove what `login` stored. The token itself stays valid
@@ -367,6 +381,9 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Failure> {
     let remote = cli.remote;
     match cli.command {
+        Command::Setup(args) => block_on(server_setup::run(&args, &remote)),
+        Command::Invite(args) => block_on(invite::invite(&args, &remote)),
+        Command::Uninvite { name } => block_on(invite::uninvite(&name, &remote)),
         Command::Start(args) => start::run(args),
         Command::GenerateConfig(args) => setup::generate(&args),
         Command::Identity(args) => setup::identity(&args, remote.json),

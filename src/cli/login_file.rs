@@ -1,4 +1,4 @@
-//! The stored login: a node's URL and a token for that node, in a file that only its user can read.
+//! The stored login: the URLs of nodes and a token for them, in a file that only its user can read.
 
 use std::ffi::OsString;
 use std::fs;
@@ -20,9 +20,21 @@ const FILE: &str = "ciro-coordinator/login";
 pub struct Login {
     pub url: String,
     pub token: Secret,
+    /// The URLs after the first. Earlier versions ignore them.
+    #[serde(default)]
+    other_urls: Vec<String>,
 }
 
 impl Login {
+    pub fn new(urls: Vec<String>, token: Secret) -> Self {
+        let mut urls = urls.into_iter();
+        Self { url: urls.next().unwrap_or_default(), token, other_urls: urls.collect() }
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        std::iter::once(&self.url).chain(&self.other_urls).cloned().collect()
+    }
+
     /// Reads what `login` stored for this user.
     ///
     /// # Errors
@@ -43,11 +55,31 @@ impl Login {
     }
 
     pub fn write(&self, path: &Path) -> io::Result<()> {
-        let text = format!("{:#}\n", json!({ "url": self.url, "token": self.token.expose() }));
+        let login = json!({ "url": self.url, "token": self.token.expose(), "other_urls": self.other_urls });
+        let text = format!("{login:#}\n");
         files::make_directory(files::parent(path))?;
         let draft = files::temporary_name(path);
         files::publish(&draft, path, files::PRIVATE, |file| file.write_all(text.as_bytes()))
     }
+}
+
+pub(super) fn key_file(login: &Path) -> PathBuf {
+    login.with_extension("key")
+}
+
+/// The random bytes by which a cluster recognises this account, if it shows an invitation again. The Python package
+/// shares them. They are on disk before they are used, and are never replaced.
+pub(super) fn key(login: &Path) -> io::Result<Vec<u8>> {
+    let path = key_file(login);
+    if !path.exists() {
+        files::make_directory(files::parent(login))?;
+        let mut draft = tempfile::NamedTempFile::new_in(files::parent(login))?;
+        draft.write_all(&rand::random::<[u8; 32]>())?;
+        draft.as_file().sync_all()?;
+        // If another process was faster, its key counts.
+        drop(draft.persist_noclobber(&path));
+    }
+    fs::read(path)
 }
 
 fn file(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
@@ -83,7 +115,7 @@ mod tests {
         let path = file(|name| (name == "XDG_CONFIG_HOME").then(|| dir.path().into())).unwrap();
         assert!(Login::read(&path).unwrap().is_none());
         for token in ["one", "two"] {
-            Login { url: "http://a:1".to_owned(), token: Secret::new(token) }.write(&path).unwrap();
+            Login::new(vec!["http://a:1".to_owned()], Secret::new(token)).write(&path).unwrap();
             let read = Login::read(&path).unwrap().unwrap();
             assert_eq!((read.url.as_str(), read.token.expose()), ("http://a:1", token));
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);

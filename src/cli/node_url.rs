@@ -1,5 +1,7 @@
 //! URLs of nodes as people type them.
 
+use std::net::IpAddr;
+
 use ciro_domain::PeerId;
 use reqwest::Url;
 
@@ -23,4 +25,9 @@ pub fn without_credentials(url: &Url) -> String {
         url.set_username("").ok();
     }
     url.as_str().trim_end_matches('/').to_owned()
+}
+
+pub fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }

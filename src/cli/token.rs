@@ -5,7 +5,7 @@ use ciro_domain::currency::Amount;
 use serde_json::{Value, json};
 
 use super::client::{Call, Client, fresh, segment};
-use super::error::{Failure, Kind};
+use super::error::{Failure, Kind, printable};
 use super::members::{rows, seconds};
 use super::output::say;
 use super::suggested::Suggested;
@@ -165,6 +165,10 @@ async fn issue(client: &Client, call: &Call, remote: &Remote) -> Result<(), Fail
     say(&described(&answer["token"]));
     say("The token is not shown again. Keep it in a file that only its user can read, and name that file with \
          --token-file or CIRO_TOKEN_FILE.");
+    if let Some(url) = answer["urls"][0].as_str() {
+        say(&format!("Or paste it into: ciro-coordinator login {}", printable(url)));
+        super::invite::warn_of_loopback(&answer["urls"]);
+    }
     Ok(())
 }
 

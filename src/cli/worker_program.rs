@@ -1,12 +1,16 @@
 //! The program `ciro-worker`: its arguments, signals and exit codes. The work is done in [`ciro_worker`].
 
+mod client_code;
 mod control;
+mod job_types;
+mod join;
 mod package_service;
 mod places;
 mod questions;
 mod service;
 mod setup;
 mod status;
+mod trial;
 
 use std::io::Write;
 use std::path::Path;
@@ -22,6 +26,7 @@ use clap::{CommandFactory, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::client_code::refuse_login as refuse_login_beside_client_code;
 use super::error::Failure;
 use super::setup::{completion_script, write_manual};
 
@@ -36,6 +41,7 @@ const FILES: u64 = 16_384;
 pub fn main() -> ExitCode {
     let args = Args::parse();
     let done = match &args.command {
+        Some(Command::Join(join)) => Ok(exit_code(join::run(&args, join))),
         Some(Command::Setup(answers)) => Ok(exit_code(setup::run(&args, answers))),
         Some(Command::Status { json }) => Ok(exit_code(control::status(&args, *json))),
         Some(Command::Pause { now: false }) => Ok(exit_code(control::set_paused(&args, true))),
@@ -103,12 +109,18 @@ fn start(args: &Args) -> anyhow::Result<ExitCode> {
         Err(problem) => return Ok(complain(&anyhow!(problem), WRONG_USAGE)),
     };
     let mut settings = match Settings::check(&layered) {
-        Ok(settings) => Settings { leave: args.leave, invitation, args: Some(args.clone().into()), ..settings },
+        Ok(settings) => Settings { leave: args.leave, args: Some(args.clone().into()), ..settings },
         Err(error) => return Ok(complain(&error.into(), WRONG_USAGE)),
     };
+    settings.invitation = invitation.or(settings.invitation);
     settings.detach_commands_from_terminal();
     if args.print_config {
         return Ok(ExitCode::SUCCESS);
+    }
+    if layered.file.runs_client_code()
+        && let Err(failure) = client_code::check_account()
+    {
+        return Ok(exit_code(Err(failure)));
     }
     let format = match settings.log_format {
         LogFormat::Text => telemetry::Format::Text,
@@ -163,8 +175,9 @@ fn generate_config(path: &Path) -> anyhow::Result<()> {
     std::io::stdout().write_all(next.as_bytes()).context("write to standard output")
 }
 
-/// Prints the effective configuration, without the values of `env` and `headers`, which may be secret.
+/// Prints the effective configuration, without the invitation and the values of `env` and `headers`, which may be secret.
 fn print_config(mut file: File) -> anyhow::Result<()> {
+    file.network.invitation.clear();
     for job in file.jobs.values_mut() {
         let headers = job.http.iter_mut().flat_map(|http| http.headers.values_mut());
         for value in

@@ -67,7 +67,7 @@ fn a_refused_token_is_final_and_has_its_exit_code_and_hint() {
 fn a_stored_token_never_reaches_another_node() {
     let servers = [(); 2].map(|()| Server::new(|_, _| Reply::Json(200, json!({}))));
     let urls = servers.each_ref().map(|server| server.url.clone());
-    let login = Login { url: urls[0].clone(), token: Secret::new("t") };
+    let login = Login::new(vec![urls[0].clone()], Secret::new("t"));
     let (nodes, credential) = choose(urls.to_vec(), None, || Ok(Some(login))).unwrap();
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
     let client = client(&nodes, 1_000).showing(credential);

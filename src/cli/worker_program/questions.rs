@@ -42,6 +42,15 @@ pub(super) struct Interview {
 pub(super) type Flag<'a> = (&'a str, &'a Option<String>);
 
 impl Interview {
+    /// Runs `questions`. If `is_skipped`, those without a flag take their defaults.
+    pub fn skipping<T>(&mut self, is_skipped: bool, questions: impl FnOnce(&mut Self) -> T) -> T {
+        let usual = self.takes_defaults;
+        self.takes_defaults |= is_skipped;
+        let answers = questions(self);
+        self.takes_defaults = usual;
+        answers
+    }
+
     /// Asks until `enter` accepts the answer and leaves a valid draft. Returns what `enter` did.
     pub fn ask<T>(
         &mut self,
@@ -76,7 +85,7 @@ pub(super) fn confirms(question: &str) -> bool {
 }
 
 /// Returns `None` for an empty answer, and at the end of a pipe.
-fn prompt(question: &str, default: &str) -> Result<Option<String>, Failure> {
+pub(super) fn prompt(question: &str, default: &str) -> Result<Option<String>, Failure> {
     let default = if default.is_empty() { String::new() } else { format!(" [{default}]") };
     write!(std::io::stderr(), "{question}{default}: ")?;
     let mut line = String::new();
@@ -87,4 +96,9 @@ fn prompt(question: &str, default: &str) -> Result<Option<String>, Failure> {
         return Err(Failure::new(Kind::Interrupted, "no answer; nothing was written"));
     }
     Ok(Some(line).filter(|line| !line.trim().is_empty()))
+}
+
+/// The items of an answer with commas.
+pub(super) fn list(answer: &str) -> Vec<&str> {
+    answer.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }

@@ -8,10 +8,7 @@ use nix::unistd::{User, geteuid};
 
 use super::places;
 use crate::error::Failure;
-
-pub(super) fn has_systemd() -> bool {
-    Path::new("/run/systemd/system").exists()
-}
+use crate::service_manager::has_systemd;
 
 /// Whether this account has no service manager now, as after `sudo -i`. Rootless podman cannot be tried then.
 pub(super) fn lacks_session() -> bool {

@@ -1,63 +1,136 @@
 //! `setup`: asks the owner, tests the cluster and the machine, and writes a configuration. It writes nothing before
 //! the last answer.
 
+use std::io::Write as _;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use ciro_base::{files, text_input};
 use ciro_domain::Price;
+use ciro_domain::access::{TicketRefusal, WorkerInvitation};
 use ciro_domain::currency::Amount;
 use ciro_domain::plural::counted;
+use ciro_mesh::Identity;
 use ciro_worker::args::{Args, Setup};
-use ciro_worker::config::EXAMPLE;
 use ciro_worker::status::Market;
 use ciro_worker::{Settings, survey};
 use tokio::runtime::Runtime;
-use toml::{Table, Value, toml};
+use toml::toml;
 
-use super::questions::{self, Draft, Flag, Interview};
-use super::{package_service, places, service, status};
+use super::questions::{self, Draft, Flag, Interview, list};
+use super::{client_code, job_types, package_service, places, service, status};
 use crate::error::{Failure, Kind, printable};
 use crate::output::{self, say};
+use crate::service_manager::has_systemd;
 use crate::submit::mebibytes;
 
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
-const DEFAULT_IMAGES: &str = "docker.io/library/";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Setup,
+    /// With the worker's secret of a person's invitation.
+    Join(WorkerInvitation),
+}
+
+pub(super) struct Answers {
+    pub config: PathBuf,
+    pub settings: Settings,
+    /// Set if the worker runs images.
+    pub engine: Option<&'static str>,
+    text: String,
+    market: Market,
+}
 
 pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
+    let answers = ask(args, flags, Purpose::Setup)?;
+    if flags.service {
+        return start_service(&answers);
+    }
+    let Answers { config, settings, engine, market, .. } = &answers;
+    let of_money = if market.has_money() { settings.money_warnings() } else { vec![] };
+    let of_unit = settings.price_list.unit_warning(market.currency.as_ref());
+    for warning in settings.all_warnings().into_iter().chain(of_money).chain(of_unit) {
+        say(&format!("warning: {warning}"));
+    }
+    let unit = write(&answers)?;
+    output::line(&service::instructions(config, &unit, *engine))
+}
+
+pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answers, Failure> {
     let (config, data_dir) = places(args, flags)?;
+    if flags.run_here && !flags.service {
+        client_code::check_account()?;
+    }
+    let mut interview = Interview { draft: first_draft(args, purpose, &data_dir)?, takes_defaults: flags.yes };
+    let runtime = Runtime::new()?;
+    let cluster =
+        ask_cluster(&mut interview, &[&args.coordinator[..], &flags.coordinator].concat(), purpose, &runtime)?;
+    check_cluster(&cluster, flags, purpose, &data_dir)?;
+    let market = cluster.market;
+    // `setup` keeps its questions, because scripts pipe their answers in order.
+    let skips_money = purpose != Purpose::Setup && !market.has_money();
+    if !skips_money {
+        say(&describe_money(&market));
+        interview.draft.set("limits", "max_unpaid_percent", 50);
+    }
+    ask_name(&mut interview, flags)?;
+    interview.skipping(skips_money, |interview| ask_payment(interview, flags, &market))?;
+    let gpus = ask_share(&mut interview, flags)?;
+    interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, gpus > 0))?;
+    let engine = job_types::ask(&mut interview, flags, &runtime)?;
+    ask_disk(&mut interview, flags, &data_dir)?;
+    ask_downloads(&mut interview, flags)?;
+    let settings = interview.draft.check().map_err(Failure::usage)?;
+    if cluster.needs_invitation && settings.invitation.is_none() {
+        say(
+            "The cluster is closed. Ask its operator for an invitation, and use it with `ciro-worker join --overwrite`.",
+        );
+    }
+    let text =
+        format!("# `ciro-worker generate-config FILE` explains these keys and all others.\n\n{}", interview.draft.0);
+    Ok(Answers { config, settings, engine, text, market })
+}
+
+pub(super) fn start_service(answers: &Answers) -> Result<(), Failure> {
+    summary(answers)?;
+    package_service::start(&answers.text, answers.engine, answers.settings.invitation.is_some())
+}
+
+fn first_draft(args: &Args, purpose: Purpose, data_dir: &Path) -> Result<Draft, Failure> {
     let mut draft = Draft(toml! {
-        limits = { low_priority = true, enforce_share = true, max_unpaid_percent = 50 }
+        limits = { low_priority = true, enforce_share = true }
         price = { charge_time_used = true }
         jobs = { wasm = { builtin = "wasm" } }
     });
     draft.set("worker", "data_dir", data_dir.display().to_string());
-    let mut interview = Interview { draft, takes_defaults: flags.yes };
-    let runtime = Runtime::new()?;
-    let cluster = ask_cluster(&mut interview, &[&args.coordinator[..], &flags.coordinator].concat(), &runtime)?;
-    ask_owner(&mut interview, flags, &cluster.market)?;
-    let gpus = ask_share(&mut interview, flags)?;
-    ask_prices(&mut interview, flags, &cluster.market, gpus > 0)?;
-    let engine = ask_job_types(&mut interview, flags, &runtime)?;
-    ask_disk(&mut interview, flags, &data_dir)?;
-    ask_downloads(&mut interview, flags)?;
-    let settings = interview.draft.check().map_err(Failure::usage)?;
-    if cluster.needs_invitation {
-        say("The cluster is closed. Ask its operator for an invitation, and start the worker once with --invitation.");
-        flags.service.then(|| say("For the service, set CIRO_WORKER_INVITATION in /etc/ciro-coordinator/worker.env."));
+    let invitation = match purpose {
+        Purpose::Join(secret) => Some(secret),
+        Purpose::Setup => args.read_invitation().map_err(Failure::usage)?,
+    };
+    if let Some(invitation) = invitation {
+        draft.set("network", "invitation", invitation.to_string());
     }
-    let text =
-        format!("# `ciro-worker generate-config FILE` explains these keys and all others.\n\n{}", interview.draft.0);
-    if flags.service {
-        summary(&settings, &config)?;
-        return package_service::start(&text, engine);
+    Ok(draft)
+}
+
+/// Fails if the invitation or `--run-here` would not work in this cluster.
+fn check_cluster(cluster: &survey::Cluster, flags: &Setup, purpose: Purpose, data_dir: &Path) -> Result<(), Failure> {
+    let key = Some(data_dir.join("worker.key")).filter(|key| key.exists());
+    let own = key.and_then(|key| Identity::load_or_create(&key).ok()).map(|identity| identity.id());
+    let refusal = match &cluster.invitation {
+        None if purpose != Purpose::Setup => TicketRefusal::Unknown.to_string(),
+        Some(state) if own.is_none_or(|own| state.worker[..] != own.0) => printable(&state.refusal),
+        _ => String::new(),
+    };
+    if !refusal.is_empty() {
+        return Err(Failure::new(Kind::Refused, refusal).hint("ask the cluster's operator for a new invitation"));
     }
-    let unit = write(text, &config, engine)?;
-    let warnings =
-        settings.all_warnings().into_iter().chain(settings.price_list.unit_warning(cluster.market.currency.as_ref()));
-    warnings.for_each(|warning| say(&format!("warning: {warning}")));
-    summary(&settings, &config)?;
-    output::line(&service::instructions(&config, &unit, engine))
+    if flags.run_here && !cluster.needs_invitation {
+        let hint = "its operator closes it with `ciro-coordinator worker admission closed`";
+        return Err(Failure::new(Kind::Refused, "--run-here needs a closed cluster, and this one is open").hint(hint));
+    }
+    if flags.run_here { client_code::confirm(flags.service, flags.yes) } else { Ok(()) }
 }
 
 /// The configuration and the data directory.
@@ -83,32 +156,43 @@ fn data_dir(args: &Args, config: &Path) -> Result<PathBuf, Failure> {
     Ok(std::path::absolute(path)?)
 }
 
-fn ask_cluster(interview: &mut Interview, given: &[String], runtime: &Runtime) -> Result<survey::Cluster, Failure> {
+fn ask_cluster(
+    interview: &mut Interview,
+    given: &[String],
+    purpose: Purpose,
+    runtime: &Runtime,
+) -> Result<survey::Cluster, Failure> {
     let given = Some(given.join(",")).filter(|given| !given.is_empty());
-    let cluster = interview.ask("Address of a coordinator", ("--coordinator", &given), "", |draft, answer| {
+    let is_joining = purpose != Purpose::Setup;
+    let source = if is_joining { "the invitation" } else { "--coordinator" };
+    let cluster = interview.ask("Address of a coordinator", (source, &given), "", |draft, answer| {
         draft.set("network", "coordinators", list(answer));
         let settings = draft.check()?;
         say("Connecting…");
-        runtime.block_on(survey::cluster(settings)).map_err(|why| format!("no coordinator answers: {why}"))
+        runtime.block_on(survey::cluster(settings, is_joining)).map_err(|why| format!("no coordinator answers: {why}"))
     })?;
-    let pay = match &cluster.market.currency {
-        Some(unit) if cluster.market.is_unit => {
-            format!("It counts in {}, and its operator pays by hand.", unit.symbol())
-        }
-        Some(currency) => format!("It pays in {}.", currency.symbol()),
-        None if cluster.market.settles => "It pays on chain; amounts are in its token's smallest unit.".to_owned(),
-        None => "It reports no payments on chain, so amounts are plain numbers.".to_owned(),
-    };
-    say(&format!("The network {} answers. {pay}", printable(&cluster.network)));
+    say(&format!("The network {} answers.", printable(&cluster.network)));
     Ok(cluster)
 }
 
-fn ask_owner(interview: &mut Interview, flags: &Setup, market: &Market) -> Result<(), Failure> {
+fn describe_money(market: &Market) -> String {
+    match &market.currency {
+        Some(unit) if market.is_unit => format!("It counts in {}, and its operator pays by hand.", unit.symbol()),
+        Some(currency) => format!("It pays in {}.", currency.symbol()),
+        None if market.settles => "It pays on chain; amounts are in its token's smallest unit.".to_owned(),
+        None => "It reports no payments on chain, so amounts are plain numbers.".to_owned(),
+    }
+}
+
+fn ask_name(interview: &mut Interview, flags: &Setup) -> Result<(), Failure> {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     interview.ask("Name of this worker", ("--name", &flags.name), host.trim(), |draft, answer| {
         draft.set("worker", "name", answer);
         Ok(())
-    })?;
+    })
+}
+
+fn ask_payment(interview: &mut Interview, flags: &Setup, market: &Market) -> Result<(), Failure> {
     let flag = ("--payout-address", &flags.payout_address);
     let has_address = interview.ask("Your account on Starknet, 0x…", flag, "", |draft, answer| {
         draft.set("worker", "payout_address", answer);
@@ -189,6 +273,7 @@ fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<i64, Failure> {
 
 fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpus: bool) -> Result<(), Failure> {
     match status::going_prices(market).join(", ").as_str() {
+        _ if interview.takes_defaults && !market.has_money() => {}
         "" => say("No prices of other workers are known."),
         prices => say(&format!("Other workers ask {}.", printable(prices))),
     }
@@ -265,92 +350,27 @@ fn is_yes(answer: &str) -> Result<bool, &'static str> {
     }
 }
 
-/// Returns the engine, if the worker runs images.
-fn ask_job_types(interview: &mut Interview, flags: &Setup, runtime: &Runtime) -> Result<Option<&'static str>, Failure> {
-    let example: Table = EXAMPLE.parse().unwrap_or_default();
-    let mut known = example.get("jobs").and_then(Value::as_table).cloned().unwrap_or_default();
-    known.insert("wasm".to_owned(), toml! { builtin = "wasm" }.into());
-    let engine = working_engine(&interview.draft, flags, runtime);
-    if let Some(engine) = engine {
-        interview.draft.set("containers", "engine", vec![engine]);
-        known.insert("container".to_owned(), container_type(DEFAULT_IMAGES));
-    }
-    let all = known.keys().cloned().collect::<Vec<_>>().join(", ");
-    let runs_images = interview.ask("Job types to run", ("--run", &flags.run), &all, |draft, answer| {
-        draft.0.remove("jobs");
-        for kind in list(answer) {
-            let job_type = known.get(kind).ok_or_else(|| format!("{kind} is not available: expected any of {all}"))?;
-            draft.set("jobs", kind, job_type.clone());
-        }
-        Ok(list(answer).contains(&"container"))
-    })?;
-    if !runs_images {
-        return flags
-            .images
-            .as_ref()
-            .map_or(Ok(None), |_| Err(Failure::usage("--images needs the job type container")));
-    }
-    interview.ask("Images to allow", ("--images", &flags.images), DEFAULT_IMAGES, |draft, answer| {
-        draft.set("jobs", "container", container_type(answer));
-        Ok(engine)
-    })
-}
-
-/// An engine that cannot be tried as the worker will use it counts if it is installed. The started worker tries it.
-fn working_engine(draft: &Draft, flags: &Setup, runtime: &Runtime) -> Option<&'static str> {
-    for engine in ["podman", "docker"].into_iter().filter(|it| flags.engine.as_deref().is_none_or(|own| own == *it)) {
-        let mut draft = draft.clone();
-        draft.set("containers", "engine", vec![engine]);
-        draft.set("jobs", "container", container_type(DEFAULT_IMAGES));
-        let settings = draft
-            .check()
-            .map_err(|why| if why.contains("was not found") { "it is not installed".to_owned() } else { why });
-        if settings.is_ok() && flags.service {
-            say(&format!("The container engine {engine} is installed."));
-            return Some(engine);
-        } else if settings.is_ok() && engine == "podman" && service::lacks_session() {
-            say(
-                "podman is installed, but this account has no user session, so it cannot be tried now. The commands at \
-                 the end start a session, and `ciro-worker status` then shows whether images run.",
-            );
-            return Some(engine);
-        }
-        match settings.and_then(|settings| runtime.block_on(survey::engine(&settings))) {
-            Ok(no_gpus) => {
-                say(&format!("The container engine {engine} answers, and can limit jobs."));
-                no_gpus.inspect(|why| say(&format!("Images get no GPUs yet: {}", printable(why))));
-                return Some(engine);
-            }
-            Err(why) => say(&format!("The container engine {engine} cannot be used: {}", printable(&why))),
-        }
-    }
-    None
-}
-
-/// Returns the path of the unit.
-fn write(text: String, config: &Path, engine: Option<&str>) -> Result<PathBuf, Failure> {
+/// Writes the files of a worker of this account. Returns the path of its unit.
+pub(super) fn write(answers: &Answers) -> Result<PathBuf, Failure> {
+    let Answers { config, engine, text, .. } = answers;
     let name =
         config.file_stem().unwrap_or_default().to_string_lossy().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     let unit = config.with_file_name(format!("ciro-{name}.service"));
-    let order = if engine == Some("podman") && service::has_systemd() { service::podman_order(&unit)? } else { vec![] };
-    let own = [(unit.clone(), service::unit(&std::env::current_exe()?, config)), (config.to_owned(), text)];
+    let order = if *engine == Some("podman") && has_systemd() { service::podman_order(&unit)? } else { vec![] };
+    let own = [(unit.clone(), service::unit(&std::env::current_exe()?, config)), (config.clone(), text.clone())];
     for (path, text) in order.into_iter().chain(own) {
-        let written = files::make_directory(files::parent(&path)).and_then(|()| files::replace(&path, text.as_bytes()));
+        let mode = if path == *config && answers.settings.invitation.is_some() { files::PRIVATE } else { files::USUAL };
+        let publish =
+            |()| files::publish(&files::temporary_name(&path), &path, mode, |it| it.write_all(text.as_bytes()));
+        let written = files::make_directory(files::parent(&path)).and_then(publish);
         written.map_err(|error| Failure::new(Kind::Failed, format!("write {}: {error}", path.display())))?;
     }
+    summary(answers)?;
     Ok(unit)
 }
 
-fn summary(settings: &Settings, config: &Path) -> Result<(), Failure> {
+fn summary(Answers { settings, config, .. }: &Answers) -> Result<(), Failure> {
     output::line(&format!("\nThe configuration is {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
     output::line(&format!("Hours: {}.", settings.owner.hours.describe()))?;
     output::line(&format!("The worker keeps its key in {}.", settings.data_dir.display()))
-}
-
-fn container_type(images: &str) -> Value {
-    Table::from_iter([("images".to_owned(), list(images).into())]).into()
-}
-
-fn list(answer: &str) -> Vec<&str> {
-    answer.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }

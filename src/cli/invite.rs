@@ -1,0 +1,122 @@
+//! `invite` and `uninvite`: one line for each person, and how the other commands read that line.
+
+use std::path::Path;
+
+use ciro_base::operator_files;
+use ciro_domain::access::Invitation;
+use serde_json::{Value, json};
+
+use super::client::{Call, fresh, segment};
+use super::credential::tidy;
+use super::error::Failure;
+use super::members::{rows, seconds};
+use super::output::{self, say};
+use super::{Remote, node_url};
+
+/// Number of bytes that are read of an invitation's file.
+const FILE_MAX: u64 = 16 << 10;
+
+const COLUMNS: &[(&str, &str)] =
+    &[("name", "name"), ("for", "role"), ("state", "state"), ("used by", "used_by"), ("expires", "expires_at")];
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The person, and the client of that person's jobs. Repeat the command for each further machine
+    #[arg(required_unless_present = "list")]
+    name: Option<String>,
+    /// Only admit a worker
+    #[arg(long, conflicts_with = "client_only")]
+    worker_only: bool,
+    /// Only give a token
+    #[arg(long)]
+    client_only: bool,
+    /// The worker also becomes trusted
+    #[arg(long, conflicts_with = "client_only")]
+    trusted: bool,
+    /// How long the line can be used: a number and s, m, h or d
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = seconds)]
+    expires: u64,
+    /// List the invitations instead, without their secrets
+    #[arg(long, conflicts_with = "name")]
+    list: bool,
+}
+
+pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
+    let client = remote.client()?;
+    let Some(name) = &args.name else {
+        return rows(&client, &fresh("/invitations"), "invitations", COLUMNS, remote).await;
+    };
+    let only = args.worker_only.then_some("worker").or(args.client_only.then_some("client"));
+    let body = json!({ "name": name, "only": only, "trusted": args.trusted, "ttl_secs": args.expires });
+    // Nobody has the secrets of an invitation whose answer was lost, so making another one is safe.
+    let answer = client.call(&Call::post("/invitations").body(body).idempotent()).await?.body;
+    if remote.json {
+        return output::json(&answer);
+    }
+    output::line(&output::cell(&answer["invitation"]))?;
+    say(&format!(
+        "Send this line to {name} privately. Until {}, it works once for:",
+        output::cell(&answer["expires_at"])
+    ));
+    if !args.client_only {
+        say("  sudo ciro-worker join LINE       to offer a machine");
+    }
+    if !args.worker_only {
+        say("  ciro-coordinator login LINE      to submit jobs; or Client(\"LINE\") in Python");
+    }
+    warn_of_limits(args, &answer);
+    Ok(())
+}
+
+fn warn_of_limits(args: &Args, answer: &Value) {
+    if !args.worker_only {
+        warn_of_loopback(&answer["urls"]);
+    }
+    if !args.client_only && texts(&answer["multiaddrs"]).all(ciro_mesh::is_loopback) {
+        say("warning: workers on other machines cannot reach the node: set network.listen_address = \"0.0.0.0\"");
+    }
+    if answer["closed"] == false {
+        say("warning: people without an invitation can also take part. To close the cluster, run `worker admission \
+             closed` and `access require`");
+    }
+}
+
+/// Warns if these URLs of nodes work only on the nodes' own machine.
+pub fn warn_of_loopback(urls: &Value) {
+    let is_loopback = |url: &str| node_url::parse(url).is_ok_and(|url| node_url::is_loopback(&url));
+    if texts(urls).all(is_loopback) {
+        say("warning: the API listens only on loopback. For clients on other machines, set api.bind = \
+             \"0.0.0.0:8080\" in the node's configuration, and restart it");
+    }
+}
+
+fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+pub async fn uninvite(name: &str, remote: &Remote) -> Result<(), Failure> {
+    let client = remote.client()?;
+    client.call(&Call::delete(format!("/invitations/{}", segment(name)))).await?;
+    say(&format!(
+        "The lines and tokens of {name} are revoked, and the workers are dismissed. Jobs that {name} has submitted \
+         continue: `job cancel --client` ends them."
+    ));
+    if client.call(&Call::get("/admission")).await?.body["closed"] == false {
+        say("warning: the cluster is open, so the workers can still take part: run `worker admission closed`");
+    }
+    Ok(())
+}
+
+/// The invitation that was typed, or the one in a file. `-` is standard input in both places.
+pub fn read(typed: Option<&str>, file: Option<&Path>) -> Result<Invitation, Failure> {
+    let file = if typed == Some("-") { Some(Path::new("-")) } else { file.filter(|_| typed.is_none()) };
+    let text = match file {
+        Some(path) => {
+            let text = operator_files::open(path).and_then(|file| operator_files::read_text(file, FILE_MAX));
+            let shown = operator_files::shown_path(path).display();
+            text.map_err(|error| Failure::usage(format!("read the invitation from {shown}: {error}")))?
+        }
+        None => typed.unwrap_or_default().to_owned(),
+    };
+    tidy(&text).parse().map_err(Failure::usage)
+}

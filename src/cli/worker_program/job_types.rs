@@ -1,0 +1,109 @@
+//! The question of `setup` about job types. A container engine is tried only if a chosen type needs one.
+
+use ciro_worker::args::Setup;
+use ciro_worker::config::EXAMPLE;
+use ciro_worker::{Settings, survey};
+use tokio::runtime::Runtime;
+use toml::{Table, Value, toml};
+
+use super::questions::{Draft, Interview, list};
+use super::{client_code, service};
+use crate::error::{Failure, printable};
+use crate::output::say;
+
+const CONTAINER: &str = "container";
+const DEFAULT_IMAGES: &str = "docker.io/library/";
+
+/// Returns the engine, if the worker runs images.
+pub(super) fn ask(
+    interview: &mut Interview,
+    flags: &Setup,
+    runtime: &Runtime,
+) -> Result<Option<&'static str>, Failure> {
+    let example: Table = EXAMPLE.parse().unwrap_or_default();
+    let mut known = example.get("jobs").and_then(Value::as_table).cloned().unwrap_or_default();
+    known.insert("wasm".to_owned(), toml! { builtin = "wasm" }.into());
+    let wants_images = !flags.run_here || flags.images.is_some() || flags.engine.is_some();
+    let has_engine = engines(flags).any(|engine| with_engine(&interview.draft, engine).is_ok());
+    let mut usual: Vec<&str> = known.keys().map(String::as_str).collect();
+    usual.extend((wants_images && has_engine).then_some(CONTAINER));
+    let usual = usual.join(", ");
+    let engine = interview.ask("Job types to run", ("--run", &flags.run), &usual, |draft, answer| {
+        let wants_engine = list(answer).contains(&CONTAINER);
+        let engine = wants_engine.then(|| working_engine(draft, flags, runtime)).flatten();
+        if wants_engine && engine.is_none() && answer != usual {
+            return Err("container is not available, because no container engine works".to_owned());
+        }
+        draft.0.remove("jobs");
+        for kind in list(answer).into_iter().filter(|kind| *kind != CONTAINER) {
+            let job_type =
+                known.get(kind).ok_or_else(|| format!("{kind} is not available: expected any of {usual}"))?;
+            draft.set("jobs", kind, job_type.clone());
+        }
+        if let Some(engine) = engine {
+            add_engine(draft, engine);
+        }
+        for (kind, job_type) in flags.run_here.then(client_code::job_types).unwrap_or_default() {
+            draft.set("jobs", &kind, job_type);
+        }
+        Ok(engine)
+    })?;
+    if engine.is_none() {
+        return flags
+            .images
+            .as_ref()
+            .map_or(Ok(None), |_| Err(Failure::usage("--images needs the job type container")));
+    }
+    interview.ask("Images to allow", ("--images", &flags.images), DEFAULT_IMAGES, |draft, answer| {
+        draft.set("jobs", CONTAINER, container_type(answer));
+        Ok(engine)
+    })
+}
+
+/// Docker's socket is as powerful as root, so a worker that runs clients' code without a sandbox must not have it.
+fn engines(flags: &Setup) -> impl Iterator<Item = &'static str> {
+    let is_allowed = |engine: &&str| flags.engine.as_deref().is_none_or(|own| own == *engine);
+    ["podman", "docker"].into_iter().filter(is_allowed).filter(|engine| !flags.run_here || *engine != "docker")
+}
+
+fn add_engine(draft: &mut Draft, engine: &str) {
+    draft.set("containers", "engine", vec![engine]);
+    draft.set("jobs", CONTAINER, container_type(DEFAULT_IMAGES));
+}
+
+/// Looks for the engine's program, and does not run it.
+fn with_engine(draft: &Draft, engine: &str) -> Result<Settings, String> {
+    let mut draft = draft.clone();
+    add_engine(&mut draft, engine);
+    draft.check().map_err(|why| if why.contains("was not found") { "it is not installed".to_owned() } else { why })
+}
+
+/// An engine that cannot be tried as the worker will use it counts if it is installed. The started worker tries it.
+fn working_engine(draft: &Draft, flags: &Setup, runtime: &Runtime) -> Option<&'static str> {
+    for engine in engines(flags) {
+        let settings = with_engine(draft, engine);
+        if settings.is_ok() && flags.service {
+            say(&format!("The container engine {engine} is installed."));
+            return Some(engine);
+        } else if settings.is_ok() && engine == "podman" && service::lacks_session() {
+            say(
+                "podman is installed, but this account has no user session, so it cannot be tried now. The commands at \
+                 the end start a session, and `ciro-worker status` then shows whether images run.",
+            );
+            return Some(engine);
+        }
+        match settings.and_then(|settings| runtime.block_on(survey::engine(&settings))) {
+            Ok(no_gpus) => {
+                say(&format!("The container engine {engine} answers, and can limit jobs."));
+                no_gpus.inspect(|why| say(&format!("Images get no GPUs yet: {}", printable(why))));
+                return Some(engine);
+            }
+            Err(why) => say(&format!("The container engine {engine} cannot be used: {}", printable(&why))),
+        }
+    }
+    None
+}
+
+fn container_type(images: &str) -> Value {
+    Table::from_iter([("images".to_owned(), list(images).into())]).into()
+}
