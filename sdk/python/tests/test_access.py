@@ -1,6 +1,7 @@
 """Tokens, the command line's login, and nodes that are known by their peer ids."""
 
 import json
+import pickle
 from pathlib import Path
 
 import pytest
@@ -59,6 +60,27 @@ def test_the_login_names_the_node_by_its_peer_id_and_is_for_that_node_only(secur
     ]:
         with Client(url) as ciro, pytest.raises(error, match=code):
             ciro.run("noop")
+
+
+def test_an_invitation_works_for_one_account_and_becomes_its_login(secure, monkeypatch, tmp_path):
+    line = administer(secure, "invite", "ben")["invitation"]
+    for named in [line, f"\ufeff{line[:70]}\r\n{line[70:]}\n", None]:
+        with Client(named) as ciro:
+            job = ciro.submit("cat", "a")
+            assert job.info()["client"] == "ben"
+            assert b"ciro_j_" not in pickle.dumps(job)
+    assert (tmp_path / "config/ciro-coordinator/login").stat().st_mode & 0o077 == 0
+    secure.cli("login", line)
+    assert job.id in secure.cli("--json", "job", "list", "--state", "all")
+
+    with Client(administer(secure, "invite", "eva")["invitation"]) as eva, Client() as ben:
+        assert [it.submit("noop").info()["client"] for it in (eva, ben)] == ["eva", "ben"]
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "other"))
+    with Client(line) as other, pytest.raises(ApiError, match="invitation_used"):
+        other.run("noop")
+    for wrong in [line[:-5], line[:7], administer(secure, "invite", "ben", "--worker-only")["invitation"]]:
+        with pytest.raises(CiroError, match="invalid_invitation"):
+            Client(wrong)
 
 
 @pytest.mark.parametrize("url", ["ftp://host", "http://", "host:port", "https://nobody@host", "http://a:secret@host"])

@@ -22,6 +22,7 @@ from ._errors import CiroError, JobFailed
 from ._functions.function import P, R
 from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs, JobList
+from ._login import invitation_in
 from ._map import groups
 from ._results import AsyncResult, ResultFields
 from ._statement import Statement
@@ -84,7 +85,7 @@ _loop_of = functools.cache(_Loop)
 
 # A pickled job names its client by the nodes and a digest of the token, because a pickle must have no secret.
 _ClientName = tuple[str | tuple[str, ...] | None, bytes]
-_tokens: dict[_ClientName, str | None] = {}
+_arguments: dict[_ClientName, tuple[str | Sequence[str] | None, str | None]] = {}
 
 
 class Client:
@@ -96,8 +97,11 @@ class Client:
         self._twin, self._loop = AsyncClient(nodes, token=token, patience=patience), _loop_of(os.getpid())
         self._close = weakref.finalize(self, self._loop.close, self._twin)
         named = nodes if nodes is None or isinstance(nodes, str) else tuple(nodes)
-        self._name: _ClientName = (named, hashlib.sha256((token or "").encode()).digest())
-        _tokens[self._name] = token
+        secret = (token or "").encode()
+        if invitation := invitation_in(nodes):
+            named, secret = tuple(invitation.urls), invitation.secret
+        self._name: _ClientName = (named, hashlib.sha256(secret).digest())
+        _arguments[self._name] = (nodes, token)
 
     def __enter__(self) -> Self:
         return self
@@ -173,7 +177,8 @@ class Client:
 
 @functools.cache
 def _client_of(name: _ClientName, _pid: int) -> Client:
-    return Client(name[0], token=_tokens.get(name))
+    nodes, token = _arguments.get(name, (name[0], None))
+    return Client(nodes, token=token)
 
 
 def _unpickle_job(name: _ClientName, job_id: str) -> "Job":

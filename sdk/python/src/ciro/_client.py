@@ -30,7 +30,8 @@ from ._uploads import Uploads
 class AsyncClient:
     """A client of one cluster. Use it in one event loop, and close it.
 
-    nodes: one URL or several. By default CIRO_NODE, the command line's login, or this machine.
+    nodes: one URL or several, or an invitation, which is exchanged for a token and stored as the login. By default
+        CIRO_NODE, the login, or this machine.
     token: by default the one in CIRO_TOKEN_FILE, CIRO_TOKEN, or the login.
     patience: how many seconds a call continues while no node serves it.
     """
@@ -38,7 +39,7 @@ class AsyncClient:
     def __init__(
         self, nodes: str | Sequence[str] | None = None, *, token: str | None = None, patience: float = 120
     ) -> None:
-        self._transport = Transport(find_nodes(nodes, token), patience)
+        self._transport = Transport(*find_nodes(nodes, token), patience)
         self._ends, self._uploads = Ends(self._transport), Uploads(self._transport)
         self._launcher = Launcher(self._transport, self._ends, self._uploads)
 

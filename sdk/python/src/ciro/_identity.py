@@ -20,12 +20,26 @@ _PEER_ID_HEADER = bytes.fromhex("002408011220")
 _SIGNED_KEY = x509.ObjectIdentifier("1.3.6.1.4.1.53594.1.1")
 
 
+def from_base58(text: str) -> bytes:
+    """Leaves out leading zeros. Raises ValueError for a character that is no digit."""
+    number = 0
+    for digit in text:
+        number = number * 58 + _BASE58.index(digit)
+    return number.to_bytes((number.bit_length() + 7) // 8, "big")
+
+
+def peer_id_of(key: bytes) -> str:
+    number, digits = int.from_bytes(_PEER_ID_HEADER + key, "big"), ""
+    while number:
+        number, digit = divmod(number, 58)
+        digits = _BASE58[digit] + digits
+    return f"1{digits}"
+
+
 @functools.lru_cache(maxsize=4096)
 def key_of(peer_id: str) -> Ed25519PublicKey:
     """Raises ValueError unless the text is a peer id."""
-    number = 0
-    for digit in peer_id:
-        number = number * 58 + _BASE58.index(digit)
+    number = int.from_bytes(from_base58(peer_id), "big")
     if number >> 256 != int.from_bytes(_PEER_ID_HEADER, "big"):
         raise ValueError(f"{peer_id!r} is not a peer id")
     return Ed25519PublicKey.from_public_bytes(number.to_bytes(38, "big")[6:])

@@ -1,9 +1,8 @@
 """The nodes and the token, found as the command line finds them.
 
-A stored token goes only to the node that it was stored with.
+A stored token goes only to the nodes that it was stored with.
 """
 
-import json
 import os
 import ssl
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ from urllib.parse import urlsplit
 
 from ._errors import CiroError
 from ._identity import NodeCertificate, key_of
+from ._login import Invitation, invitation_in, stored_login
 
 _DEFAULT_NODE = "http://127.0.0.1:8080"
 
@@ -30,22 +30,24 @@ class Node:
             self.token = _token(self.token_file.read_text(encoding="utf-8-sig"))
 
 
-def find_nodes(named: str | Sequence[str] | None, token: str | None) -> list[Node]:
+def find_nodes(named: str | Sequence[str] | None, token: str | None) -> tuple[list[Node], Invitation | None]:
+    """The nodes, and the invitation that gives their token, if one was named."""
     named = named or os.environ.get("CIRO_NODE", "")
+    if invitation := invitation_in(named):
+        return [_node(url, None, None) for url in invitation.urls], invitation
     urls = [url.strip() for url in (named.split(",") if isinstance(named, str) else named) if url.strip()]
     token_file = None
     if not token and (path := os.environ.get("CIRO_TOKEN_FILE", "").strip()):
         token_file = Path(path)
         token = token_file.read_text(encoding="utf-8-sig")
     token = token or os.environ.get("CIRO_TOKEN", "").strip()
-    login = {} if urls and token else _stored_login()
-    nodes = [
-        _node(url, _token(token) if token else None, token_file) for url in urls or [login.get("url", _DEFAULT_NODE)]
-    ]
+    login = None if urls and token else stored_login()
+    urls = urls or (login.urls if login else [_DEFAULT_NODE])
+    nodes = [_node(url, _token(token) if token else None, token_file) for url in urls]
     for node in nodes:
-        if not token and login and node.url == _split(login["url"])[0]:
-            node.token = _token(login["token"])
-    return nodes
+        if not token and login and node.url in [_split(url)[0] for url in login.urls]:
+            node.token = _token(login.token)
+    return nodes, None
 
 
 def _token(text: str) -> str:
@@ -53,18 +55,6 @@ def _token(text: str) -> str:
     if not (token.startswith("ciro_t_") and token.isascii() and token.isprintable()):
         raise CiroError("invalid_token", "this is not a token", "A token is one line that begins with ciro_t_.")
     return token
-
-
-def _stored_login() -> dict[str, str]:
-    directory = Path(os.environ.get("XDG_CONFIG_HOME", ""))
-    path = (directory if directory.is_absolute() else Path("~/.config").expanduser()) / "ciro-coordinator/login"
-    try:
-        login = json.loads(path.read_bytes())
-        return {"url": login["url"], "token": login["token"]}
-    except (FileNotFoundError, PermissionError):
-        return {}
-    except (ValueError, KeyError, TypeError):
-        raise CiroError("invalid_login", f"{path} is damaged", "`ciro-coordinator login` writes it again.") from None
 
 
 def _split(text: str) -> tuple[str, str | None]:

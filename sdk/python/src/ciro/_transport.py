@@ -17,10 +17,12 @@ import random
 import time
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import urlsplit
 
 import aiohttp
 
 from ._errors import ApiError, CiroError, Unreachable, VerificationError
+from ._login import Invitation
 from ._settings import Node
 
 log = logging.getLogger("ciro")
@@ -46,8 +48,9 @@ _CONNECTIONS_MAX = 80
 
 
 class Transport:
-    def __init__(self, nodes: list[Node], patience: float) -> None:
+    def __init__(self, nodes: list[Node], invitation: Invitation | None, patience: float) -> None:
         self.patience = patience
+        self._invitation, self._logging_in = invitation, asyncio.Lock()
         self._nodes, self._current = nodes, 0
         # By whether their requests wait.
         self._pools: dict[bool, aiohttp.ClientSession] = {}
@@ -72,12 +75,14 @@ class Transport:
         patience: float | None = None,
     ) -> Any:
         """Returns the answer's JSON."""
+        await self._log_in()
         return await self._repeat(method, path, query, body, headers or {}, patience, is_stream=False)
 
     async def open(
         self, path: str, query: Mapping[str, str | int] | None = None, headers: Mapping[str, str] | None = None
     ) -> aiohttp.ClientResponse:
         """Returns an answer whose body is still to be read. The caller closes it."""
+        await self._log_in()
         response: aiohttp.ClientResponse = await self._repeat("GET", path, query, None, headers or {}, None, True)
         return response
 
@@ -85,6 +90,18 @@ class Transport:
         """Turns to another node, because the body of this answer broke."""
         if str(response.url).startswith(f"{self._nodes[self._current].url}/"):
             self._turn_from(self._nodes[self._current])
+
+    async def _log_in(self) -> None:
+        """Exchanges the invitation for a token, before the first request."""
+        async with self._logging_in:
+            if not (invitation := self._invitation):
+                return
+            body, headers = await asyncio.to_thread(invitation.request), {"Content-Type": "application/json"}
+            token = (await self._repeat("POST", "/access/login", None, body, headers, None, False))["token"]
+            for node in self._nodes:
+                node.token = token
+            await asyncio.to_thread(invitation.keep, token)
+            self._invitation = None
 
     def _turn_from(self, node: Node) -> None:
         if self._nodes[self._current] is node:
@@ -115,10 +132,10 @@ class Transport:
                 error, seconds = answer, response.headers.get("Retry-After", "")
                 retry_after = float(seconds) if seconds.isdigit() else 0
             except aiohttp.ClientConnectorCertificateError as wrong:
-                hint = "Name the CA in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
+                hint = "Use an invitation, name the CA in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
                 raise VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint) from None
             except BROKEN as broken:
-                error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", "Check CIRO_NODE.")
+                error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", _advice(node))
             if error.code in NO_ROOM:
                 await retries.wait_for_room(error, retry_after)
                 continue
@@ -176,6 +193,12 @@ class Transport:
             self._has_answered = True
             if int(index) >= self._session_index:
                 self._session, self._session_index = headers.get("X-Ciro-Session", ""), int(index)
+
+
+def _advice(node: Node) -> str:
+    if urlsplit(node.url).port is None:
+        return "Check CIRO_NODE. The URL has no port, and nodes listen on 8080 by default."
+    return "Check CIRO_NODE. A node listens only on loopback until its configuration has api.bind."
 
 
 def _proxy() -> str | None:

@@ -92,7 +92,8 @@ class Launcher:
         raise CiroError(
             "no_workers",
             f"no worker runs images or Python {packages.VERSION}; their job types are: {', '.join(offered) or 'none'}",
-            f'A worker must allow the image {_IMAGE}. With type="container", the calls wait for one.',
+            f"A worker must allow the image {_IMAGE}, or join with --run-here and have this version of Python. "
+            'With type="container", the calls wait for one.',
         )
 
     async def _shared(self, work: Work, machine: str) -> list[dict[str, Any]]:
