@@ -5,6 +5,7 @@
 # scripts/package.sh, or those in CIRO_BIN_DIR. No Kubernetes runs: its pods are replayed from the chart.
 
 . "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/lab.sh"
 
 CHART=deploy/helm/ciro-coordinator
 HELM=helm.sh/helm/v3/cmd/helm@v3.22.2
@@ -55,7 +56,7 @@ make_packages() {
 
 step_packages() {
   open_network && need_tools systemd-nspawn:systemd-container pgrep:procps && make_packages || return
-  one_machine && three_machines && older_build "$OLDEST" && package_upgrade && return
+  lab && one_machine && three_machines && older_build "$OLDEST" && package_upgrade && return
   for machine in "$SITE"/machines/*/; do
     say "--- $machine"
     journalctl --directory "$machine/var/log/journal" --unit 'ciro-*' --lines 25 --no-pager
@@ -63,12 +64,12 @@ step_packages() {
   return 1
 }
 
-# boot MACHINE...: starts bare Debian systems that have the package in /root.
+# boot MACHINE...: starts bare Debian systems that have the package in /root, and EXTRA_PACKAGES installed.
 boot() {
   local machine root
   for machine in "$@"; do
     root=$SITE/machines/$machine
-    mkdir -p "$SITE/machines" && cp -a "$(debian_tree)" "$root" && cp "$DEB" "$root/root/ciro.deb" && plug_in "$machine" || return
+    mkdir -p "$SITE/machines" && cp -a "$(debian_tree "${EXTRA_PACKAGES:-}")" "$root" && cp "$DEB" "$root/root/ciro.deb" && plug_in "$machine" || return
     say "nameserver $HUB_ADDRESS" >"$root/etc/resolv.conf"
     systemd-nspawn --quiet --boot --register=no --keep-unit --resolv-conf=off --link-journal=no --console=passive \
       --network-namespace-path="/run/netns/$HUB-$machine" --machine="$HUB-$machine" --directory="$root" >"$root.log" 2>&1 &
@@ -126,7 +127,7 @@ one_machine() {
 }
 
 three_machines() {
-  local machine began machines=(node-{1,2,3}.example)
+  local machine began line machines=(node-{1,2,3}.example)
   step 'three machines, by names and one secret'
   boot "${machines[@]}" || return
   began=$SECONDS
@@ -135,6 +136,9 @@ three_machines() {
   on "${machines[0]}" "$LOCAL job submit --type sha256 --payload hello --wait; $LOCAL cluster list" &&
     on "${machines[2]}" "$LOCAL --json cluster list" | jq -e '[.members[] | select(.voter)] | length == 3' || return
   say "three machines, one after the other, to a finished job: $((SECONDS - began)) s"
+  for machine in "${machines[@]}"; do line=$(on "$machine" "$(guide 'Clients on other machines')") || return; done
+  on_hub env XDG_CONFIG_HOME="$SITE/ana" "$CLIENT" login "$line" &&
+    on_hub env XDG_CONFIG_HOME="$SITE/ana" "$CLIENT" job run --type sha256 --payload hello || return
   shut_down "${machines[@]}"
 }
 
@@ -250,9 +254,9 @@ render() {
 # start_pod NAME: with a new address, as every new pod has.
 start_pod() {
   local component=worker mesh=ciro-mesh.default.svc.cluster.local
-  local -a names=() arguments
-  [[ $1 != ciro-node-* ]] || component=node names=("$1.$mesh" "$mesh")
-  plug_in "$1" "${names[@]}" && "$PYTHON" tests/deploy/pod.py "$SITE/manifests.yaml" "$component" "$1" "$SITE/pods/$1" >"$SITE/pod" &&
+  local -a aliases=() arguments
+  [[ $1 != ciro-node-* ]] || component=node aliases=("$1.$mesh" "$mesh")
+  plug_in "$1" "${aliases[@]}" && "$PYTHON" tests/deploy/pod.py "$SITE/manifests.yaml" "$component" "$1" "$SITE/pods/$1" >"$SITE/pod" &&
     mapfile -t arguments <"$SITE/pod" && container "$1" "${arguments[@]}"
 }
 

@@ -46,6 +46,7 @@ mod gpus;
 mod handover;
 mod hostile;
 mod images;
+mod invitations;
 mod job_history;
 mod job_history_faults;
 #[cfg(feature = "kafka")]

@@ -19,6 +19,14 @@ async function work({ cluster, lab }, seconds) {
   }
 }
 
+async function pictureOfBids(page, address) {
+  await page.setViewportSize({ width: 1100, height: 900 });
+  await visit(page, address);
+  await page.getByText("Standard error").waitFor();
+  const market = page.locator("section", { has: page.getByRole("heading", { name: "Market" }) }).last();
+  await market.screenshot({ path: join(ROOT, "docs/images/bids.png") });
+}
+
 try {
   const busy = await busyCluster(story);
   await work(busy, directory ? 35 : 150);
@@ -32,6 +40,7 @@ try {
         [420, "dark"],
       ]
     : [[1400, "light"]];
+  if (!directory) await pictureOfBids(page, busy.pages["job-completed"]);
   for (const name of directory ? Object.keys(busy.pages) : ["overview", "job-failed", "batch", "cluster"]) {
     await visit(page, busy.pages[name]);
     // The log comes after the rest.

@@ -1,0 +1,203 @@
+//! One line makes a person's machine a worker, and gives that person a token.
+//!
+//! The step `packages` runs the guide itself, with services on separate machines.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use ciro_domain::access::Invitation;
+use nix::unistd::geteuid;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::harness::cluster::{Cluster, WITH_TOKENS};
+use crate::harness::programs::{self, clean, run};
+use crate::{secs, until};
+
+const NOBODY: u32 = 65_534;
+
+/// An account with an empty home directory. Its worker is stopped when it is dropped.
+struct Person {
+    home: TempDir,
+    worker: PathBuf,
+    user: Option<u32>,
+}
+
+impl Person {
+    fn new() -> Self {
+        Self { home: tempfile::tempdir().unwrap(), worker: programs::worker(), user: None }
+    }
+
+    /// Needs root. The build directory may be closed to other users, so the program is copied.
+    fn without_rights() -> Self {
+        let mut person = Self::new();
+        let copy = person.home.path().join("ciro-worker");
+        run(Command::new("cp").arg(&person.worker).arg(&copy));
+        fs::set_permissions(person.home.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        chown(person.home.path(), Some(NOBODY), None).unwrap();
+        (person.worker, person.user) = (copy, Some(NOBODY));
+        person
+    }
+
+    fn command(&self, program: PathBuf, args: &[&str]) -> Command {
+        let mut command = clean(program);
+        command.args(args).current_dir(self.home.path()).stdin(Stdio::null());
+        command.env("HOME", self.home.path()).env_remove("XDG_CONFIG_HOME").env_remove("XDG_DATA_HOME");
+        command
+    }
+
+    fn client(&self, args: &[&str]) -> Command {
+        self.command(programs::coordinator(), args)
+    }
+
+    /// With `--data-dir`, so that no service of this machine is touched.
+    fn owner(&self, args: &[&str]) -> Command {
+        let mut command = self.command(self.worker.clone(), args);
+        command.arg("--data-dir").arg(self.home.path().join("data"));
+        if let Some(user) = self.user {
+            command.uid(user).gid(user);
+        }
+        command
+    }
+
+    fn has_no_worker_and_no_login(&self) -> bool {
+        [".config/ciro", "data", ".config/ciro-coordinator/login"].iter().all(|it| !self.home.path().join(it).exists())
+    }
+}
+
+impl Drop for Person {
+    fn drop(&mut self) {
+        drop(self.owner(&["stop"]).output());
+    }
+}
+
+/// Both outputs of a command that ends with this code.
+#[track_caller]
+fn said(command: &mut Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
+    text
+}
+
+#[track_caller]
+fn assert_refused(command: &mut Command, code: i32, words: &str) {
+    let text = said(command, code);
+    assert!(text.contains(words), "{text}");
+}
+
+impl Cluster {
+    async fn closed(nodes: usize) -> Self {
+        Self::start_with(nodes, 0, &[WITH_TOKENS, ("CIRO__CLUSTER__CLOSED", "true")]).await
+    }
+
+    fn invite_person(&self, args: &[&str]) -> String {
+        run(&mut self.local(0, &[&["invite"], args].concat())).trim().to_owned()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_line_gives_a_worker_and_a_login_that_outlive_the_inviting_node_until_it_is_revoked() {
+    let mut cluster = Cluster::closed(3).await;
+    let names_all = |line: &String| line.parse::<Invitation>().unwrap().nodes.len() == 3;
+    let line =
+        until(secs(30), "a line with all nodes", async || Some(cluster.invite_person(&["ben"])).filter(names_all))
+            .await;
+    let (ben, eve) = (Person::new(), Person::new());
+    let joined = said(&mut ben.owner(&["join", &line, "--run", "sha256"]), 0);
+    assert!(joined.contains("sha256: works") && joined.contains("CPUs to offer"), "{joined}");
+    assert!(!["Starknet", "Price per", "engine", "closed", "payout"].iter().any(|it| joined.contains(it)), "{joined}");
+    let log = fs::read_to_string(ben.home.path().join("data/worker.log")).unwrap();
+    assert!(!["closed", "payout address", "no price"].iter().any(|it| log.contains(it)), "{log}");
+    assert!(!fs::read_to_string(ben.home.path().join(".config/ciro/worker.toml")).unwrap().contains("unpaid"));
+
+    let as_mailed = cluster.file("line", format!("\u{feff}{}\r\n{}\r\n", &line[..72], &line[72..]).as_bytes());
+    said(ben.client(&["login", "-"]).stdin(fs::File::open(&as_mailed).unwrap()), 0);
+    let again = said(&mut ben.client(&["login", "--invitation-file", &as_mailed]), 0);
+    assert!(again.contains("as ben, with these rights: submit"), "{again}");
+    said(&mut ben.owner(&["join", &line, "--run", "sha256", "--yes", "--overwrite"]), 0);
+    assert_refused(&mut ben.client(&["invite", "eve"]), 4, "not_allowed");
+    assert_refused(&mut eve.owner(&["join", &line]), 4, "already used");
+    assert_refused(&mut eve.client(&["login", &line]), 4, "already used");
+
+    cluster.kill(0);
+    let job = ["--patience", "60", "job", "run", "--type", "sha256", "--payload", "hello"];
+    assert!(said(&mut ben.client(&job), 0).contains("2cf24dba"));
+
+    run(&mut cluster.local(1, &["uninvite", "ben"]));
+    let is_out = async || run(&mut ben.owner(&["status"])).contains("the cluster is closed").then_some(());
+    until(secs(60), "the worker is dismissed", is_out).await;
+    assert_refused(&mut ben.client(&job), 4, "token_revoked");
+    assert_refused(&mut eve.owner(&["join", &line]), 4, "revoked");
+    assert_refused(&mut ben.client(&["login", &line]), 4, "revoked");
+    assert!(eve.has_no_worker_and_no_login());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_that_does_not_work_says_why_and_changes_nothing() {
+    let (cluster, other, ben) = (Cluster::closed(1).await, Cluster::closed(1).await, Person::new());
+    let (line, expired) = (cluster.invite_person(&["ben"]), cluster.invite_person(&["eva", "--expires", "1s"]));
+    let states = || {
+        let listed: Value = serde_json::from_str(&cluster.invite_person(&["--list", "--json"])).unwrap();
+        Vec::from_iter(listed["invitations"].as_array().unwrap().iter().map(|it| it["state"].to_string())).concat()
+    };
+    until(secs(30), "a line expires", async || states().contains("expired").then_some(())).await;
+
+    let [mut moved, foreign] = [&line, &other.invite_person(&["ben"])].map(|text| text.parse::<Invitation>().unwrap());
+    let unknown = Invitation { nodes: moved.nodes.clone(), ..foreign.clone() }.to_string();
+    moved.nodes[0].addresses.clone_from(&foreign.nodes[0].addresses);
+    for (line, codes, words) in [
+        (&line[..line.len() - 9], [2, 2], "incomplete"),
+        (&expired, [4, 4], "expired"),
+        (&unknown, [4, 4], "does not know this invitation"),
+        (&moved.to_string(), [2, 3], "othing was sent to it"),
+    ] {
+        assert_refused(&mut ben.owner(&["join", line]), codes[0], words);
+        assert_refused(&mut ben.client(&["login", line]), codes[1], words);
+    }
+    assert_eq!(states(), r#""open""open""expired""expired""#);
+    assert_refused(
+        &mut ben.owner(&["join", &cluster.invite_person(&["ben", "--client-only"])]),
+        2,
+        "only for a client",
+    );
+    assert_refused(
+        &mut ben.client(&["login", &cluster.invite_person(&["ben", "--worker-only"])]),
+        2,
+        "only for a worker",
+    );
+    assert!(ben.has_no_worker_and_no_login());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shell_without_a_sandbox_needs_a_confirmation_a_harmless_account_and_a_closed_cluster() {
+    let (cluster, client) = (Cluster::closed(1).await, Person::new());
+    let line = cluster.invite_person(&["ben"]);
+    let join = ["join", &line, "--run-here", "--yes"];
+    assert_refused(&mut client.owner(&join), 2, "may not run clients' code");
+    if !geteuid().is_root() {
+        return println!("THE REST WAS NOT CHECKED: it needs root, for a second account");
+    }
+    let owner = Person::without_rights();
+    assert_refused(&mut owner.owner(&join[..3]), 2, "not confirmed");
+    assert!(said(&mut owner.owner(&join), 0).contains("sh: works"));
+    assert_refused(&mut owner.client(&["login", &line]), 4, "every client could read the token");
+
+    said(&mut client.client(&["login", &line]), 0);
+    assert!(said(&mut client.client(&["job", "run", "--type", "sh", "--payload", "id -u"]), 0).contains("65534"));
+    let submit = ["job", "submit", "--type", "sh", "--payload", "true"];
+    let without_token = run(&mut cluster.local(0, &submit));
+    run(&mut cluster.local(0, &["worker", "admission", "open"]));
+    for job in [without_token, run(&mut client.client(&submit))] {
+        let explained = run(&mut cluster.local(0, &["job", "explain", job.trim()]));
+        assert!(explained.contains("only for jobs with a token, in a closed cluster"), "{explained}");
+    }
+    assert_refused(&mut owner.owner(&[&join[..], &["--overwrite"]].concat()), 4, "needs a closed cluster");
+
+    said(&mut owner.owner(&["stop"]), 0);
+    let config = owner.home.path().join(".config/ciro/worker.toml");
+    assert_refused(&mut client.owner(&["--config", config.to_str().unwrap()]), 2, "it is root");
+}
