@@ -11,12 +11,9 @@ use ciro_base::clock;
 use ciro_base::egress::{self, Authority, Resolver};
 use ciro_base::soft_state::CallbackTries;
 use ciro_base::telemetry::traces;
-use ciro_domain::Timestamp;
 use ciro_domain::callback::PendingCallback;
 use parking_lot::Mutex;
 use reqwest::{Client, Response, StatusCode, Url, header};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 
 use super::body::{self, Key};
 use super::retry_schedule::{Answer, ReceiverHealth, RetrySchedule};
@@ -211,7 +208,7 @@ fn forbidden() -> (Answer, String) {
 
 async fn judge(mut response: Response) -> (Answer, String) {
     let status = response.status();
-    let after = retry_after(&response);
+    let after = egress::retry_after(&response);
     let drained = async {
         let mut read = 0;
         while let Ok(Some(chunk)) = response.chunk().await {
@@ -230,39 +227,9 @@ async fn judge(mut response: Response) -> (Answer, String) {
     }
 }
 
-/// How long an overloaded receiver asks to be left alone.
-fn retry_after(response: &Response) -> Option<Duration> {
-    let busy = matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    let said = response.headers().get(header::RETRY_AFTER).filter(|_| busy)?.to_str().ok()?;
-    parse_after(said, clock::now())
-}
-
-/// Parses seconds or an HTTP date.
-fn parse_after(said: &str, now: Timestamp) -> Option<Duration> {
-    if let Ok(seconds) = said.trim().parse::<u32>() {
-        return Some(Duration::from_secs(seconds.into()));
-    }
-    let at = OffsetDateTime::parse(said.trim(), &Rfc2822).ok()?;
-    let at = u64::try_from(at.unix_timestamp()).ok()?.checked_mul(1_000)?;
-    Some(Duration::from_millis(at.saturating_sub(now.0)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retry_after_is_parsed_as_seconds_or_as_a_date() {
-        // 1994-11-06T08:49:37Z.
-        let now = Timestamp(784_111_777_000);
-        let secs = |secs| Some(Duration::from_secs(secs));
-        assert_eq!(parse_after(" 120 ", now), secs(120));
-        assert_eq!(parse_after("Sun, 06 Nov 1994 08:50:37 GMT", now), secs(60));
-        assert_eq!(parse_after("Sun, 06 Nov 1994 08:00:00 GMT", now), secs(0), "a date in the past");
-        for unfit in ["", "soon", "-1", "1.5", "99999999999999999999"] {
-            assert_eq!(parse_after(unfit, now), None, "{unfit}");
-        }
-    }
 
     #[test]
     fn connections_are_kept_for_a_limited_number_of_receivers() {
