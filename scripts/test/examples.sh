@@ -85,7 +85,7 @@ step_examples() {
 
 # Programs that were not written for us, and a checkpoint of 3 GiB.
 step_checkpoints() {
-  local -a packages=(python=3.12 pytorch-cpu=2 transformers=4 accelerate optuna)
+  local -a packages=(python=3.12 pytorch-cpu=2 transformers=4 accelerate optuna h5py pyarrow)
   local prefix
   command -v micromamba >/dev/null || skip 'micromamba is missing: REAL TRAININGS WERE NOT RESUMED' || return
   prefix=$(cache_dir)/trainer-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)

@@ -8,6 +8,7 @@
 
 mod copy;
 mod list;
+mod open_files;
 mod packed;
 mod stage;
 #[cfg(test)]

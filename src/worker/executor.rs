@@ -321,7 +321,7 @@ impl Executor {
     /// The jobs with images that this worker cannot run although its engine is ready.
     pub fn unavailable_for_images(&self) -> Vec<UnavailableType> {
         let Some(container) = self.any_container_type() else { return vec![] };
-        let images = container.pulled.refused().into_iter().map(|(name, why)| UnavailableType::of_image(&name, why));
+        let images = container.pulled.refused();
         container.engine.why_no_gpus().map(UnavailableType::of_image_gpus).into_iter().chain(images).collect()
     }
 

@@ -125,6 +125,34 @@ def test_heavy_trainer_ends_with_the_weights_of_an_undisturbed_run(ciro, worker,
     assert starts[-1] > 0 and 0 not in starts[1:]
 
 
+@heavy
+def test_heavy_the_files_of_the_usual_writers_load_after_each_of_20_kills(cli, tmp_path):
+    print("seed", seed := random.randrange(1 << 32))
+    moments = random.Random(seed)
+    with running(tmp_path / "net", 1) as devnet, Client(devnet.urls()) as ciro:
+        with started(devnet, tmp_path / "worker") as worker:
+            program = f"exec {TRAINER_PYTHON} {PROGRAMS}/writers.py $2 {tmp_path}/end"
+            job = submit(ciro, program, save_every=3, retry={"max_attempts": 20, "exit_is_final": True})
+            for _ in range(20):
+                until_saved(job, job.info()["attempt"], after=job.info().get("saved"))
+                time.sleep(moments.uniform(0, 6))
+                attempt = job.info()["attempt"]
+                worker.interrupt("kill")
+                until(lambda before=attempt: job.info()["attempt"] > before)
+            (tmp_path / "end").touch()
+            job.result()
+            starts = first_steps(lambda *words, **more: cli(*words, node=devnet.urls()[0], **more), job)
+        print("attempts started from the steps", starts)
+        assert "given_up" not in job.info() and starts == sorted(starts) and len(set(starts)) > 15
+
+
+def test_what_a_handler_saves_is_kept_although_it_exits_with_130(ciro, worker):
+    job = submit(ciro, "cd $2; [ -e last ] && exit; trap 'touch last; exit 130' TERM; touch first; sleep 600 & wait")
+    until_saved(job, 1)
+    worker.interrupt("hand back")
+    job.result(120)
+
+
 def test_a_broken_worker_between_two_good_ones_costs_no_saved_step(devnet, ciro, cli, tmp_path):
     with started(devnet, tmp_path / "first"):
         job = submit(ciro, COUNTER.format(end=tmp_path / "end"), retry={"max_attempts": 1})

@@ -19,6 +19,7 @@ use nix::fcntl::OFlag;
 
 use super::copy::{Copy, Directory};
 use super::list::{List, Time};
+use super::open_files::OpenFiles;
 use super::packed::Packed;
 use crate::archive::{self, Content, Error, at};
 use crate::outputs::{Outputs, Tree};
@@ -28,7 +29,9 @@ use crate::outputs::{Outputs, Tree};
 pub enum Writing {
     /// Only to write, as for a file that is written anew from its start.
     Plain,
-    /// Mapped, to append, or to read and write. Programs that keep such files are built for a power cut.
+    /// To read and write: see [`OpenFiles`].
+    ReadWrite,
+    /// Mapped, or to append. Programs that keep such files are built for a power cut.
     CrashSafe,
 }
 
@@ -39,6 +42,7 @@ pub struct Stage {
     /// By the paths of the job's files, as are the looks.
     versions: BTreeMap<PathBuf, Version>,
     looks: BTreeMap<PathBuf, Look>,
+    open_files: OpenFiles,
     copies_made: u64,
 }
 
@@ -85,8 +89,8 @@ impl Stage {
     /// The disk has failed.
     pub fn create(directory: PathBuf, interval: Duration) -> Result<Self, Error> {
         ciro_base::files::make_directory(&directory).map_err(at(&directory))?;
-        let (versions, looks) = Default::default();
-        Ok(Self { directory: Arc::new(Directory(directory)), interval, versions, looks, copies_made: 0 })
+        let (versions, looks, open_files) = Default::default();
+        Ok(Self { directory: Arc::new(Directory(directory)), interval, versions, looks, open_files, copies_made: 0 })
     }
 
     /// `writing` gets the name and the inode of each file.
@@ -104,7 +108,7 @@ impl Stage {
             let Content::File(path) = content else { continue };
             let about = path.symlink_metadata().map_err(at(name))?;
             let writing = writing(name, about.ino());
-            if writing == Some(Writing::Plain) && !self.has_only_grown(path, &about).map_err(at(name))? {
+            if self.is_being_rewritten(path, &about, writing).map_err(at(name))? {
                 unfinished.insert(name.clone());
             } else {
                 finished.insert(path.clone(), (about, writing.is_some()));
@@ -115,7 +119,20 @@ impl Stage {
             None => path.strip_prefix(outputs.root).is_ok_and(|name| unfinished.contains(name)),
         };
         self.looks.retain(|path, _| is_open(path));
+        self.open_files.retain(is_open);
         Ok(Listing { root: outputs.root.to_owned(), tree, finished, unfinished })
+    }
+
+    fn is_being_rewritten(&mut self, path: &Path, about: &Metadata, writing: Option<Writing>) -> io::Result<bool> {
+        let can_be_saved = match writing {
+            Some(Writing::Plain) => self.has_only_grown(path, about)?,
+            Some(Writing::ReadWrite) => {
+                let saved = self.versions.get(path).map(|version| open(&version.copy.path())).transpose()?;
+                self.open_files.can_be_saved(path, &open(path)?, saved.as_ref(), self.interval)?
+            }
+            Some(Writing::CrashSafe) | None => true,
+        };
+        Ok(!can_be_saved)
     }
 
     /// Whether the file begins with its saved version, or has grown since a look that is old enough.

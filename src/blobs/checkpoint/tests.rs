@@ -226,3 +226,32 @@ fn parts_cover_the_archive_within_their_limits() {
         assert_eq!(parts.iter().try_fold(0, |end, part| (part.start == end).then_some(part.end)), Some(packed.size()));
     }
 }
+
+#[test]
+fn a_file_that_is_open_to_read_and_write_is_saved_unless_it_is_new_or_was_emptied() {
+    let mut job = Job::new(tempdir().unwrap(), Duration::from_secs(36_000));
+    let text = |text: &str| Some(text.to_owned());
+    for (content, saved, is_left_out) in [
+        ("the first", None, true),
+        ("SQLite format 3\0", text("SQLite format 3\0"), false),
+        ("emptied mat 3\0", text("SQLite format 3\0"), true),
+        ("changed ormat 3\0", text("changed ormat 3\0"), false),
+        ("emptied, and longer by now", text("changed ormat 3\0"), true),
+        ("\u{0}", text("changed ormat 3\0"), true),
+    ] {
+        fs::write(job.path("state"), content).unwrap();
+        assert_eq!(job.saved("state", Writing::ReadWrite), (saved, is_left_out), "{content}");
+    }
+    job.append("state-wal", "");
+    assert_eq!(job.saved("state-wal", Writing::ReadWrite), (text(""), false));
+}
+
+#[test]
+fn a_file_that_stays_open_is_saved_as_it_is_until_it_shrinks() {
+    let mut job = Job::new(tempdir().unwrap(), Duration::ZERO);
+    job.append("table", "rows");
+    let left_out: Vec<bool> = (0..12).map(|_| job.saved("table", Writing::ReadWrite).1).collect();
+    assert_eq!(left_out.iter().position(|is_left_out| !is_left_out), Some(11));
+    fs::write(job.path("table"), "r").unwrap();
+    assert_eq!(job.saved("table", Writing::ReadWrite), (Some("rows".to_owned()), true));
+}

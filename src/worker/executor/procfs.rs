@@ -144,7 +144,11 @@ fn writing(pid: i32, link: &fs::DirEntry) -> Option<Writing> {
     let info = fs::read_to_string(Path::new(&format!("/proc/{pid}/fdinfo")).join(link.file_name())).unwrap_or_default();
     let flags = info.lines().find_map(|line| i32::from_str_radix(line.strip_prefix("flags:")?.trim(), 8).ok());
     let appends = flags.is_some_and(|flags| OFlag::from_bits_retain(flags).contains(OFlag::O_APPEND));
-    Some(if appends || mode & 0o400 != 0 { Writing::CrashSafe } else { Writing::Plain })
+    Some(match (appends, mode & 0o400 != 0) {
+        (true, _) => Writing::CrashSafe,
+        (false, true) => Writing::ReadWrite,
+        (false, false) => Writing::Plain,
+    })
 }
 
 #[cfg(test)]

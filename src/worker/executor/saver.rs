@@ -26,8 +26,8 @@ use super::workspace::AttemptDir;
 use super::{Attempt, procfs};
 use crate::running_attempts::Cause;
 
-/// The exit code of a program that SIGTERM has ended, or whose handler says so.
-const TERMINATED: i32 = 143;
+/// The exit codes of a program that SIGTERM has ended, or whose handler says so. Many handlers use that of SIGINT.
+const TERMINATED: [i32; 2] = [143, 130];
 /// The file in `outputs` by which a program that succeeds asks for a last checkpoint.
 const ASKS_TO_SAVE: &str = ".ciro-save";
 /// How often a save looks for a moment in which no file is being rewritten.
@@ -125,13 +125,14 @@ impl<'a> Saver<'a> {
         every: Duration,
         mut run: Pin<&mut impl Future<Output = T>>,
     ) -> Result<std::convert::Infallible, T> {
-        // Early looks show which of the files that stay open only grow. Later, each save is such a look.
-        for pause in [every / 10, every * 2 / 5] {
-            unless_ended(run.as_mut(), sleep(pause)).await?;
-            drop(self.look(job).await);
+        // Early looks show which files stay open, and which of those only grow. Later, each save is such a look.
+        let began = clock::instant();
+        for due in [every / 10, every / 2] {
+            unless_ended(run.as_mut(), sleep(due.saturating_sub(began.elapsed()))).await?;
+            drop(self.pause_when_quiet(job, every / 10, run.as_mut()).await?);
             job.resume().await;
         }
-        let mut pause = every / 2;
+        let mut pause = every.saturating_sub(began.elapsed());
         loop {
             unless_ended(run.as_mut(), async { tokio::join!(sleep(pause), self.until_copied()) }).await?;
             let saved = match self.pause_when_quiet(job, every / 10, run.as_mut()).await? {
@@ -163,7 +164,7 @@ impl<'a> Saver<'a> {
         let doubtful = match (is_own_exit(exit_code), was_killed) {
             (true, false) => BTreeSet::new(),
             (true, true) => self.unfinished.clone(),
-            (false, false) if exit_code == Some(TERMINATED) => self.unfinished.clone(),
+            (false, false) if exit_code.is_some_and(|code| TERMINATED.contains(&code)) => self.unfinished.clone(),
             (false, _) => return,
         };
         self.save_now(doubtful, false).await;
