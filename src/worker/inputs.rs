@@ -14,6 +14,7 @@
 
 mod file;
 mod http;
+mod progress;
 #[cfg(test)]
 mod tests;
 
@@ -60,7 +61,7 @@ pub struct Policy {
     pub connect: Duration,
     /// Longest time without new data.
     pub idle: Duration,
-    /// Longest time in all.
+    /// Longest time without [progress], and for reading a local file.
     pub total: Duration,
 }
 
@@ -104,7 +105,7 @@ impl Inputs {
     /// Why the attempt fails.
     pub async fn bring(&self, reference: &Reference, work: &mut Attempt) -> Result<Pin, Failure> {
         let started = clock::instant();
-        let limit = self.policy.total.min(work.timeout);
+        let limit = work.timeout;
         let late = |_| unreachable(format!("the input was not downloaded within {} s", limit.as_secs_f32()));
         let pin = tokio::time::timeout(limit, self.fetch(reference, work.input_sha256)).await.map_err(late)??;
         let size = tokio::fs::metadata(pin.path()).await.map_or(reference.size, |about| about.len());
@@ -116,8 +117,7 @@ impl Inputs {
     /// Fetches a shared file, within the same rules.
     pub(super) async fn bring_shared(&self, uri: &str, file: FileRef) -> Result<Pin, Failure> {
         let reference = Reference { uri: uri.to_owned(), size: file.size };
-        let late = |_| unreachable(format!("a file was not downloaded within {} s", self.policy.total.as_secs()));
-        tokio::time::timeout(self.policy.total, self.fetch(&reference, Some(file.sha256))).await.map_err(late)?
+        self.fetch(&reference, Some(file.sha256)).await
     }
 
     async fn fetch(&self, reference: &Reference, wanted: Option<Digest>) -> Result<Pin, Failure> {
@@ -139,7 +139,12 @@ impl Inputs {
         }
         let mut sink = Sink { draft: self.blobs.draft().await.map_err(trouble)?, size, most: self.policy.max_bytes };
         match url.scheme() {
-            "file" => file::read(&self.policy, &url, &mut sink).await?,
+            "file" => {
+                let late = |_| unreachable(format!("the file was not read within {} s", self.policy.total.as_secs()));
+                tokio::time::timeout(self.policy.total, file::read(&self.policy, &url, &mut sink))
+                    .await
+                    .map_err(late)??;
+            }
             _ => http::read(&self.policy, &self.http, url, &mut sink).await?,
         }
         let pin = keep(&self.blobs, sink.whole()?, &wanted).await?;

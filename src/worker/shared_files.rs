@@ -119,9 +119,11 @@ impl SharedFiles {
         let mut fetched = Vec::new();
         for item in items {
             let pin = match sources.uris.get(&item.name) {
-                Some(uri) => sources.inputs.bring_shared(uri, item.file).await?,
-                None => sources.files.file(item.file).await?,
+                Some(uri) => sources.inputs.bring_shared(uri, item.file).await,
+                None => sources.files.file(item.file).await,
             };
+            let pin =
+                pin.map_err(|failure| Failure { detail: format!("{}: {}", item.name, failure.detail), ..failure })?;
             fetched.push((item, pin));
         }
         let (directory, cache) = (self.root.join(format!("{:016x}.tree", rand::random::<u64>())), self.cache.clone());

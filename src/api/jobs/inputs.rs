@@ -89,17 +89,29 @@ pub struct ResourcesBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     gpu_model: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    min_cuda: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    min_compute_capability: Option<String>,
 }
 
 impl ResourcesBody {
     pub fn of(Resources { millicpus, ram_mb, gpus }: Resources) -> Self {
         let cpus = crate::json_format::fraction(u32::try_from(millicpus).unwrap_or(u32::MAX));
-        Self { cpus, ram_mb, gpus, gpu_model: None }
+        Self { cpus, ram_mb, gpus, gpu_model: None, min_cuda: None, min_compute_capability: None }
     }
 }
 
 pub fn resources(spec: &JobSpec) -> Option<ResourcesBody> {
-    Some(ResourcesBody { gpu_model: spec.gpu_model().map(str::to_owned), ..ResourcesBody::of(spec.resources()?) })
+    let needs = spec.cuda_needs().unwrap_or_default();
+    Some(ResourcesBody {
+        gpu_model: spec.gpu_model().map(str::to_owned),
+        min_cuda: needs.cuda.map(|version| version.to_string()),
+        min_compute_capability: needs.compute_capability.map(|version| version.to_string()),
+        ..ResourcesBody::of(spec.resources()?)
+    })
 }
 
 #[derive(Default, Serialize, ToSchema)]

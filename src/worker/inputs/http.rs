@@ -4,13 +4,17 @@
 //! checked address is the one that is connected to. Addresses in the URL itself are checked before the request. A few
 //! redirects are followed; each is checked like the first URL, and none may lead from https to http. No proxy, cookies
 //! or passwords are used.
+//!
+//! A download that breaks continues with `Range`, from the first URL, because the link of a redirect may have expired.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ciro_base::egress::{self, Resolver, innermost, is_not_public};
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url, header};
 
-use super::{Policy, Sink, forbidden, not_found, refused, unreachable};
+use super::progress::Progress;
+use super::{Policy, Sink, forbidden, mismatch, not_found, refused, unreachable};
 use crate::executor::Failure;
 
 /// Most redirects that are followed.
@@ -27,44 +31,99 @@ pub fn client(policy: &Policy) -> ClientBuilder {
         .dns_resolver(Arc::new(Resolver::new(policy.allow_private)))
 }
 
-pub async fn read(policy: &Policy, client: &Client, url: Url, sink: &mut Sink) -> Result<(), Failure> {
-    let mut response = follow(policy, client, url).await?;
-    if let Some(length) = response.content_length() {
-        sink.expect("the server's answer", length)?;
+/// The wait after a 429 without `Retry-After`.
+const USUAL_WAIT: Duration = Duration::from_secs(10);
+
+/// Why a connection has not brought the rest of the file.
+struct Break {
+    failure: Failure,
+    retry_after: Option<Duration>,
+}
+
+impl From<Failure> for Break {
+    fn from(failure: Failure) -> Self {
+        Self { failure, retry_after: None }
     }
+}
+
+pub async fn read(policy: &Policy, client: &Client, url: Url, sink: &mut Sink) -> Result<(), Failure> {
+    let mut progress = Progress::new(policy);
     loop {
-        let chunk = tokio::time::timeout(policy.idle, response.chunk()).await;
-        match chunk.map_err(|_| unreachable(format!("no data for {} s", policy.idle.as_secs_f32())))? {
-            Ok(Some(bytes)) => sink.write(&bytes).await?,
-            Ok(None) => return Ok(()),
-            Err(error) => return Err(unreachable(format!("the download was interrupted: {}", innermost(&error)))),
+        let before = sink.draft.size();
+        let Err(Break { failure, retry_after }) = read_rest(policy, client, &url, sink, &mut progress).await else {
+            return Ok(());
+        };
+        match progress.pause(sink.draft.size() > before, retry_after) {
+            Some(pause) if failure.code == "input_unreachable" => tokio::time::sleep(pause).await,
+            _ => return Err(failure),
         }
     }
 }
 
-/// The first response that is not a redirect.
-async fn follow(policy: &Policy, client: &Client, mut url: Url) -> Result<Response, Failure> {
+async fn read_rest(
+    policy: &Policy,
+    client: &Client,
+    url: &Url,
+    sink: &mut Sink,
+    progress: &mut Progress<'_>,
+) -> Result<(), Break> {
+    let offset = sink.draft.size();
+    let mut response = follow(policy, client, url.clone(), offset).await?;
+    let is_part = response.status() == StatusCode::PARTIAL_CONTENT;
+    // A server without ranges sends everything again.
+    let mut position = if is_part { start_of_part(&response, offset)? } else { 0 };
+    if let Some(length) = response.content_length().filter(|_| !is_part) {
+        sink.expect("the server's answer", length)?;
+    }
+    while let Some(bytes) = next_bytes(policy, &mut response).await? {
+        let known = usize::try_from(sink.draft.size() - position).unwrap_or(usize::MAX);
+        sink.write(bytes.get(known..).unwrap_or_default()).await?;
+        position += bytes.len() as u64;
+        progress.note(sink.draft.size())?;
+    }
+    let lacks_rest = is_part && sink.size.is_some_and(|size| position < size);
+    if lacks_rest { Err(unreachable("the server has sent only a part").into()) } else { Ok(()) }
+}
+
+fn start_of_part(response: &Response, asked: u64) -> Result<u64, Failure> {
+    let range = response.headers().get(header::CONTENT_RANGE).and_then(|value| value.to_str().ok());
+    let start = range.and_then(|range| range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok());
+    start.filter(|start| *start <= asked).ok_or_else(|| mismatch("the server has sent another range than was asked"))
+}
+
+async fn next_bytes(policy: &Policy, response: &mut Response) -> Result<Option<bytes::Bytes>, Failure> {
+    let chunk = tokio::time::timeout(policy.idle, response.chunk()).await;
+    let chunk = chunk.map_err(|_| unreachable(format!("no data for {} s", policy.idle.as_secs_f32())))?;
+    chunk.map_err(|error| unreachable(format!("the download was interrupted: {}", innermost(&error))))
+}
+
+/// The first response that is not a redirect, for the bytes from `offset` on.
+async fn follow(policy: &Policy, client: &Client, mut url: Url, offset: u64) -> Result<Response, Break> {
     for _ in 0..=REDIRECTS_MAX {
         policy.allows(&url)?;
         check_host(policy, &url)?;
-        let response = send(policy, client, &url).await?;
+        let response = send(policy, client, &url, offset).await?;
         if !response.status().is_redirection() {
-            return judge(response);
+            let usual = (response.status() == StatusCode::TOO_MANY_REQUESTS).then_some(USUAL_WAIT);
+            let retry_after = egress::retry_after(&response).or(usual);
+            return judge(response).map_err(|failure| Break { failure, retry_after });
         }
         let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
         let next = location.and_then(|location| url.join(location).ok());
         let next = next.ok_or_else(|| refused(format!("{} without a valid Location", response.status())))?;
         match (url.scheme(), next.scheme()) {
             ("http", "http" | "https") | ("https", "https") => url = next,
-            (from, to) => return Err(forbidden(format!("a redirect leads from {from} to {to}"))),
+            (from, to) => return Err(forbidden(format!("a redirect leads from {from} to {to}")).into()),
         }
     }
-    Err(refused(format!("more than {REDIRECTS_MAX} redirects")))
+    Err(refused(format!("more than {REDIRECTS_MAX} redirects")).into())
 }
 
-async fn send(policy: &Policy, client: &Client, url: &Url) -> Result<Response, Failure> {
+async fn send(policy: &Policy, client: &Client, url: &Url, offset: u64) -> Result<Response, Failure> {
+    let request = client.get(url.clone());
+    let request = if offset > 0 { request.header(header::RANGE, format!("bytes={offset}-")) } else { request };
     let limit = policy.connect + policy.idle;
-    let sent = tokio::time::timeout(limit, client.get(url.clone()).send()).await;
+    let sent = tokio::time::timeout(limit, request.send()).await;
     let sent = sent.map_err(|_| unreachable(format!("no answer within {} s", limit.as_secs_f32())))?;
     sent.map_err(|error| match is_not_public(&error) {
         true => not_public(),
@@ -87,7 +146,7 @@ fn judge(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     let said = || format!("the server answered {status}");
     match status {
-        StatusCode::OK => Ok(response),
+        StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(response),
         StatusCode::NOT_FOUND | StatusCode::GONE => Err(not_found(said())),
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS => Err(unreachable(said())),
         status if status.is_server_error() => Err(unreachable(said())),

@@ -52,7 +52,9 @@ impl Server {
 }
 
 async fn serve(mut connection: Connection) -> std::io::Result<()> {
-    let path = connection.request().await?.path;
+    let request = connection.request().await?;
+    let from = request.header("range").and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
+    let (from, path) = (from.unwrap_or(0), request.path);
     let sized = |bytes: &[u8], length: usize| {
         [format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").as_bytes(), bytes].concat()
     };
@@ -63,6 +65,16 @@ async fn serve(mut connection: Connection) -> std::io::Result<()> {
         "/other" => sized(b"other bytes, as long.", BYTES.len()),
         "/short" => sized(&BYTES[..5], 5),
         "/torn" => sized(&BYTES[..5], BYTES.len()),
+        "/breaks" if from > 0 => {
+            let head = format!(
+                "HTTP/1.1 206 Part\r\nContent-Range: bytes {from}-20/21\r\nContent-Length: {}\r\n\r\n",
+                21 - from
+            );
+            [head.as_bytes(), &BYTES[from..BYTES.len().min(from + 5)]].concat()
+        }
+        "/breaks" => sized(&BYTES[..5], BYTES.len()),
+        "/no-ranges" => sized(if from > 0 { BYTES } else { &BYTES[..5] }, BYTES.len()),
+        "/busy" => response(429, &["retry-after: 3600"], ""),
         "/long" => sized(&[7; 1_000], 1_000),
         "/endless" => return endless(connection).await,
         "/slow" => return trickle(connection).await,
@@ -257,6 +269,18 @@ async fn the_response_of_a_server_decides_whether_a_failure_is_retryable() {
     assert_eq!(bench.code("http://no-such-host.invalid/").await, ("input_unreachable", true));
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     assert_eq!(bench.code(&format!("http://{closed}/")).await, ("input_unreachable", true));
+}
+
+#[tokio::test]
+async fn a_download_continues_where_it_broke_and_fails_only_without_progress() {
+    let server = Server::start().await;
+    let bench = bench(|policy| policy.idle = Duration::from_secs(2));
+    assert_eq!(bench.bring(&server.url("/breaks")).await.unwrap(), BYTES);
+    assert_eq!(server.asked.load(std::sync::atomic::Ordering::SeqCst), 5);
+    assert_eq!(bench.bring(&server.url("/no-ranges")).await.unwrap(), BYTES);
+    for path in ["/torn", "/busy"] {
+        assert_eq!(bench.code(&server.url(path)).await, ("input_unreachable", true), "{path}");
+    }
 }
 
 #[tokio::test]
