@@ -84,6 +84,9 @@ pub struct Capabilities {
     /// they take only jobs of known clients; feature level 6
     #[prost(string, repeated, tag = "25")]
     pub client_code_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the newest that the driver supports, such as 12.4; feature level 6
+    #[prost(string, tag = "26")]
+    pub cuda_version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelTerms {

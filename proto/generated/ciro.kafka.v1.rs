@@ -196,6 +196,14 @@ pub struct Resources {
     /// words of the cards' name, such as H100
     #[prost(string, optional, tag = "4")]
     pub gpu_model: ::core::option::Option<::prost::alloc::string::String>,
+    /// such as 12.4; feature level 6, as the next two
+    #[prost(string, optional, tag = "5")]
+    pub min_cuda: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub min_compute_capability: ::core::option::Option<::prost::alloc::string::String>,
+    /// also accept a worker that declares no value for these two
+    #[prost(bool, optional, tag = "7")]
+    pub accept_undeclared: ::core::option::Option<bool>,
 }
 /// An uploaded file, or outputs of earlier jobs, that a job gets under a name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

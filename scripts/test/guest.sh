@@ -37,7 +37,7 @@ open_guest() {
 # from_guide HEADING FLAGS: with this node and image, and with the defaults for the questions of `setup`.
 from_guide() {
   commands_under docs/guides/earn.md "$1" |
-    sed "s|node-1.example|$GUEST_NODE|; s|docker.io/library/|localhost/|; /ciro-worker setup/s|\$| --yes --overwrite --memory 1536m $2|"
+    sed "s|node-1.example|$GUEST_NODE|; /ciro-worker setup/s|\$| --images localhost/ --yes --overwrite --memory 1536m $2|"
 }
 
 # ------------------------------------------------------------------- services

@@ -160,6 +160,8 @@ struct CapabilitiesBody {
     /// Short jobs that the worker may hold beyond `max_parallel_jobs`. They count in `jobs_running`.
     waiting_slots: u32,
     cuda_compute_capability: String,
+    /// The newest CUDA version that the driver supports; null if the worker declares none.
+    cuda_version: Option<String>,
     tee: &'static str,
     /// Parts of the protocol that the worker supports beyond the first release. Empty below feature level 3.
     features: Vec<String>,
@@ -228,6 +230,7 @@ impl CapabilitiesBody {
             max_parallel_jobs: has.max_parallel_jobs,
             waiting_slots: has.waiting_slots(),
             cuda_compute_capability: has.cuda_compute_capability.clone(),
+            cuda_version: has.cuda_version().map(|version| version.to_string()),
             tee: match has.tee {
                 Tee::None => "none",
                 Tee::Cpu => "cpu",

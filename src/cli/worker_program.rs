@@ -2,6 +2,7 @@
 
 mod client_code;
 mod control;
+mod host;
 mod job_types;
 mod join;
 mod package_service;

@@ -205,7 +205,9 @@ impl JobSpec {
             Judge::Type(kind) => {
                 self.kind.clone_from(kind);
                 self.requirements = Default::default();
-                self.remove_extensions(|it| matches!(it, E::Container(_) | E::Resources(_) | E::GpuModel(_)));
+                self.remove_extensions(|it| {
+                    matches!(it, E::Container(_) | E::Resources(_) | E::GpuModel(_) | E::Cuda(_))
+                });
                 self.remove_extensions(|it| matches!(it, E::ImageOptions(_) | E::SecretNames(_) | E::SecretsFile(_)));
             }
         }

@@ -26,6 +26,7 @@ use crate::access::ClientId;
 use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::checkpoints::history::Notes;
+use crate::cuda::{CudaNeeds, Version};
 use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
 use crate::lots::BatchId;
@@ -146,6 +147,7 @@ pub enum JobExtension {
     FromCredit,
     /// See [`JobSpec::is_from_known_client`](crate::JobSpec::is_from_known_client).
     KnownClient,
+    Cuda(CudaNeeds),
 }
 
 /// Who adds an extension to a job.
@@ -210,6 +212,7 @@ impl JobExtension {
             Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
             Self::OwnersPrice => ("metered", OFFERS, Apply),
             Self::FromCredit => ("prepaid", OFFERS, Apply),
+            Self::Cuda(_) => ("resources", OFFERS, Client),
             Self::KnownClient => ("client", OFFERS, Apply),
         }
     }
@@ -248,7 +251,7 @@ impl JobExtension {
             Self::Check(check) => check.text_bytes(),
             Self::ImageOptions(options) => options.entrypoint.as_ref().map_or(0, text),
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
-            Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
+            Self::Cuda(_) | Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
@@ -281,6 +284,7 @@ pub enum WorkerExtension {
     ModelDetails(ModelDetails),
     /// The job types that run clients' own code without a sandbox, and so take only jobs of known clients.
     RunsClientCode(Vec<String>),
+    CudaVersion(Version),
 }
 
 impl Extension for WorkerExtension {
@@ -289,7 +293,7 @@ impl Extension for WorkerExtension {
             Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
             Self::Name(_) | Self::HourlyPrices(_) | Self::Models(_) => MARKET,
             Self::ModelDetails(_) => BILLS,
-            Self::RunsClientCode(_) => OFFERS,
+            Self::RunsClientCode(_) | Self::CudaVersion(_) => OFFERS,
         }
     }
 }

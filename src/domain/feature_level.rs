@@ -35,8 +35,8 @@ pub const MARKET: u32 = 4;
 /// Adds the [`Rule`]s, and [balances](super::ledger).
 pub const BILLS: u32 = 5;
 
-/// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](super::books), the renewal of tokens, and
-/// [invitations](super::access::Invitation) for people.
+/// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](super::books), the renewal of tokens,
+/// [invitations](super::access::Invitation) for people, and requirements of [CUDA](super::cuda).
 pub const OFFERS: u32 = 6;
 
 /// The newest level that this build knows.

@@ -26,6 +26,7 @@ pub mod clearing;
 pub mod command;
 pub mod container;
 mod cow_map;
+pub mod cuda;
 pub mod currency;
 pub mod declaration;
 pub mod dependencies;

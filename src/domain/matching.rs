@@ -46,6 +46,8 @@ named_enum! {
         Secrets = "secrets",
         Resources = "resources",
         GpuModel = "gpu_model",
+        MinCuda = "min_cuda",
+        MinComputeCapability = "min_compute_capability",
         MinCpuCores = "min_cpu_cores",
         MinRamGb = "min_ram_gb",
         MinGpuMemoryGb = "min_gpu_memory_gb",
@@ -234,6 +236,9 @@ pub fn class(spec: &JobSpec) -> Class {
     if let Some(Resources { millicpus, ram_mb, gpus }) = spec.resources() {
         let image = spec.container().map_or("", |container| &container.image);
         bytes.extend(format!("#{millicpus} {ram_mb} {gpus} {image} {}", spec.gpu_model().unwrap_or_default()).bytes());
+    }
+    if let Some(needs) = spec.cuda_needs() {
+        let _ = encode((b'u', needs), &mut bytes);
     }
     if let Some(request) = spec.model() {
         bytes.extend(format!("\n{}\n", request.name).bytes());

@@ -154,7 +154,9 @@ impl Capabilities {
         } else if !self.resources().covers(wanted) {
             return Some((Requirement::Resources, wanted.to_string(), self.resources().to_string()));
         }
-        let model = spec.gpu_model().filter(|model| !is_gpu_model(&self.gpu_model, model))?;
-        Some((Requirement::GpuModel, model.to_owned(), self.gpu_model.clone()))
+        let model = spec.gpu_model().filter(|model| !is_gpu_model(&self.gpu_model, model));
+        model
+            .map(|it| (Requirement::GpuModel, it.to_owned(), self.gpu_model.clone()))
+            .or_else(|| self.lacking_cuda(spec))
     }
 }

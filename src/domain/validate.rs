@@ -358,6 +358,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         | JobExtension::OwnersPrice
         | JobExtension::FromCredit
         | JobExtension::KnownClient
+        | JobExtension::Cuda(_)
         | JobExtension::SaveNotes(_) => true,
         JobExtension::SharedUris(uris) => crate::files::shared::are_valid_uris(uris),
         JobExtension::Shared(items) => crate::files::shared::are_valid(items),
@@ -402,7 +403,7 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     list("input_schemes", &capabilities.input_schemes)?;
     extensions(&capabilities.extensions, |extension| match extension {
         WorkerExtension::Name(name) => ensure(is_worker_name(name), || "the name is not valid".to_owned()),
-        WorkerExtension::HourlyPrices(_) => Ok(()),
+        WorkerExtension::HourlyPrices(_) | WorkerExtension::CudaVersion(_) => Ok(()),
         WorkerExtension::Models(models) => ensure(models.are_valid(), || "the models are not valid".to_owned()),
         WorkerExtension::ModelDetails(it) => {
             range("models", it.terms.len() as u64, 0, crate::models::MODELS_MAX as u64)

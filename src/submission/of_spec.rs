@@ -112,6 +112,7 @@ impl Submission {
             }
             E::Env(env) => self.env = Some(env.clone()),
             E::Resources(resources) => self.add_resources(*resources),
+            E::Cuda(needs) => self.add_cuda(*needs),
             E::GpuModel(model) => self.resources.get_or_insert_default().gpu_model = Some(model.to_string()),
             E::Container(container) => self.add_container(container),
             E::ImageOptions(options) => self.add_image_options(options),
@@ -140,6 +141,13 @@ impl Submission {
             E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) => {}
             E::RepeatsFor(_) | E::UntrustedInputs | E::OwnersPrice | E::FromCredit | E::KnownClient => {}
         }
+    }
+
+    fn add_cuda(&mut self, needs: ciro_domain::cuda::CudaNeeds) {
+        let resources = self.resources.get_or_insert_default();
+        resources.min_cuda = needs.cuda.map(|version| version.to_string());
+        resources.min_compute_capability = needs.compute_capability.map(|version| version.to_string());
+        resources.accept_undeclared = needs.accepts_undeclared.then_some(true);
     }
 
     fn add_resources(&mut self, Resources { millicpus, ram_mb, gpus }: Resources) {

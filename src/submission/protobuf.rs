@@ -114,8 +114,17 @@ fn check_options(check: proto::Check) -> CheckDto {
 }
 
 fn resources(resources: proto::Resources) -> ResourcesDto {
-    let proto::Resources { cpus, ram_mb, gpus, gpu_model } = resources;
-    ResourcesDto { cpus, ram_mb: int(ram_mb), gpus: int(gpus), gpu_model }
+    let proto::Resources { cpus, ram_mb, gpus, gpu_model, min_cuda, min_compute_capability, accept_undeclared } =
+        resources;
+    ResourcesDto {
+        cpus,
+        ram_mb: int(ram_mb),
+        gpus: int(gpus),
+        gpu_model,
+        min_cuda,
+        min_compute_capability,
+        accept_undeclared,
+    }
 }
 
 fn weights(weights: proto::Weights) -> WeightsDto {

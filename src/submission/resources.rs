@@ -1,6 +1,7 @@
 //! Validation of the resources that a job reserves, and of its container.
 
 use ciro_domain::container::{ARGS_BYTES, ARGS_MAX, Container, ImageOptions, NAME_MAX, full_image_name};
+use ciro_domain::cuda::CudaNeeds;
 use ciro_domain::extension::JobExtension;
 use ciro_domain::resources::Resources;
 use serde::{Deserialize, Serialize};
@@ -28,12 +29,20 @@ pub struct ResourcesDto {
     /// MiB. For an image 1024 by default.
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 1073741824)]
     pub(super) ram_mb: Option<Int>,
-    /// Whole GPUs. By default 1 if the job names a GPU's model or memory, else 0.
+    /// Whole GPUs. By default 1 if the job names anything else of a GPU, else 0.
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 1024)]
     pub(super) gpus: Option<Int>,
     /// Words of the GPUs' name, such as H100.
     #[schema(min_length = 1, max_length = 64)]
     pub(super) gpu_model: Option<String>,
+    /// The CUDA version that the worker's driver must support, such as "12.4". Needs feature level 6.
+    #[schema(pattern = "^[0-9]{1,4}(\\.[0-9]{1,4})?$")]
+    pub(super) min_cuda: Option<String>,
+    /// The compute capability that the GPUs must have, such as "7.5". Needs feature level 6.
+    #[schema(pattern = "^[0-9]{1,4}(\\.[0-9]{1,4})?$")]
+    pub(super) min_compute_capability: Option<String>,
+    /// For these two: also accept a worker that declares no value.
+    pub(super) accept_undeclared: Option<bool>,
 }
 
 pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, FieldError> {
@@ -47,7 +56,8 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
         None => ((0.0, 0.0), (0, 0)),
     };
     let needs_memory = submission.requirements.as_ref().is_some_and(|needs| needs.min_gpu_memory_gb > Some(0.0));
-    let gpus_min = u64::from(dto.gpu_model.is_some());
+    let cuda = cuda_needs(&dto)?;
+    let gpus_min = u64::from(dto.gpu_model.is_some() || cuda.is_some());
     let resources = Resources {
         millicpus: permille(number("resources.cpus", dto.cpus, cpus_min..=65_536.0, cpus)?).into(),
         ram_mb: integer("resources.ram_mb", dto.ram_mb, ram_min..=1 << 30, ram_mb)?,
@@ -55,7 +65,26 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
     };
     let model = dto.gpu_model.as_deref().map(gpu_model).transpose()?;
     let container = container.map(|container| JobExtension::Container(container.into()));
-    Ok([JobExtension::Resources(resources)].into_iter().chain(model).chain(container).chain(options).collect())
+    Ok([JobExtension::Resources(resources)]
+        .into_iter()
+        .chain(model)
+        .chain(cuda)
+        .chain(container)
+        .chain(options)
+        .collect())
+}
+
+fn cuda_needs(dto: &ResourcesDto) -> Result<Option<JobExtension>, FieldError> {
+    let version = |field: &'static str, text: &Option<String>| {
+        let parsed = text.as_deref().map(str::parse).transpose();
+        parsed.map_err(|_| invalid(field, format!("{field} must be a version, such as \"12.4\"")))
+    };
+    let needs = CudaNeeds {
+        cuda: version("resources.min_cuda", &dto.min_cuda)?,
+        compute_capability: version("resources.min_compute_capability", &dto.min_compute_capability)?,
+        accepts_undeclared: dto.accept_undeclared == Some(true),
+    };
+    Ok(needs.cuda.or(needs.compute_capability).map(|_| JobExtension::Cuda(needs)))
 }
 
 fn image_options(submission: &Submission) -> Result<Option<JobExtension>, FieldError> {
@@ -127,6 +156,7 @@ mod tests {
             (r#""image": "python", "resources": {"cpus": 0}"#, "resources.cpus"),
             (r#""args": ["ls"]"#, "args"),
             (r#""resources": {"gpus": 0, "gpu_model": "L4"}"#, "resources.gpus"),
+            (r#""resources": {"min_cuda": "12.x"}"#, "resources.min_cuda"),
             (r#""resources": {"gpu_model": " "}"#, "resources.gpu_model"),
         ] {
             assert_eq!(check(fields).err(), Some(field), "{fields}");

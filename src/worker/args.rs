@@ -259,7 +259,8 @@ pub struct Setup {
     /// confirms that each of them can act as the worker's account
     #[arg(long)]
     pub run_here: bool,
-    /// Images that the type container allows, with commas between them; by default docker.io/library/
+    /// Images that the type container allows, with commas between them; by default docker.io/library/, and with a GPU also
+    /// those of PyTorch, TensorFlow and NVIDIA
     #[arg(long)]
     pub images: Option<String>,
     /// The container engine; by default the first one that works

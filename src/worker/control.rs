@@ -153,7 +153,9 @@ impl Server {
             }
             Order::Trial => {
                 let (executor, kinds) = (&started?.1.executor, &settings.capabilities.job_types);
-                Some(Outcome::Tried(trial::run(executor, kinds, &self.monitor.share).await))
+                Some(Outcome::Tried(
+                    trial::run(executor, kinds, settings.capabilities.gpu_count > 0, &self.monitor.share).await,
+                ))
             }
             Order::ClearCache => {
                 started?.0.clear().await;

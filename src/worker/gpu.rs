@@ -1,20 +1,25 @@
 //! The NVIDIA cards that a worker offers: those that `nvidia-smi` lists, as far as the operator allows.
 //!
-//! Capabilities contain the number of cards, the model of the first, and the memory of the smallest, so that a job fits
-//! on any of them. [`watch`] asks the tool again and again, so the worker offers only what is there now.
+//! Capabilities contain the number of cards, the model of the first, and the least memory and compute capability, so
+//! that a job fits on any of them. [`watch`] asks the tool again and again, so the worker offers only cards that are whole,
+//! working and free now.
 
+mod answers;
 mod nvidia_smi;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
+use ciro_domain::cuda::Version;
+use ciro_domain::extension::WorkerExtension;
 use ciro_domain::plural::counted;
 use ciro_domain::worker::Capabilities;
 use tokio::sync::watch::Sender;
 use tracing::{info, warn};
 
 use super::machine::Gauge;
-pub(super) use nvidia_smi::detect;
+pub(super) use nvidia_smi::{cuda_version, detect};
 
 /// The variable that limits a CUDA program to some cards.
 pub(super) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
@@ -22,6 +27,9 @@ pub(super) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 /// Interval of load measurements, and the longest pause after a failure of the tool.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Interval of checks whether a worker has ended its rest.
+const REST_CHECK: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Card {
@@ -32,6 +40,10 @@ pub struct Card {
     pub memory_mb: u64,
     /// Such as "8.6"; empty if the driver does not report it.
     pub compute_capability: String,
+    /// The driver's version; empty if it is not reported.
+    pub driver: String,
+    /// Why it is not sold. It completes the words "the GPU".
+    pub defect: Option<&'static str>,
 }
 
 /// The cards of this machine, and the operator's limits.
@@ -48,9 +60,10 @@ pub struct Gpus {
     pub declared: Card,
     /// The ids of the cards that the operator's limits have chosen. If one vanishes, no other takes its place.
     pub chosen: Option<Vec<String>>,
-    /// Whether a card is not offered while another program uses it, and the ids of those cards.
+    /// Whether a card is not offered while another program uses it, and those programs by their cards.
     pub yields: bool,
-    pub in_use: Vec<String>,
+    pub in_use: BTreeMap<String, String>,
+    pub cuda: Option<Version>,
 }
 
 impl Gpus {
@@ -61,9 +74,10 @@ impl Gpus {
             model: or(&declared.model, card.model),
             memory_mb: [card.memory_mb, declared.memory_mb].into_iter().filter(|mb| *mb > 0).min().unwrap_or(0),
             compute_capability: or(&declared.compute_capability, card.compute_capability),
-            id: card.id,
+            ..card
         };
-        self.allowed().into_iter().filter(|card| !self.in_use.contains(&card.id)).map(declare).collect()
+        let is_sold = |card: &Card| card.defect.is_none() && !self.in_use.contains_key(&card.id);
+        self.allowed().into_iter().filter(is_sold).map(declare).collect()
     }
 
     fn allowed(&self) -> Vec<Card> {
@@ -92,8 +106,11 @@ impl Gpus {
         let (allowed, wanted) = (self.allowed(), self.chosen.as_ref().map_or(self.count, Vec::len));
         let missing = (allowed.len() < wanted)
             .then(|| format!("nvidia-smi lists {} of {}", allowed.len(), counted(wanted, "GPU")));
-        let in_use = allowed.iter().filter(|card| self.in_use.contains(&card.id));
-        missing.into_iter().chain(in_use.map(|card| format!("another program uses the GPU {}", card.id))).collect()
+        let of_card = |card: &Card| match (card.defect, self.in_use.get(&card.id)) {
+            (Some(defect), _) => Some(format!("the GPU {} {defect}", card.id)),
+            (None, user) => Some(format!("{} uses the GPU {}", user?, card.id)),
+        };
+        missing.into_iter().chain(allowed.iter().filter_map(of_card)).collect()
     }
 
     /// The cards that [`VISIBLE_DEVICES`] names by index or by the start of a UUID. As for CUDA, the list ends before
@@ -103,7 +120,7 @@ impl Gpus {
         let find = |name: &str| match name.parse::<usize>() {
             Ok(index) => self.found.get(index).cloned(),
             _ if name.starts_with("MIG-") => {
-                Some(Card { id: name.to_owned(), memory_mb: 0, ..self.found.first()?.clone() })
+                Some(Card { id: name.to_owned(), memory_mb: 0, defect: None, ..self.found.first()?.clone() })
             }
             _ => self.found.iter().find(|card| name.starts_with("GPU-") && card.id.starts_with(name)).cloned(),
         };
@@ -124,16 +141,31 @@ impl Gpus {
         let first = cards.first().cloned().unwrap_or_default();
         capabilities.gpu_count = u32::try_from(cards.len()).unwrap_or(u32::MAX);
         capabilities.gpu_memory_mb = cards.iter().map(|card| card.memory_mb).min().unwrap_or(0);
-        (capabilities.gpu_model, capabilities.cuda_compute_capability) = (first.model, first.compute_capability);
+        capabilities.gpu_model = first.model;
+        let weakest = cards.iter().map(|card| &card.compute_capability).min_by_key(|text| text.parse::<Version>().ok());
+        capabilities.cuda_compute_capability = weakest.cloned().unwrap_or_default();
+        let others = capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::CudaVersion(_)));
+        capabilities.extensions = others.cloned().chain(self.cuda.map(WorkerExtension::CudaVersion)).collect();
     }
 
     /// False if there is no card to watch, and none is expected.
-    fn may_have_any(&self) -> bool {
+    pub fn may_have_any(&self) -> bool {
         self.failure.is_some() || self.chosen.is_some() || self.count > 0 || !self.allowed().is_empty()
     }
 
+    /// Asks the tool again. Returns the load, and the programs that use cards. Blocks.
+    fn look_again(&mut self) -> (Option<u32>, BTreeMap<String, String>) {
+        let driver = |gpus: &Self| gpus.found.first().map(|card| card.driver.clone());
+        let before = driver(self);
+        self.update(detect());
+        if driver(self) != before || self.cuda.is_none() {
+            self.cuda = driver(self).and_then(|_| cuda_version());
+        }
+        (nvidia_smi::load_permille(), if self.yields { nvidia_smi::users() } else { BTreeMap::new() })
+    }
+
     fn differs_from(&self, other: &Self) -> bool {
-        (self.offered(), self.problems()) != (other.offered(), other.problems())
+        (self.offered(), self.problems(), self.cuda) != (other.offered(), other.problems(), other.cuda)
     }
 
     fn log(&self) {
@@ -147,21 +179,30 @@ impl Gpus {
     }
 }
 
-/// Follows the cards, and their load in `gauge`. `is_ours` says whether a job of this worker may be using a card.
-pub(super) async fn watch(gpus: Sender<Gpus>, gauge: Gauge, tasks: Tasks, is_ours: impl Fn(&str) -> bool) {
-    let (mut pause, mut suspects) = (Duration::from_secs(1), Vec::new());
+/// Follows the cards, and their load in `gauge`. `is_ours` says whether a job of this worker may be using a card. While
+/// the worker `rests`, the tool is not run, because that would wake a laptop's GPU.
+pub(super) async fn watch(
+    gpus: Sender<Gpus>,
+    gauge: Gauge,
+    tasks: Tasks,
+    is_ours: impl Fn(&str) -> bool,
+    rests: impl Fn() -> bool,
+) {
+    let (mut pause, mut suspects) = (Duration::from_secs(1), BTreeMap::new());
     gpus.borrow().log();
     while gpus.borrow().may_have_any() {
+        while rests() {
+            tokio::time::sleep(REST_CHECK).await;
+        }
         let (mut new, began) = (gpus.borrow().clone(), ciro_base::clock::instant());
-        let yields = new.yields;
-        let ask = move || (detect(), nvidia_smi::load_permille(), if yields { nvidia_smi::in_use() } else { vec![] });
-        let Ok((detected, load, mut in_use)) = tasks.spawn_blocking(ask).await else { return };
+        let Ok(((load, mut users), mut new)) = tasks.spawn_blocking(move || (new.look_again(), new)).await else {
+            return;
+        };
         gauge.note_gpu(load);
-        new.update(detected);
         // A job that has just ended may have been the user, so it takes two answers in a row.
-        in_use.retain(|id| !is_ours(id));
-        new.in_use = in_use.iter().filter(|id| suspects.contains(*id)).cloned().collect();
-        suspects = in_use;
+        users.retain(|id, _| !is_ours(id));
+        new.in_use = users.clone().into_iter().filter(|(id, _)| suspects.contains_key(id)).collect();
+        suspects = users;
         pause = if new.failure.is_some() { (pause * 2).min(PAUSE_MAX) } else { WATCH_EVERY };
         if gpus.send_if_modified(|known| std::mem::replace(known, new).differs_from(known)) {
             gpus.borrow().log();
@@ -188,8 +229,8 @@ mod tests {
         gpus.update(Err("GPU is lost".into()));
         assert!(ids(&gpus).is_empty() && gpus.problems()[0].ends_with("GPU is lost"));
         gpus.update(Ok(three().found));
-        gpus.in_use = vec!["GPU-aa".into(), "GPU-cc".into()];
-        assert_eq!((ids(&gpus), gpus.problems().len()), ("GPU-bb".into(), 1));
+        gpus.in_use = ["GPU-aa", "GPU-cc"].map(|id| (id.to_owned(), "ollama".to_owned())).into();
+        assert_eq!((ids(&gpus), gpus.problems().concat()), ("GPU-bb".into(), "ollama uses the GPU GPU-aa".into()));
     }
 
     #[test]

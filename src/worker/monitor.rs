@@ -136,6 +136,12 @@ impl Monitor {
             .any(|job| job.cards.as_ref().is_none_or(|ids| ids.iter().any(|it| it == id)))
     }
 
+    /// Whether the worker runs no job, and takes none because it is paused or outside its hours.
+    pub fn rests(&self) -> bool {
+        let is_closed = self.gate.lock().is_closed(clock::now());
+        is_closed && self.activity.lock().running.is_empty()
+    }
+
     /// False while the worker still looks for its first coordinator, and so has no agent.
     pub fn is_watching(&self) -> bool {
         self.client.get().is_some()

@@ -107,7 +107,8 @@ impl Settings {
         let (terms, job_type_configs) = jobs(layered)?;
         let transfers = TransferSettings::check(layered)?;
         let mut capabilities = capabilities(layered)?;
-        let gpus = gpus::find(file, std::env::var(gpu::VISIBLE_DEVICES).ok(), gpu::detect);
+        let mut gpus = gpus::find(file, std::env::var(gpu::VISIBLE_DEVICES).ok(), gpu::detect);
+        gpus.cuda = gpus.found.first().and_then(|_| gpu::cuda_version());
         let shortfalls = [machine_shortfalls(file, &capabilities), gpus::shortfalls(file, &gpus)].concat();
         gpus.declare(&mut capabilities);
         let bid_rule = terms::bid_rule(layered)?;
@@ -118,7 +119,9 @@ impl Settings {
             commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).chain(unpayable).collect();
         let price_list = PriceList::of(file);
         let refusal = file.limits.refuse_checked.then_some(ciro_domain::check::NO_CHECKED_JOBS);
-        let declared = extensions(&job_type_configs, price_list.features().chain(refusal));
+        let declared =
+            [extensions(&job_type_configs, price_list.features().chain(refusal)), capabilities.extensions.clone()]
+                .concat();
         let mut settings = Self {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,

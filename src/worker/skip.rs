@@ -54,7 +54,7 @@ impl Skip {
             Some(R::SaveEverySecs) => Self::Checkpoints,
             Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel)
             | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
-            | Some(R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
+            | Some(R::MinCuda | R::MinComputeCapability | R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
             | None => Self::Requirements,
         }
     }
@@ -63,7 +63,9 @@ impl Skip {
         match self {
             Self::WrongType => ("wrong_type", "have a type which this worker does not run"),
             Self::TooExpensive => ("too_expensive", "offer less than this worker asks"),
-            Self::Requirements => ("requirements", "need more hardware or reputation, or other frameworks"),
+            Self::Requirements => {
+                ("requirements", "need more hardware or reputation, a newer driver, or other frameworks")
+            }
             Self::Input => ("input", "have inputs which this worker does not accept"),
             Self::Model => ("model", "ask for a model which this worker does not serve"),
             Self::Checkpoints => {

@@ -275,8 +275,8 @@ async fn open(settings: Settings, monitor: Arc<Monitor>, tasks: &Tasks) -> Resul
     tasks.spawn_until_stopped("hosts", coordinators.clone().follow_hosts(settings.hosts.clone(), mesh.0.clone()));
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
     let (detected, gpus) = watch::channel(settings.gpus.clone());
-    let own = Arc::clone(&monitor);
-    let watch = gpu::watch(detected, gauge.clone(), tasks.clone(), move |id| own.has_card(id));
+    let [own, resting] = [(); 2].map(|()| Arc::clone(&monitor));
+    let watch = gpu::watch(detected, gauge.clone(), tasks.clone(), move |id| own.has_card(id), move || resting.rests());
     tasks.spawn_until_stopped("graphics cards", watch);
     let resources = Resources {
         monitor,

@@ -17,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) async fn run(
     executor: &Executor,
     kinds: &[String],
+    has_gpus: bool,
     share: &std::sync::Arc<Share>,
 ) -> BTreeMap<String, Option<String>> {
     let one = async |kind: &String| {
@@ -31,7 +32,15 @@ pub(super) async fn run(
         };
         (kind.clone(), problem)
     };
-    futures::future::join_all(kinds.iter().map(one)).await.into_iter().collect()
+    let of_images = kinds.iter().filter(|kind| matches!(executor.action(kind), Some(Action::Container(_))));
+    let of_engine = of_images.clone().find_map(|kind| executor.why_not_ready(kind));
+    let of_gpus = executor.unavailable_for_images().into_iter().find(|it| it.is_of_image_gpus()).map(|it| it.detail);
+    let runs_images = of_images.count() > 0;
+    let mut tried: BTreeMap<_, _> = futures::future::join_all(kinds.iter().map(one)).await.into_iter().collect();
+    if has_gpus && runs_images {
+        tried.insert("GPUs in containers".to_owned(), of_engine.or(of_gpus));
+    }
+    tried
 }
 
 async fn failure(

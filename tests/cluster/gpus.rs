@@ -103,3 +103,59 @@ async fn a_failed_detection_is_logged_and_repeated() {
     cluster.client.ended(0, &id, secs(120)).await;
     assert_eq!(cluster.cli(0, &["job", "result", &id]), "GPU-a\n");
 }
+
+/// Answers as `nvidia-smi` does for one GPU, and counts its runs.
+fn machine(state: &str, programs: &str) -> String {
+    format!(
+        "echo >>\"$LOCKS/runs\"; case $1 in '') echo 'CUDA Version: 12.2 |' ;; *compute-apps*) echo '{programs}' ;; \
+         *=uuid,util*) echo 'GPU-a, 2' ;; *) echo 'NVIDIA H100, 81559, 9.0, GPU-a, {state}, 535.1' ;; esac"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_whole_working_and_free_gpu_with_a_fitting_driver_is_sold() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let (healthy, desktop) = ("P8, Disabled, None", "GPU-a, /usr/bin/kwin_wayland, 25");
+    add_worker(&mut cluster, &machine(healthy, desktop), &format!("[capabilities]\nyield_gpus = true\n{LOCKS}"));
+    for (state, programs, cause) in [
+        (healthy, "GPU-a, /usr/bin/ollama, 5200", "ollama uses the GPU"),
+        ("P0, Enabled, None", desktop, "has MIG enabled"),
+        ("[GPU requires reset], Disabled, Reset", desktop, "needs a reset"),
+    ] {
+        cluster.file("listing", machine(state, programs).as_bytes());
+        cluster.until_status(0, cause, |status| status["causes"].to_string().contains(cause)).await;
+    }
+    let is_withdrawn = async || (!cluster.cli(0, &["worker", "list"]).contains("GPUs")).then_some(());
+    until(secs(60), "the GPU is not offered", is_withdrawn).await;
+    let id = submit(&cluster, "0", &["--min-cuda", "12", "--min-compute-capability", "8.9"]);
+    until_explained(&cluster, &id, "no GPU").await;
+    cluster.file("listing", machine(healthy, desktop).as_bytes());
+    assert_eq!(cluster.client.ended(0, &id, secs(120)).await["state"], "completed");
+    until_explained(&cluster, &submit(&cluster, "0", &["--min-cuda", "13"]), "at least 13.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_worker_lets_its_gpu_sleep() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let data = cluster.nodes[0].dir.with_file_name("worker-0/data");
+    fs::create_dir_all(&data).unwrap();
+    ciro_worker::control::set_paused(&data, true).unwrap();
+    add_worker(&mut cluster, &machine("P8, Disabled, None", ""), LOCKS);
+    cluster.until_status(0, "a watch would have been due", |status| status["uptime_secs"].as_u64() > Some(6)).await;
+    let runs = || fs::read(cluster.nodes[0].dir.with_file_name("runs")).unwrap().len();
+    assert_eq!(runs(), 2, "only the start asks for the GPUs and the driver");
+    run(&mut cluster.as_owner(0, &["resume"]));
+    until(secs(60), "the watch continues", async || (runs() > 2).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn setup_keeps_gpus_on_while_the_driver_fails_and_lets_downloads_fill_the_offered_disk() {
+    let mut cluster = Cluster::start(1, 0).await;
+    add_worker(&mut cluster, "echo 'Driver/library version mismatch'; exit 18", LOCKS);
+    let config = cluster.nodes[0].dir.with_file_name("own.toml");
+    let mut setup = cluster.as_owner(0, &["setup", "--yes", "--run", "sha256", "--per-gpu-hour", "5", "--disk", "60g"]);
+    setup.args(["--coordinator", &cluster.members, "--config"]).arg(&config);
+    run(setup.env("PATH", format!("{}:/usr/bin:/bin", config.parent().unwrap().display())));
+    let text = fs::read_to_string(config).unwrap();
+    assert!(!text.contains("use_gpus") && text.contains(&format!("max_bytes = {}", 60_u64 << 30)), "{text}");
+}

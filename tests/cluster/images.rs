@@ -28,7 +28,9 @@ fn cdi_devices(names: &[String]) -> tempfile::NamedTempFile {
         names.iter().map(|name| json!({"name": name, "containerEdits": {"deviceNodes": [node(name)]}})).collect();
     fs::create_dir_all("/var/run/cdi").unwrap();
     let spec = tempfile::Builder::new().suffix(".json").tempfile_in("/var/run/cdi").unwrap();
-    fs::write(&spec, json!({"cdiVersion": "0.3.0", "kind": "nvidia.com/gpu", "devices": devices}).to_string()).unwrap();
+    let edits = json!({"deviceNodes": [node(&"nvidiactl".to_owned())]});
+    let all = json!({"cdiVersion": "0.3.0", "kind": "nvidia.com/gpu", "devices": devices, "containerEdits": edits});
+    fs::write(&spec, all.to_string()).unwrap();
     spec
 }
 

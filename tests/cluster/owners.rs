@@ -17,7 +17,7 @@ use crate::strangers::config;
 use crate::{secs, until};
 
 impl Cluster {
-    fn as_owner(&self, worker: usize, args: &[&str]) -> Command {
+    pub fn as_owner(&self, worker: usize, args: &[&str]) -> Command {
         let mut command = clean(programs::worker());
         command.args(args).arg("--data-dir").arg(self.workers[worker].dir.join("data"));
         command

@@ -42,7 +42,8 @@ const PUBLIC: &str = "
     requirements.max_network_latency_ms requirements.max_worker_load requirements.min_cpu_cores
     requirements.min_gpu_memory_gb requirements.min_ram_gb requirements.min_reputation requirements.preferred_regions
     requirements.required_frameworks requirements.workers.except requirements.workers.only requirements.workers.trusted
-    resources.cpus resources.gpu_model resources.gpus resources.ram_mb
+    resources.accept_undeclared resources.cpus resources.gpu_model resources.gpus resources.min_compute_capability
+    resources.min_cuda resources.ram_mb
     resume_from.sha256 resume_from.size
     retry.exit_is_final retry.initial_delay_ms retry.max_attempts retry.max_delay_ms retry.multiplier
     shared.name shared.output_of shared.outputs_of shared.sha256 shared.size shared.unpack

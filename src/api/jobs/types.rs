@@ -32,6 +32,8 @@ struct JobTypes {
     /// Number of types that are left out, because 1 000 others have more workers.
     omitted: usize,
     applied_index: u64,
+    /// The cluster's feature level, which decides the fields that a job may have.
+    feature_level: u32,
 }
 
 #[derive(Default, Serialize, ToSchema)]
@@ -88,5 +90,5 @@ fn job_types(state: &State, heartbeats: &Heartbeats) -> JobTypes {
     job_types.sort_by_key(|job_type| Reverse(job_type.workers));
     job_types.truncate(TYPES_MAX);
     job_types.sort_by(|a, b| a.r#type.cmp(&b.r#type));
-    JobTypes { job_types, omitted, applied_index: state.applied() }
+    JobTypes { job_types, omitted, applied_index: state.applied(), feature_level: state.level() }
 }

@@ -13,12 +13,13 @@ const BYTES_MAX: usize = 4 << 10;
 const DETAIL_MAX: usize = 320;
 
 const IMAGE_GPUS: &str = "image:gpu";
+const WITH_GPUS: &str = ":gpu";
 const MODEL: &str = "model:";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnavailableType {
     /// A job type, `model:` and a model, `image:gpu` for images with GPUs, or `image:` and a digest of one image's name,
-    /// which may be private.
+    /// which may be private. With `:gpu` after that digest, it stands for the image's jobs that have a GPU.
     pub kind: String,
     /// Whether the worker has paused the type, after failures or for its owner. Otherwise its server is not ready.
     pub paused: bool,
@@ -46,13 +47,18 @@ impl UnavailableType {
         Self { kind: image_kind(name), paused: false, detail }
     }
 
+    pub fn of_image_with_gpus(name: &str, detail: String) -> Self {
+        Self { kind: image_kind(name) + WITH_GPUS, paused: false, detail }
+    }
+
     pub fn is_of_image_gpus(&self) -> bool {
         self.kind == IMAGE_GPUS
     }
 
     /// Whether it stands for a job with this image, which may be empty, and this many GPUs.
     pub fn covers_image(&self, image: &str, gpus: u32) -> bool {
-        !image.is_empty() && ((gpus > 0 && self.is_of_image_gpus()) || self.kind == image_kind(image))
+        let kind = self.kind.strip_suffix(WITH_GPUS).filter(|_| gpus > 0).unwrap_or(&self.kind);
+        !image.is_empty() && ((gpus > 0 && self.is_of_image_gpus()) || kind == image_kind(image))
     }
 
     pub fn covers(&self, spec: &JobSpec) -> bool {

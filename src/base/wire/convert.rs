@@ -101,6 +101,7 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         http_types: from.models().types.clone(),
         model_terms: from.model_details().iter().flat_map(|it| &it.terms).map(model_terms_to_proto).collect(),
         has_responses: from.model_details().is_some_and(|it| it.has_responses),
+        cuda_version: from.cuda_version().map(|version| version.to_string()).unwrap_or_default(),
         client_code_types: from.client_code_types().to_vec(),
         name: from.name().unwrap_or_default().to_owned(),
         hourly_prices: from.hourly_prices().map(hourly_to_proto),
@@ -144,17 +145,19 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         "" => None,
         address => Some(address.parse().map_err(|_| "payout_address is not an account".to_owned())?),
     };
-    let features = Some(from.features).filter(|features| !features.is_empty());
+    let features = Some(from.features).filter(|features| !features.is_empty()).map(WorkerExtension::Features);
     let accepted: Vec<_> = from.accepted_inputs.into_iter().map(accepted_from_proto).collect();
     let accepted = (!accepted.is_empty()).then_some(WorkerExtension::AcceptedInputs(accepted));
     let waiting = (from.waiting_slots > 0).then_some(WorkerExtension::WaitingSlots(from.waiting_slots));
     let code = Some(from.client_code_types).filter(|types| !types.is_empty()).map(WorkerExtension::RunsClientCode);
+    let cuda = from.cuda_version.parse().ok().map(WorkerExtension::CudaVersion);
     let name = (!from.name.is_empty()).then_some(WorkerExtension::Name(from.name));
     let hourly = from.hourly_prices.as_ref().and_then(hourly_from_proto).map(WorkerExtension::HourlyPrices);
     let terms = from.model_terms.iter().take(from.models.len()).map(model_terms_from_proto).collect::<Option<_>>();
     let terms = terms.ok_or("a price for tokens is too large")?;
     let details = ModelDetails { has_responses: from.has_responses, terms }.into_extension();
     let models = Models { names: from.models, types: from.http_types }.into_extension();
+    let extensions = [features, accepted, waiting, name, hourly, models, details, code, cuda];
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,
@@ -171,10 +174,7 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
         tee,
         input_schemes: from.input_schemes,
         payout_address,
-        extensions: [features.map(WorkerExtension::Features), accepted, waiting, name, hourly, models, details, code]
-            .into_iter()
-            .flatten()
-            .collect(),
+        extensions: extensions.into_iter().flatten().collect(),
     })
 }
 

@@ -38,6 +38,12 @@ pub struct Args {
     /// Reserve GPUs whose name has these words, such as H100
     #[arg(long, value_name = "NAME")]
     gpu_model: Option<String>,
+    /// Reserve GPUs whose driver supports this CUDA version, such as 12.4
+    #[arg(long, value_name = "VERSION")]
+    min_cuda: Option<String>,
+    /// Reserve GPUs with at least this compute capability, such as 7.5
+    #[arg(long, value_name = "VERSION")]
+    min_compute_capability: Option<String>,
     /// With --image: the container's command. Otherwise further paths
     #[arg(last = true, value_name = "COMMAND")]
     rest: Vec<OsString>,
@@ -92,6 +98,8 @@ impl Args {
             ("ram_mb", self.memory.map(Value::from)),
             ("gpus", self.gpus.map(Value::from)),
             ("gpu_model", self.gpu_model.as_deref().map(Value::from)),
+            ("min_cuda", self.min_cuda.as_deref().map(Value::from)),
+            ("min_compute_capability", self.min_compute_capability.as_deref().map(Value::from)),
         ];
         super::merge(spec, "resources", resources)
     }

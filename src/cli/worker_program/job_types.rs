@@ -13,11 +13,14 @@ use crate::output::say;
 
 const CONTAINER: &str = "container";
 const DEFAULT_IMAGES: &str = "docker.io/library/";
+const GPU_IMAGES: &str =
+    "docker.io/library/, docker.io/pytorch/, docker.io/tensorflow/, docker.io/nvidia/, nvcr.io/nvidia/";
 
 /// Returns the engine, if the worker runs images.
 pub(super) fn ask(
     interview: &mut Interview,
     flags: &Setup,
+    has_gpus: bool,
     runtime: &Runtime,
 ) -> Result<Option<&'static str>, Failure> {
     let example: Table = EXAMPLE.parse().unwrap_or_default();
@@ -30,7 +33,7 @@ pub(super) fn ask(
     let usual = usual.join(", ");
     let engine = interview.ask("Job types to run", ("--run", &flags.run), &usual, |draft, answer| {
         let wants_engine = list(answer).contains(&CONTAINER);
-        let engine = wants_engine.then(|| working_engine(draft, flags, runtime)).flatten();
+        let engine = if wants_engine { working_engine(draft, flags, runtime)? } else { None };
         if wants_engine && engine.is_none() && answer != usual {
             return Err("container is not available, because no container engine works".to_owned());
         }
@@ -54,10 +57,15 @@ pub(super) fn ask(
             .as_ref()
             .map_or(Ok(None), |_| Err(Failure::usage("--images needs the job type container")));
     }
-    interview.ask("Images to allow", ("--images", &flags.images), DEFAULT_IMAGES, |draft, answer| {
-        draft.set("jobs", CONTAINER, container_type(answer));
-        Ok(engine)
-    })
+    interview.ask(
+        "Images to allow",
+        ("--images", &flags.images),
+        if has_gpus { GPU_IMAGES } else { DEFAULT_IMAGES },
+        |draft, answer| {
+            draft.set("jobs", CONTAINER, container_type(answer));
+            Ok(engine)
+        },
+    )
 }
 
 /// Docker's socket is as powerful as root, so a worker that runs clients' code without a sandbox must not have it.
@@ -79,29 +87,33 @@ fn with_engine(draft: &Draft, engine: &str) -> Result<Settings, String> {
 }
 
 /// An engine that cannot be tried as the worker will use it counts if it is installed. The started worker tries it.
-fn working_engine(draft: &Draft, flags: &Setup, runtime: &Runtime) -> Option<&'static str> {
+///
+/// Fails if an engine works, but gives containers none of the offered GPUs.
+fn working_engine(draft: &Draft, flags: &Setup, runtime: &Runtime) -> Result<Option<&'static str>, String> {
     for engine in engines(flags) {
         let settings = with_engine(draft, engine);
         if settings.is_ok() && flags.service {
             say(&format!("The container engine {engine} is installed."));
-            return Some(engine);
+            return Ok(Some(engine));
         } else if settings.is_ok() && engine == "podman" && service::lacks_session() {
             say(
                 "podman is installed, but this account has no user session, so it cannot be tried now. The commands at \
                  the end start a session, and `ciro-worker status` then shows whether images run.",
             );
-            return Some(engine);
+            return Ok(Some(engine));
         }
+        let has_gpus = settings.as_ref().is_ok_and(|settings| settings.capabilities.gpu_count > 0);
         match settings.and_then(|settings| runtime.block_on(survey::engine(&settings))) {
-            Ok(no_gpus) => {
+            Ok(Some(why)) => return Err(format!("containers get no GPU: {}", printable(&why))),
+            Ok(None) => {
                 say(&format!("The container engine {engine} answers, and can limit jobs."));
-                no_gpus.inspect(|why| say(&format!("Images get no GPUs yet: {}", printable(why))));
-                return Some(engine);
+                has_gpus.then(|| say("A container sees each GPU."));
+                return Ok(Some(engine));
             }
             Err(why) => say(&format!("The container engine {engine} cannot be used: {}", printable(&why))),
         }
     }
-    None
+    Ok(None)
 }
 
 fn container_type(images: &str) -> Value {

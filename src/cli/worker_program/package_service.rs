@@ -61,10 +61,11 @@ pub(super) fn start(text: &str, engine: Option<&str>, is_invited: bool) -> Resul
     }
     let is_running = || run("systemctl", &["is-active", NAME]).is_ok();
     trial::pass(Path::new(PACKAGE_DATA_DIR), is_invited, is_running, "journalctl -u ciro-worker")?;
-    output::line(
-        "The worker runs, also after each boot. See what it does and earns:\n  sudo ciro-worker status\n\
+    output::line(&format!(
+        "The worker runs, {}. See what it does and earns:\n  sudo ciro-worker status\n\
          A stop waits for the last checkpoints up to worker.max_stop_secs. At a shutdown, systemd allows 30 minutes.",
-    )
+        super::host::lifetime()
+    ))
 }
 
 fn write_config(config: &Path, text: &str) -> std::io::Result<()> {

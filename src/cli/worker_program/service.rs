@@ -6,7 +6,7 @@ use ciro_worker::LOW_CPU_WEIGHT;
 use ciro_worker::executor::session_directory;
 use nix::unistd::{User, geteuid};
 
-use super::places;
+use super::{host, places};
 use crate::error::Failure;
 use crate::service_manager::has_systemd;
 
@@ -49,16 +49,16 @@ pub(super) fn instructions(config: &Path, unit: &Path, engine: Option<&str>) -> 
          /etc/systemd/system/user@{uid}.service.d/ciro-worker.conf && sudo systemctl daemon-reload\n"
     );
     let after_docker = if engine == Some("docker") { after_docker.as_str() } else { "" };
+    let (lifetime, stop_advice) = (host::lifetime(), host::stop_advice(uid));
     format!(
         "Start the worker:\n  ciro-worker --config {config}\n\
-         Or start it as a service, also after each boot. First, from an account that may use sudo:\n  \
+         Or start it as a service, which runs {lifetime}. First, from an account that may use sudo:\n  \
          sudo loginctl enable-linger {account} && sudo systemctl start user@{uid}.service\n{after_docker}\
          Then, as {account}:\n  {session}systemctl --user enable --now {unit}\n\
          See what it does and earns:\n  ciro-worker status --config {config}\n\
          If this account is only for the worker, give the programs of other accounts the CPUs first:\n  \
          sudo systemctl set-property user-{uid}.slice CPUWeight={LOW_CPU_WEIGHT}\n\
-         At a shutdown, systemd gives a user's services only 2 minutes by default, also for their last checkpoints. The \
-         service of `sudo ciro-worker setup --service` gets worker.max_stop_secs, up to 30 minutes."
+         {stop_advice}"
     )
 }
 

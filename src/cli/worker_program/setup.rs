@@ -24,6 +24,9 @@ use crate::output::{self, say};
 use crate::service_manager::has_systemd;
 use crate::submit::mebibytes;
 
+/// The highest value of `inputs.cache_bytes`.
+const CACHE_MAX_MB: i64 = 1 << 20;
+
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,9 +79,9 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     }
     ask_name(&mut interview, flags)?;
     interview.skipping(skips_money, |interview| ask_payment(interview, flags, &market))?;
-    let gpus = ask_share(&mut interview, flags)?;
-    interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, gpus > 0))?;
-    let engine = job_types::ask(&mut interview, flags, &runtime)?;
+    let has_gpus = ask_share(&mut interview, flags)?;
+    interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus))?;
+    let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
     ask_disk(&mut interview, flags, &data_dir)?;
     ask_downloads(&mut interview, flags)?;
     let settings = interview.draft.check().map_err(Failure::usage)?;
@@ -219,19 +222,15 @@ fn ask_payment(interview: &mut Interview, flags: &Setup, market: &Market) -> Res
     )
 }
 
-/// Returns the number of offered GPUs.
-fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<i64, Failure> {
+/// Returns whether GPUs are offered, now or when they work again.
+fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<bool, Failure> {
     let Settings { capabilities: has, gpus, .. } = interview.draft.check().map_err(Failure::usage)?;
     say(&format!("This machine has {} and {} MiB of memory.", counted(has.cpu_cores, "CPU"), has.ram_mb));
-    match &gpus.failure {
-        Some(failure) => say(&format!("Its GPUs do not work: {}", printable(failure))),
-        None if has.gpu_count == 0 => say("It has no NVIDIA GPU."),
-        None => say(&format!(
-            "Its GPUs answer: {} × {}, {} MiB.",
-            has.gpu_count,
-            printable(&has.gpu_model),
-            has.gpu_memory_mb
-        )),
+    gpus.problems().iter().for_each(|problem| say(&format!("warning: {}", printable(problem))));
+    match has.gpu_count {
+        0 if gpus.may_have_any() => say("Its GPUs will be offered when they work."),
+        0 => say("It has no NVIDIA GPU."),
+        count => say(&format!("Its GPUs answer: {count} × {}, {} MiB.", printable(&has.gpu_model), has.gpu_memory_mb)),
     }
     interview.ask(
         "CPUs to offer",
@@ -253,13 +252,7 @@ fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<i64, Failure> {
             Ok(())
         },
     )?;
-    let given = flags.gpus.clone().or_else(|| (has.gpu_count == 0).then(|| "0".to_owned()));
-    let offered = interview.ask("GPUs to offer", ("--gpus", &given), &has.gpu_count.to_string(), |draft, answer| {
-        let count: i64 = answer.parse().map_err(|_| "expected a whole number")?;
-        draft.set("capabilities", "use_gpus", count > 0);
-        draft.set("capabilities", "gpu_count", count);
-        Ok(count)
-    })?;
+    let offered = ask_gpus(interview, flags, has.gpu_count, gpus.may_have_any())?;
     interview.ask(
         "Hours, such as mon-fri 18:00-08:00, sat-sun",
         ("--hours", &flags.hours),
@@ -269,6 +262,19 @@ fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<i64, Failure> {
             Ok(offered)
         },
     )
+}
+
+/// Only the owner's answer 0 switches GPUs off. Those that do not answer now stay on, for the time after a reboot.
+fn ask_gpus(interview: &mut Interview, flags: &Setup, working: u32, may_have_any: bool) -> Result<bool, Failure> {
+    if working == 0 && flags.gpus.is_none() {
+        return Ok(may_have_any);
+    }
+    interview.ask("GPUs to offer", ("--gpus", &flags.gpus), &working.to_string(), |draft, answer| {
+        let count: u32 = answer.parse().map_err(|_| "expected a whole number")?;
+        draft.set("capabilities", "use_gpus", count > 0);
+        draft.set("capabilities", "gpu_count", count);
+        Ok(count > 0)
+    })
 }
 
 fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpus: bool) -> Result<(), Failure> {
@@ -329,7 +335,12 @@ fn ask_disk(interview: &mut Interview, flags: &Setup, data_dir: &Path) -> Result
     let usual = format!("{} MiB", (free >> 21).max(1));
     interview.ask("Disk space to offer", ("--disk", &flags.disk), &usual, |draft, answer| {
         let size = i64::try_from(mebibytes(answer)?).ok().filter(|size| *size > 0);
-        draft.set("limits", "disk_mb", size.ok_or("expected a size, such as 50g")?);
+        let size = size.ok_or("expected a size, such as 50g")?;
+        draft.set("limits", "disk_mb", size);
+        // The worker makes room within the disk by itself, so one file may have all of it.
+        for key in ["max_bytes", "cache_bytes"] {
+            draft.set("inputs", key, size.min(CACHE_MAX_MB) << 20);
+        }
         Ok(())
     })
 }

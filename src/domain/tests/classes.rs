@@ -34,6 +34,14 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::SecretNames([name.clone()].into()), E::SecretsFile(FILE)],
         vec![resources.clone()],
         vec![resources.clone(), E::GpuModel(name.as_str().into())],
+        vec![
+            resources.clone(),
+            E::Cuda(crate::cuda::CudaNeeds {
+                cuda: "12".parse().ok(),
+                accepts_undeclared: is_other,
+                ..Default::default()
+            }),
+        ],
         vec![resources, E::Container(Container { image: name.clone(), ..Container::default() }.into())],
         vec![E::ImageOptions(ImageOptions::default().into())],
         vec![E::After([job(1)].into()), E::OutputsOf([outputs].into())],

@@ -144,3 +144,24 @@ fn a_timeout_of_more_than_a_day_needs_level_3() {
     assert!(submit(&mut fixtures::state(WORKER, 1, [], vec![]), 1, week.clone()).is_err());
     submit(&mut with_cards(0), 1, week).unwrap();
 }
+
+#[test]
+fn a_worker_that_declares_too_little_cuda_is_left_out_and_one_that_declares_none_may_be_accepted() {
+    let lack = |driver: &str, capability: &str, accepts_undeclared| {
+        let needs = crate::cuda::CudaNeeds {
+            cuda: "12.9".parse().ok(),
+            compute_capability: "7.5".parse().ok(),
+            accepts_undeclared,
+        };
+        let extensions = driver.parse().map(WorkerExtension::CudaVersion).into_iter().collect();
+        let has = crate::worker::Capabilities {
+            cuda_compute_capability: capability.to_owned(),
+            extensions,
+            ..Default::default()
+        };
+        has.lacking_cuda(&reserving(1, Some(JobExtension::Cuda(needs)))).map(|(requirement, ..)| requirement.as_str())
+    };
+    assert_eq!([lack("12.10", "10.0", false), lack("", "", true)], [None; 2]);
+    assert_eq!([lack("12.2", "8.9", true), lack("", "8.9", false)], [Some("min_cuda"); 2]);
+    assert_eq!([lack("", "6.1", true), lack("13", "", false)], [Some("min_compute_capability"); 2]);
+}

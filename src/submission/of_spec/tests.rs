@@ -116,7 +116,7 @@ fn work_options(random: &mut Random) -> Value {
         "entrypoint": random.one_of([json!(""), json!("sh")]),
         "resources": {
             "cpus": random.value(0.01..65_536.0), "ram_mb": random.value(16..1 << 30), "gpus": random.value(0..3),
-            "gpu_model": gpu_model,
+            "gpu_model": gpu_model, "min_cuda": "12.10", "min_compute_capability": "8", "accept_undeclared": true,
         },
         "check": {
             "max_wrong": random.value(0.0..1.0), "budget": random.value(0.0..1.0), "hold_secs": random.value(1..999),

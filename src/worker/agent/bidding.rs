@@ -86,7 +86,16 @@ impl Agent {
             Ok(price) if offer.is_some_and(|offer| price > offer) => Some(Skip::TooExpensive),
             price => price.err().filter(|skip| *skip != Skip::Busy),
         };
-        skip.map(|skip| Appraisal { code: skip.code().to_owned(), text: skip.text().to_owned() }).unwrap_or_default()
+        let is_downloaded = !["", ciro_domain::files::SCHEME].contains(&job.input_scheme.as_str());
+        let largest = job.shared_download_size.max(if is_downloaded { job.input_size } else { 0 });
+        let most = self.settings.transfers.inputs.max_bytes;
+        let text = |skip: Skip| match skip {
+            Skip::Input if largest > most => {
+                format!("have a download of {largest} bytes, while this worker's inputs.max_bytes is {most}")
+            }
+            _ => skip.text().to_owned(),
+        };
+        skip.map(|skip| Appraisal { code: skip.code().to_owned(), text: text(skip) }).unwrap_or_default()
     }
 
     fn price_of(&self, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<Price, Skip> {

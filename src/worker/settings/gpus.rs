@@ -12,10 +12,10 @@ pub(super) fn find(
     let wanted = &file.capabilities;
     let (detected, visible) = if wanted.use_gpus { (detect(), visible) } else { (Ok(vec![]), Some(String::new())) };
     let declared = Card {
-        id: String::new(),
         model: wanted.gpu_model.clone(),
         memory_mb: wanted.gpu_memory_mb,
         compute_capability: wanted.cuda_compute_capability.clone(),
+        ..Card::default()
     };
     let (failure, count) =
         (detected.as_ref().err().cloned(), if wanted.use_gpus { wanted.gpu_count as usize } else { 0 });

@@ -28,9 +28,9 @@ async fn a_gpu_that_the_engine_cannot_resolve_is_not_offered_and_costs_no_attemp
     gpus::add_worker(&mut cluster, &gpus::listing(&["GPU-a"]), &podman.worker(&podman.engine, ""));
     let id = submit(&cluster, &image, &["--gpus", "1"], "ls /dev/all");
     assert_eq!(output(&cluster, &image, &["--", "echo", "without a GPU"]), "without a GPU\n");
-    until_printed(&cluster, &["worker", "list"], "nvidia-ctk cdi generate").await;
+    until_printed(&cluster, &["worker", "list"], "NVIDIA's container toolkit").await;
     until_printed(&cluster, &["job", "explain", &id], "an engine that cannot use them").await;
-    cluster.until_status(0, "the fix", |status| status["causes"].to_string().contains("nvidia-ctk")).await;
+    cluster.until_status(0, "the fix", |status| status["causes"].to_string().contains("sudo")).await;
     assert_eq!(attempts_and_failures(&cluster, &id).await, [0, 0]);
     // Debian's Docker has no CDI.
     if is_docker() {

@@ -20,7 +20,7 @@ use tokio::process::Command;
 use tokio::sync::Notify;
 use tracing::info;
 
-use super::gpu_access::GpuAccess;
+use super::gpu_access::{self, GpuAccess};
 use crate::cgroup::weight;
 use crate::executor::Failure;
 use crate::gpu::Gpus;
@@ -79,6 +79,8 @@ pub(super) struct Ready {
     pub info: Info,
     /// How containers get GPUs, or why they cannot.
     pub gpus: Result<GpuAccess, String>,
+    /// The newest version that their driver supports.
+    pub cuda: Option<ciro_domain::cuda::Version>,
 }
 
 /// The state of a container, from `inspect`.
@@ -139,9 +141,14 @@ impl Engine {
     pub fn warning(&self) -> Option<String> {
         let ready = self.ready().ok()?;
         (ready.info.uses_systemd && ready.gpus == Ok(GpuAccess::Hook)).then(|| {
-            "containers get GPUs by Docker's --gpus, and lose them at each `systemctl daemon-reload`, as during upgrades: \
-             enable CDI in Docker, and run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`"
-                .to_owned()
+            let fix = match ready.info.version.is_some_and(|version| version >= gpu_access::DOCKER_WITH_CDI) {
+                true => gpu_access::fix(&ready.info),
+                false => "use podman, or Docker 25 or newer".to_owned(),
+            };
+            format!(
+                "containers get GPUs by Docker's --gpus, and lose them at each `systemctl daemon-reload`, as during \
+                 upgrades: {fix}"
+            )
         })
     }
 

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::UnavailableType;
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, files, wire};
 use ciro_domain::container::IMAGE_UNAVAILABLE;
@@ -33,7 +34,7 @@ const FREE_WANTED: u64 = 2 << 30;
 /// How long the failed pull of a missing image is not repeated. Its client may be pushing it just now.
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
 
-/// How long the worker does not bid for an image of another architecture. Its tag may move.
+/// How long the worker does not bid for an image that it cannot run. Its tag may move.
 const FOREIGN_KEPT: Duration = Duration::from_secs(300);
 
 /// When a name was last pulled, and how that ended.
@@ -67,6 +68,13 @@ pub struct Config {
 }
 
 impl Config {
+    /// From a value such as `cuda>=12.4 brand=tesla,driver>=470`.
+    fn required_cuda(&self) -> Option<ciro_domain::cuda::Version> {
+        self.variable("NVIDIA_REQUIRE_CUDA")?
+            .split([' ', ','])
+            .find_map(|rule| rule.strip_prefix("cuda>=")?.parse().ok())
+    }
+
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.env.iter().flatten().rev().find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
@@ -92,8 +100,8 @@ pub struct Images {
     /// The time after which the registry is asked for `latest` again.
     tag_check: Duration,
     last_pulls: parking_lot::Mutex<BTreeMap<String, Arc<LastPull>>>,
-    /// The names of images for other architectures, with the time and the reason of their refusal.
-    foreign: parking_lot::Mutex<BTreeMap<String, (Instant, String)>>,
+    /// The refusals of images for other architectures or newer drivers, by their kinds, with their times.
+    foreign: parking_lot::Mutex<BTreeMap<String, (Instant, UnavailableType)>>,
 }
 
 impl Images {
@@ -126,6 +134,7 @@ impl Images {
             self.shrink(engine).await;
         }
         self.check_architecture(pull, &image)?;
+        self.check_cuda(pull, &image)?;
         Ok(Image { _pin: pin, ..image })
     }
 
@@ -182,16 +191,33 @@ impl Images {
         }
         let (theirs, ours) = (&image.architecture, machine::architecture());
         let why = format!("the image is for {theirs:.20}: for this worker, build it with --platform linux/{ours}");
-        pull.say(&why);
-        self.foreign.lock().insert(pull.name.to_owned(), (clock::instant(), why.clone()));
-        Err(Failure::retryable(wire::NOT_READY, why))
+        Err(self.refuse(pull, UnavailableType::of_image(pull.name, why)))
     }
 
-    /// The names of the images that this worker does not bid for now, each with the reason.
-    pub fn refused(&self) -> Vec<(String, String)> {
+    /// The same if the job has a GPU, and the image needs a newer driver. Minor versions of CUDA are compatible.
+    fn check_cuda(&self, pull: &Pull<'_>, image: &Image) -> Result<(), Failure> {
+        let has_gpu = pull.work.extras.grant.cards.as_ref().is_some_and(|cards| !cards.is_empty());
+        let driver = pull.engine.ready().ok().and_then(|ready| ready.cuda);
+        match image.config.required_cuda().zip(driver) {
+            Some((needed, driver)) if has_gpu && needed.major > driver.major => {
+                let why = format!("the image needs CUDA {needed}, and this worker's driver supports {driver}");
+                Err(self.refuse(pull, UnavailableType::of_image_with_gpus(pull.name, why)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn refuse(&self, pull: &Pull<'_>, refusal: UnavailableType) -> Failure {
+        pull.say(&refusal.detail);
+        self.foreign.lock().insert(refusal.kind.clone(), (clock::instant(), refusal.clone()));
+        Failure::retryable(wire::NOT_READY, refusal.detail)
+    }
+
+    /// The images that this worker does not bid for now.
+    pub fn refused(&self) -> Vec<UnavailableType> {
         let mut foreign = self.foreign.lock();
         foreign.retain(|_, (at, _)| at.elapsed() < FOREIGN_KEPT);
-        foreign.iter().map(|(name, (_, why))| (name.clone(), why.clone())).collect()
+        foreign.values().map(|(_, refusal)| refusal.clone()).collect()
     }
 
     fn pin(&self, name: &str) -> Arc<String> {

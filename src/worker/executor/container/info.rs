@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ciro_domain::cuda::Version;
 use serde_json::Value;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,6 +10,7 @@ pub struct Info {
     /// The command is podman's. Docker's client with podman's socket counts as docker.
     pub is_podman: bool,
     pub is_rootless: bool,
+    pub version: Option<Version>,
     /// The directory of its images.
     pub store: PathBuf,
     /// Its storage driver is vfs.
@@ -54,7 +56,9 @@ impl Info {
         };
         let missing = LIMITS.into_iter().filter(|(_, controller, field)| !holds(controller, field));
         let store = all["store"]["graphRoot"].as_str().or(all["DockerRootDir"].as_str()).unwrap_or_default().into();
+        let version = all["version"]["Version"].as_str().or(all["ServerVersion"].as_str()).unwrap_or_default();
         Ok(Self {
+            version: version.splitn(3, '.').take(2).collect::<Vec<_>>().join(".").parse().ok(),
             is_podman,
             is_rootless,
             store,

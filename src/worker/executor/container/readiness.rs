@@ -62,6 +62,7 @@ impl Engine {
     async fn examine(&self, gpus: &Gpus) -> Result<Ready, String> {
         let mut info = self.ask_info().await?;
         self.accept(&info, &info.missing_limits)?;
+        let cuda = gpus.cuda;
         let (ignored, gpus) = {
             let trial = Trial::prepare(self, &info).await?;
             (trial.missing_limits().await?, trial.gpu_access(gpus).await)
@@ -69,7 +70,7 @@ impl Engine {
         self.accept(&info, &ignored)?;
         info.missing_limits.retain(|limit| !ignored.contains(limit));
         info.missing_limits.extend(ignored);
-        Ok(Ready { info, gpus })
+        Ok(Ready { info, gpus, cuda })
     }
 
     fn accept(&self, info: &Info, missing_limits: &[&str]) -> Result<(), String> {
@@ -102,7 +103,7 @@ fn fix(info: &Info) -> String {
 }
 
 fn log(probed: &Result<Ready, String>) {
-    let Ready { info, gpus } = match probed {
+    let Ready { info, gpus, .. } = match probed {
         Ok(ready) => ready,
         Err(reason) => return warn!(reason, "the container engine is not ready: no bids for images until it is"),
     };

@@ -14,7 +14,7 @@ use ciro_domain::resources::Resources;
 use ciro_domain::{Digest, JobId};
 
 use super::engine::{Engine, answer};
-use super::gpu_access::GpuAccess;
+use super::gpu_access::{self, GpuAccess};
 use super::images::{self, Image};
 use super::info::Info;
 use super::options::{self, Creation};
@@ -36,7 +36,7 @@ unlimited() {
 unlimited memory memory.max memory/memory.limit_in_bytes
 unlimited CPUs cpu.max cpu/cpu.cfs_quota_us
 unlimited processes pids.max pids/pids.max
-{ [ -e /dev/nvidiactl ] || [ -e /dev/dxg ]; } && echo gpu
+{ [ -e /dev/nvidiactl ] || [ -e /dev/dxg ] || [ -e /dev/nvmap ]; } && echo gpu
 echo >/work/written
 exit 0"#;
 
@@ -85,14 +85,12 @@ impl<'a> Trial<'a> {
                 Err(why) => first_error.get_or_insert(why),
             };
         }
-        let fix = "install NVIDIA's container toolkit, and run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
-        Err(format!("{fix}. The engine says: {}", first_error.unwrap_or_default()))
+        Err(format!("{}. The engine says: {}", gpu_access::fix(self.info), first_error.unwrap_or_default()))
     }
 
     async fn try_each(&self, gpus: &Gpus, access: &GpuAccess) -> Result<(), String> {
         for card in gpus.offered() {
-            // An engine refuses a CDI name that it does not know, but may ignore `--gpus`.
-            if !self.run(&access.options(&[card.id])).await?.contains("gpu") && *access == GpuAccess::Hook {
+            if !self.run(&access.options(&[card.id])).await?.contains("gpu") {
                 return Err("the container has no GPU".to_owned());
             }
         }
