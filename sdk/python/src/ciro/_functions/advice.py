@@ -8,6 +8,7 @@ _BY_CODE = {
 }
 _BY_SUMMARY = {
     r"^ModuleNotFoundError": "Name its package in packages=[…] or in the file of requirements=.",
+    r"Failed to find C compiler|InvalidCxxCompiler": 'The default image has no compiler: pass image="python:3.X".',
     r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
     r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
     r"name resolution|Name or service not known|Network is unreachable": (

@@ -17,7 +17,7 @@ from .._submission import JobOptions, common_fields, patterns_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
-from . import installed, modules, packages
+from . import gpus, installed, modules, packages
 from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within
 from .pickling import Sent
 
@@ -68,7 +68,10 @@ class Launcher:
         kind = await self._job_type(work.options)
         options, settings = _job_options(work, kind)
         fields = await common_fields(kind, options, self._uploads, self._transport)
-        fields["shared"] = [*fields.get("shared", []), *await self._shared(work, _platform(work.options, kind))]
+        shared, torch = await self._shared(work, _platform(work.options, kind))
+        fields["shared"] = [*fields.get("shared", []), *shared]
+        if gpus.needs_gpu(work.options):
+            await self._require_driver(fields, torch)
         if work.budget is not None:
             await self._limit_price(fields, work, key)
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
@@ -96,7 +99,7 @@ class Launcher:
             'With type="container", the calls wait for one.',
         )
 
-    async def _shared(self, work: Work, machine: str) -> list[dict[str, Any]]:
+    async def _shared(self, work: Work, machine: str) -> tuple[list[dict[str, Any]], gpus.Torch | None]:
         async with self._installing:
             prepared = await asyncio.to_thread(self._prepare, work, machine)
             missing = [(path, item) for path, item in prepared.files if item["sha256"] not in self._stored]
@@ -108,17 +111,26 @@ class Launcher:
         items = [{"name": ".ciro-function", **await self._uploads.upload(work.function)}]
         if own := await asyncio.to_thread(modules.pack, work.sent, patterns_of(work.options.get("exclude", []))):
             items.append({"name": ".ciro-modules", "unpack": True, **await self._uploads.upload_file(own)})
-        return items + [item for _, item in prepared.files]
+        return items + [item for _, item in prepared.files], prepared.torch
+
+    async def _require_driver(self, fields: dict[str, Any], torch: gpus.Torch | None) -> None:
+        """The user's own requirement wins. A job that reserves nothing does not begin to reserve a GPU."""
+        own, needed = fields.get("resources") or {}, gpus.resources_for(torch)
+        if not needed or own.keys() & {"min_cuda", "min_compute_capability"} or not (own or "image" in fields):
+            return
+        if (await self._transport.call("GET", "/job-types")).get("feature_level", 0) >= gpus.LEVEL:
+            fields["resources"] = {**needed, **own}
 
     def _prepare(self, work: Work, machine: str) -> packages.Packages:
         """Adds the packages that values need, such as pyarrow for a DataFrame, and names other missing ones. Blocks."""
         wanted = packages_of(work.options)
-        prepared = packages.prepare(wanted, machine)
+        needs_gpu = gpus.needs_gpu(work.options)
+        prepared = packages.prepare(wanted, machine, needs_gpu)
         if "image" in work.options:
             return prepared
         lacking = {it for it in work.sent.modules if it.partition(".")[0] not in prepared.modules}
         if wanted and (needed := installed.providers(lacking & work.sent.modules_of_values)):
-            prepared = packages.prepare([*wanted, *sorted(set(needed.values()))], machine)
+            prepared = packages.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
         for module, name in installed.providers(lacking).items():
             if module not in prepared.modules and module not in self._told:
                 self._told.add(module)

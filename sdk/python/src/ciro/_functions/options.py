@@ -19,7 +19,7 @@ _CHECKS_MAX = 5
 # With a judge, more strangers may get the job.
 _JUDGED_MAX = 21
 
-_RESOURCES = ("cpus", "ram_mb", "gpus", "gpu_model")
+_RESOURCES = ("cpus", "ram_mb", "gpus", "gpu_model", "min_cuda", "min_compute_capability", "accept_undeclared")
 # The names that other tools have for our options.
 _INSTEAD = {
     **dict.fromkeys(["gpu", "gpus", "num_gpus"], 'resources={"gpus": 1}'),

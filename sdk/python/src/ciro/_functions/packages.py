@@ -23,13 +23,14 @@ import cloudpickle
 from .._errors import CiroError
 from .._tree import Tree
 from .._uploads import digest_of
-from . import installed
+from . import gpus, installed
 from .indexes import Uv, UvFailed
 from .requirements import Requirements
 from .resolver import Resolver
 
 NAME = ".ciro-packages"
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+_CACHE_FORMAT = 2
 _ON_WORKER = Path(__file__).with_name("on_worker")
 # The start of a script that names the client's Python. A long path needs the second form.
 _SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
@@ -40,13 +41,14 @@ class Packages(NamedTuple):
     files: list[tuple[Path, dict[str, Any]]]
     # The names of the top-level modules.
     modules: list[str]
+    torch: gpus.Torch | None
 
 
-def prepare(packages: Sequence[str | os.PathLike[str]], platform: str) -> Packages:
+def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu: bool = False) -> Packages:
     """Blocks."""
     wanted = Requirements(packages)
     try:
-        home = _installed(wanted, platform)
+        home, is_variant_pinned = _installed(wanted, platform, needs_gpu)
     except UvFailed as error:
         raise CiroError(
             "packages",
@@ -54,21 +56,27 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str) -> Packag
             "Each needs a wheel. Name a version that has one, or the path of a wheel that you have built with "
             "`pip wheel`, or install the package in an image of your own and pass image=.",
         ) from None
-    items, modules = json.loads((home / "items.json").read_text())
-    return Packages([(home / item["sha256"], item) for item in items], modules)
+    items, modules, torch = json.loads((home / "items.json").read_text())
+    if needs_gpu:
+        gpus.check_build(torch, is_variant_pinned)
+    return Packages([(home / item["sha256"], item) for item in items], modules, torch)
 
 
-def _installed(wanted: Requirements, platform: str) -> Path:
-    """The cache has two steps, so that a new package on the client does not install the same versions again."""
+def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Path, bool]:
+    """The cache has two steps, so that a new package on the client does not install the same versions again.
+
+    Returns the directory, and whether PyTorch's variant is pinned.
+    """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
     cache.mkdir(parents=True, exist_ok=True)
     uv = Uv(wanted.directory()) if wanted else None
-    sources = [sorted(wanted.lines), wanted.stamp, uv and uv.stamp, platform, VERSION]
+    sources = [sorted(wanted.lines), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
     with tempfile.TemporaryDirectory(dir=cache) as name:
         draft, choice = Path(name), list[Any]()
-        resolver = uv and Resolver(wanted, uv, platform, draft)
+        resolver = uv and Resolver(wanted, uv, platform, needs_gpu, draft)
         if resolver:
-            chosen = cache / _key(sources, {name: it.version for name, it in installed.everything().items()})
+            own = {name: it.version for name, it in installed.everything().items()}
+            chosen = cache / _key(sources, needs_gpu, own)
             if not chosen.exists():
                 (draft / "choice").write_text(json.dumps(resolver.resolve()))
                 (draft / "choice").replace(chosen)
@@ -82,7 +90,7 @@ def _installed(wanted: Requirements, platform: str) -> Path:
             # Another process may have been faster.
             with contextlib.suppress(OSError):
                 (draft / "items").rename(home)
-    return home
+    return home, bool(choice and choice[2])
 
 
 def _key(*parts: object) -> str:
@@ -122,6 +130,7 @@ def _remove_traces(tree: Path) -> None:
 
 def _pack(directory: Path, to: Path) -> None:
     modules = sorted({path.name.partition(".")[0] for path in directory.iterdir()})
+    torch = gpus.torch_in(directory)
     tree, archive, items = Tree(directory, False, [], reports=False), directory.with_suffix(".tar"), []
     # A file that is sent by itself is not executable.
     large = tree.take_large(NAME, keeps=lambda path: path.parent.name == "bin")
@@ -133,4 +142,4 @@ def _pack(directory: Path, to: Path) -> None:
             sha256, size = digest_of(file)
         path.replace(to / sha256)
         items.append({"name": name, "sha256": sha256, "size": size, "unpack": name == NAME})
-    (to / "items.json").write_text(json.dumps([items, modules]))
+    (to / "items.json").write_text(json.dumps([items, modules, torch]))

@@ -4,6 +4,7 @@ A file's pins come first, then the client's versions, then the newest. Only whee
 runs here.
 """
 
+import functools
 import re
 import sys
 from pathlib import Path
@@ -22,25 +23,40 @@ _NAMED_MAX = 12
 class Resolver:
     """It writes its files into `draft`."""
 
-    def __init__(self, wanted: Requirements, uv: Uv, platform: str, draft: Path) -> None:
+    def __init__(self, wanted: Requirements, uv: Uv, platform: str, needs_gpu: bool, draft: Path) -> None:
         self._wanted, self._uv, self._draft = wanted, uv, draft
         self._target = ["--python", sys.executable, "--python-platform", f"{platform}-manylinux_2_34"]
+        self._own = {name: it.version for name, it in installed.everything().items() if not it.is_direct}
+        self._variants = {name: self._own[name] for name in _TORCH if "+" in self._own.get(name, "")}
+        self._needs_gpu = needs_gpu
 
-    def resolve(self) -> tuple[dict[str, str], list[str]]:
-        """The version of each package, and the options with which uv finds them."""
-        own = {name: it.version for name, it in installed.everything().items() if not it.is_direct}
-        variants = [f"{name}=={own[name]}" for name in _TORCH if "+" in own.get(name, "")]
-        backend = ["--torch-backend", variants[0].partition("+")[2]] if variants else []
+    def resolve(self) -> tuple[dict[str, str], list[str], bool]:
+        """The version of each package, uv's options for them, and whether PyTorch's variant is pinned."""
+        kept = {} if self._pinned_variant else {name: it for name, it in self._variants.items() if self._suits(it)}
+        own = {name: kept.get(name, it.partition("+")[0] if name in _TORCH else it) for name, it in self._own.items()}
+        variant = self._pinned_variant or next(iter(kept.values()), "").partition("+")[2]
         try:
-            versions, options = self._compile(own, variants, []), list[str]()
+            versions, options = self._compile(own, [f"{name}=={it}" for name, it in kept.items()], []), list[str]()
         except UvFailed as error:
             # The user's indexes lack PyTorch's variant. Its makers' index has it.
-            if not backend or "torch" not in str(error):
+            if not variant or "torch" not in str(error):
                 raise
-            versions, options = self._compile(own, [], backend), backend
-        self._tell_differences(versions, own)
+            options = ["--torch-backend", variant]
+            versions = self._compile(own, [], options)
+        self._tell_differences(versions, self._own)
         self._tell_steps_back(versions)
-        return versions, options
+        return versions, options, bool(self._pinned_variant)
+
+    @functools.cached_property
+    def _pinned_variant(self) -> str:
+        """Such as cu128, if the requirements name one."""
+        projects = [path.read_text("utf-8") for path in self._wanted.projects]
+        text = "\n".join([*self._wanted.lines, self._wanted.locked(self._uv), *projects])
+        found = re.search(rf"\b(?:{'|'.join(_TORCH)})\s*==\s*[\w.]+\+([\w.]+)", text)
+        return found[1] if found else ""
+
+    def _suits(self, version: str) -> bool:
+        return "+cu" in version or not self._needs_gpu
 
     def install(self, versions: dict[str, str], options: list[str], tree: Path) -> None:
         pins = [f"{name}=={version}" for name, version in versions.items()]
@@ -58,6 +74,8 @@ class Resolver:
         return [self._write("requirements.in", self._wanted.lines), *self._wanted.projects]
 
     def _rules(self, pins: list[str]) -> list[str | Path]:
+        unsuitable = [f"{name}!={it}" for name, it in self._variants.items() if not self._suits(it)]
+        pins = pins if self._pinned_variant else [*pins, *unsuitable]
         constraints = self._write("constraints.txt", [self._wanted.locked(self._uv), *pins])
         has_own_client = any("ciro_client-" in line for line in self._wanted.lines)
         overrides = self._write("overrides.txt", [] if has_own_client else [_OVERRIDES])
