@@ -142,6 +142,11 @@ impl Decision {
         Self { next, uses, error, paid_ms: None }
     }
 
+    /// Another worker gets the request at once, and it keeps its attempts.
+    pub fn for_larger_context(error: JobError) -> Self {
+        Self::new(Next::Retry { cause: Cause::Failed, delay_ms: 0 }, Uses::Nothing, Some(error))
+    }
+
     fn without_budget(why: &str) -> Self {
         let detail = format!("{why}: a new job can continue from the checkpoint, with --resume-from");
         Self::new(Next::Fail(Cause::Failed), Uses::Nothing, Some(JobError { code: BUDGET_USED.to_owned(), detail }))

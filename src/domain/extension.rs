@@ -148,6 +148,8 @@ pub enum JobExtension {
     /// See [`JobSpec::is_from_known_client`](crate::JobSpec::is_from_known_client).
     KnownClient,
     Cuda(CudaNeeds),
+    /// See [`Job::exceeds_context_of`](crate::Job::exceeds_context_of).
+    ContextAbove(u32),
 }
 
 /// Who adds an extension to a job.
@@ -213,6 +215,7 @@ impl JobExtension {
             Self::OwnersPrice => ("metered", OFFERS, Apply),
             Self::FromCredit => ("prepaid", OFFERS, Apply),
             Self::Cuda(_) => ("resources", OFFERS, Client),
+            Self::ContextAbove(_) => ("model", OFFERS, Apply),
             Self::KnownClient => ("client", OFFERS, Apply),
         }
     }
@@ -253,7 +256,7 @@ impl JobExtension {
             Self::Checking(_) | Self::CheckOf(_) | Self::TrustedRuns(_) | Self::ExtraRuns(_) | Self::InputKept => 0,
             Self::Cuda(_) | Self::Metered | Self::UsedMs(_) | Self::AllowsFailedParents | Self::ExitIsFinal => 0,
             Self::MaxPriceFactor(_) | Self::HourlyParts(_) | Self::Confirmed(_) | Self::Prepaid(_) => 0,
-            Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) => 0,
+            Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) | Self::ContextAbove(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),

@@ -81,6 +81,8 @@ pub enum Rule {
     SmallChargesWait,
     /// A new job notes whether it is [from a known client](crate::JobSpec::is_from_known_client).
     KnownClients,
+    /// A request that is too long for a context moves to a larger one, and the workers that refuse it are not rated.
+    LargerContext,
 }
 
 impl Rule {
@@ -91,6 +93,7 @@ impl Rule {
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
             Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => OFFERS,
             Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => OFFERS,
+            Self::LargerContext => OFFERS,
         }
     }
 }

@@ -25,6 +25,7 @@ pub mod checkpoints;
 pub mod clearing;
 pub mod command;
 pub mod container;
+mod context_length;
 mod cow_map;
 pub mod cuda;
 pub mod currency;

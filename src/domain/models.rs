@@ -13,7 +13,7 @@ use crate::extension::{JobExtension, WorkerExtension, find_extension};
 use crate::job::Cause;
 use crate::metering::TOKENS_FIRST;
 use crate::tokens::{Delivered, TokenPrices, Tokens, Usage};
-use crate::worker::Capabilities;
+use crate::worker::{Capabilities, Worker};
 use crate::{Job, JobId, JobSpec, Timestamp, WorkerId};
 
 /// The type of all jobs that name a model, so that all workers with that model compete.
@@ -165,15 +165,25 @@ impl JobSpec {
 }
 
 impl Job {
-    /// Whether the worker's server has refused this request, which then waits for another worker. The wait is limited,
-    /// because that one may never be ready.
-    pub fn was_refused_by(&self, worker: WorkerId, now: Timestamp) -> bool {
+    /// Whether the worker's server has refused this request, or has too short a context for it. The request then waits
+    /// for another worker. The wait is limited, because that one may never be ready.
+    pub fn was_refused_by(&self, worker: &Worker, now: Timestamp) -> bool {
         let recent = self.history.iter().rev().take_while(|line| now.since(line.at) < self.spec.queue_ms());
         let mut since_queued = recent.take_while(|line| line.cause != Cause::Reopened);
         // A client that names how long it waits would rather get a 429 than have it repeated.
         let includes_retries = self.spec.model_limits().is_some() && self.has_server_error();
         let is_refusal = |cause| cause == Cause::Failed || (cause == Cause::Retry && includes_retries);
-        self.spec.model().is_some() && since_queued.any(|it| is_refusal(it.cause) && it.worker == Some(worker))
+        let concerns = |refuser| refuser == Some(worker.id) || self.exceeds_context_of(worker);
+        self.spec.model().is_some() && since_queued.any(|it| is_refusal(it.cause) && concerns(it.worker))
+    }
+
+    /// Whether other workers' refusals show that this worker's context is too short. An unknown one counts as short.
+    pub fn exceeds_context_of(&self, worker: &Worker) -> bool {
+        find_extension!(self.spec, ContextAbove).is_some_and(|too_short| self.context_of(worker) <= *too_short)
+    }
+
+    pub(crate) fn context_of(&self, worker: &Worker) -> u32 {
+        self.spec.model().map_or(0, |model| worker.capabilities.model_terms(&model.name).context_length)
     }
 
     /// Whether the job's last failure is an error that a server has reported.

@@ -137,9 +137,9 @@ impl Job {
 
     /// Drops the runs and votes of the current round.
     pub(super) fn clear_round(&mut self) {
-        use JobExtension::{ExtraRuns, Streamed, Suspects};
+        use JobExtension::{ContextAbove, ExtraRuns, Streamed, Suspects};
         self.runs = Vec::new();
-        self.spec.remove_extensions(|extension| matches!(extension, ExtraRuns(_) | Streamed | Suspects(_)));
+        self.spec.remove_extensions(|it| matches!(it, ExtraRuns(_) | Streamed | Suspects(_) | ContextAbove(_)));
     }
 
     fn trusted_runs(&self) -> &[u32] {

@@ -346,7 +346,10 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
         JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) | JobExtension::Prepaid(_) => true,
-        JobExtension::Payees(_) | JobExtension::Tokens(_) | JobExtension::Suspects(_) => true,
+        JobExtension::Payees(_)
+        | JobExtension::Tokens(_)
+        | JobExtension::Suspects(_)
+        | JobExtension::ContextAbove(_) => true,
         JobExtension::DeliversUnchecked | JobExtension::RepeatsFor(_) | JobExtension::UntrustedInputs => true,
         JobExtension::ModelLimits(limits) => (1..=crate::models::QUEUE_MAX_SECS).contains(&limits.queue_secs),
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),

@@ -138,7 +138,7 @@ impl Submission {
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.
             E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
             E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
-            E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) => {}
+            E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) | E::ContextAbove(_) => {}
             E::RepeatsFor(_) | E::UntrustedInputs | E::OwnersPrice | E::FromCredit | E::KnownClient => {}
         }
     }

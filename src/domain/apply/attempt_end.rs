@@ -18,10 +18,29 @@ impl Applier<'_> {
     pub(super) fn fail(&mut self, fail: &Fail, duration_ms: Option<u64>) -> Reply {
         let (job, _) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
+        if self.state.is_too_long(job, &error) {
+            return self.refuse_long_request(fail, error);
+        }
         let end = End::Failed { error, is_retryable: fail.retryable, duration_ms };
         self.forget_lost_checkpoints(fail.job)?;
         let decision = self.decide(fail.job, fail.attempt, end)?;
         self.count_failure(fail)?;
+        self.carry_out(fail.job, fail.attempt, decision)
+    }
+
+    /// The worker is neither paid nor rated.
+    fn refuse_long_request(&mut self, fail: &Fail, error: JobError) -> Reply {
+        let moved = self.state.move_to_larger_context(self.job(fail.job)?, fail.worker);
+        let decision = match moved {
+            Some(_) => Decision::for_larger_context(error),
+            None => {
+                self.decide(fail.job, fail.attempt, End::Failed { error, is_retryable: false, duration_ms: None })?
+            }
+        };
+        self.reconnect_run(fail.job, fail.attempt)?;
+        if let Some(moved) = moved {
+            self.change(fail.job, |job| moved.note(job))?;
+        }
         self.carry_out(fail.job, fail.attempt, decision)
     }
 

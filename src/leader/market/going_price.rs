@@ -165,7 +165,7 @@ impl Group {
         let (is_trusted, completed) = (worker.standing.is_trusted, worker.completed);
         let needed = self.unspent.map(|_| job.needed_for_award(terms.price, !is_trusted));
         let is_affordable = job.ceiling(at).is_none_or(|most| terms.price <= most) && needed <= self.unspent;
-        if !is_affordable || is_failing || job.was_refused_by(worker.id, at) {
+        if !is_affordable || is_failing || job.was_refused_by(worker, at) {
             self.sellers.remove(&worker.id);
             return;
         }

@@ -53,7 +53,7 @@ pub(super) fn sift(
         bids.refuse_if(Refusal::AboveOffer, |it| ceiling.is_some_and(|most| it.bid.price > most));
         bids.refuse_if(Refusal::NoResources, |it| it.free.room > 0 && !it.free.has_room_for(job, round.at));
         bids.refuse(|it| round.vetting.refusal(job, &it.free.worker));
-        bids.refuse_if(Refusal::RefusedByServer, |it| job.was_refused_by(it.bid.worker, round.at));
+        bids.refuse_if(Refusal::RefusedByServer, |it| job.was_refused_by(&it.free.worker, round.at));
         if let Some(lowest) = round.purses.refuse_unpayable(bids, group) {
             sifted.unpayable.entry(class(&job.spec)).or_insert(lowest);
         }

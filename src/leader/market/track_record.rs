@@ -55,6 +55,7 @@ impl TrackRecord {
             (Cause::Completed, _) if job.redundancy() > 1 || job.spec.checking().is_some_and(|it| it.lot.is_some()) => {
             }
             (Cause::Failed, Some(_)) => {}
+            (Cause::Failed, _) if job.error.as_ref().is_some_and(|error| state.is_too_long(job, error)) => {}
             (Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost, _) => self.unfinished(&end),
             (Cause::Retry | Cause::Failed, _) | (_, Some(Vote::Failure(_))) => {
                 self.streaks.failed(like.work, worker, job, end.at.since(began), end.at);

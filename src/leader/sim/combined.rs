@@ -3,6 +3,8 @@
 //!
 //! Modelled: the bytes of checkpoints, the client that reads a stream, and the leader's scan for children.
 
+use ciro_base::model::answer::Flaw;
+use ciro_base::model::refusal::Refusal;
 use ciro_domain::checkpoints::{Content, Save, SaveCommand};
 use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
 use ciro_domain::extension::{JobExtension, WorkerExtension};
@@ -20,6 +22,9 @@ const STREAMED: &str = "streamed";
 
 const MODEL: &str = "tiny";
 
+/// One request in three is too long for this context.
+const SHORT_CONTEXT: u32 = 128;
+
 pub(super) fn request() -> JobExtension {
     JobExtension::Model(ModelRequest { name: MODEL.to_owned(), path: ModelPath::Chat }.into())
 }
@@ -30,7 +35,8 @@ pub(super) fn models(has_prices: bool) -> [WorkerExtension; 2] {
 }
 
 pub(super) fn models_at(prices: Option<TokenPrices>) -> [WorkerExtension; 2] {
-    let details = ModelDetails { has_responses: false, terms: vec![ModelTerms { context_length: 0, prices }] };
+    let context_length = if prices.is_some() { SHORT_CONTEXT } else { 4_096 };
+    let details = ModelDetails { has_responses: false, terms: vec![ModelTerms { context_length, prices }] };
     [
         WorkerExtension::Models(Models { names: vec![MODEL.to_owned()], types: vec![] }),
         WorkerExtension::ModelDetails(details),
@@ -42,6 +48,11 @@ impl World {
     pub(super) fn with_usage(&self, node: usize, report: Command) -> Vec<Command> {
         let Command::Complete(result) = &report else { return vec![report] };
         let is_answer = self.nodes[node].state.job(result.job).is_some_and(|job| job.spec.model().is_some());
+        let terms = self.nodes[node].state.worker(result.worker).map(|it| it.capabilities.model_terms(MODEL));
+        if is_answer && result.job.0[1].is_multiple_of(3) && terms.is_some_and(|it| it.context_length == SHORT_CONTEXT)
+        {
+            return vec![Flaw::Error(Refusal::new(400, b"the prompt exceeds the context")).command(result)];
+        }
         let output = if result.job.0[0].is_multiple_of(2) { 700 } else { u32::MAX };
         is_answer.then(|| Usage { input: Some(output), output }.command(result)).into_iter().chain([report]).collect()
     }

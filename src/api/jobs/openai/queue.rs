@@ -77,6 +77,7 @@ fn has_other_worker(api: &Api, state: &State, job: &Job) -> bool {
         matches!(state.worker_state(worker), WorkerState::Online | WorkerState::Busy)
             && may_win(&job.spec, worker, None)
             && !job.has_worker(worker.id)
+            && !job.exceeds_context_of(worker)
             && !auction::let_down(job, worker.id)
             && api.context.heartbeats.unavailable(worker.id, |it| it.covers(&job.spec)).is_none()
     })

@@ -17,7 +17,14 @@ use crate::{Command, Digest, JobSpec, Price};
 /// Also with the extensions that only `apply` adds, because stored jobs have them.
 pub(super) fn commands() -> Vec<Command> {
     let cuda = JobExtension::Cuda(crate::cuda::CudaNeeds { cuda: "12.4".parse().ok(), ..Default::default() });
-    let extensions = [JobExtension::OwnersPrice, JobExtension::FromCredit, JobExtension::KnownClient, cuda].into();
+    let extensions = [
+        JobExtension::OwnersPrice,
+        JobExtension::FromCredit,
+        JobExtension::KnownClient,
+        cuda,
+        JobExtension::ContextAbove(128),
+    ]
+    .into();
     let change = BalanceChange { client: "alice".into(), amount: Price(7), key: Digest([1; 32]), note: "note".into() };
     let payment = |payee| NewPayment { id: PaymentId::of(payee, "key"), payee, amount: Price(5), note: "note".into() };
     let (to_address, to_worker) = (payment(Payee::Address(payee(1))), payment(Payee::Worker(worker(1))));

@@ -27,10 +27,14 @@ fn market(more: &[JobExtension]) -> Market {
 }
 
 fn server(n: u8, prices: Option<TokenPrices>) -> Command {
+    server_with(n, ModelTerms { context_length: 0, prices })
+}
+
+fn server_with(n: u8, terms: ModelTerms) -> Command {
     let mut command = registration(n);
     let Command::RegisterWorker { capabilities, .. } = &mut command else { unreachable!() };
     let models = WorkerExtension::Models(Models { names: vec!["tiny".to_owned()], types: vec![] });
-    let details = ModelDetails { has_responses: false, terms: vec![ModelTerms { context_length: 0, prices }] };
+    let details = ModelDetails { has_responses: false, terms: vec![terms] };
     capabilities.extensions =
         [&capabilities.extensions[..], &[models, WorkerExtension::ModelDetails(details)]].concat().into();
     command
@@ -155,8 +159,59 @@ fn a_silent_worker_is_not_rated_if_the_next_one_was_as_slow() {
 fn a_refusal_waits_a_while_for_one_other_worker() {
     let mut market = market(&[]);
     market.fail_on(3, "http_status", "the server answered 400");
-    let is_excluded = |on, ms| market.job(1).was_refused_by(worker(on), market.0.now().after_ms(ms));
+    let is_excluded = |on, ms| market.job(1).was_refused_by(market.worker(on), market.0.now().after_ms(ms));
     assert_eq!([is_excluded(3, 0), is_excluded(4, 0), is_excluded(3, 60_000)], [true, false, false]);
     market.fail_on(4, "http_status", "the server answered 400");
     assert_eq!(market.job(1).state, JobState::Failed);
+}
+
+const TOO_LONG: &str = "the server answered 400\n{\"error\":{\"code\":\"context_length_exceeded\"}}";
+
+/// The workers from 3 on have these contexts.
+fn market_with_contexts(level: u32, contexts: &[u32]) -> Market {
+    let mut market = market(&[]);
+    market.must(Command::RaiseLevel { to: level });
+    for (n, &context_length) in (3..).zip(contexts) {
+        market.must(server_with(n, ModelTerms { context_length, prices: None }));
+    }
+    market
+}
+
+impl Market {
+    fn may_win_request(&self) -> Vec<u8> {
+        (3..=8).filter(|on| !self.job(1).was_refused_by(self.worker(*on), self.0.now())).collect()
+    }
+}
+
+#[test]
+fn a_long_request_moves_to_larger_contexts_and_rates_nobody() {
+    let mut market = market_with_contexts(6, &[128, 128, 128, 0, 4_096, 32_768]);
+    for (refuser, left) in [(3, &[4, 5, 6, 7, 8][..]), (4, &[7, 8]), (7, &[8])] {
+        market.fail_on(refuser, "http_status", TOO_LONG);
+        assert_eq!(market.may_win_request(), left);
+        assert_eq!((market.worker(refuser).reputation, market.worker(refuser).failed), (500, 0));
+    }
+    assert_eq!(market.job(1).failures, 0);
+    market.ask(8);
+    market.answer(8, None, 1);
+    assert_eq!((market.job(1).state, market.worker(3).reputation), (JobState::Completed, 500));
+}
+
+#[test]
+fn a_long_request_fails_if_no_larger_context_is_left_and_below_level_6() {
+    for (level, last) in [(6, 128), (5, 4_096)] {
+        let mut market = market_with_contexts(level, &[128, 128, last]);
+        (3..=4).for_each(|on| market.fail_on(on, "http_status", TOO_LONG));
+        assert_eq!(market.job(1).state, JobState::Failed);
+    }
+}
+
+#[test]
+fn a_worker_that_claims_a_huge_context_keeps_no_request_from_the_others() {
+    let mut market = market_with_contexts(6, &[u32::MAX, 128, 128, 4_096, 4_096, 4_096]);
+    (3..=4).for_each(|on| market.fail_on(on, "http_status", TOO_LONG));
+    assert_eq!(market.may_win_request(), [6, 7, 8]);
+
+    market.fail_on(3, "http_status", TOO_LONG);
+    assert_eq!(market.job(1).state, JobState::Failed, "a worker moves a request only once");
 }
