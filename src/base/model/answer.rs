@@ -88,6 +88,7 @@ struct Findings {
     input_tokens: Option<u32>,
     output_tokens: Option<u32>,
     has_results: bool,
+    /// A choice has any text, such as a role. LiteLLM sends its usage with an empty one.
     has_choice: bool,
     has_error: bool,
     is_finished: bool,
@@ -235,6 +236,7 @@ impl Findings {
     fn note(&mut self, keys: &[String], value: Value<'_>, is_event: bool) {
         let is_top = keys.len() == 1;
         let is_usage = keys.len() >= 2 && keys[keys.len() - 2] == "usage";
+        self.has_choice |= matches!((json::ends(keys).0, value), ("choices", Value::Text(text)) if !text.is_empty());
         match (json::ends(keys), value) {
             (_, Value::Null | Value::Text("") | Value::Flag(false)) => {}
             (("error", _), _) | (("type" | "object", _), Value::Text("error" | "response.failed")) => {
@@ -251,10 +253,7 @@ impl Findings {
             }
             (("delta", _), Value::Text(text)) if is_event => self.add_text(text),
             (("choices" | "output", key), Value::Text(text)) if TEXT_KEYS.contains(&key) => self.add_text(text),
-            ((key @ ("choices" | "data" | "output"), _), _) if is_top => {
-                self.has_results = true;
-                self.has_choice |= key == "choices" && value == Value::Object;
-            }
+            (("choices" | "data" | "output", _), _) if is_top => self.has_results = true,
             _ => {}
         }
     }

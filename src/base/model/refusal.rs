@@ -8,8 +8,13 @@
 use ciro_domain::models::ANSWERED;
 use serde_json::Value;
 
-/// Most bytes of a body that are reported.
+/// Most bytes of a body that are reported, and that are read to find its error.
 pub const BODY_MAX: usize = 2 * 1024;
+pub const READ_MAX: usize = 1 << 20;
+
+/// Most characters of the message of a longer error, and most bytes of each other field.
+const MESSAGE_MAX: usize = 256;
+const FIELD_MAX: usize = 128;
 
 const RETRY_AFTER: &str = ", retry after ";
 
@@ -22,6 +27,8 @@ pub struct Refusal {
 
 impl Refusal {
     pub fn new(status: u16, body: &[u8]) -> Self {
+        let short = (BODY_MAX + 1..=READ_MAX).contains(&body.len()).then(|| shortened(body)).flatten();
+        let body = short.as_ref().map_or(body, String::as_bytes);
         let mut body = String::from_utf8_lossy(&body[..body.len().min(BODY_MAX)]).into_owned();
         body.truncate(body.floor_char_boundary(BODY_MAX));
         Self { status, retry_after_secs: None, body }
@@ -29,7 +36,7 @@ impl Refusal {
 
     /// An error that came in an answer with status 200. Some servers name a status in its `code`.
     pub(super) fn within_answer(data: &[u8]) -> Self {
-        let error = (data.len() <= 32 * BODY_MAX).then(|| error_in(data)).flatten();
+        let error = (data.len() <= READ_MAX).then(|| error_in(data)).flatten();
         let Some(error) = error else { return Self::new(500, data) };
         let status = error["code"].as_u64().and_then(|code| u16::try_from(code).ok());
         let body = serde_json::json!({"error": error}).to_string();
@@ -54,6 +61,18 @@ impl Refusal {
     }
 }
 
+/// A long error with the beginning of its message, and the fields that programs read.
+fn shortened(json: &[u8]) -> Option<String> {
+    let error = error_in(json)?;
+    let mut short = serde_json::json!({"message": format!("{:.MESSAGE_MAX$}…", error["message"].as_str()?)});
+    for key in ["type", "param", "code"] {
+        if let Some(value) = error.get(key).filter(|value| value.to_string().len() <= FIELD_MAX) {
+            short[key] = value.clone();
+        }
+    }
+    Some(serde_json::json!({"error": short}).to_string())
+}
+
 /// An object with a `message`.
 fn error_in(json: &[u8]) -> Option<Value> {
     let body: Value = serde_json::from_slice(json).ok()?;
@@ -72,6 +91,13 @@ mod tests {
         fn a_refusal_survives_its_detail(status in 100..600_u16, retry_after_secs: Option<u32>, body in "(?s).{0,9}x") {
             let refusal = Refusal { status, retry_after_secs, body };
             prop_assert_eq!(Refusal::parse(&refusal.detail()), Some(refusal));
+        }
+
+        #[test]
+        fn a_long_error_keeps_its_fields(letter: char, length in 2_048..9_000_usize) {
+            let error = serde_json::json!({"message": letter.to_string().repeat(length), "type": "t", "param": "p"});
+            let kept = Refusal::new(400, serde_json::json!({"error": error}).to_string().as_bytes()).error().unwrap();
+            prop_assert_eq!((&kept["type"], &kept["param"]), (&error["type"], &error["param"]));
         }
 
         #[test]

@@ -14,13 +14,22 @@ pub const URLS_MAX: usize = 256;
 /// Below these keys are a client's own data, which no server downloads.
 const OWN_KEYS: [&str; 5] = ["parameters", "arguments", "schema", "json_schema", "metadata"];
 
+/// Besides those that end with `url`, the keys whose text a server opens or downloads.
+const MEDIUM_KEYS: [&str; 4] = ["image", "video", "audio", "file_id"];
+
+/// The longest path of a file.
+const PATH_MAX: usize = 4_096;
+
+/// The beginnings of PNG, JPEG, GIF, WebP and WAV, MP3, Ogg and FLAC in base64.
+const SIGNATURES: [&str; 7] = ["iVBORw", "/9j/", "R0lGOD", "UklGR", "SUQz", "T2dnU", "ZkxhQ"];
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
     /// The highest of the limits for one answer.
     pub max_tokens: Option<u32>,
     pub is_stream: bool,
     pub wants_usage: bool,
-    /// At most one more than [`URLS_MAX`].
+    /// Also paths, and any other medium that is not inline. At most one more than [`URLS_MAX`].
     pub urls: Vec<String>,
     /// A key that refers to something which the server has stored.
     pub stored_state: Option<&'static str>,
@@ -82,6 +91,7 @@ impl Demand {
             ("n" | "n_cmpl" | "best_of", _) => self.choices = self.choices.max(number),
             ("prompt", Value::Text(_)) => self.prompt_texts += 1,
             ("prompt", Value::List) => self.prompt_lists += 1,
+            ("prompt", Value::Object) => self.stored_state = Some("prompt"),
             ("stream", Value::Flag(true)) => self.is_stream = true,
             _ => {
                 let stored = ["previous_response_id", "conversation", "background"].into_iter().find(|it| *it == key);
@@ -98,11 +108,26 @@ impl Demand {
             self.images += 1;
             self.bytes -= if is_inline { text.len().min(self.bytes) } else { 0 };
         }
-        let is_url = (key.ends_with("url") || key.ends_with("data")) && !is_inline && text.contains(':');
-        if is_url && self.urls.len() <= URLS_MAX {
+        let is_url = (key.ends_with("url") || key.ends_with("data")) && text.contains(':');
+        let is_path = is_medium(keys) && !text.is_empty() && !is_bare_base64(text);
+        if (is_url || is_path) && !is_inline && self.urls.len() <= URLS_MAX {
             self.urls.push(text.to_owned());
         }
     }
+}
+
+fn is_medium(keys: &[String]) -> bool {
+    let [first, .., key] = keys else { return false };
+    let (first, key) = (first.to_ascii_lowercase(), key.to_ascii_lowercase());
+    let is_data = key == "data" && keys.iter().any(|outer| matches!(outer.as_str(), "input_audio" | "input_video"));
+    matches!(first.as_str(), "messages" | "input" | "prompt" | "tools")
+        && (key.ends_with("url") || MEDIUM_KEYS.contains(&key.as_str()) || is_data)
+}
+
+/// A path such as `/home/ann/scan` is valid base64 too, so a short text must begin as a medium does.
+fn is_bare_base64(text: &str) -> bool {
+    let is_no_path = text.len() > PATH_MAX || SIGNATURES.iter().any(|signature| text.starts_with(signature));
+    is_no_path && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=\r\n".contains(&byte))
 }
 
 #[cfg(test)]
@@ -145,13 +170,26 @@ mod tests {
     fn only_urls_that_a_server_may_download_are_collected() {
         let content = json!([
             {"text": "http://a"}, {"image_url": {"URL": "http://b"}}, {"input_audio": {"data": "file:c"}},
-            {"image_url": "data:image/png;base64,AA"}, {"input_audio": {"data": "AAAA"}},
+            {"image_url": "data:image/png;base64,AA"}, {"input_audio": {"data": "UklGRgAA"}},
         ]);
         let tools = json!([{"server_url": "http://d"}, {"function": {"parameters": {"default": {"url": "http://e"}}}}]);
         assert_eq!(
             demand(&json!({"messages": [{"content": content}], "tools": tools})).urls,
             ["http://b", "file:c", "http://d"]
         );
+    }
+
+    #[test]
+    fn a_path_counts_as_a_url_and_bare_base64_does_not() {
+        let urls = |part: serde_json::Value| demand(&json!({"messages": [{"content": [part]}]})).urls;
+        for path in ["/home/owner/scan.png", "/home/owner/scan", "scan.png", "/9j/../home/owner/scan.png"] {
+            assert_eq!(urls(json!({"image_url": {"url": path}})), [path]);
+            assert_eq!(urls(json!({"input_audio": {"data": path}})), [path]);
+            assert_eq!(demand(&json!({"input": [{"image": path}]})).urls, [path]);
+        }
+        for inline in ["/9j/4AAQSkZJRg==", &"//uQ".repeat(2_000), ""] {
+            assert!(urls(json!({"image_url": {"url": inline}})).is_empty());
+        }
     }
 
     #[test]
