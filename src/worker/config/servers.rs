@@ -28,6 +28,9 @@ pub struct ModelServer {
     /// Whether a request may make the server download from private addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_private_urls: bool,
+    /// Fields of requests that pass, although the worker would remove or refuse them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow_fields: Vec<String>,
     /// Whether the server's `/health` is left alone, because it costs time or money.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_health: bool,

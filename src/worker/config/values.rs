@@ -38,6 +38,7 @@ pub(super) fn model() -> Value {
             names: texts.clone(),
             prices: [(ANY.to_owned(), super::servers::ModelPrices::default())].into(),
             allow_private_urls: true,
+            allow_fields: vec![text.clone()],
             skip_health: true,
             headers: texts.clone(),
         }),

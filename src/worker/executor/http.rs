@@ -13,7 +13,10 @@
 //! cannot be told from one that has crashed the server.
 
 mod catalogue;
+mod fields;
 mod models;
+mod ollama;
+mod ollama_library;
 mod readiness;
 mod requests;
 
@@ -23,7 +26,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ciro_base::model::answer;
-use ciro_base::model::refusal::{BODY_MAX, Refusal};
+use ciro_base::model::refusal::{READ_MAX, Refusal};
 use ciro_base::{egress, wire};
 use parking_lot::Mutex;
 use reqwest::header::{CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
@@ -125,33 +128,33 @@ pub(super) async fn run(
     }
 }
 
-async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, Failure> {
-    let (job, attempt) = work.key;
-    let (url, body) = server.request_for(work).await?;
-    let request = server
-        .client
-        .post(url)
-        .headers(server.headers.clone())
-        .header("X-Ciro-Job-Id", job.to_string())
-        .header("X-Ciro-Attempt", attempt)
-        .body(body);
-    let request = work.trace.iter().fold(request, |request, parent| request.header("traceparent", parent.to_string()));
-    let response = match request.send().await {
-        Ok(response) => response,
-        Err(error) => return Err(server.unless_restarting(lost(&error), attempt).await),
-    };
-    let status = response.status();
-    if !status.is_success() {
-        let is_held = server.hold_if_asked(&response, attempt);
-        let failure = refused(response, server.models.is_some()).await;
-        return Err(match status.as_u16() {
+impl Server {
+    /// Posts a request for this job. Returns the response if its status is a success.
+    async fn send(&self, work: &Attempt, url: Url, body: Bytes) -> Result<Response, Failure> {
+        let (job, attempt) = work.key;
+        let request = self.client.post(url).headers(self.headers.clone()).body(body);
+        let request = request.header("X-Ciro-Job-Id", job.to_string()).header("X-Ciro-Attempt", attempt);
+        let request = work.trace.iter().fold(request, |request, id| request.header("traceparent", id.to_string()));
+        let response = match request.send().await {
+            Ok(response) if response.status().is_success() => return Ok(response),
+            Ok(response) => response,
+            Err(error) => return Err(self.unless_restarting(lost(&error), attempt).await),
+        };
+        let (status, is_held) = (response.status(), self.hold_if_asked(&response, attempt));
+        let failure = refused(response, self.models.is_some()).await;
+        Err(match status.as_u16() {
             _ if is_held => Failure::retryable(wire::NOT_READY, failure.detail),
-            401 if server.models.is_some() => server.doubt_key(failure),
-            500 if server.models.is_some() => server.unless_restarting(failure, attempt).await,
-            502..=504 => server.unless_restarting(failure, attempt).await,
+            401 if self.models.is_some() => self.doubt_key(failure),
+            500 if self.models.is_some() => self.unless_restarting(failure, attempt).await,
+            502..=504 => self.unless_restarting(failure, attempt).await,
             _ => failure,
-        });
+        })
     }
+}
+
+async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, Failure> {
+    let (url, body) = server.request_for(work).await?;
+    let response = server.send(work, url, body).await?;
     let limit = usize::try_from(output_max).unwrap_or(usize::MAX);
     let too_large = || Failure::permanent("output_too_large", format!("the output has more than {output_max} bytes"));
     if response.content_length().is_some_and(|length| length > output_max) {
@@ -165,7 +168,7 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     };
     match whole {
         Ok(body) => Ok(body),
-        Err(failure) => Err(server.unless_restarting(failure, attempt).await),
+        Err(failure) => Err(server.unless_restarting(failure, work.key.1).await),
     }
 }
 
@@ -193,7 +196,7 @@ async fn read(mut response: Response, limit: usize, log: &AttemptLog) -> Result<
 
 async fn refused(mut response: Response, is_of_model: bool) -> Failure {
     let mut body = Vec::new();
-    while body.len() < BODY_MAX
+    while body.len() < READ_MAX
         && let Ok(Some(chunk)) = response.chunk().await
     {
         body.extend_from_slice(&chunk);
@@ -239,6 +242,7 @@ fn cause(error: &reqwest::Error) -> String {
 #[cfg(test)]
 mod tests {
     use ciro_base::clock;
+    use ciro_base::model::refusal::BODY_MAX;
     use ciro_domain::{Digest, JobId};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};

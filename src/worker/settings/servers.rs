@@ -40,6 +40,7 @@ pub(super) fn of(layered: &Layered, kind: &str, job: &config::Job) -> Result<Opt
         public_names: server.names.clone(),
         priced: server.prices.keys().cloned().collect(),
         allows_private_urls: server.allow_private_urls,
+        allowed_fields: server.allow_fields.clone(),
         skips_health: server.skip_health,
     };
     let made = Server::new(&server.url, "application/json", &server.headers);

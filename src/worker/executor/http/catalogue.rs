@@ -18,16 +18,20 @@ pub struct ModelRules {
     /// The names that have prices for tokens.
     pub priced: BTreeSet<String>,
     pub allows_private_urls: bool,
+    /// Fields of requests that pass although [the table](super::fields) lists them.
+    pub allowed_fields: Vec<String>,
     pub skips_health: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
     pub name: String,
     /// The name in the request to the server.
     pub server_name: String,
     /// In tokens; 0 if the server does not say.
     pub context_length: u32,
+    /// Whether the server ends an answer that fills that context.
+    pub context_ends_answers: bool,
     /// One of [`ModelRules::priced`].
     pub priced_as: Option<String>,
 }
@@ -37,8 +41,11 @@ pub struct Offer {
 pub(super) struct Listed {
     pub id: String,
     aliases: Vec<String>,
-    context_length: u32,
+    pub context_length: u32,
+    context_ends_answers: bool,
     pub is_unloaded: bool,
+    /// The model runs elsewhere, on the owner's account.
+    pub is_remote: bool,
 }
 
 impl Listed {
@@ -51,11 +58,17 @@ impl Listed {
     fn of(item: &Value) -> Option<Self> {
         let aliases = item["aliases"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let lengths = [&item["max_model_len"], &item["meta"]["n_ctx"], &item["context_length"]];
+        let length = |value: &Value| u32::try_from(value.as_u64()?).ok();
+        let (id, own_length) = (item["id"].as_str()?, lengths.into_iter().find_map(length));
         Some(Self {
-            id: item["id"].as_str()?.to_owned(),
+            id: id.to_owned(),
             aliases: aliases.map(str::to_owned).collect(),
-            context_length: lengths.into_iter().find_map(|it| it.as_u64()?.try_into().ok()).unwrap_or(0),
+            // LiteLLM lists what its configuration says about the server behind it.
+            context_length: own_length.or(length(&item["max_input_tokens"])).unwrap_or(0),
+            context_ends_answers: own_length.is_some_and(|length| length > 0),
             is_unloaded: item["status"]["value"] == "unloaded",
+            // Ollama sends any such name to its cloud. Its own API shows the other remote models.
+            is_remote: id.ends_with("-cloud") || id.ends_with(":cloud"),
         })
     }
 
@@ -64,11 +77,6 @@ impl Listed {
             .into_iter()
             .chain(self.aliases.iter().map(String::as_str))
             .chain(self.id.strip_suffix(":latest"))
-    }
-
-    /// Ollama runs such a model elsewhere, on the owner's account.
-    fn is_in_cloud(&self) -> bool {
-        self.id.ends_with("-cloud") || self.id.ends_with(":cloud")
     }
 }
 
@@ -96,7 +104,7 @@ impl ModelRules {
     }
 
     fn allows(&self, name: &str, model: &Listed) -> bool {
-        if self.allowed.is_empty() { !model.is_in_cloud() } else { self.allowed.iter().any(|allowed| allowed == name) }
+        if self.allowed.is_empty() { !model.is_remote } else { self.allowed.iter().any(|allowed| allowed == name) }
     }
 
     /// `None` if the name is invalid, or if the model lacks the prices that others have.
@@ -106,7 +114,8 @@ impl ModelRules {
             [name].into_iter().chain(model.names()).chain(public.map(|(name, _)| name.as_str())).chain([ANY]);
         let priced_as = keys.find(|key| self.priced.contains(*key)).map(str::to_owned);
         let server_name = if model.aliases.iter().any(|alias| alias == name) { name } else { &model.id }.to_owned();
-        let offer = Offer { name: name.to_owned(), server_name, context_length: model.context_length, priced_as };
+        let Listed { context_length, context_ends_answers, .. } = *model;
+        let offer = Offer { name: name.to_owned(), server_name, context_length, context_ends_answers, priced_as };
         (is_name(name) && (self.priced.is_empty() || offer.priced_as.is_some())).then_some(offer)
     }
 }

@@ -12,6 +12,7 @@ use reqwest::{RequestBuilder, Response, StatusCode, Url};
 
 use super::Server;
 use super::catalogue::{Listed, ModelRules, Offer};
+use super::ollama_library::Library;
 
 /// Longest list of models that is read, in bytes.
 const LIST_MAX: usize = 4 << 20;
@@ -24,6 +25,14 @@ pub(super) struct ModelServer {
     pub rules: ModelRules,
     /// It stays while the server is down, so that clients are told "not ready" rather than "unknown".
     pub known: Mutex<Served>,
+    /// `None` for any other server.
+    pub ollama: Mutex<Option<Library>>,
+}
+
+impl ModelServer {
+    pub fn with_ollama<T>(&self, look: impl FnOnce(&mut Library) -> T) -> Option<T> {
+        self.ollama.lock().as_mut().map(look)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -39,7 +48,7 @@ impl Server {
         let known = Mutex::new(Served { offers: rules.first_offers(), has_responses: false });
         Self {
             ready_url: Some(self.url_at("/v1/models")),
-            models: Some(Arc::new(ModelServer { rules, known })),
+            models: Some(Arc::new(ModelServer { rules, known, ollama: Mutex::default() })),
             ..self
         }
     }
@@ -47,6 +56,18 @@ impl Server {
     /// `None` for a server with a fixed URL.
     pub fn served(&self) -> Option<Served> {
         Some(self.models.as_ref()?.known.lock().clone())
+    }
+
+    /// What the server would offer, with the contexts that only a loaded model shows.
+    ///
+    /// # Errors
+    ///
+    /// The reason for which the server is not ready.
+    pub async fn survey(&self) -> Result<Vec<Offer>, String> {
+        self.probe().await?;
+        while self.measure_context().await {}
+        self.probe().await?;
+        Ok(self.served().unwrap_or_default().offers)
     }
 
     pub(super) fn url_at(&self, path: &str) -> Url {
@@ -63,6 +84,7 @@ impl Server {
         if listed.iter().any(|model| model.is_unloaded) && !self.loads_on_demand().await {
             listed.retain(|model| !model.is_unloaded);
         }
+        self.consult_ollama(models, &mut listed).await?;
         let offers = models.rules.offers(&listed);
         if offers.is_empty() {
             let ids: Vec<&str> = listed.iter().map(|model| model.id.as_str()).collect();
@@ -97,7 +119,7 @@ impl Server {
         serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default()["models_autoload"] != false
     }
 
-    fn get(&self, path: &str) -> RequestBuilder {
+    pub(super) fn get(&self, path: &str) -> RequestBuilder {
         self.client.get(self.url_at(path))
     }
 

@@ -14,6 +14,7 @@ use reqwest::{Response, StatusCode};
 use tokio::net::TcpStream;
 use tracing::{info, warn};
 
+use super::ollama_library::Library;
 use super::{Server, UNREACHABLE, cause};
 use crate::executor::Failure;
 
@@ -73,6 +74,9 @@ impl Server {
                 Err(reason) => warn!(kind, reason, "the server of this job type is not ready: no bids until it is"),
             }
             was_ready = Some(probed.is_ok());
+            if probed.is_ok() && self.measure_context().await {
+                continue;
+            }
             tokio::time::sleep(if probed.is_ok() { INTERVAL_READY } else { INTERVAL_NOT_READY }).await;
         }
     }
@@ -102,6 +106,9 @@ impl Server {
         let late = |_| Err(format!("no answer within {} s", PROBE_LIMIT.as_secs()));
         let probed = tokio::time::timeout(PROBE_LIMIT, self.request_or_connect()).await.unwrap_or_else(late);
         self.readiness.lock().probed = Some(probed.clone());
+        if let Some(models) = self.models.as_ref().filter(|_| probed.is_err()) {
+            models.with_ollama(Library::forget_contexts);
+        }
         probed
     }
 
@@ -117,6 +124,10 @@ impl Server {
         let response = request.send().await.map_err(|error| cause(&error))?;
         match response.status() {
             status if status.is_success() => self.examine(response).await,
+            // LiteLLM without a database answers 400 to a wrong key.
+            status if self.models.is_some() && matches!(status.as_u16(), 400 | 401 | 403) => {
+                Err(format!("/v1/models answers {}: check the key in jobs.model.server.headers", status.as_u16()))
+            }
             status if self.models.is_some() => Err(format!("/v1/models answers {}", status.as_u16())),
             status => Err(format!("ready_url answers {}", status.as_u16())),
         }

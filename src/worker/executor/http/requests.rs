@@ -1,13 +1,15 @@
 //! Checks a job's request to a model's server, and adapts it.
 //!
-//! A request stays as its client wrote it, unless it names a model by a public name or is paid by its tokens.
+//! A request stays as its client wrote it, unless it names a model by a public name, needs a limit, or has
+//! [fields](super::fields) that must not pass.
 //!
 //! Invariants
 //!
 //! * The server gets only the job's model, and only a path of [`ModelPath`].
 //! * A request that is paid by its tokens has a limit that its bid covers, or the server's context ends it.
+//! * A medium is inline data or a public URL, unless the owner allows private URLs. It is never a path.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ciro_base::egress;
@@ -16,14 +18,14 @@ use ciro_domain::models::{ModelPath, ModelRequest};
 use ciro_domain::tokens::Tokens;
 use reqwest::Url;
 use serde::Deserialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
 use super::Server;
 use super::catalogue::Offer;
+use super::fields::{Fields, Screen};
+use super::ollama::Question;
 use crate::executor::{Attempt, Failure};
-
-type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 #[derive(Deserialize)]
 struct Named {
@@ -44,79 +46,103 @@ impl Server {
             _ => return Err(unknown()),
         };
         let offer = models.known.lock().offers.iter().find(|offer| offer.name == *name).cloned().ok_or_else(unknown)?;
-        let (fields, demand) = fields_naming(&work.input, name)
+        let (mut fields, demand) = fields_naming(&work.input, name)
             .zip(Demand::of(&work.input))
             .ok_or_else(|| refused("the payload must be JSON that names the job's model once"))?;
         if let Some(key) = demand.stored_state.filter(|_| *path == ModelPath::Responses) {
             return Err(refused(format!("{key} needs stored state, which workers do not share")));
         }
-        if !models.rules.allows_private_urls {
-            ensure_public(&demand.urls).await?;
-        }
         let limits = work.extras.token_limits.filter(|_| offer.priced_as.is_some() && !work.extras.is_metered);
-        let mut changes = limits.map_or(Ok(vec![]), |limits| limited(&fields, &demand, *path, limits, &offer))?;
-        changes.extend((offer.server_name != *name).then(|| ("model", json!(offer.server_name))));
-        let body = if changes.is_empty() { Some(work.input.clone()) } else { changed(fields, &changes) };
+        let screen = Screen { allowed: &models.rules.allowed_fields, is_paid_by_tokens: limits.is_some() };
+        let is_screened = screen.apply(&mut fields).map_err(refused)?;
+        check_urls(&urls_after(is_screened, &fields, &demand), models.rules.allows_private_urls).await?;
+
+        let paid = limits.map(|limits| paid_for_each(&demand, *path, limits)).transpose()?;
+        let (model, limit) = (offer.server_name.as_str(), demand.max_tokens.or(paid));
+        let question = Question { work, model, path: *path, fields: &fields, demand: &demand, limit };
+        let room = self.room_in_ollama(&question).await?;
+        let mut changes = limited(&fields, &demand, *path, &offer, paid, room);
+        changes.extend((model != name).then(|| ("model", json!(model))));
+        let body =
+            if changes.is_empty() && !is_screened { Some(work.input.clone()) } else { changed(fields, &changes) };
         Ok((self.url_at(path.as_str()), body.ok_or_else(|| refused("the payload cannot be written again"))?))
     }
 }
 
 /// Some servers load any model that a request names, and read keys without regard to case.
-fn fields_naming<'a>(body: &'a [u8], model: &str) -> Option<Fields<'a>> {
-    let fields: Fields<'a> = serde_json::from_slice(body).ok()?;
+fn fields_naming(body: &[u8], model: &str) -> Option<Fields> {
+    let fields: Fields = serde_json::from_slice(body).ok()?;
     let is_single = fields.keys().filter(|key| key.eq_ignore_ascii_case("model")).count() == 1;
     (is_single && serde_json::from_slice::<Named>(body).ok()?.model == model).then_some(fields)
 }
 
-/// The fields that make the server keep to the limits, and report its usage. Null removes a field.
-fn limited(
-    fields: &Fields<'_>,
-    demand: &Demand,
-    path: ModelPath,
-    limits: Tokens,
-    offer: &Offer,
-) -> Result<Vec<(&'static str, Value)>, Failure> {
-    let (needed, paid_each) = (demand.limits(path), limits.output / demand.answers());
-    let is_generated = path != ModelPath::Embeddings;
-    if needed.input > limits.input || (is_generated && demand.max_tokens.unwrap_or(1) > paid_each) {
+/// A URL in a field that was removed is no reason for a refusal.
+fn urls_after(is_screened: bool, fields: &Fields, given: &Demand) -> Vec<String> {
+    let left = is_screened.then(|| Demand::of(&serde_json::to_vec(fields).ok()?)).flatten();
+    left.map_or_else(|| given.urls.clone(), |left| left.urls)
+}
+
+/// The tokens of each answer that the bid covers.
+fn paid_for_each(demand: &Demand, path: ModelPath, limits: Tokens) -> Result<u32, Failure> {
+    let (needed, paid) = (demand.limits(path), limits.output / demand.answers());
+    if needed.input > limits.input || (path != ModelPath::Embeddings && demand.max_tokens.unwrap_or(1) > paid) {
         let Tokens { input, output } = needed;
         return Err(refused(format!(
             "the request may use {input} tokens in and {output} out: set them as model_limits"
         )));
-    } else if !is_generated {
-        return Ok(vec![]);
+    }
+    Ok(paid)
+}
+
+/// The fields that keep an answer within what is `paid` and within the `room` of the context, and make the server
+/// report its usage. Null removes a field.
+fn limited(
+    fields: &Fields,
+    demand: &Demand,
+    path: ModelPath,
+    offer: &Offer,
+    paid: Option<u32>,
+    room: Option<u32>,
+) -> Vec<(&'static str, Value)> {
+    if path == ModelPath::Embeddings || paid.or(room).is_none() {
+        return vec![];
     }
     // vLLM refuses a limit that does not fit into its context beside the prompt.
-    let fits = offer.context_length == 0 || needed.input.saturating_add(paid_each) <= offer.context_length;
-    let each = json!(demand.max_tokens.or(fits.then_some(paid_each)));
+    let prompt = demand.limits(path).input;
+    let fits = |paid: &u32| !offer.context_ends_answers || prompt.saturating_add(*paid) <= offer.context_length;
+    let each = json!(room.or(demand.max_tokens).or(paid.filter(fits)));
     let usual = if path == ModelPath::Responses { "max_output_tokens" } else { "max_tokens" };
     let keys = LIMIT_KEYS.into_iter().filter(|key| *key == usual || fields.contains_key(*key));
     let mut changes: Vec<_> = keys.map(|key| (key, each.clone())).collect();
-    if demand.is_stream && !demand.wants_usage && path != ModelPath::Responses {
+    if paid.is_some() && demand.is_stream && !demand.wants_usage && path != ModelPath::Responses {
         let given = fields.get("stream_options").and_then(|given| serde_json::from_str(given.get()).ok());
         let mut options: serde_json::Map<_, _> = given.unwrap_or_default();
         options.insert("include_usage".to_owned(), true.into());
         changes.push(("stream_options", options.into()));
     }
-    Ok(changes)
+    changes
 }
 
-/// All other values keep their bytes, because the order of keys in a schema matters to a model.
-fn changed(fields: Fields<'_>, changes: &[(&str, Value)]) -> Option<Bytes> {
-    let kept =
-        fields.into_iter().filter(|(key, _)| !changes.iter().any(|(changed, _)| key.eq_ignore_ascii_case(changed)));
-    let mut all: BTreeMap<String, Box<RawValue>> = kept.map(|(key, value)| (key, value.to_owned())).collect();
+fn changed(mut fields: Fields, changes: &[(&str, Value)]) -> Option<Bytes> {
+    fields.retain(|key, _| !changes.iter().any(|(changed, _)| key.eq_ignore_ascii_case(changed)));
     for (key, value) in changes.iter().filter(|(_, value)| !value.is_null()) {
-        all.insert((*key).to_owned(), to_raw_value(value).ok()?);
+        fields.insert((*key).to_owned(), to_raw_value(value).ok()?);
     }
-    serde_json::to_vec(&all).ok().map(Bytes::from)
+    serde_json::to_vec(&fields).ok().map(Bytes::from)
+}
+
+/// A path is refused even if private URLs are allowed, because some servers open it without being configured to.
+async fn check_urls(urls: &[String], allows_private: bool) -> Result<(), Failure> {
+    if urls.len() > URLS_MAX {
+        return Err(refused(format!("the request has more than {URLS_MAX} URLs")));
+    } else if !urls.iter().all(|url| Url::parse(url).is_ok()) {
+        return Err(refused("the request has a medium that is neither a URL nor inline data: send a data: URL"));
+    }
+    if allows_private { Ok(()) } else { ensure_public(urls).await }
 }
 
 /// The server resolves each name again, and may follow redirects. Only its own settings can restrict those.
 async fn ensure_public(urls: &[String]) -> Result<(), Failure> {
-    if urls.len() > URLS_MAX {
-        return Err(refused(format!("the request has more than {URLS_MAX} URLs")));
-    }
     let private =
         || refused("the request has a URL that is not a public http:// or https:// address: send a data: URL");
     for host in urls.iter().map(|url| host_of(url)).collect::<Option<BTreeSet<_>>>().ok_or_else(private)? {
@@ -144,8 +170,9 @@ mod tests {
 
     fn sent(body: &str, context_length: u32) -> Result<String, String> {
         let (fields, demand) = (serde_json::from_str(body).unwrap(), Demand::of(body.as_bytes()).unwrap());
-        let offer = Offer { name: String::new(), server_name: String::new(), context_length, priced_as: None };
-        let changes = limited(&fields, &demand, ModelPath::Chat, LIMITS, &offer).map_err(|failure| failure.detail)?;
+        let offer = Offer { context_length, context_ends_answers: context_length > 0, ..Offer::default() };
+        let paid = paid_for_each(&demand, ModelPath::Chat, LIMITS).map_err(|failure| failure.detail)?;
+        let changes = limited(&fields, &demand, ModelPath::Chat, &offer, Some(paid), None);
         Ok(String::from_utf8(changed(fields, &changes).unwrap().into()).unwrap())
     }
 
@@ -177,5 +204,7 @@ mod tests {
         for url in private.into_iter().chain(["http://1.1.1.1\\@10.0.0.1/", "http://1.1.1.1#@10.0.0.1/"]) {
             assert!(!passes(url).await, "{url}");
         }
+        let passes_at_home = async |url: &str| check_urls(&[url.to_owned()], true).await.is_ok();
+        assert!(passes_at_home("http://10.0.0.1/cat.png").await && !passes_at_home("/home/owner/scan.png").await);
     }
 }
