@@ -5,6 +5,7 @@ mod control;
 mod host;
 mod job_types;
 mod join;
+mod ollama;
 mod package_service;
 mod places;
 mod questions;

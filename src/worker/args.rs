@@ -252,7 +252,8 @@ pub struct Setup {
     /// When to take jobs, such as "mon-fri 18:00-08:00, sat-sun"; by default always
     #[arg(long)]
     pub hours: Option<String>,
-    /// Job types to run, with commas between them: container, wasm, and those of the built-in example
+    /// Job types to run, with commas between them: container, model (the Ollama of this machine), wasm, and those of
+    /// the built-in example
     #[arg(long, value_name = "TYPES")]
     pub run: Option<String>,
     /// Also offer a shell and this machine's Python, without a sandbox, to the clients of a closed cluster. --yes
@@ -266,6 +267,15 @@ pub struct Setup {
     /// The container engine; by default the first one that works
     #[arg(long, value_parser = ["podman", "docker"])]
     pub engine: Option<String>,
+    /// For the type model: the price of a million tokens in
+    #[arg(long, value_name = "AMOUNT")]
+    pub per_million_in: Option<String>,
+    /// The price of a million tokens out; by default that of tokens in
+    #[arg(long, value_name = "AMOUNT")]
+    pub per_million_out: Option<String>,
+    /// The requests that Ollama answers at once, as in its OLLAMA_NUM_PARALLEL; by default 1
+    #[arg(long, value_name = "N")]
+    pub parallel: Option<String>,
     /// Disk space for all that the worker stores, such as 50g; by default half of what is free
     #[arg(long, value_name = "SIZE")]
     pub disk: Option<String>,

@@ -1,5 +1,6 @@
 //! Looks at this machine and at a cluster's market for `ciro-worker setup`, without registering a worker.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use ciro_mesh::{self as mesh, Identity};
 use super::Settings;
 use super::coordinator_client::{CoordinatorClient, backoff};
 use super::coordinators::Coordinators;
-use super::executor::Action;
+use super::executor::{Action, Offer, Server};
 use super::start::{ADVICE, mesh_options};
 use super::status::Market;
 
@@ -19,6 +20,9 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// A node may not know an invitation yet that was just made on another one, so it is asked this often.
 const INVITATION_TRIES: u32 = 8;
+
+const OLLAMA_PORT: u16 = 11_434;
+const OLLAMA_LIMIT: Duration = Duration::from_secs(10);
 
 pub struct Cluster {
     pub network: String,
@@ -92,4 +96,49 @@ pub async fn engine(settings: &Settings) -> Result<Option<String>, String> {
         }
     }
     Ok(None)
+}
+
+/// The address of this machine's Ollama, by the value of `OLLAMA_HOST`.
+pub fn ollama_url(variable: Option<&str>) -> String {
+    let given = variable.unwrap_or_default().trim().replace("0.0.0.0", "127.0.0.1").replace("[::]", "[::1]");
+    let has_port = given.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let host = if given.is_empty() || given.starts_with(':') { "127.0.0.1" } else { "" };
+    match has_port {
+        _ if given.contains("://") => given,
+        true => format!("http://{host}{given}"),
+        false => format!("http://{host}{given}:{OLLAMA_PORT}"),
+    }
+}
+
+pub async fn has_ollama(url: &str) -> bool {
+    let Ok(server) = Server::new(url, "application/json", &BTreeMap::new()) else { return false };
+    tokio::time::timeout(OLLAMA_LIMIT, server.is_ollama()).await == Ok(Ok(true))
+}
+
+/// The models that the worker would offer.
+///
+/// # Errors
+///
+/// Their server is not ready.
+pub async fn models(settings: &Settings) -> Result<Vec<Offer>, String> {
+    match settings.job_type_configs.get(ciro_domain::models::TYPE).map(|job_type| &job_type.action) {
+        Some(Action::Http(server)) => server.survey().await,
+        _ => Ok(vec![]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn ollama_is_found_as_its_own_client_finds_it() {
+        let given = [None, Some("0.0.0.0"), Some(":9"), Some("[::]:9"), Some("https://gpu.example")];
+        let expected = [
+            "http://127.0.0.1:11434",
+            "http://127.0.0.1:11434",
+            "http://127.0.0.1:9",
+            "http://[::1]:9",
+            "https://gpu.example",
+        ];
+        assert_eq!(given.map(super::ollama_url), expected);
+    }
 }

@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 use toml::{Table, Value, toml};
 
 use super::questions::{Draft, Interview, list};
-use super::{client_code, service};
+use super::{client_code, ollama, service};
 use crate::error::{Failure, printable};
 use crate::output::say;
 
@@ -38,10 +38,13 @@ pub(super) fn ask(
             return Err("container is not available, because no container engine works".to_owned());
         }
         draft.0.remove("jobs");
-        for kind in list(answer).into_iter().filter(|kind| *kind != CONTAINER) {
+        for kind in list(answer).into_iter().filter(|kind| ![CONTAINER, ollama::MODEL].contains(kind)) {
             let job_type =
                 known.get(kind).ok_or_else(|| format!("{kind} is not available: expected any of {usual}"))?;
             draft.set("jobs", kind, job_type.clone());
+        }
+        if list(answer).contains(&ollama::MODEL) {
+            ollama::add(draft, runtime)?;
         }
         if let Some(engine) = engine {
             add_engine(draft, engine);

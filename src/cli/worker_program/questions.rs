@@ -4,9 +4,12 @@
 
 use std::io::{IsTerminal, Write};
 
-use ciro_base::text_input::bare;
+use ciro_base::text_input::{self, bare};
+use ciro_domain::Price;
+use ciro_domain::currency::Amount;
 use ciro_worker::Settings;
 use ciro_worker::config::{Error, Layered};
+use ciro_worker::status::Market;
 use toml::{Table, Value};
 
 use crate::error::{Failure, Kind, printable};
@@ -76,6 +79,26 @@ impl Interview {
             }
         }
     }
+
+    /// `enter` gets the amount as the configuration has it.
+    pub fn ask_price(
+        &mut self,
+        question: &str,
+        flag: Flag<'_>,
+        usual: Price,
+        market: &Market,
+        enter: impl Fn(&mut Draft, String),
+    ) -> Result<Price, Failure> {
+        self.ask(question, flag, &market.show(usual), |draft, answer| {
+            let amount = answer.parse::<Amount>().map_err(|error| error.to_string())?;
+            // Somebody who types 2 hardly means 2 of the smallest unit.
+            if let (Amount::Units(Price(1..)), Some(currency), None) = (&amount, &market.currency, flag.1) {
+                return Err(format!("add the token's symbol, such as {amount} {}", currency.symbol()));
+            }
+            enter(draft, amount.to_string());
+            amount.resolve(market.currency.as_ref())
+        })
+    }
 }
 
 /// Only a person at a terminal is asked.
@@ -101,4 +124,12 @@ pub(super) fn prompt(question: &str, default: &str) -> Result<Option<String>, Fa
 /// The items of an answer with commas.
 pub(super) fn list(answer: &str) -> Vec<&str> {
     answer.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+}
+
+pub(super) fn is_yes(answer: &str) -> Result<bool, &'static str> {
+    match answer {
+        "y" | "Y" => Ok(true),
+        "n" | "N" => Ok(false),
+        word => text_input::parse_bool(word).ok_or("expected yes or no"),
+    }
 }

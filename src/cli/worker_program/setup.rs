@@ -5,10 +5,9 @@ use std::io::Write as _;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-use ciro_base::{files, text_input};
+use ciro_base::files;
 use ciro_domain::Price;
 use ciro_domain::access::{TicketRefusal, WorkerInvitation};
-use ciro_domain::currency::Amount;
 use ciro_domain::plural::counted;
 use ciro_mesh::Identity;
 use ciro_worker::args::{Args, Setup};
@@ -17,8 +16,8 @@ use ciro_worker::{Settings, survey};
 use tokio::runtime::Runtime;
 use toml::toml;
 
-use super::questions::{self, Draft, Flag, Interview, list};
-use super::{client_code, job_types, package_service, places, service, status};
+use super::questions::{self, Draft, Flag, Interview, is_yes, list};
+use super::{client_code, job_types, ollama, package_service, places, service, status};
 use crate::error::{Failure, Kind, printable};
 use crate::output::{self, say};
 use crate::service_manager::has_systemd;
@@ -84,6 +83,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
     ask_disk(&mut interview, flags, &data_dir)?;
     ask_downloads(&mut interview, flags)?;
+    ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
     let settings = interview.draft.check().map_err(Failure::usage)?;
     if cluster.needs_invitation && settings.invitation.is_none() {
         say(
@@ -318,15 +318,7 @@ fn ask_price(
     usual: Price,
     market: &Market,
 ) -> Result<Price, Failure> {
-    interview.ask(question, flag, &market.show(usual), |draft, answer| {
-        let amount = answer.parse::<Amount>().map_err(|error| error.to_string())?;
-        // Somebody who types 2 hardly means 2 of the smallest unit.
-        if let (Amount::Units(Price(1..)), Some(currency), None) = (&amount, &market.currency, flag.1) {
-            return Err(format!("add the token's symbol, such as {amount} {}", currency.symbol()));
-        }
-        draft.set("price", key, amount.to_string());
-        amount.resolve(market.currency.as_ref())
-    })
+    interview.ask_price(question, flag, usual, market, |draft, amount| draft.set("price", key, amount))
 }
 
 /// This question and the next come last, so that scripts which pipe the other answers get their defaults.
@@ -351,14 +343,6 @@ fn ask_downloads(interview: &mut Interview, flags: &Setup) -> Result<(), Failure
         draft.set("inputs", "schemes", Vec::from_iter(is_yes(answer)?.then_some("https")));
         Ok(())
     })
-}
-
-fn is_yes(answer: &str) -> Result<bool, &'static str> {
-    match answer {
-        "y" | "Y" => Ok(true),
-        "n" | "N" => Ok(false),
-        word => text_input::parse_bool(word).ok_or("expected yes or no"),
-    }
 }
 
 /// Writes the files of a worker of this account. Returns the path of its unit.
