@@ -24,7 +24,10 @@ RUN=$ROOT/run/test-$$
 . scripts/test/deploy.sh
 . scripts/test/examples.sh
 . scripts/test/guest.sh
-. scripts/test/kubernetes.sh
+. scripts/test/isolated.sh
+. scripts/test/brokers.sh
+. scripts/test/compose.sh
+. scripts/test/kubelet.sh
 
 # Every step, with the first command that runs it (the quick one, --rest, or only --all), and with its kind:
 #
@@ -39,7 +42,7 @@ TABLE=(
   {timers,disks,integration,scenarios,broker}:rest:waits
   {payment,alone,python,chaos,demo,containers,ui}:rest:last
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
-  {confined,manifests,kubernetes,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
+  {confined,manifests,kubelet,compose,brokers,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")
 RUST_TESTS=(unit seeds timers disks integration smoke scenarios alone) # what the name `tests` stands for
@@ -578,7 +581,7 @@ choose_steps() {
   local name
   CHOSEN=()
   for name in "${@:2}"; do
-    case $name in stories) name=long_scenarios ;; places) name=confined ;; esac # their former names
+    case $name in stories) name=long_scenarios ;; places) name=confined ;; kubernetes) name=kubelet ;; esac # their former names
     case " ${STEPS[*]} " in
       *" $name "*) CHOSEN+=("$name") ;;
       *) [ "$name" = tests ] && CHOSEN+=("${RUST_TESTS[@]}") || die "unknown step $name; the steps are: tests ${STEPS[*]}" ;;
