@@ -130,6 +130,7 @@ struct Touched {
     access: bool,
     tokens: BTreeSet<TokenId>,
     tickets: BTreeSet<Digest>,
+    replaced: BTreeSet<JobId>,
     files: BTreeSet<FileKey>,
     parent_outputs: BTreeSet<JobId>,
     /// The quotas and sums of files.
@@ -222,6 +223,7 @@ impl Applier<'_> {
             Command::NotReady { job, attempt, worker } => self.end_attempt(*job, *attempt, *worker, End::Returned),
             Command::Streamed { job, attempt } => self.note_streamed(*job, *attempt),
             Command::Model(command) => self.model(command),
+            Command::Replace { job } => self.replace(*job),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),

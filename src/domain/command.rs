@@ -197,6 +197,10 @@ pub enum Command {
     },
     Vault(crate::vault::VaultCommand),
     Model(crate::models::ModelCommand),
+    /// Marks a job as [replaced](super::replaced), and cancels it. The job may be in the archive.
+    Replace {
+        job: JobId,
+    },
 }
 
 impl From<FileCommand> for Command {
@@ -301,6 +305,7 @@ pub enum Applied {
     Files,
     /// A lot was changed.
     Lots,
+    Replaced,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

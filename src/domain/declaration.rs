@@ -74,7 +74,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
-            Self::Vault(VaultCommand::WriteOff(_)) => (OFFERS, Part::Records),
+            Self::Vault(VaultCommand::WriteOff(_)) | Self::Replace { .. } => (OFFERS, Part::Records),
             Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
@@ -145,6 +145,7 @@ impl Command {
             | Self::Streamed { .. }
             | Self::AssignHourly { .. }
             | Self::Model(_)
+            | Self::Replace { .. }
             | Self::File(_) => return None,
         })
     }

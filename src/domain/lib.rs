@@ -63,6 +63,7 @@ pub mod queue;
 mod queue_key;
 pub mod queue_position;
 pub mod refusal;
+pub mod replaced;
 pub mod reputation;
 pub mod resources;
 pub mod restore;

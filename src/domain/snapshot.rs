@@ -22,6 +22,7 @@ mod books;
 mod checks;
 mod files;
 mod ledger;
+mod replaced;
 mod section;
 mod stream;
 mod trust;
@@ -55,6 +56,7 @@ use super::kafka::{Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
 use super::ledger::Ledger;
 use super::lots::Lots;
 use super::membership::Members;
+use super::replaced::Replaced;
 use super::reputation::Rules;
 use super::state::{LIMITS, Limits, State};
 use super::time::Timestamp;
@@ -79,7 +81,8 @@ const MARKET_VERSION: u32 = 14;
 /// The format since [`BILLS`]: more extensions, and balances.
 const BILLS_VERSION: u32 = 15;
 
-/// The format since [`OFFERS`], and the newest that this build reads: more extensions, the books and tickets.
+/// The format since [`OFFERS`], and the newest that this build reads: more extensions, the books, tickets
+/// and replaced jobs.
 pub const FORMAT: u32 = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -176,6 +179,7 @@ impl State {
         if self.format() >= FORMAT {
             books::write(self.books(), &mut writer)?;
             access::write_tickets(&self.access, &mut writer)?;
+            replaced::write(&self.replaced, &mut writer)?;
         }
         writer.end()
     }
@@ -234,10 +238,9 @@ impl State {
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
         let (ledger, lots, files, access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
-        reader.end()?;
+        let replaced = read_last(reader, layout)?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
-        let kafka = Kafka::from_parts(head.kafka_cluster, head.intake, head.published, letters, epochs);
         let idempotency_keys =
             IdempotencyKeys::from_parts(idempotency_keys).ok_or_else(|| damaged("a forgotten job is listed twice"))?;
         let journal = Journal::from_parts(head.journal_last_seq, head.cursors, entries, head.passed)
@@ -269,7 +272,7 @@ impl State {
             workers,
             rules: head.rules,
             journal,
-            kafka,
+            kafka: Kafka::from_parts(head.kafka_cluster, head.intake, head.published, letters, epochs),
             chain,
             callbacks: Callbacks::from_parts(notices),
             members: head.members,
@@ -280,6 +283,7 @@ impl State {
             lots,
             accounts,
             ledger,
+            replaced,
             fence: head.fence,
         };
         state.completed(layout)
@@ -367,6 +371,11 @@ fn read_from_level_5<R: Read>(
     let books = if layout >= FORMAT { books::read(reader)? } else { Default::default() };
     let access = if layout >= FORMAT { access::read_tickets(reader, access)? } else { access };
     Ok((Ledger { books, ..ledger }, lots, files, access))
+}
+
+fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32) -> Result<Replaced, Error> {
+    let replaced = if layout >= FORMAT { replaced::read(&mut reader)? } else { Default::default() };
+    reader.end().map(|()| replaced)
 }
 
 fn read_chain<R: Read>(

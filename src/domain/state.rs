@@ -35,6 +35,7 @@ use super::kafka::{Kafka, OutputTopic};
 use super::ledger::Ledger;
 use super::lots::Lots;
 use super::membership::Members;
+use super::replaced::Replaced;
 use super::reputation::{self, Rules, is_banned};
 use super::resources::Resources;
 use super::run::Run;
@@ -148,6 +149,7 @@ pub struct State {
     pub(super) lots: Lots,
     pub(super) accounts: Accounts,
     pub(super) ledger: Ledger,
+    pub(super) replaced: Replaced,
     /// Set by the last restore from a backup.
     pub(super) fence: AttemptFence,
     pub(super) shares: ClientShares,
@@ -193,6 +195,7 @@ impl State {
             trust: Trust::default(),
             lots: Lots::default(),
             accounts: Accounts::default(),
+            replaced: Replaced::default(),
             ledger: Ledger::default(),
             fence: AttemptFence::default(),
             shares: ClientShares::default(),

@@ -124,6 +124,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::File(_)
         | Command::Streamed { .. }
         | Command::Model(_)
+        | Command::Replace { .. }
         | Command::Child(_)
         | Command::Lot(_)
         | Command::SetCurrency(_)

@@ -52,6 +52,9 @@ impl State {
         for id in &touched.tokens {
             absorb(&mut hash, &mut buffer, &(id, self.access.token(*id)));
         }
+        for id in &touched.replaced {
+            absorb(&mut hash, &mut buffer, &(id, self.replaced.0.get(id)));
+        }
         for id in &touched.tickets {
             absorb(&mut hash, &mut buffer, &(id, self.access.ticket(*id)));
         }

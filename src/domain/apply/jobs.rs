@@ -180,6 +180,22 @@ impl Applier<'_> {
         }
     }
 
+    pub(super) fn replace(&mut self, id: JobId) -> Reply {
+        if self.state.replaced.contains(id) {
+            return Ok(Applied::Unchanged);
+        }
+        if self.state.job(id).is_some_and(|job| !job.state.is_final()) {
+            self.cancel(id, "replaced by its client")?;
+        }
+        for stale in self.state.stale_marks_after(id) {
+            self.state.replaced.0.remove(&stale);
+            self.touched.replaced.insert(stale);
+        }
+        self.state.replaced.0.insert(id, self.state.now);
+        self.touched.replaced.insert(id);
+        Ok(Applied::Replaced)
+    }
+
     /// If the job's balance cannot pay for the award, that is noted, and the job is unchanged.
     pub(super) fn assign(
         &mut self,

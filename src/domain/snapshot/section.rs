@@ -60,4 +60,6 @@ pub(super) enum Section {
     Payments = 56,
     TicketCount = 57,
     Tickets = 58,
+    ReplacedCount = 59,
+    Replaced = 60,
 }

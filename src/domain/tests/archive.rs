@@ -299,3 +299,22 @@ fn memory_is_bounded_even_if_settlement_does_not_finish() {
     }
     assert_eq!(ids(&archived(&mut cluster.0)), [job(1), job(2)]);
 }
+
+#[test]
+fn the_mark_of_a_replaced_job_lasts_as_long_as_the_job() {
+    let mut state = with_jobs(6);
+    assert!(apply(&mut state, Command::Replace { job: job(1) }).is_err(), "below level 6");
+    (2..=6).for_each(|to| drop(apply(&mut state, Command::RaiseLevel { to })));
+    apply(&mut state, submit(job(9), spec(b"in"), b"in")).unwrap();
+    for n in [1, 6, 9, 9] {
+        apply(&mut state, Command::Replace { job: job(n) }).unwrap();
+    }
+    let marked = |state: &State| [1, 5, 6, 9].map(|n| reread(state).replaced().contains(job(n)));
+    assert_eq!(marked(&state), [true, false, true, true], "job 1 is in the archive");
+    assert_eq!([6, 9].map(|n| state.job(job(n)).unwrap().state), [JobState::Completed, JobState::Cancelled]);
+
+    let through = state.archive().last();
+    apply(&mut state, Command::Retain(Retain::Drop { through })).unwrap();
+    apply(&mut state, Command::Replace { job: job(10) }).unwrap();
+    assert_eq!(marked(&state), [false, false, true, true]);
+}

@@ -105,6 +105,7 @@ pub(super) fn reread(state: &State) -> State {
     assert_eq!(read.files, state.files);
     assert_eq!(read.accounts, state.accounts);
     assert_eq!((&read.ledger, &read.access), (&state.ledger, &state.access));
+    assert_eq!(read.replaced.0, state.replaced.0);
     assert_eq!(read.callbacks, state.callbacks);
     read
 }

@@ -88,6 +88,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Streamed { .. } => "streamed",
         Command::Vault(_) => "vault",
         Command::Model(_) => "model",
+        Command::Replace { .. } => "replace",
         Command::SetCurrency(_) => "set_currency",
     }
 }

@@ -1,5 +1,5 @@
-//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, renewed tokens, write-offs
-//! and invitations.
+//! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, renewed tokens, write-offs,
+//! invitations and replaced jobs.
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, Grant, TicketCommand, TokenId};
@@ -46,7 +46,8 @@ pub(super) fn commands() -> Vec<Command> {
     ];
     let of_access = of_access.chain(of_tickets.map(AccessCommand::Ticket));
     let submission = submit(job(1), JobSpec { extensions, ..spec(b"") }, b"");
-    of_access.map(Command::Access).chain([submission, Command::Vault(VaultCommand::WriteOff(payee(1)))]).collect()
+    let others = [submission, Command::Vault(VaultCommand::WriteOff(payee(1))), Command::Replace { job: job(1) }];
+    of_access.map(Command::Access).chain(others).collect()
 }
 
 /// Several states, one after the other.
@@ -57,6 +58,6 @@ pub(super) fn states() -> Vec<u8> {
 #[test]
 fn formats_of_the_sixth_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level6.txt", OFFERS), 5);
+    assert_eq!(kinds_in("level6.txt", OFFERS), 6);
     assert_states("level6.state", OFFERS, &states());
 }

@@ -20,6 +20,7 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
     if state.follows(Rule::Books) {
         entry.commands.extend(for_books(state, &mut generator.dice));
         entry.commands.extend(for_tickets(state, &mut generator.dice).map(Command::Access));
+        entry.commands.extend(replacement(state, &mut generator.dice));
         entry.at = at.after_ms(if generator.dice.one_in(150) { 31 * 86_400_000 } else { 0 });
     }
     entry
@@ -40,6 +41,12 @@ fn for_books(state: &State, dice: &mut Dice) -> Option<Command> {
         _ => return None,
     };
     Some(Command::Access(AccessCommand::Books(command.into())))
+}
+
+/// Of a job in any state.
+fn replacement(state: &State, dice: &mut Dice) -> Option<Command> {
+    let jobs: Vec<_> = state.jobs_after(None).map(|job| job.id).collect();
+    dice.one_in(40).then(|| dice.pick(&jobs)).flatten().map(|job| Command::Replace { job })
 }
 
 /// Few tickets, so that many are shown twice, too late, or for the wrong purpose.
