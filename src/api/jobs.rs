@@ -39,6 +39,7 @@ mod summary;
 pub(crate) mod too_low;
 mod totals;
 mod types;
+mod update;
 
 pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_about_callback};
 pub use explain::answer as answer_about_job;
@@ -138,6 +139,7 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         rerun::route(&accepted),
     ]
     .into_iter()
+    .chain(update::routes(limits))
     .chain(openai::routes(&accepted))
     .collect()
 }

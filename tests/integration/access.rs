@@ -154,9 +154,12 @@ async fn clients_reach_only_their_own_jobs() {
     operations.retain(|(_, path, needed)| path.contains("{id}") && needed.contains("submit"));
     assert!(operations.len() >= 10, "{operations:?}");
     for (method, path, _) in operations {
-        let answer = node.ask(&method, &path.replace("{id}", &other)).token(&alice).send().await;
+        let asked = node.ask(&method, &path.replace("{id}", &other)).token(&alice);
+        let answer = if path.ends_with("/compare") { asked.json(&job()) } else { asked }.send().await;
         assert_eq!((answer.status, answer.code()), (404, "unknown_job"), "{method} {path}: {}", answer.text);
     }
+    let replaced = node.ask("POST", "/jobs/replace").token(&alice).json(&json!({"ids": [other]})).send().await;
+    assert_eq!((replaced.status, replaced.code()), (404, "unknown_job"), "{}", replaced.text);
     let detail = async |id: &str| {
         let answer = node.ask("GET", &format!("/jobs/{id}")).token(&alice).send().await;
         text(&answer.body["detail"]).replace(id, "ID")

@@ -104,6 +104,8 @@ impl Things {
             "/jobs/batch" => json!([{"type": "nobody", "payload": ""}]),
             "/workers" => json!({"id": ciro_domain::PeerId([7; 32]).to_string(), "capabilities": capabilities}),
             "/cluster/members" => json!({"node_id": self.node}),
+            "/jobs/replace" => json!({"ids": []}),
+            "/jobs/{id}/compare" => json!({"type": "sha256", "payload": ""}),
             "/access/login" => json!({"secret": "0".repeat(64), "key": "0".repeat(64)}),
             "/history/rewind" => json!({}),
             "/kafka/intake/seek" => json!({"topic": "ciro.jobs", "partition": 0, "offset": 0}),

@@ -69,6 +69,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     check_of: Option<String>,
+    /// Only if its client has replaced the job, which then is no longer a part of its batch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    replaced: Option<bool>,
     /// Price of the award, in the smallest unit of the token. With redundancy, the sum over the workers; after
     /// completion, only of those whose result is the job's, because the others are not paid.
     price: Option<String>,
@@ -280,6 +284,7 @@ impl JobBody {
             worker_trusted: job.is_result_trusted(),
             check: CheckBody::of(state, job),
             check_of: job.spec.check_of().map(|of| of.job.to_string()),
+            replaced: state.replaced().contains(job.id).then_some(true),
             price: job.price().map(|price| price.to_string()),
             owed: job.total_owed().map(|owed| owed.to_string()),
             hourly_part: bill::hourly_part(job).map(|part| part.to_string()),

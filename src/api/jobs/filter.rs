@@ -8,6 +8,7 @@ use ciro_database::JobQuery;
 use ciro_domain::access::ClientId;
 use ciro_domain::ends::EndKey;
 use ciro_domain::job::Source;
+use ciro_domain::replaced::Replaced;
 use ciro_domain::{Job, JobId, JobState, Timestamp, WorkerId};
 use ciro_submission::address;
 
@@ -18,7 +19,7 @@ use crate::json_format;
 use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
 
-pub(super) fn params() -> [Param; 18] {
+pub(super) fn params() -> [Param; 19] {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     let callbacks = vec!["not_due", "waiting", "delivered", "given_up"];
     [
@@ -51,6 +52,7 @@ pub(super) fn params() -> [Param; 18] {
         Param::new("exit_code", Kind::Integer { min: 0, max: 255 }, "Only jobs whose command failed with this code."),
         Param::new("callback", Kind::Choice(callbacks), "Only jobs whose callback is in this state."),
         Param::new("checks", Kind::Choice(vec!["true"]), "Only jobs that check the result of another."),
+        Param::new("replaced", Kind::Choice(vec!["false"]), "Only jobs that their client has not replaced."),
         Param::new("since", Kind::Time, "Only jobs submitted at or after this time."),
         Param::new("until", Kind::Time, "Only jobs that ended before this time."),
     ]
@@ -65,6 +67,7 @@ pub(super) struct Filter {
     search: Option<(String, Option<IdPart>)>,
     /// The jobs that pass the filters which depend on other jobs or on workers: see [`Self::narrowed`].
     pub only: Option<BTreeSet<JobId>>,
+    pub left_out: Replaced,
     error: Option<String>,
     exit_code: Option<u64>,
     callback: Option<String>,
@@ -101,6 +104,7 @@ impl Filter {
             name: owned("name"),
             search: request.text("search").map(|text| (text.to_owned(), IdPart::parse(text))),
             only: ["reason", "pipeline", "level"].iter().find_map(|name| request.text(name)).map(|_| BTreeSet::new()),
+            left_out: Replaced::default(),
             error: owned("error"),
             exit_code: request.integer("exit_code"),
             callback: owned("callback"),
@@ -166,6 +170,7 @@ impl Filter {
     pub(super) fn may_take(&self, id: JobId, state: JobState) -> bool {
         self.id.is_none_or(|part| part.is_in(id))
             && self.states.contains(&state)
+            && !self.left_out.contains(id)
             && self.only.as_ref().is_none_or(|only| only.contains(&id))
     }
 

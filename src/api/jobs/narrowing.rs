@@ -8,8 +8,17 @@ use super::pipeline::Graph;
 use crate::request::Request;
 
 impl Filter {
+    /// Applies `replaced`.
+    pub(super) fn without_replaced(mut self, request: &Request, state: &State) -> Self {
+        if request.text("replaced").is_some() {
+            self.left_out = state.replaced().clone();
+        }
+        self
+    }
+
     /// Applies `pipeline` and `reason`. Until then a filter with one of them takes no job. Blocking.
     pub(super) fn narrowed(mut self, request: &Request, state: &State, reasons: &mut Reasons<'_>) -> Self {
+        self = self.without_replaced(request, state);
         let pipeline = request.text("pipeline").and_then(|id| id.parse().ok());
         if let Some(id) = pipeline {
             let levels = Graph::of(state, request.caller.scope).levels(id).into_iter();

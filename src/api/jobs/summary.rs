@@ -106,7 +106,9 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
     let (mut counts, mut jobs) = (Counts::default(), Vec::new());
     for job in state.jobs_after(None).filter(|job| filter.takes(job)) {
         counts[job.state as usize] += 1;
-        batches.add(job);
+        if !state.replaced().contains(job.id) {
+            batches.add(job);
+        }
         jobs.push(&**job);
         match (job.state, &job.error) {
             (JobState::Failed, Some(error)) => failed.add(job, &error.code, error.exit_code()),

@@ -38,8 +38,8 @@ function batchPage(filter) {
   const title = filter.tag ?? "Pipeline";
   async function load() {
     const [summary, { jobs }] = await Promise.all([
-      get("/jobs/summary", filter),
-      get("/jobs", { ...filter, state: "all", order: "newest", limit: 10 }),
+      get("/jobs/summary", { ...filter, replaced: "false" }),
+      get("/jobs", { ...filter, replaced: "false", state: "all", order: "newest", limit: 10 }),
     ]);
     if (!jobs.length)
       return () => [
@@ -86,7 +86,7 @@ function overall({ counts, totals, waiting }, filter) {
   const isCut = first != null && totals.counted_since != null && first <= totals.counted_since;
   const isMoving = left_secs != null && !waiting.some((group) => isStuck(group.reason));
   const links = parts(counts).map(({ name, jobs }) =>
-    link(address("jobs", { tab: name, ...filter }), `${count(jobs)} ${name}`),
+    link(address("jobs", { tab: name, ...filter, replaced: "false" }), `${count(jobs)} ${name}`),
   );
   return card(
     null,
@@ -123,7 +123,10 @@ function overall({ counts, totals, waiting }, filter) {
 function groups(title, tab, summary, filter) {
   /** @type {Column<Api["JobGroup"]>[]} */
   const columns = [
-    { name: "Jobs", cell: (group) => link(groupAddress(group, tab, filter), several(group.count, "job")) },
+    {
+      name: "Jobs",
+      cell: (group) => link(groupAddress(group, tab, { ...filter, replaced: "false" }), several(group.count, "job")),
+    },
     { name: "Type", cell: (group) => h("span.clip", {}, group.type) },
     {
       name: "Example",

@@ -13,9 +13,10 @@ const MATCHES_MAX = 1000;
 const PAUSE = 50;
 const PATIENCE = 30_000;
 
-/** Escape sequences, and the text before a carriage return, which a terminal would have overwritten. */
-// eslint-disable-next-line no-control-regex
-const UNSEEN = /\x1b\[[0-?]*[ -/]*[@-~]|^.*\r(?=[^\n])/gm;
+/** Escape sequences and control characters, as for `job logs`, and the text before a carriage return, which a terminal would have overwritten. */
+const UNSEEN =
+  // eslint-disable-next-line no-control-regex
+  /^.*\r(?=[^\n])|\x1b(?:\[[ -?]*[^\n\x1b]?|\][^\n\x07\x1b]*\x07?|[ -/]*[^\n\x1b]?)|[^\P{Cc}\n\t\r]|[\u202a-\u202e\u2066-\u2069]/gmu;
 
 /** @param {"stdout" | "stderr"} name */
 const newStream = (name) => ({

@@ -36,6 +36,7 @@ const FILTERS = [
   "error",
   "exit_code",
   "callback",
+  "replaced",
   "since",
   "until",
 ];
