@@ -187,17 +187,31 @@ fn unit_of(key: &str) -> Option<(&'static str, u64, &'static str)> {
 /// Reads `500ms`, `90s`, `15m`, `1h` or `7d` in units of `unit` milliseconds. `None` also if no whole number of units
 /// is as long.
 pub fn parse_duration(text: &str, unit: u64) -> Option<u64> {
-    let (number, name) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
-    let factor = match name.trim_start() {
+    let (mut rest, mut duration) = (Some(text).filter(|text| !text.is_empty())?, 0_u64);
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?);
+        let after = after.trim_start();
+        let (name, after) = after.split_at(after.find(|letter: char| !letter.is_alphabetic()).unwrap_or(after.len()));
+        duration = duration.checked_add(milliseconds(number, name)?)?;
+        rest = after.trim_start();
+    }
+    (duration % unit == 0).then_some(duration / unit)
+}
+
+/// `None` unless the time is a whole number of milliseconds.
+fn milliseconds(number: &str, unit: &str) -> Option<u64> {
+    let factor: u64 = match unit {
         "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
+        "s" | "sec" => 1_000,
+        "m" | "min" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
         _ => return None,
     };
-    let duration = number.parse::<u64>().ok()?.checked_mul(factor)?;
-    (duration % unit == 0).then_some(duration / unit)
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let scale = 10_u64.checked_pow(fraction.len().try_into().ok()?)?;
+    let scaled = format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(factor)?;
+    scaled.is_multiple_of(scale).then_some(scaled / scale)
 }
 
 /// Reads a list: items separated by commas, or the list as TOML writes it.
@@ -291,6 +305,11 @@ mod tests {
             ("outputs.keep_hours", "90m", None),
             ("scheduler.lease_secs", "500ms", None),
             ("scheduler.lease_secs", "1w", None),
+            ("scheduler.lease_secs", "1h30m", Some(5_400)),
+            ("scheduler.lease_secs", "1.5h", Some(5_400)),
+            ("scheduler.lease_secs", "1 h 30 min", Some(5_400)),
+            ("scheduler.lease_secs", "1h30", None),
+            ("scheduler.lease_secs", "1.2.3h", None),
             ("capabilities.ram_mb", "16GB", Some(16_384)),
             ("inputs.cache_bytes", "100 GiB", Some(100 << 30)),
             ("capabilities.ram_mb", "100k", None),

@@ -8,8 +8,7 @@ use serde_json::{Map, Value};
 
 use super::amounts;
 use super::client::{Call, Client};
-use super::error::Failure;
-use super::output::say;
+use super::error::{Failure, Kind};
 
 /// If no node answers in this time, amounts stay integers, and the command's own request reports the trouble.
 const DISPLAY_WAIT: Duration = Duration::from_secs(3);
@@ -26,18 +25,16 @@ pub(super) async fn use_for_display(client: &Client) {
     }
 }
 
-/// Converts the amounts of a submission that name a token. The node judges all others.
+/// Converts the amounts of a submission that name a token. The node judges whole numbers.
 pub(super) async fn resolve(spec: &mut Map<String, Value>, client: &Client) -> Result<(), Failure> {
     for (field, pointer) in AMOUNTS {
         let Some(value) = spec.get_mut(field).and_then(|value| value.pointer_mut(pointer)) else { continue };
         let Some(text) = value.as_str() else { continue };
-        let Ok(amount @ Amount::Tokens { .. }) = text.parse() else {
-            if text.contains('.') {
-                say(&format!("{field}: a fraction needs the token's symbol, such as 0.5STRK"));
-            }
-            continue;
-        };
-        *value = units(field, &amount, client).await?.into();
+        let name = super::flags::of_field(field, std::env::args_os().filter_map(|word| word.into_string().ok()));
+        let invalid = |why| Failure::new(Kind::Refused, format!("{}: {why}", name.as_deref().unwrap_or(field)));
+        if let amount @ Amount::Tokens { .. } = text.parse().map_err(invalid)? {
+            *value = units(field, &amount, client).await?.into();
+        }
     }
     Ok(())
 }

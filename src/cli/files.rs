@@ -1,6 +1,5 @@
 //! The inputs of a submission: files, directories, standard input, or the command line itself.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileTypeExt as _;
@@ -8,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ciro_base::operator_files::{self, is_stdin};
-use ciro_submission::JOB_NAME_MAX;
 
 use super::client::Client;
 use super::error::{Failure, Kind};
@@ -108,20 +106,6 @@ impl Source {
         }
     }
 
-    /// The name for a file's job: its path below the directory that was `named`, or else its last part. A child has its parent's
-    /// name. `None` for other inputs, and if a job cannot have this name.
-    pub fn label(&self, named: &BTreeSet<PathBuf>) -> Option<String> {
-        let path = match self {
-            Self::File(path) => path,
-            Self::OutputOf { name, .. } => return name.clone(),
-            _ => return None,
-        };
-        let directory = path.ancestors().skip(1).find(|above| named.contains(*above));
-        let below = directory.and_then(|directory| path.strip_prefix(directory).ok());
-        let label = below.map(Path::as_os_str).or(path.file_name())?.to_str()?;
-        (label.len() <= JOB_NAME_MAX && !label.contains(char::is_control)).then(|| label.to_owned())
-    }
-
     /// Reads the bytes. Called only when the job is submitted.
     pub fn read(&self) -> Result<Vec<u8>, Failure> {
         match self {
@@ -218,8 +202,6 @@ mod tests {
         let names: Vec<String> =
             found.iter().map(|s| s.name().replace(&format!("{}/", dir.path().display()), "")).collect();
         assert_eq!(names, ["a", "b/c/y", "b/x", "z"]);
-        let label = |named: &Path| found[1].label(&[named.to_owned()].into()).unwrap();
-        assert_eq!([label(dir.path()), label(&dir.path().join("b/c/y"))], ["b/c/y", "y"]);
         assert_eq!(found[1].read().unwrap(), b"3");
     }
 

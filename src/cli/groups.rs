@@ -9,6 +9,7 @@ use ciro_domain::plural::{counted, counted_as};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
+use super::Remote;
 use super::bill::{self, Bill};
 use super::client::{Call, Client, fresh, job_path};
 use super::coverage::{Coverage, warn_of_removed_jobs};
@@ -16,8 +17,7 @@ use super::error::{Failure, Kind};
 use super::output::{self, say};
 use super::pages::pages_from;
 use super::submission_log::interrupted;
-use super::wait::{Limit, is_final, judge};
-use super::{Remote, submit};
+use super::wait::{Limit, is_final, judge, wait_for};
 
 /// How long an interrupted command may ask for the jobs that have ended.
 const LAST_LOOK: Duration = Duration::from_secs(2);
@@ -69,13 +69,15 @@ impl Selection {
     }
 }
 
-/// All jobs of a group without their checks, in the order of their submission.
+/// All jobs of a group without their checks and those that were replaced, in the order of their submission.
 ///
 /// # Errors
 ///
 /// Also if there is none, since its name is then probably misspelt.
 pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Value>, Failure> {
-    without_checks(filtered(client, group, ("state", "all"), remote).await?, group)
+    let mut jobs = filtered(client, group, ("state", "all"), remote).await?;
+    jobs.retain(|job| job["replaced"] != true);
+    without_checks(jobs, group)
 }
 
 pub(super) fn without_checks(mut jobs: Vec<Value>, group: Group<'_>) -> Result<Vec<Value>, Failure> {
@@ -110,7 +112,7 @@ pub(super) async fn filtered(
 
 /// The fields of a job that these commands use.
 fn summary(mut job: Value) -> Value {
-    let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms"];
+    let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms", "client", "source", "replaced"];
     let fields = COLUMNS.iter().map(|(_, field)| *field).chain(others);
     let fields: BTreeSet<&str> = fields.chain(bill::FIELDS).chain(super::timeout_risk::FIELDS).collect();
     fields.into_iter().map(|field| (field, job[field].take())).collect()
@@ -131,7 +133,9 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     let ids = match jobs.group() {
         Some(group) => {
             let jobs = filtered(client, group, filter, remote).await?;
-            jobs.iter().filter(|job| job["check_of"].is_null()).map(|job| output::cell(&job["id"])).collect()
+            let applies =
+                |job: &&Value| job["check_of"].is_null() && (change == Change::Cancel || job["replaced"] != true);
+            jobs.iter().filter(applies).map(|job| output::cell(&job["id"])).collect()
         }
         None => jobs.ids.clone(),
     };
@@ -200,7 +204,7 @@ async fn cancel_children_first(client: &Client, jobs: &Selection) -> Result<(), 
 }
 
 /// Cancels a job and returns it.
-async fn cancel(client: &Client, id: &str) -> Result<Value, Failure> {
+pub(super) async fn cancel(client: &Client, id: &str) -> Result<Value, Failure> {
     let answer = match client.call(&Call::delete(job_path(id))).await {
         // If the first attempt had its effect, its repetition is refused. So the state of the job decides.
         Err(refused) if refused.kind == Kind::Refused => {
@@ -224,7 +228,7 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
         }
         None => (vec![], jobs.ids.iter().map(|id| (id.clone(), None)).collect()),
     };
-    let (all, wait) = (ended.len() + waiting.len(), |limit| submit::wait_for(client, waiting.clone(), limit));
+    let (all, wait) = (ended.len() + waiting.len(), |limit| wait_for(client, waiting.clone(), limit));
     let (answers, is_interrupted) = tokio::select! {
         answers = wait(limit) => (answers, false),
         // The jobs that have ended so far are shown, if the cluster still answers.

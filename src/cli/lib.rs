@@ -45,6 +45,7 @@ mod invite;
 mod job;
 mod job_filters;
 mod kafka;
+mod labels;
 mod local;
 mod login;
 mod login_file;
@@ -431,7 +432,7 @@ fn measure(args: bench::Args, remote: &Remote) -> Result<(), Failure> {
 }
 
 /// Runs a client command, for which one thread is sufficient.
-fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(work);
     // After an interruption, a write to a full pipe may never end.

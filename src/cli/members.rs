@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn times_are_numbers_with_a_unit() {
         assert_eq!(["90s", "15m", "1h", "7d"].map(|text| seconds(text).unwrap()), [90, 900, 3_600, 604_800]);
-        for text in ["", "h", "1", "0s", "-1h", "1.5h", "1w", "99999999999999999999d", "1µ"] {
+        for text in ["", "h", "1", "0s", "-1h", "1.5s", "1w", "99999999999999999999d", "1µ"] {
             assert!(seconds(text).is_err(), "{text}");
         }
     }

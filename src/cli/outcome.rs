@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro_domain::plural::counted;
+use ciro_domain::plural::{counted, counted_as};
 use serde_json::{Value, json};
 
 use super::client::{Client, fresh, job_path};
@@ -35,6 +35,10 @@ impl Outcome {
                     "the job may have been accepted; repeat the command with --idempotency-key {key} to avoid a second \
                      job"
                 );
+                Self { name, key, job: None, failure: Some(failure.hint(hint)) }
+            }
+            Err(failure) if failure.has_code("idempotency_conflict") => {
+                let hint = "use a new key, or run only what has changed in a batch: `job submit --update --tag TAG`";
                 Self { name, key, job: None, failure: Some(failure.hint(hint)) }
             }
             Err(failure) => Self { name, key, job: None, failure: Some(failure) },
@@ -72,6 +76,19 @@ impl Outcome {
         job["state"] = json!(self.state(failure));
         let key = (self.job.is_none() && failure.doubtful).then_some(&self.key);
         json!({ "input_name": self.name, "job": job, "error": failure.message, "idempotency_key": key })
+    }
+}
+
+/// A repeated submission gets the jobs of the first one, however they have ended.
+pub(super) fn warn_of_ended(outcomes: &[Outcome]) {
+    let jobs = outcomes.iter().filter_map(|outcome| outcome.job.as_ref());
+    let ended = jobs.filter(|job| job["state"] == "failed" || job["state"] == "cancelled").count();
+    if ended > 0 {
+        output::say(&format!(
+            "warning: {} already failed or cancelled, and will not run again. For a batch, `job submit --update --tag \
+             TAG` runs such inputs",
+            counted_as(ended, "job is", "jobs are")
+        ));
     }
 }
 

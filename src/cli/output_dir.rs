@@ -4,11 +4,12 @@
 //! Invariants
 //!
 //! * Other clients may have chosen the names, so no name leads out of the directory.
-//! * No two jobs get the same file.
+//! * No two jobs get the same file. If jobs of a tag have one name, the newest completed one gets it, but never from
+//!   another client's job.
 //! * A file with other contents is replaced only on request: outputs are named as their inputs are.
 //! * A file that has the output already is left alone, so a repeated command continues where it stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 use ciro_domain::JobId;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::client::{Call, Client, fresh, job_path};
 use super::download::Wanted;
-use super::error::{Failure, Kind, cannot};
+use super::error::{Failure, Kind, cannot, printable};
 use super::groups::{self, Selection};
 use super::upload::Content;
 use super::{Remote, output, wait};
@@ -35,6 +36,7 @@ pub async fn save_all(
     overwrite: bool,
     remote: &Remote,
 ) -> Result<(), Failure> {
+    let is_tag = jobs.group().is_some_and(|(filter, _)| filter == "tag");
     let jobs: Vec<Value> = match jobs.group() {
         Some(group) => groups::all_of(client, group, remote).await?,
         None => {
@@ -42,13 +44,12 @@ pub async fn save_all(
             stream::iter(&jobs.ids).map(get).buffered(AT_ONCE).try_collect().await?
         }
     };
-    let (mut names, bar) = (FileNames::default(), output::progress(jobs.len() as u64, "saving"));
-    let save_one = |job| {
-        let (path, bar) = (names.choose(job).map(|name| directory.join(name)), &bar);
-        async move { save(client, job, path?, overwrite).await.inspect(|_| bar.inc(1)) }
+    let (names, bar) = (file_names(&jobs, is_tag), output::progress(jobs.len() as u64, "saving"));
+    let save_one = async |(job, name): (&Value, Result<PathBuf, Failure>)| {
+        save(client, job, directory.join(name?), overwrite).await.inspect(|_| bar.inc(1))
     };
-    let (saved, failures) =
-        groups::split(stream::iter(&jobs).map(save_one).buffered(AT_ONCE).collect::<Vec<_>>().await);
+    let saving = stream::iter(jobs.iter().zip(names)).map(save_one).buffered(AT_ONCE);
+    let (saved, failures) = groups::split(saving.collect::<Vec<_>>().await);
     bar.finish_and_clear();
     if remote.json {
         output::json(&json!({ "outputs": saved }))?;
@@ -83,6 +84,33 @@ async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> R
         Wanted::of(&id, &result)?.quiet().save_or_unpack(client, &path, None).await?;
     }
     Ok(json!({ "job_id": id, "path": path.to_string_lossy(), "output_sha256": result["output_sha256"] }))
+}
+
+/// The file of each job. `prefers_newest`: the jobs are those of a tag, in the order of their submission.
+fn file_names(jobs: &[Value], prefers_newest: bool) -> Vec<Result<PathBuf, Failure>> {
+    let (mut owners, mut shared) = (BTreeMap::<&str, usize>::new(), BTreeSet::new());
+    for (place, job) in jobs.iter().enumerate() {
+        let Some(name) = job["name"].as_str() else { continue };
+        let owner = owners.entry(name).or_insert(place);
+        shared.extend((*owner != place).then_some(name));
+        if prefers_newest && job["state"] == "completed" && job["client"] == jobs[*owner]["client"] {
+            *owner = place;
+        }
+    }
+    if let Some(first) = shared.first() {
+        let more = if shared.len() > 1 { format!(", as with {} more", shared.len() - 1) } else { String::new() };
+        let which = if prefers_newest { "newest completed" } else { "first" };
+        output::say(&format!(
+            "warning: several jobs have the name {}{more}. The {which} one gets that file, and the others get their ids \
+             appended. `job submit --update` replaces earlier jobs",
+            printable(first)
+        ));
+    }
+    let mut order: Vec<usize> = (0..jobs.len()).collect();
+    order.sort_by_key(|place| jobs[*place]["name"].as_str().is_some_and(|name| owners[name] != *place));
+    let mut names = FileNames::default();
+    let chosen: BTreeMap<usize, _> = order.into_iter().map(|place| (place, names.choose(&jobs[place]))).collect();
+    chosen.into_values().collect()
 }
 
 /// The files that jobs have got so far, and the directories above them.
@@ -121,6 +149,20 @@ fn is_safe(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_newest_completed_job_of_the_first_client_gets_the_name() {
+        let job =
+            |n, client, state| json!({"id": JobId([n; 16]).to_string(), "name": "a", "client": client, "state": state});
+        let jobs = [
+            job(1, "ann", "completed"),
+            job(2, "ann", "completed"),
+            job(3, "ann", "failed"),
+            job(4, "eve", "completed"),
+        ];
+        let is_plain = |name: Result<PathBuf, Failure>| name.unwrap() == Path::new("a");
+        assert_eq!(Vec::from_iter(file_names(&jobs, true).into_iter().map(is_plain)), [false, true, false, false]);
+    }
 
     #[test]
     fn names_stay_below_the_directory_and_apart() {

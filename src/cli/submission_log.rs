@@ -21,6 +21,8 @@ pub(super) struct SubmissionLog {
     key: String,
     inputs: usize,
     waits: bool,
+    /// The command finds its earlier jobs by their names, so it needs no key.
+    is_update: bool,
     /// How often each name occurred among the inputs so far.
     names: RefCell<BTreeMap<String, u32>>,
     accepted: RefCell<Vec<String>>,
@@ -35,7 +37,11 @@ impl SubmissionLog {
             say(&format!("to repeat this command without creating jobs twice, add --idempotency-key {key}"));
         }
         let (names, accepted, count) = (RefCell::default(), RefCell::default(), Cell::default());
-        Self { key, inputs, waits, names, accepted, count }
+        Self { key, inputs, waits, is_update: false, names, accepted, count }
+    }
+
+    pub fn of_update(inputs: usize) -> Self {
+        Self { is_update: true, ..Self::new(Some(clock::uuid().to_string()), inputs, false) }
     }
 
     pub fn key(&self) -> &str {
@@ -75,6 +81,9 @@ impl SubmissionLog {
 
     /// How to repeat the command so that it continues where it stopped.
     pub fn repeat(&self) -> String {
+        if self.is_update {
+            return "repeat the command to finish the update".to_owned();
+        }
         let key = &self.key;
         format!("to submit the remaining jobs without duplicates, repeat the command with --idempotency-key {key}")
     }

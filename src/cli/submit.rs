@@ -8,8 +8,8 @@ mod parents;
 mod resume;
 mod sender;
 mod trust;
+mod update;
 
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,11 +28,12 @@ use super::output::say;
 use super::submission_log::{self, SubmissionLog};
 use super::suggested::Suggested;
 use super::unfinished::Unfinished;
-use super::{Remote, input_uri, output, wait, wasm};
+use super::upload::Content;
+use super::{Remote, input_uri, labels, output, wait, wasm};
 
 pub(super) use container::mebibytes;
 
-/// Number of parallel submissions and waits.
+/// Number of parallel submissions.
 const AT_ONCE: usize = 32;
 
 /// A submission has exactly one of these.
@@ -47,6 +48,10 @@ const POLICIES: &[&str] = &["balanced", "best_match", "lowest_cost", "fastest_re
 pub struct Args {
     #[command(flatten)]
     pub job: JobArgs,
+    /// Bring the batch of the first --tag up to date: run only the inputs that are new, changed, failed or cancelled, or
+    /// whose options have changed. Name all inputs, because the jobs of the others leave the batch
+    #[arg(long, conflicts_with = "name")]
+    update: bool,
     /// Wait until every job has ended; exit code 5 unless all completed
     #[arg(long, short)]
     wait: bool,
@@ -289,6 +294,15 @@ impl JobArgs {
         files::sources(&named, self.payload.as_deref(), &self.extras.excluded)
     }
 
+    /// Adds what needs the cluster or this machine's files. Returns the files that are still to be uploaded.
+    async fn resolve(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Content>, Failure> {
+        super::currency::resolve(spec, client).await?;
+        trust::resolve_workers(spec, client).await?;
+        let mut attachments = self.parents.add_to(spec, client).await?;
+        attachments.extend(self.extras.attach(spec, client).await?);
+        Ok(attachments)
+    }
+
     /// Whether the same command would submit the same jobs again. A pipe may have other content the next time.
     fn is_repeatable(&self, sources: &[Source]) -> bool {
         let stays = |source: &Source| matches!(source, Source::File(_)) || source.name() == "payload";
@@ -344,6 +358,16 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
     let spec = args.job.spec(args.job.earlier(client).await?)?;
     let sources = args.job.inputs(&spec, client).await?;
+    if args.update {
+        let log = SubmissionLog::of_update(sources.len());
+        let work = async {
+            Ok::<_, Failure>(then(update::run(&args.job, (spec, sources), &log, client, remote).await?).await)
+        };
+        return tokio::select! {
+            outcomes = work => outcome::show_many(&outcomes?, args.wait, &log, remote),
+            () = submission_log::interrupted() => Err(log.interruption()),
+        };
+    }
     let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, client, then).await?;
     if log.is_single() {
         outcome::show_one(outcomes, args.wait, client, remote).await
@@ -377,7 +401,7 @@ async fn submit(
     client: &Client,
     then: impl AsyncFnOnce(Vec<Outcome>) -> Vec<Outcome>,
 ) -> Result<(Vec<Outcome>, SubmissionLog), Failure> {
-    let (module, named) = (args.module.read()?, args.named().into_iter().collect());
+    let module = args.module.read()?;
     let unfinished = args.is_repeatable(&sources).then(|| Unfinished::of_this_command(&sources)).flatten();
     let continued = unfinished.as_ref().and_then(|unfinished| unfinished.take(clock::now()));
     if continued.is_some() {
@@ -385,15 +409,16 @@ async fn submit(
     }
     let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
     let work = async {
-        super::currency::resolve(&mut spec, client).await?;
-        let mut attachments = args.parents.add_to(&mut spec, client).await?;
-        attachments.extend(args.extras.attach(&mut spec, client).await?);
+        let attachments = args.resolve(&mut spec, client).await?;
         for attachment in &attachments {
             attachment.upload(client, true).await?;
         }
         let sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
-        let label = |source: &Source| source.label(&named).filter(|_| !spec.contains_key("name"));
-        Ok::<_, Failure>(then(submit_all(&sender, sources, label, &log).await).await)
+        let labels =
+            labels::of(&sources, &args.named()).into_iter().map(|it| it.filter(|_| !spec.contains_key("name")));
+        let outcomes = submit_all(&sender, sources.into_iter().zip(labels).collect(), &log).await;
+        outcome::warn_of_ended(&outcomes);
+        Ok::<_, Failure>(then(outcomes).await)
     };
     let outcomes = tokio::select! {
         outcomes = work => outcomes?,
@@ -407,18 +432,15 @@ async fn submit(
     Ok((outcomes, log))
 }
 
-async fn submit_all(
-    sender: &Sender<'_>,
-    sources: Vec<Source>,
-    label: impl Fn(&Source) -> Option<String>,
-    log: &SubmissionLog,
-) -> Vec<Outcome> {
-    let given = if sources.is_empty() { vec![None] } else { sources.into_iter().map(Some).collect() };
+/// Each input has the label for its job. Without any, the submission is complete by itself.
+async fn submit_all(sender: &Sender<'_>, inputs: Vec<(Source, Option<String>)>, log: &SubmissionLog) -> Vec<Outcome> {
+    let given: Vec<_> = inputs.into_iter().map(|(source, label)| (Some(source), label)).collect();
+    let given = if given.is_empty() { vec![(None, None)] } else { given };
     // A single job shows the progress of its upload instead.
     let bar = &if log.is_single() { ProgressBar::hidden() } else { output::progress(given.len() as u64, "submitting") };
-    let first = stream::iter(given.into_iter().enumerate()).map(async |(turn, source)| {
+    let first = stream::iter(given.into_iter().enumerate()).map(async |(turn, (source, label))| {
         let name = source.as_ref().map_or_else(|| "spec".to_owned(), Source::name);
-        let item = Item { turn, key: log.key_of(&name), label: source.as_ref().and_then(&label), source };
+        let item = Item { turn, key: log.key_of(&name), label, source };
         let job = sender.send(&item).await;
         bar.inc(1);
         if let Ok(job) = &job {
@@ -431,57 +453,15 @@ async fn submit_all(
     outcomes
 }
 
-/// Posts a job with its label. A cluster below feature level 3 refuses that, and gets this job and later ones without.
-async fn post_labelled(
-    post: impl AsyncFn(Value) -> Result<Value, Failure>,
-    body: Value,
-    label: Option<String>,
-    takes_labels: &Cell<bool>,
-) -> Result<Value, Failure> {
-    let Some(label) = label.filter(|_| takes_labels.get()) else { return post(body).await };
-    let mut labelled = body.clone();
-    labelled["name"] = label.into();
-    match post(labelled).await {
-        Err(refused) if refused.has_code("unknown_field") || refused.has_code("not_available") => {
-            post(body).await.inspect(|_| takes_labels.set(false))
-        }
-        posted => posted,
-    }
-}
-
 async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, limit: wait::Limit) -> Vec<Outcome> {
     let accepted = |outcome: &Outcome| {
         let job = outcome.job.as_ref()?;
         Some((job["id"].as_str()?.to_owned(), job["submitted_index"].as_u64()))
     };
-    let ended = wait_for(client, outcomes.iter().filter_map(accepted).collect(), limit).await;
+    let ended = wait::wait_for(client, outcomes.iter().filter_map(accepted).collect(), limit).await;
     let waiting = outcomes.iter_mut().filter(|outcome| accepted(outcome).is_some());
     waiting.zip(ended).for_each(|(outcome, ended)| outcome.waited(ended));
     outcomes
-}
-
-/// Waits for jobs in parallel, and returns them in the given order.
-pub(super) async fn wait_for(
-    client: &Client,
-    jobs: Vec<(String, Option<u64>)>,
-    limit: wait::Limit,
-) -> Vec<Result<Value, Failure>> {
-    let bar = output::progress(jobs.len() as u64, "waiting");
-    let first = (jobs.len() == 1).then(|| jobs.first().map(|(id, _)| id.clone())).flatten();
-    let waits = stream::iter(jobs).map(|(id, seen)| {
-        let bar = bar.clone();
-        async move {
-            let ended = wait::wait(client, &id, seen, limit).await;
-            bar.inc(1);
-            ended
-        }
-    });
-    let ended = tokio::select! {
-        ended = waits.buffered(AT_ONCE).collect() => ended,
-        never = wait::say_why_it_waits(client, first.as_deref()) => match never {},
-    };
-    bar.finish_and_clear();
-    ended
 }
 
 #[cfg(test)]

@@ -242,7 +242,7 @@ fn the_time_limit_is_shared_by_all_jobs() {
     block_on(async {
         let limit = super::wait::Limit::new(Duration::from_secs(1));
         let jobs = (0..200).map(|number| (format!("j{number}"), None)).collect();
-        let ended = submit::wait_for(&client, jobs, limit).await;
+        let ended = super::wait::wait_for(&client, jobs, limit).await;
         assert!(ended.iter().all(|ended| ended.as_ref().is_err_and(|failure| failure.code() == 6)));
         Ok(())
     })

@@ -60,7 +60,7 @@ pub fn seconds(text: &str) -> Result<u64, &'static str> {
     text.parse()
         .ok()
         .or_else(|| ciro_base::text_input::parse_duration(text, 1_000))
-        .ok_or("expected seconds, or a duration such as 90s, 10m or 2h")
+        .ok_or("expected seconds, or a duration such as 90s, 10m or 1h30m")
 }
 
 /// A time, or a duration from now on. The node judges a time.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_domain::plural::counted_as;
+use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::client::{Call, Client, job_path};
@@ -20,6 +21,9 @@ const WAIT_PER_REQUEST: Duration = Duration::from_secs(25);
 /// Pause before the first question why a job waits. It doubles up to the longest.
 const EXPLAIN_FIRST: Duration = Duration::from_secs(2);
 const EXPLAIN_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Jobs that are waited for at a time.
+const AT_ONCE: usize = 32;
 
 pub(super) const STATES: &[&str] =
     &["pending", "assigned", "running", "completed", "failed", "cancelled", "active", "all"];
@@ -160,4 +164,28 @@ pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
             Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete{why}", many.len(), jobs.len())))
         }
     }
+}
+
+/// Waits for jobs in parallel, and returns them in the given order.
+pub(super) async fn wait_for(
+    client: &Client,
+    jobs: Vec<(String, Option<u64>)>,
+    limit: Limit,
+) -> Vec<Result<Value, Failure>> {
+    let bar = output::progress(jobs.len() as u64, "waiting");
+    let first = (jobs.len() == 1).then(|| jobs.first().map(|(id, _)| id.clone())).flatten();
+    let waits = stream::iter(jobs).map(|(id, seen)| {
+        let bar = bar.clone();
+        async move {
+            let ended = wait(client, &id, seen, limit).await;
+            bar.inc(1);
+            ended
+        }
+    });
+    let ended = tokio::select! {
+        ended = waits.buffered(AT_ONCE).collect() => ended,
+        never = say_why_it_waits(client, first.as_deref()) => match never {},
+    };
+    bar.finish_and_clear();
+    ended
 }

@@ -43,13 +43,20 @@ class Devnet:
     def workers(self):
         return json.loads(self("status", "--json"))["workers"]
 
+    def kill_and_start(self, worker_id):
+        (path,) = [it for it in self.directory.glob("worker-*/data/worker.json") if worker_id in it.read_text()]
+        for action in ["kill", "start"]:
+            self(action, path.parents[1].name.replace("worker-", "w"))
+
     def urls(self):
         """Read from the files, because nearly every test asks, and `status` starts a hundred processes."""
         return [f"http://127.0.0.1:{int(path.read_text())}" for path in sorted(self.directory.glob("node-*/api.port"))]
 
+    def command(self, *arguments):
+        return [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), *arguments]
+
     def cli(self, *arguments, typed="", **env):
-        command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), *arguments]
-        return subprocess.check_output(command, env={**os.environ, **env}, input=typed, text=True)
+        return subprocess.check_output(self.command(*arguments), env={**os.environ, **env}, input=typed, text=True)
 
     def administer(self, *arguments):
         return self.cli(f"--local={self.directory}/node-1/data", *arguments).strip()

@@ -8,7 +8,7 @@ const TOPICS: [(&str, &str); 12] = [
     ("Input", "file payload input-uri sha256 size"),
     ("Files and variables", "attach share exclude env secret"),
     ("Containers", "entrypoint workdir image-defaults outputs"),
-    ("Resources to reserve", "cpus memory gpus gpu-model"),
+    ("Resources to reserve", "cpus memory gpus gpu-model min-cuda min-compute-capability"),
     (
         "Choice of workers",
         "trusted worker not-worker policy region framework min-cpu-cores min-ram-gb min-gpu-memory-gb",

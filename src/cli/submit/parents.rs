@@ -7,10 +7,10 @@ use ciro_domain::files::is_attachment_name;
 use serde_json::{Map, Value, json};
 
 use crate::client::{Client, fresh};
-use crate::error::Failure;
+use crate::error::{Failure, printable};
 use crate::files::Source;
 use crate::names;
-use crate::output::cell;
+use crate::output::{cell, say};
 use crate::pages::pages_from;
 use crate::upload::Content;
 
@@ -147,7 +147,7 @@ async fn tagged(tag: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
     let (mut found, mut cursor) = (vec![], None);
     loop {
         let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
-        found.extend(page.items.iter().map(key));
+        found.extend(page.items.iter().filter(|job| job["replaced"] != true).map(key));
         cursor = page.next_cursor;
         if cursor.is_none() {
             break;
@@ -157,5 +157,12 @@ async fn tagged(tag: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
         return Err(Failure::usage(format!("{tag} is not the id or the name of one job, and no job has it as a tag")));
     }
     found.sort();
+    if let Some(name) = found.windows(2).find_map(|pair| pair[0].0.as_ref().filter(|_| pair[0].0 == pair[1].0)) {
+        say(&format!(
+            "warning: several jobs of the tag {tag} have one name, such as {}, and all of them are taken. `job submit \
+             --update` replaces earlier jobs",
+            printable(name)
+        ));
+    }
     Ok(found.into_iter().map(|(name, _, id)| (id, name)).collect())
 }

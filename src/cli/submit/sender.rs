@@ -89,6 +89,20 @@ impl<'a> Sender<'a> {
         self.post(item, body.into(), Some(&content)).await
     }
 
+    /// The submission that names its input only by its digest. Nothing is uploaded.
+    pub async fn with_digest_of(&self, source: &Source) -> Result<Value, Failure> {
+        let (field, input) = match (source, self.module) {
+            (_, Some(module)) => {
+                ("input", Content::of_bytes(&wasm::payload(module, source.read()?)?).await?.as_input())
+            }
+            (Source::OutputOf { id, .. }, None) => ("input_of", id.as_str().into()),
+            (_, None) => ("input", source.content(self.client).await?.as_input()),
+        };
+        let mut body = self.spec.clone();
+        super::replace_input(&mut body, field, input);
+        Ok(body.into())
+    }
+
     /// A full store may have removed a file since its upload. Then it is uploaded once more.
     async fn post(&self, item: &Item, body: Value, input: Option<&Content>) -> Result<Value, Failure> {
         match self.post_labelled(item, body.clone()).await {
@@ -106,7 +120,7 @@ impl<'a> Sender<'a> {
         let post = async |body| {
             Ok(self.client.call_from(item.turn, &Call::post("/jobs").body(body).key(&item.key)).await?.body)
         };
-        super::post_labelled(post, body, item.label.clone(), &self.takes_labels).await
+        post_labelled(post, body, item.label.clone(), &self.takes_labels).await
     }
 }
 
@@ -114,4 +128,22 @@ pub(super) fn with_payload(spec: &Map<String, Value>, bytes: &[u8]) -> Value {
     let mut body = spec.clone();
     super::replace_input(&mut body, "payload", BASE64.encode(bytes).into());
     body.into()
+}
+
+/// Posts a job with its label. A cluster below feature level 3 refuses that, and gets this job and later ones without.
+async fn post_labelled(
+    post: impl AsyncFn(Value) -> Result<Value, Failure>,
+    body: Value,
+    label: Option<String>,
+    takes_labels: &Cell<bool>,
+) -> Result<Value, Failure> {
+    let Some(label) = label.filter(|_| takes_labels.get()) else { return post(body).await };
+    let mut labelled = body.clone();
+    labelled["name"] = label.into();
+    match post(labelled).await {
+        Err(refused) if refused.has_code("unknown_field") || refused.has_code("not_available") => {
+            post(body).await.inspect(|_| takes_labels.set(false))
+        }
+        posted => posted,
+    }
 }

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{merge, texts};
+use crate::client::Client;
 use crate::error::Failure;
 
 #[derive(Debug, Default, clap::Args)]
@@ -11,7 +12,7 @@ pub struct Args {
     /// Only workers that the operator trusts hear of the job and run it
     #[arg(long)]
     trusted: bool,
-    /// Only this worker; repeat the option for several
+    /// Only this worker, by its id, short id or name; repeat the option for several
     #[arg(long = "worker", value_name = "ID")]
     only: Vec<String>,
     /// Not this worker; repeat the option for several
@@ -71,4 +72,17 @@ impl Args {
         )?;
         merge(spec, "requirements", [("workers", requirements.remove("workers"))])
     }
+}
+
+/// Replaces the names and short ids of the workers that a submission names.
+pub async fn resolve_workers(spec: &mut Map<String, Value>, client: &Client) -> Result<(), Failure> {
+    for list in ["/workers/only", "/workers/except"] {
+        let workers = spec.get_mut("requirements").and_then(|all| all.pointer_mut(list)?.as_array_mut());
+        for worker in workers.into_iter().flatten() {
+            if let Some(text) = worker.as_str() {
+                *worker = crate::names::worker(client, text).await?.into();
+            }
+        }
+    }
+    Ok(())
 }

@@ -22,6 +22,11 @@ async def resolve_amounts(fields: dict[str, Any], transport: Transport) -> None:
 
 async def resolve_amount(amount: object, transport: Transport) -> str:
     written = _IN_TOKENS.fullmatch(str(amount).strip())
+    if not written and not str(amount).strip().isdigit():
+        raise ValueError(
+            f"{amount!r} is not an amount: expected a whole number, or a text with the token's symbol, such as"
+            " '0.5 STRK'; a comma is not allowed"
+        )
     if not written:
         return str(amount)
     status = await transport.call("GET", "/status")

@@ -1,0 +1,112 @@
+"""A batch that is run again: no stale output is silent, and `--update` runs only what is due."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+from conftest import until
+
+
+def write(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+
+def contents(directory):
+    return {str(path.relative_to(directory)): path.read_text() for path in Path(directory).rglob("*") if path.is_file()}
+
+
+def jobs_of(cli, tag):
+    return json.loads(cli("--json", "job", "list", "--tag", tag, "--state", "all", "--limit", "1000").stdout)["jobs"]
+
+
+def test_the_newest_job_gets_a_name_that_several_have_and_the_commands_say_so(cli, tmp_path):
+    for text in ["old", "new"]:
+        write({"in/a.txt": text})
+        cli("job", "submit", "--type", "cat", "in", "--tag", tmp_path.name, "--wait")
+        said = cli("job", "result", "--tag", tmp_path.name, "--output-dir", "out", "--overwrite").stderr
+    assert "several jobs have the name a.txt" in said
+    assert (Path("out/a.txt").read_text(), sorted(contents("out").values())) == ("new", ["new", "old"])
+    assert "all of them are taken" in cli("job", "submit", "--type", "cat", "--input-of", tmp_path.name).stderr
+
+
+def test_inputs_with_one_file_name_keep_their_directories(cli, tmp_path):
+    write({f"samples/{name}/reads": name for name in "abc"})
+    cli("job", "submit", "--type", "cat", *Path().glob("samples/*/reads"), "--tag", tmp_path.name, "--wait")
+    cli("job", "result", "--tag", tmp_path.name, "--output-dir", "out")
+    assert contents("out") == {f"{name}/reads": name for name in "abc"}
+
+
+def test_an_update_runs_only_what_is_new_changed_failed_or_cancelled(cli, tmp_path):
+    tag, gate = tmp_path.name, tmp_path / "go"
+    submit = ["job", "submit", "--type", "sh", "in", "--tag", tag, "--max-attempts", "1"]
+    write({f"in/{n}": f"echo {n}" for n in range(89)} | {"in/0": "exit 1", "in/gone": "echo 1000"})
+    write({f"in/{n}": f"until [ -e {gate} ]; do sleep 0.1; done; echo {n}" for n in range(89, 99)})
+    cli(*submit, "--idempotency-key", tag, "--priority", "5")
+    waiting = [job["id"] for job in jobs_of(cli, tag) if job["name"].isdigit() and int(job["name"]) >= 89]
+    cli("job", "cancel", *waiting)
+    cli("job", "wait", "--tag", tag, code=5)
+    assert "11 jobs are already failed or cancelled" in cli(*submit, "--idempotency-key", tag).stderr
+
+    gate.touch()
+    Path("in/gone").unlink()
+    write({"in/0": "echo 0", "in/1": "echo 5001", "in/99": "echo 99"})
+    said = cli(*submit, "--update").stderr
+    assert "13 of 100 inputs will run: 1 new, 1 changed, 11 failed or cancelled" in said and "batch: gone" in said
+    assert "0 of 100 inputs will run" in cli(*submit, "--update", "--deadline", "1h30m").stderr
+    cli("job", "wait", "--tag", tag)
+    cli("job", "result", "--tag", tag, "--output-dir", "out")
+    assert contents("out") == {str(n): f"{5001 if n == 1 else n}\n" for n in range(100)}
+    add = ["job", "run", "--type", "sh", "--payload", "cat $1/all/*", "--outputs-of", f"all={tag}"]
+    assert sum(map(int, cli(*add).stdout.split())) == 9950
+    assert "no job that can be retried" in cli("job", "retry", "--tag", tag).stderr
+    jobs = jobs_of(cli, tag)
+    assert (len(jobs), sum("replaced" in job for job in jobs)) == (113, 13)
+
+
+def test_an_update_follows_options_large_inputs_and_parents_but_no_other_client(cli, devnet, tmp_path):
+    tag = tmp_path.name
+    write({"in/large": "1\n" * 1_000_000, "in/small": "2\n"})
+    Path("token").write_text(devnet.administer("token", "create", "--name", tag, "--can", "submit"))
+    foreign = cli("--token-file", "token", "job", "submit", "--type", "cat", "in/small", "--tag", tag).stdout.strip()
+
+    def update(*options):
+        return cli("job", "submit", "--type", "cat", "--update", "--wait", *options).stderr.split(" inputs will")[0]
+
+    counts = [update("in", "--tag", tag, *more) for more in [[], [], ["--timeout", "1.5h"], ["--timeout", "90m"]]]
+    assert counts == ["2 of 2", "0 of 2", "2 of 2", "0 of 2"]
+    assert "replaced" not in cli("--json", "job", "get", foreign).stdout
+
+    for text, due in [("2\n", "2 of 2"), ("3\n", "1 of 2")]:
+        write({"in/small": text})
+        update("in", "--tag", f"{tag}-1")
+        assert update("--input-of", f"{tag}-1", "--tag", f"{tag}-2") == due
+    cli("job", "result", "--tag", f"{tag}-2", "--output-dir", "out")
+    assert contents("out") == contents("in")
+
+
+def test_an_interrupted_update_is_finished_by_the_same_command(cli, devnet, tmp_path):
+    tag = tmp_path.name
+    submit = ["job", "submit", "--type", "nobody_has_this", "in", "--tag", tag, "--update"]
+    write({f"in/{n}": "old" for n in range(300)})
+    cli(*submit)
+    write({f"in/{n}": "new" for n in range(300)})
+    with subprocess.Popen(devnet.command("--node", devnet.urls()[0], *submit), stdout=subprocess.DEVNULL) as first:
+        until(lambda: len(jobs_of(cli, tag)) > 300)
+        first.send_signal(2)
+    cli(*submit)
+    current = [job for job in jobs_of(cli, tag) if "replaced" not in job]
+    assert sorted(int(job["name"]) for job in current) == list(range(300))
+    assert {job["state"] for job in current} == {"pending"}
+    cli("job", "cancel", "--tag", tag)
+
+
+def test_values_are_taken_as_people_type_them(cli, ciro):
+    worker = json.loads(cli("--json", "worker", "list").stdout)["workers"][0]["id"]
+    job = json.loads(cli("--json", "job", "submit", "-t", "cat", "--payload=x", "--worker", worker[-8:]).stdout)
+    assert job["requirements"]["workers"]["only"] == [worker]
+    assert "a comma" in cli("job", "submit", "-t", "cat", "--payload=x", "--max-price", "1,5 STRK", code=4).stderr
+    with pytest.raises(ValueError, match=r"0\.5 STRK"):
+        ciro.submit("cat", "x", max_price=1.5)
