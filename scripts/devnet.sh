@@ -238,8 +238,9 @@ container_engine() {
   return 1
 }
 
-# Python functions run with this machine's Python. That is no sandbox: a client can do all that this user can.
+# Python functions and the lines of ciro-sh run with this machine's programs. That is no sandbox: a client can do all that this user can.
 allow_functions() {
+  printf '\n[jobs.ciro_sh]\ncommand = ["sh", "{input}", "{files}", "{outputs}"]\n' >>"$RUN/worker.toml"
   python3 - >>"$RUN/worker.toml" <<'PYTHON'
 import json, os, sys
 command = [os.path.realpath(sys.executable), "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]

@@ -70,6 +70,7 @@ lay_out() {
     "$1/bin/$program" completions zsh >"$share/zsh/vendor-completions/_$program"
     "$1/bin/$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
   done
+  ln -s ciro-coordinator "$1/bin/ciro-sh"
   gzip -9n "$share"/man/man1/*
   cp -r "$ROOT"/{README,CONTRIBUTING,SECURITY}.md "$ROOT/docs" "$share/doc/ciro-coordinator"
   cp "$ROOT/LICENSE" "$share/doc/ciro-coordinator/copyright"

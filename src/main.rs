@@ -1,7 +1,7 @@
 //! The program `ciro-coordinator`. All of it is in `ciro_cli`.
 //!
 //! A copy or hard link with the name `ciro-worker` is the worker. The two programs share most of their code, so the
-//! image has one file with both names.
+//! image has one file with both names. Started under the name `ciro-sh`, it is the remote shell.
 //!
 //! The allocator is jemalloc, because it returns the memory of finished jobs to
 //! the system (see `.cargo/config.toml`), which the default allocator does not.
@@ -11,6 +11,9 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
+    if std::env::args_os().next().is_some_and(|name| std::path::Path::new(&name).ends_with("ciro-sh")) {
+        return ciro_cli::shell::main();
+    }
     if is_named_worker() { ciro_cli::worker_program::main() } else { ciro_cli::main() }
 }
 

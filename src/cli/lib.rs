@@ -72,6 +72,7 @@ mod series;
 mod server_setup;
 mod service_manager;
 mod setup;
+pub mod shell;
 mod start;
 mod status;
 mod stored;

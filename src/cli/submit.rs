@@ -6,6 +6,7 @@ mod extras;
 pub(super) mod help;
 mod parents;
 mod resume;
+mod script;
 mod sender;
 mod trust;
 mod update;
@@ -32,6 +33,7 @@ use super::upload::Content;
 use super::{Remote, input_uri, labels, output, wait, wasm};
 
 pub(super) use container::mebibytes;
+pub(super) use script::{Script, prepare_script};
 
 /// Number of parallel submissions.
 const AT_ONCE: usize = 32;
@@ -301,6 +303,10 @@ impl JobArgs {
         let mut attachments = self.parents.add_to(spec, client).await?;
         attachments.extend(self.extras.attach(spec, client).await?);
         Ok(attachments)
+    }
+
+    pub fn excluded(&self) -> &[String] {
+        &self.extras.excluded
     }
 
     /// Whether the same command would submit the same jobs again. A pipe may have other content the next time.

@@ -67,18 +67,21 @@ struct Walk {
 impl Tree {
     /// Lists a directory, and tells the user what may be unexpected.
     pub fn select(directory: &Path, purpose: Purpose, excluded: &[String]) -> Result<Self, Failure> {
-        let root = directory.canonicalize().map_err(unreadable(directory))?;
-        let parse = |lines: &str| ignore::parse(lines.as_bytes(), &root);
-        let (own, of_git) = match purpose {
-            Purpose::Project => ([parse(PRIVATE), parse(LOCAL)].concat(), patterns_of_repository(&root)?),
-            Purpose::Attachment => (vec![], vec![]),
-            Purpose::Inputs => (parse(METADATA), vec![]),
-        };
-        let excluded = ignore::parse_typed(excluded.join("\n").as_bytes(), &root, Path::new("."));
-        let private = parse(PRIVATE);
-        let mut walk = Walk { root, purpose, excluded, own, of_git, private, tree: Self::default() };
+        let mut walk = Walk::new(directory, purpose, excluded)?;
         walk.list(Path::new(""))?;
         walk.tree.report(directory, purpose);
+        Ok(walk.tree)
+    }
+
+    /// The files at and below these paths of the working directory, by the rules for a project. `.gitignore` does not
+    /// hold for a path itself. What is left out is reported for `words`, and not for `others`.
+    pub fn of_names(words: &[&PathBuf], others: &[&PathBuf], excluded: &[String]) -> Result<Self, Failure> {
+        let mut walk = Walk::new(Path::new("."), Purpose::Project, excluded)?;
+        others.iter().try_for_each(|name| walk.add_named(name))?;
+        walk.tree = Self { entries: walk.tree.entries, private: walk.tree.private, ..Self::default() };
+        words.iter().try_for_each(|name| walk.add_named(name))?;
+        walk.tree.ignored.retain(|name| !walk.tree.entries.contains_key(name));
+        walk.tree.report(Path::new("."), Purpose::Attachment);
         Ok(walk.tree)
     }
 
@@ -130,7 +133,52 @@ impl Tree {
     }
 }
 
+/// Whether a relative path has a part that usually holds secrets.
+pub fn is_private(path: &Path) -> bool {
+    let patterns = ignore::parse(PRIVATE.as_bytes(), Path::new(""));
+    // Some disks ignore the case of names.
+    let path = PathBuf::from(path.as_os_str().to_ascii_lowercase());
+    path.ancestors().any(|above| ignore::ignores(&patterns, above, true).is_some())
+}
+
 impl Walk {
+    fn new(directory: &Path, purpose: Purpose, excluded: &[String]) -> Result<Self, Failure> {
+        let root = directory.canonicalize().map_err(unreadable(directory))?;
+        let parse = |lines: &str| ignore::parse(lines.as_bytes(), &root);
+        let (own, of_git) = match purpose {
+            Purpose::Project => ([parse(PRIVATE), parse(LOCAL)].concat(), patterns_of_repository(&root)?),
+            Purpose::Attachment => (vec![], vec![]),
+            Purpose::Inputs => (parse(METADATA), vec![]),
+        };
+        let excluded = ignore::parse_typed(excluded.join("\n").as_bytes(), &root, Path::new("."));
+        let private = parse(PRIVATE);
+        Ok(Self { root, purpose, excluded, own, of_git, private, tree: Tree::default() })
+    }
+
+    /// Adds a file or a directory, with the patterns of the directories above it.
+    fn add_named(&mut self, name: &Path) -> Result<(), Failure> {
+        let (own, of_git, mut path) = (self.own.len(), self.of_git.len(), self.root.clone());
+        let mut is_ignored = false;
+        for part in name {
+            self.own.extend(patterns_in(&path, ".ciroignore")?);
+            self.of_git.extend(patterns_in(&path, ".gitignore")?);
+            path.push(part);
+            let verdict =
+                [&self.excluded, &self.own].into_iter().find_map(|it| ignore::ignores(it, &path, path.is_dir()));
+            is_ignored |= verdict == Some(true);
+        }
+        if is_ignored {
+            self.tree.ignored.push(name.to_owned());
+        } else {
+            let above = name.ancestors().skip(1).filter(|above| above.file_name().is_some());
+            self.tree.entries.extend(above.map(|above| (above.to_owned(), Content::Directory)));
+            self.take(name.to_owned(), path.metadata().ok().filter(fs::Metadata::is_file))?;
+        }
+        self.own.truncate(own);
+        self.of_git.truncate(of_git);
+        Ok(())
+    }
+
     fn list(&mut self, directory: &Path) -> Result<(), Failure> {
         let (path, own, of_git) = (self.root.join(directory), self.own.len(), self.of_git.len());
         self.own.extend(patterns_in(&path, ".ciroignore")?);
@@ -159,12 +207,18 @@ impl Walk {
             let many = format!("{} has too many files, the limit is {ENTRIES_MAX}", self.root.display());
             return Err(Failure::usage(many).hint("use --exclude, or send the subdirectories one by one"));
         }
+        self.take(name, file)
+    }
+
+    /// Adds a file, or else a directory with its entries.
+    fn take(&mut self, name: PathBuf, file: Option<fs::Metadata>) -> Result<(), Failure> {
+        let (path, is_directory) = (self.root.join(&name), file.is_none());
         let is_key = file.as_ref().is_some_and(|file| file.len() <= KEY_BYTES_MAX && has_secret(&path));
         if is_key || ignore::ignores(&self.private, &path, is_directory).is_some() {
             self.tree.private.push(name.clone());
         }
         let Some(file) = file else {
-            self.tree.entries.insert(name.clone(), Content::Directory);
+            self.tree.entries.extend(name.file_name().map(|_| (name.clone(), Content::Directory)));
             return self.list(&name);
         };
         self.tree.bytes += file.len();

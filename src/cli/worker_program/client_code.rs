@@ -15,6 +15,7 @@ use super::{places, questions};
 use crate::error::{Failure, Kind};
 use crate::login_file;
 use crate::output::say;
+use crate::shell::JOB_TYPE;
 
 /// The versions that the Python package supports begin with this one.
 const OLDEST_PYTHON: u32 = 10;
@@ -24,13 +25,17 @@ const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 const USUAL_WAY: &str =
     "use the service, which has an account of its own: install the package, and run `sudo ciro-worker join`";
 
-/// A shell, and each Python of this machine under the name that functions look for.
+/// A shell for scripts and one for `ciro-sh`, and each Python of this machine under the name that functions look for.
 pub(super) fn job_types() -> Table {
     let shell = toml! {
         command = ["sh", "-c", "cd \"$0\" && exec sh \"$1\"", "{files}", "{input}"]
         runs_client_code = true
     };
-    let mut types = Table::from_iter([("sh".to_owned(), shell.into())]);
+    let for_lines = toml! {
+        command = ["sh", "{input}", "{files}", "{outputs}"]
+        runs_client_code = true
+    };
+    let mut types = Table::from_iter([("sh".to_owned(), shell.into()), (JOB_TYPE.to_owned(), for_lines.into())]);
     for (minor, program) in pythons() {
         let python = toml! {
             command = [program, "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]
@@ -41,7 +46,7 @@ pub(super) fn job_types() -> Table {
         };
         types.insert(format!("python3_{minor}"), python.into());
     }
-    if types.len() == 1 {
+    if pythons().is_empty() {
         say("warning: this machine has no Python 3.10 or newer, so it will run no functions");
     }
     types

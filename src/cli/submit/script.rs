@@ -1,0 +1,62 @@
+//! Submits a shell script with a directory of files, in an image or to a job type. Its result is a directory.
+
+use ciro_base::clock;
+use serde_json::{Map, Value, json};
+
+use super::sender::{Item, Sender};
+use super::{JobArgs, append};
+use crate::client::Client;
+use crate::error::Failure;
+use crate::files::Source;
+use crate::upload::Content;
+
+/// The script finds the files as `$1/tree`, and writes its result to `$2`.
+pub struct Script {
+    pub text: String,
+    /// The type, unless the options name one or an image.
+    pub job_type: &'static str,
+    /// An archive.
+    pub files: Option<Content>,
+}
+
+/// A submission whose files the cluster has.
+pub struct Prepared {
+    spec: Map<String, Value>,
+    attachments: Vec<Content>,
+    text: String,
+}
+
+pub async fn prepare_script(args: &JobArgs, script: Script, client: &Client) -> Result<Prepared, Failure> {
+    let has_input = !args.named().is_empty() || args.payload.is_some() || args.reference.is_given();
+    if has_input || args.module.is_given() || args.extras.has_attachments() || args.idempotency_key.is_some() {
+        return Err(Failure::usage("the options have an input, an attachment or a key").hint("use --in for files"));
+    }
+    let mut base = args.spec.as_deref().map(super::read_spec).transpose()?.unwrap_or_default();
+    if !args.container.has_image() && !base.contains_key("image") {
+        base.entry("type").or_insert_with(|| script.job_type.into());
+    }
+    let mut spec = args.with_flags(base)?;
+    if spec.contains_key("image") {
+        spec.insert("args".to_owned(), json!(["sh", "-s", "--", "/work", "/work/outputs"]));
+        spec.insert("outputs".to_owned(), true.into());
+        spec.entry("entrypoint").or_insert_with(|| "".into());
+    }
+    let mut attachments = args.resolve(&mut spec, client).await?;
+    if let Some(files) = script.files {
+        append(&mut spec, "files", files.as_attachment("tree", true))?;
+        attachments.push(files);
+    }
+    for attachment in &attachments {
+        attachment.upload(client, false).await?;
+    }
+    Ok(Prepared { spec, attachments, text: script.text })
+}
+
+impl Prepared {
+    /// Returns the job.
+    pub async fn send(self, client: &Client) -> Result<Value, Failure> {
+        let source = Source::Given { name: "script".to_owned(), bytes: self.text.into_bytes() };
+        let item = Item { turn: 0, source: Some(source), key: clock::uuid().to_string(), label: None };
+        Sender::new(client, &self.spec, None, &self.attachments, false).send(&item).await
+    }
+}
