@@ -1,0 +1,5 @@
+#include <stdio.h>
+
+#define UNIT "words"
+
+int count_words(FILE *text);
