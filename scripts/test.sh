@@ -27,7 +27,10 @@ RUN=$ROOT/run/test-$$
 . scripts/test/isolated.sh
 . scripts/test/brokers.sh
 . scripts/test/compose.sh
+. scripts/test/gpus.sh
 . scripts/test/kubelet.sh
+. scripts/test/models.sh
+. scripts/test/shell.sh
 
 # Every step, with the first command that runs it (the quick one, --rest, or only --all), and with its kind:
 #
@@ -42,6 +45,7 @@ TABLE=(
   {timers,disks,integration,scenarios,broker}:rest:waits
   {payment,alone,python,chaos,demo,containers,ui}:rest:last
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
+  {gpus,model_servers,remote_shell}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")
@@ -81,7 +85,8 @@ step_scripts() {
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
-  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/*
+  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/* \
+    src/cli/shell/runner.sh tests/gpu/{nvidia-smi,systemctl}
 }
 
 only_last_steps_are_skipped_when_late() {
@@ -325,7 +330,7 @@ demo_on() {
 tried() {
   local guide
   as_documented README.md 'Try it' && as_documented docs/guides/nodes.md 'Fail-over' && env_survives_the_leader || return
-  for guide in jobs trust budgets files workers earn kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
+  for guide in jobs trust budgets files shell workers earn kafka callbacks history; do as_documented "docs/guides/$guide.md" 'Try it' || return; done
   as_documented docs/guides/pipelines.md Pipelines && tutorial_works && dashboards_work || return
   # Or somebody would wait for jobs to be settled.
   ! scripts/devnet.sh up --chain || { say 'up --chain accepted a running network without a chain'; return 1; }

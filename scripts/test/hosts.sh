@@ -88,15 +88,16 @@ under_load() {
   [ "$count" -gt 0 ] && within 120 "all $count jobs complete" all_completed && say "$count jobs meanwhile, none failed"
 }
 
-# debian_tree [PACKAGES]: prints the directory of a minimal Debian 12 with systemd and these packages, which is made once.
+# debian_tree [PACKAGES [13]]: prints the directory of a minimal Debian 12, or 13, with systemd and these packages, which is made once.
 debian_tree() {
-  local tree
-  tree=$(cache_dir)/debian-12${1:+-${1//,/-}}
+  local tree release=${2:-12}
+  local -A names=([12]=bookworm [13]=trixie)
+  tree=$(cache_dir)/debian-$release${1:+-${1//,/-}}
   [ -d "$tree" ] || {
     need_tools debootstrap
-    step "making a minimal Debian 12 in $tree"
+    step "making a minimal Debian $release in $tree"
     rm -rf --one-file-system "$tree.part"
-    debootstrap --variant=minbase --include=systemd,dbus,ca-certificates"${1:+,$1}" bookworm "$tree.part" >/dev/null &&
+    debootstrap --variant=minbase --include=systemd,dbus,ca-certificates"${1:+,$1}" "${names[$release]}" "$tree.part" >/dev/null &&
       rm -f "$tree.part"/var/cache/apt/archives/*.deb && mv "$tree.part" "$tree"
   } >&2 || return
   printf '%s' "$tree"

@@ -31,7 +31,8 @@ class ModelServer(ThreadingHTTPServer):
         # The jobs that have reached the server, and those that wait at "!wait".
         self.asked, self.waiting = collections.Counter(), set()
         self.fault, self.models, self.key, self.health, self.bodies = fault, models, None, 200, []
-        self.usage = USAGE
+        # A proxy does not pass the job's id on.
+        self.usage, self.needs_job = USAGE, True
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
@@ -53,7 +54,7 @@ class Handler(BaseHTTPRequestHandler):
         body, job = json.loads(self.rfile.read(int(self.headers["Content-Length"]))), self.headers["X-Ciro-Job-Id"]
         if self.server.key not in (None, self.headers["Authorization"]):
             return self.answer(401, {"error": {"message": "Invalid API Key"}})
-        if not job:
+        if not job and self.server.needs_job:
             return self.answer(404 if self.path == "/v1/responses" else 400, {})
         self.server.asked[job] += 1
         self.server.bodies.append(body)
@@ -97,7 +98,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.chunk(FAULTS["error"])
                 return self.chunk("")
             elif word != "!break":
-                self.chunk(f"data: {json.dumps({'choices': [{'delta': {'content': word}}]})}\n\n")
+                self.chunk(f"data: {json.dumps({'choices': [{'index': 0, 'delta': {'content': word}}]})}\n\n")
         self.chunk(f"data: {json.dumps({'choices': [], 'usage': self.server.usage})}\n\ndata: [DONE]\n\n")
         return self.chunk("")
 
