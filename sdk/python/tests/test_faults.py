@@ -1,6 +1,7 @@
 """Nodes that die, connections that break, and answers that were changed on their way."""
 
 import base64
+import hashlib
 import io
 import json
 import os
@@ -191,3 +192,10 @@ def test_an_unchecked_result_comes_with_a_warning(devnet, ciro):
     with Proxy(devnet.urls()[0], down=unchecked) as proxy, Client(proxy.url) as client:
         with pytest.warns(UserWarning, match="not checked"):
             client.job(job_id).result()
+
+
+def test_an_upload_advances_on_a_link_that_breaks_within_each_part(devnet):
+    content, link = os.urandom(12_000_000), BreakEvery(3_000_000)
+    with Proxy(devnet.urls()[0], up=link) as proxy, Client(proxy.url, patience=30) as ciro:
+        assert hashlib.sha256(content).hexdigest() in ciro.run("sha256", content).text
+    assert link.breaks >= 4 and link.total < 2 * len(content)

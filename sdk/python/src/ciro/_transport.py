@@ -73,10 +73,11 @@ class Transport:
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
         patience: float | None = None,
+        repeats_breaks: bool = True,
     ) -> Any:
-        """Returns the answer's JSON."""
+        """Returns the answer's JSON. Without `repeats_breaks`, a broken connection raises Unreachable at once."""
         await self._log_in()
-        return await self._repeat(method, path, query, body, headers or {}, patience, is_stream=False)
+        return await self._repeat(method, path, query, body, headers or {}, patience, False, repeats_breaks)
 
     async def open(
         self, path: str, query: Mapping[str, str | int] | None = None, headers: Mapping[str, str] | None = None
@@ -116,6 +117,7 @@ class Transport:
         headers: Mapping[str, str],
         patience: float | None,
         is_stream: bool,
+        repeats_breaks: bool = True,
     ) -> Any:
         retries = Retries(self.patience if patience is None else patience, len(self._nodes))
         while True:
@@ -136,6 +138,8 @@ class Transport:
                 raise VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint) from None
             except BROKEN as broken:
                 error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", _advice(node))
+                if not repeats_breaks:
+                    raise error from None
             if error.code in NO_ROOM:
                 await retries.wait_for_room(error, retry_after)
                 continue

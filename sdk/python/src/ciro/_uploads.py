@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
-from ._errors import ApiError
+from ._errors import ApiError, Unreachable
 from ._progress import tqdm
 from ._transport import Retries, Transport
 from ._tree import Tree
@@ -88,7 +88,14 @@ class Uploads:
                 retries.note_progress()
             part = await asyncio.to_thread(_read, file, offset, min(self._part_bytes, size - offset))
             try:
-                upload = await call("PUT", path, {"size": size, "offset": offset, "wait_secs": _WAIT_SECS}, body=part)
+                query = {"size": size, "offset": offset, "wait_secs": _WAIT_SECS}
+                upload = await call("PUT", path, query, body=part, repeats_breaks=False)
+            except Unreachable as error:
+                # The node keeps what has arrived. A proxy that passes on only whole requests needs smaller parts.
+                await retries.pause(error)
+                upload = await call("POST", f"{path}/upload", {"size": size})
+                if not upload["stored"] and upload["offset"] <= offset:
+                    self._part_bytes = max(self._part_bytes // 2, _PART_BYTES_MIN)
             except ApiError as error:
                 if (error.status, error.code) == (413, "unexpected_answer") and len(part) > _PART_BYTES_MIN:
                     self._part_bytes = len(part) // 2
