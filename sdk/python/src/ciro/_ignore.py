@@ -37,6 +37,9 @@ def parse(text: bytes, base: Path, typed_in: Path | None = None) -> list[Pattern
 
 
 def _typed(line: bytes, base: Path, directory: Path) -> Iterator[Pattern]:
+    if os.name == "nt":
+        # There a backslash separates directories, except before a character that a pattern must escape.
+        line = re.sub(rb"\\(?![][ #!])", b"/", line)
     yield _pattern(re.sub(rb"^(!?)\./", rb"\1/", line), base)
     if path := re.fullmatch(rb"(!?)(.*/)([^/]+/?)", line):
         parent = (directory / os.fsdecode(path[2])).resolve()

@@ -78,7 +78,7 @@ class Tree:
             if stat.S_ISDIR(about.st_mode):
                 archive.write(_header(name, b"5", 0o755, 0))
                 continue
-            archive.write(_header(name, b"0", 0o755 if about.st_mode & stat.S_IXUSR else 0o644, about.st_size))
+            archive.write(_header(name, b"0", 0o755 if _is_executable(path, about) else 0o644, about.st_size))
             with path.open("rb") as file:
                 shutil.copyfileobj(file, archive)
                 if file.tell() != about.st_size:
@@ -127,6 +127,14 @@ class Tree:
         first = sorted(paths, key=lambda path: len(path.parts))[:_NAMED_MAX]
         more = f" and {len(paths) - len(first)} more" if len(paths) > len(first) else ""
         return ", ".join(str(path.relative_to(self._root)) for path in first) + more
+
+
+def _is_executable(path: Path, about: os.stat_result) -> bool:
+    """Windows has no such bit, so there the content decides."""
+    if os.name != "nt":
+        return bool(about.st_mode & stat.S_IXUSR)
+    with path.open("rb") as file:
+        return file.read(4).startswith((b"#!", b"\x7fELF"))
 
 
 def is_excluded(path: Path, root: Path, exclude: Sequence[str]) -> bool:
