@@ -83,7 +83,7 @@ def test_pins_come_first_and_then_the_versions_of_the_client(server, caplog):
     Path("pyproject.toml").write_text('[project]\nname = "mine"\nversion = "1"\ndependencies = ["app", "ciro-client"]')
     assert sent("requirements.txt")[1] == sent("-r requirements.txt")[1] == ["app-1", "base-1"]
     assert "base 1 (here 2)" in caplog.text and sent("pyproject.toml")[1] == sent(".")[1] == ["app-1", "base-2"]
-    for missing in ["other.txt", "uv.lock", "setup.py", "Pipfile"]:
+    for missing in ["other.txt", "uv.lock", "Pipfile"]:
         with pytest.raises(CiroError, match="no packages can be read"):
             sent(missing)
     assert {path.split("/")[2] for path in server.asked} == {"app", "base"}
@@ -264,3 +264,63 @@ def test_the_example_project_gives_the_local_result(devnet):
     command = [ROOT / "examples/project/run.sh", "project", *filter(None, [PYTHON_IMAGE])]
     printed = subprocess.check_output(command, env={**os.environ, "CIRO_NODE": devnet.urls()[0], "PYTHONPATH": ""})
     assert printed.count(b"equal to the local result") == 2
+
+
+def requirements(*lines):
+    Path("requirements.txt").write_text("\n".join(lines))
+    return Path("requirements.txt")
+
+
+def test_lines_that_pip_installs_are_installed(server, monkeypatch, caplog):
+    publish("public", "alpha", "2.0", "3.0rc1")
+    wheel("www/public/ruamel-yaml", "ruamel_yaml", "1")
+    monkeypatch.setenv("VERSION", "2.0")
+    assert sent(requirements("ruamel.yaml", "alpha==${VERSION}"))[1] == ["alpha-2.0", "ruamel_yaml-1"]
+    assert sent(requirements("--pre", "alpha"))[1] == ["alpha-3.0rc1"]
+    assert sent(requirements(f"alpha==2.0 --index-url {server.url}/nothing"))[1] == ["alpha-2.0"]
+    assert "requirements.txt, line 1: --index-url is ignored" in caplog.text
+
+
+def test_an_error_names_the_users_file_and_line_or_a_fix_that_works(server, monkeypatch):
+    publish("public", "alpha", "2.0")
+    publish("vendor", "alpha", "1.0")
+    for line in ["alpha==${UNSET}", "alpha === = 2"]:
+        with pytest.raises(CiroError, match=r"requirements\.txt, line 4"):
+            sent(requirements("# first", "alpha \\", " >=1", line))
+    mixed = requirements(f"--extra-index-url {server.url}/vendor", "alpha>=2")
+    with pytest.raises(CiroError, match="UV_INDEX_STRATEGY=unsafe-best-match"):
+        sent(mixed)
+    monkeypatch.setenv("UV_INDEX_STRATEGY", "unsafe-best-match")
+    assert sent(mixed)[1] == ["alpha-2.0"]
+
+    Path("setup.py").touch()
+    with pytest.raises(CiroError, match=r"setup\.py.* is not read"):
+        sent(".")
+    for text in ['[tool.poetry.dependencies]\nalpha = "*"', '[project]\nname = "p"\ndynamic = ["dependencies"]']:
+        Path("pyproject.toml").write_text(text)
+        with pytest.raises(CiroError, match="poetry export"):
+            sent(".")
+
+
+def test_extras_conflicts_and_workspaces_of_uv_are_sent(server):
+    def project(directory, text):
+        Path(directory).mkdir(exist_ok=True)
+        Path(directory, "pyproject.toml").write_text(text)
+
+    def lock(directory):
+        command = [sys.executable, "-m", "uv", "lock", "--quiet", "--default-index", f"{server.url}/public"]
+        subprocess.run(command, cwd=directory, check=True)
+        return Path(directory, "uv.lock")
+
+    publish("public", "alpha", "1.0", "2.0")
+    publish("public", "beta", "1.0")
+    head = '[project]\nname = "p"\nversion = "1"\ndependencies = ["beta"]\n'
+    extras = '[project.optional-dependencies]\ncpu = ["alpha==1.0"]\ngpu = ["alpha==2.0"]\n'
+    project("one", head + extras + '[tool.uv]\nconflicts = [[{extra = "cpu"}, {extra = "gpu"}]]')
+    assert sent(requirements("-e ./one[gpu]"))[1] == ["alpha-2.0", "beta-1.0"]
+    assert sent(lock("one"))[1] == ["beta-1.0"]
+    assert sent("one/uv.lock[cpu]")[1] == ["alpha-1.0", "beta-1.0"]
+
+    project("all", '[tool.uv.workspace]\nmembers = ["member"]')
+    project("all/member", head)
+    assert sent(lock("all"))[1] == ["beta-1.0"]

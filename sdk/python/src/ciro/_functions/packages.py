@@ -7,6 +7,7 @@ cloudpickle. It has no trace of the client: no path, no time, and no URL of an i
 import contextlib
 import functools
 import hashlib
+import importlib.metadata
 import json
 import os
 import re
@@ -30,7 +31,7 @@ from .resolver import Resolver
 
 NAME = ".ciro-packages"
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-_CACHE_FORMAT = 2
+_CACHE_FORMAT = 3
 _ON_WORKER = Path(__file__).with_name("on_worker")
 # The start of a script that names the client's Python. A long path needs the second form.
 _SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
@@ -53,13 +54,26 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu
         raise CiroError(
             "packages",
             f"the packages cannot be installed for Python {VERSION} on Linux {platform}:\n{error}",
-            "Each needs a wheel. Name a version that has one, or the path of a wheel that you have built with "
-            "`pip wheel`, or install the package in an image of your own and pass image=.",
+            _advice_on(str(error)),
         ) from None
     items, modules, torch = json.loads((home / "items.json").read_text())
     if needs_gpu:
         gpus.check_build(torch, is_variant_pinned)
     return Packages([(home / item["sha256"], item) for item in items], modules, torch)
+
+
+def _advice_on(message: str) -> str:
+    if "index-strategy" in message:
+        return (
+            "A package comes from the first index that has its name. Name the URL of the wheel that you need in place "
+            "of its index. If you trust all indexes equally, set the variable UV_INDEX_STRATEGY=unsafe-best-match."
+        )
+    if re.search("wheel|[Bb]uilding|source distribution", message):
+        return (
+            "Each needs a wheel. Name a version that has one, or the path of a wheel that you have built with "
+            "`pip wheel`, or install the package in an image of your own and pass image=."
+        )
+    return "Correct that requirement, or install the packages in an image of your own and pass image=."
 
 
 def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Path, bool]:
@@ -70,7 +84,7 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
     cache.mkdir(parents=True, exist_ok=True)
     uv = Uv(wanted.directory()) if wanted else None
-    sources = [sorted(wanted.lines), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
+    sources = [sorted(wanted.lines), wanted.options(), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
     with tempfile.TemporaryDirectory(dir=cache) as name:
         draft, choice = Path(name), list[Any]()
         resolver = uv and Resolver(wanted, uv, platform, needs_gpu, draft)
@@ -84,7 +98,7 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
         home = cache / _key(sources, choice, cloudpickle.__version__, _runner_texts())
         if not home.exists():
             if resolver:
-                resolver.install(choice[0], choice[1], draft / "tree")
+                resolver.install(choice[0], choice[1], choice[3], draft / "tree")
             _complete(draft / "tree")
             _pack(draft / "tree", draft / "items")
             # Another process may have been faster.
@@ -103,6 +117,8 @@ def _runner_texts() -> list[str]:
 
 
 def _complete(tree: Path) -> None:
+    _remove_editable(tree)
+    _replace_launchers(tree)
     _remove_traces(tree)
     # Pickles need the client's cloudpickle.
     shutil.rmtree(tree / "cloudpickle", ignore_errors=True)
@@ -115,6 +131,27 @@ def _complete(tree: Path) -> None:
     options = ["-qq", "-j0", "--invalidation-mode=unchecked-hash", "-d", NAME, str(tree)]
     env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}
     subprocess.run([sys.executable, "-m", "compileall", *options], env=env, capture_output=True)
+
+
+def _remove_editable(tree: Path) -> None:
+    """A member of a workspace would be a path of this machine. Its modules are sent as the project's own."""
+    for origin in list(tree.glob("*.dist-info/direct_url.json")):
+        if json.loads(origin.read_bytes()).get("dir_info", {}).get("editable"):
+            for name in re.findall(r"(?m)^([^,/]+),", origin.with_name("RECORD").read_text("utf-8")):
+                (tree / name).unlink(missing_ok=True)
+            shutil.rmtree(origin.parent)
+
+
+def _replace_launchers(tree: Path) -> None:
+    """On Windows, uv makes a program of Windows for each entry point."""
+    for info in tree.glob("*.dist-info"):
+        for point in importlib.metadata.PathDistribution(info).entry_points:
+            if point.group in ("console_scripts", "gui_scripts") and (tree / f"bin/{point.name}.exe").exists():
+                (tree / f"bin/{point.name}.exe").unlink()
+                script = (
+                    f"#!/usr/bin/env python3\nimport sys\nimport {point.module} as own\nsys.exit(own.{point.attr}())\n"
+                )
+                (tree / "bin" / point.name).write_bytes(script.encode())
 
 
 def _remove_traces(tree: Path) -> None:

@@ -18,6 +18,8 @@ from .requirements import Requirements
 _OVERRIDES = "ciro-client ; sys_platform == 'never'"
 _TORCH = ("torch", "torchvision", "torchaudio")
 _NAMED_MAX = 12
+# Wheels for the first run on most workers. The default image has the second.
+_GLIBC, _NEWER_GLIBC = "2_34", "2_39"
 
 
 class Resolver:
@@ -25,13 +27,38 @@ class Resolver:
 
     def __init__(self, wanted: Requirements, uv: Uv, platform: str, needs_gpu: bool, draft: Path) -> None:
         self._wanted, self._uv, self._draft = wanted, uv, draft
-        self._target = ["--python", sys.executable, "--python-platform", f"{platform}-manylinux_2_34"]
+        self._platform, self._glibc = platform, _GLIBC
         self._own = {name: it.version for name, it in installed.everything().items() if not it.is_direct}
         self._variants = {name: self._own[name] for name in _TORCH if "+" in self._own.get(name, "")}
         self._needs_gpu = needs_gpu
 
-    def resolve(self) -> tuple[dict[str, str], list[str], bool]:
-        """The version of each package, uv's options for them, and whether PyTorch's variant is pinned."""
+    def resolve(self) -> tuple[dict[str, str], list[str], bool, str]:
+        """The version of each package, the options with which uv finds them, whether PyTorch's variant is pinned, and
+        the version of glibc that they need."""
+        try:
+            return *self._resolve(), self._glibc
+        except UvFailed as error:
+            if "manylinux_2_3" not in str(error).replace(f"manylinux_{_GLIBC}", ""):
+                raise self._with_origin(error) from None
+        self._glibc = _NEWER_GLIBC
+        choice = self._resolve()
+        log.warning("a package needs a glibc after 2.34, which the default image has, but some machines lack")
+        return *choice, self._glibc
+
+    def _with_origin(self, error: UvFailed) -> UvFailed:
+        """uv names the line or the position in the file that it has got."""
+        lines, text = self._wanted.lines, str(error)
+        if place := re.search(r"`?\S*requirements\.in(?::(\d+):\d+|` at position (\d+))", text):
+            number = int(place[1]) - 1 if place[1] else "\n".join(lines).encode()[: int(place[2])].count(b"\n")
+            line = lines[min(number, len(lines) - 1)]
+            return UvFailed(text.replace(place[0], self._wanted.origins.get(line) or "packages"))
+        return error
+
+    @property
+    def _target(self) -> list[str]:
+        return ["--python", sys.executable, "--python-platform", f"{self._platform}-manylinux_{self._glibc}"]
+
+    def _resolve(self) -> tuple[dict[str, str], list[str], bool]:
         kept = {} if self._pinned_variant else {name: it for name, it in self._variants.items() if self._suits(it)}
         own = {name: kept.get(name, it.partition("+")[0] if name in _TORCH else it) for name, it in self._own.items()}
         variant = self._pinned_variant or next(iter(kept.values()), "").partition("+")[2]
@@ -58,7 +85,8 @@ class Resolver:
     def _suits(self, version: str) -> bool:
         return "+cu" in version or not self._needs_gpu
 
-    def install(self, versions: dict[str, str], options: list[str], tree: Path) -> None:
+    def install(self, versions: dict[str, str], options: list[str], glibc: str, tree: Path) -> None:
+        self._glibc = glibc
         pins = [f"{name}=={version}" for name, version in versions.items()]
         log.warning("installing %s for the workers; this is done once", _some(pins) or "packages")
         inputs = [part for path in self._inputs() for part in ("--requirements", path)]
@@ -71,7 +99,10 @@ class Resolver:
         return _versions_in(output.read_text("utf-8"))
 
     def _inputs(self) -> list[Path]:
-        return [self._write("requirements.in", self._wanted.lines), *self._wanted.projects]
+        return [
+            self._write("requirements.in", [*self._wanted.lines, *self._wanted.of_workspaces(self._uv)]),
+            *self._wanted.projects,
+        ]
 
     def _rules(self, pins: list[str]) -> list[str | Path]:
         unsuitable = [f"{name}!={it}" for name, it in self._variants.items() if not self._suits(it)]
@@ -79,7 +110,8 @@ class Resolver:
         constraints = self._write("constraints.txt", [self._wanted.locked(self._uv), *pins])
         has_own_client = any("ciro_client-" in line for line in self._wanted.lines)
         overrides = self._write("overrides.txt", [] if has_own_client else [_OVERRIDES])
-        return [*self._target, "--only-binary=:all:", "--constraints", constraints, "--overrides", overrides]
+        files: list[str | Path] = ["--constraints", constraints, "--overrides", overrides]
+        return [*self._target, *self._wanted.options(), "--only-binary=:all:", *files]
 
     def _write(self, name: str, lines: list[str]) -> Path:
         (self._draft / name).write_text("\n".join(lines) + "\n", "utf-8")
