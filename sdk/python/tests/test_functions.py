@@ -35,7 +35,7 @@ def test_values_come_back_as_they_were(function):
     array = numpy.arange(300_000, dtype="f4").reshape(3, -1).T
     same, number = echo.remote([array, numpy.int8(3)])
     assert same.dtype == array.dtype and (same == array).all() and number == 3
-    refused = [[b"first", range(1)], numpy.array([None]), numpy.ma.array([1], mask=[True]), b"last"]
+    refused = [[b"first", slice(1)], numpy.array([None]), numpy.ma.array([1], mask=[True]), b"last"]
     *errors, last = echo.map(refused, batch=4).results(return_exceptions=True)
     assert all(isinstance(error, TypeError) and "pickle_results" in str(error) for error in errors) and last == b"last"
 

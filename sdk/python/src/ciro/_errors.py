@@ -46,7 +46,7 @@ class VerificationError(CiroError):
 
 
 class RemoteError(CiroError):
-    """A function has raised an exception. If that was a common built-in one, such as ValueError, this is one too."""
+    """A function has raised an exception. If its class is imported here, this is an instance of that too."""
 
     job_id: str = ""
     traceback: str = ""

@@ -129,7 +129,8 @@ async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transp
 
 
 def patterns_of(exclude: Any) -> list[str]:
-    return [os.fspath(it) for it in ([exclude] if isinstance(exclude, str | os.PathLike) else exclude)]
+    given = [exclude] if isinstance(exclude, str | os.PathLike) else exclude
+    return [it if isinstance(it, str) else Path(it).as_posix() for it in given]
 
 
 async def submission(common: dict[str, Any], content: Input, uploads: Uploads) -> bytes:

@@ -4,6 +4,7 @@ import re
 
 _BY_CODE = {
     "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
+    "cancelled": "The same key gives the same jobs. The map's repeat_failed() runs these calls again.",
     "out_of_memory": 'Reserve more memory, such as resources={"ram_mb": 4096}.',
 }
 _BY_SUMMARY = {

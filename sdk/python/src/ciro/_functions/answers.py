@@ -3,38 +3,23 @@
 Invariants
 
 * Nothing is unpickled unless the caller allows it, and no module is imported by a name in the answer. A name can
-  only choose among the classes that this client has sent.
+  only choose among the classes that this client has sent, or for an exception among those that it has imported.
 * Each byte of the answer is used once, so its size bounds the memory and the disk space.
 """
 
 import json
-import linecache
-import os
-import re
 import tarfile
+from pathlib import Path
 from typing import IO, Any
 
-from .._errors import RemoteError, VerificationError
-from .advice import advice_on
+from .._errors import VerificationError
+from . import remote_errors, written
 from .decoding import Decoder
 from .pickling import Sent
+from .remote_errors import printable
 
-# A remote exception is also an instance of the first of these classes that it was one of.
-_BUILT_IN: list[type[Exception]] = [
-    *(ArithmeticError, AssertionError, AttributeError, ImportError, IndexError, KeyError, LookupError, MemoryError),
-    *(ModuleNotFoundError, NameError, NotImplementedError, OverflowError, RuntimeError, TypeError, ValueError),
-    *(FileNotFoundError, OSError, PermissionError, ZeroDivisionError),
-]
-_ERRORS = {kind.__name__: type("RemoteError", (RemoteError, kind), {"__module__": "ciro"}) for kind in _BUILT_IN}
-# The ends of calls that are no exceptions.
-_CODES = {f"ciro.{code}": code for code in ("crash", "timeout", "python_version")}
 # Parsed JSON takes many times the memory of its text.
 _JSON_SHARE = 16
-
-
-def printable(text: str) -> str:
-    """A stranger's text without what could control a terminal."""
-    return re.sub("[\\x00-\\x08\\x0b-\\x1f\\x7f-\\x9f\\ud800-\\udfff]", "?", re.sub("\x1b\\[[0-9;]*m", "", text))
 
 
 def too_large(job_id: str, what: str) -> VerificationError:
@@ -48,15 +33,20 @@ def read(
     """The value or the RemoteError of each call. `calls` and `sent` are None for fetched calls. Blocks."""
     try:
         with tarfile.open(fileobj=archive, mode="r:") as tar:
-            text = _member(tar, ".ciro-results").read(max_bytes // _JSON_SHARE + 1)
-            if len(text) > max_bytes // _JSON_SHARE:
-                raise too_large(job_id, f"more than {len(text) - 1} bytes of JSON")
             if (size := tar.getmember(".ciro-bytes").size) > max_bytes:
                 raise too_large(job_id, f"{size} bytes")
-            results = json.loads(text, object_hook=Decoder(_member(tar, ".ciro-bytes"), may_unpickle, sent).decode)
-        if type(results) is not list or len(results) != (calls or len(results) or 1):
-            raise ValueError(f"it does not answer {calls} calls")
-        return [it["value"] if "value" in it else _error(job_id, sent, *it["error"]) for it in results]
+            decoder = Decoder(_member(tar, ".ciro-bytes"), may_unpickle, sent)
+            results = json.loads(_text(tar, ".ciro-results", job_id, max_bytes), object_hook=decoder.decode)
+            if type(results) is not list or len(results) != (calls or len(results) or 1):
+                raise ValueError(f"it does not answer {calls} calls")
+            outcomes = [
+                it["value"] if "value" in it else remote_errors.rebuild(job_id, sent, *it["error"]) for it in results
+            ]
+            if sent and ".ciro-files" in tar.getnames():
+                _take_files(
+                    sent, **json.loads(_text(tar, ".ciro-files", job_id, max_bytes), object_hook=decoder.decode)
+                )
+        return outcomes
     except (VerificationError, ImportError):
         raise
     except Exception as error:
@@ -71,21 +61,20 @@ def _member(tar: tarfile.TarFile, name: str) -> IO[bytes]:
     return content
 
 
-def _error(job_id: str, sent: Sent | None, classes: list[str], summary: str, traceback: str) -> RemoteError:
-    kind: type[RemoteError] = next((_ERRORS[name] for name in classes if name in _ERRORS), RemoteError)
-    code, summary = _CODES.get(classes[0], "exception"), printable(summary[:65536])
-    error = kind(code, summary, advice_on(code, summary))
-    frames = re.compile(r'^( *(?:\| )?)  File "([^"\n]+)", line (\d{1,9}), (in .*)', re.MULTILINE)
-    error.job_id, error.traceback = job_id, frames.sub(lambda it: _at_home(it, sent), printable(traceback[:65536]))
-    return error
+def _text(tar: tarfile.TarFile, name: str, job_id: str, max_bytes: int) -> bytes:
+    text = _member(tar, name).read(max_bytes // _JSON_SHARE + 1)
+    if len(text) > max_bytes // _JSON_SHARE:
+        raise too_large(job_id, f"more than {len(text) - 1} bytes of JSON")
+    return text
 
 
-def _at_home(frame: re.Match[str], sent: Sent | None) -> str:
-    """The worker does not know where a function stands in its script or notebook."""
-    if sent is None or frame[2] not in sent.places:
-        return frame[0]
-    path, lines_before = sent.places[frame[2]]
-    number = int(frame[3]) + lines_before
-    head = f'{frame[1]}  File "{os.path.basename(path)}", line {number}, {frame[4]}'
-    line = linecache.getline(path, number).strip()
-    return f"{head}\n{frame[1]}    {line}" if line else head
+def _take_files(sent: Sent, copies: list[Any], left: list[str]) -> None:
+    """`copies` are those of the directories that the function may write, and `left` names other files."""
+    for copy, directory in zip(copies, sent.writes, strict=True):
+        if not isinstance(copy, Path) or not copy.is_dir():
+            raise ValueError(f"it has no copy of {directory}")
+        written.move(copy, directory)
+    if left:
+        names = ", ".join(printable(name[:200]) for name in left[:5])
+        advice = 'return their Path, or name their directory in writes=["…"]'
+        sent.warn_once("left", f"the function has written files that stay on the worker, such as {names}: {advice}")

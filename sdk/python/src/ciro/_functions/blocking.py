@@ -58,6 +58,10 @@ class Calls(Generic[R]):
         for group in self._loop.iterate(self._twin._groups(ordered=False)):
             yield from enumerate(group.values(return_exceptions), group.first)
 
+    def repeat_failed(self, *, return_exceptions: bool = False) -> list[Any]:
+        """Runs the failed and cancelled calls once more, and returns all results. See `AsyncCalls.repeat_failed`."""
+        return self._loop.run(self._twin.repeat_failed(return_exceptions=return_exceptions))
+
     def table(self) -> Table:
         """A row for each call. The calls of one job share its seconds and its price evenly."""
         return self._loop.run(self._twin.table())

@@ -2,14 +2,17 @@
 
 import asyncio
 import contextlib
+import hashlib
 import io
 import itertools
+import sys
 import tempfile
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from .._errors import CiroError, JobFailed, RemoteError, VerificationError
 from .._jobs import AsyncJob, AsyncJobs
+from .._map import ids_of_map
 from .._results import AsyncResult
 from .._tasks import in_order
 from .._transport import log
@@ -17,6 +20,7 @@ from . import answers
 from .advice import advice_on
 from .options import FunctionOptions, is_compared
 from .pickling import Sent
+from .remote_errors import printable
 
 R = TypeVar("R")
 
@@ -56,7 +60,13 @@ class Table(list[dict[str, Any]]):
 
 def _cell(value: object) -> str:
     text = "-" if value is None else f"{value:.6g}" if isinstance(value, float) else " ".join(str(value).split())
-    return answers.printable(text if len(text) <= 60 else text[:59] + "…")
+    return printable(text if len(text) <= 60 else text[:59] + "…")
+
+
+def _show(line: str) -> None:
+    """On Windows, a file or a pipe has an encoding that lacks most characters."""
+    encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
+    print(line.encode(encoding, "replace").decode(encoding), flush=True)
 
 
 class AsyncCalls(Generic[R]):
@@ -70,7 +80,10 @@ class AsyncCalls(Generic[R]):
         size: int,
         options: FunctionOptions,
         sent: Sent | None,
+        submit: "Callable[[Sequence[int], str], Awaitable[AsyncCalls[R]]] | None" = None,
     ) -> None:
+        """`submit` makes new jobs for the calls at some positions, with a key."""
+        self._submit = submit
         self.jobs, self.key, self._sent, self._reasons = jobs, key, sent, set[str]()
         self._parameters, self._size, self._options = parameters, size, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
@@ -103,6 +116,24 @@ class AsyncCalls(Generic[R]):
                 for pair in enumerate(group.values(return_exceptions), group.first):
                     yield pair
 
+    async def repeat_failed(self, *, return_exceptions: bool = False) -> list[Any]:
+        """Runs the failed and cancelled calls once more, and returns the results of all calls in their order.
+
+        It uses the results of earlier repeats, also those of another process with the same `key`.
+        """
+        if not self._submit:
+            raise CiroError(
+                "no_function", "these calls were fetched without their function", "Repeat the map with its key."
+            )
+        outcomes: list[Any] = [outcome async for outcome in self.results(return_exceptions=True)]
+        key, is_new = self.key, False
+        while not is_new and (failed := [place for place, it in enumerate(outcomes) if isinstance(it, CiroError)]):
+            key = hashlib.sha256(f"{key} {failed}".encode()).hexdigest()
+            is_new = not await ids_of_map(self.jobs[0]._transport, key)
+            async for place, outcome in (await self._submit(failed, key)).as_completed(return_exceptions=True):
+                outcomes[failed[place]] = outcome
+        return list(Group(self.jobs[0], 0, outcomes, None).values(return_exceptions)) if outcomes else []
+
     async def table(self) -> Table:
         """A row for each call. The calls of one job share its seconds and its price evenly."""
         groups, table = [group async for group in self._groups(ordered=True)], Table()
@@ -125,6 +156,10 @@ class AsyncCalls(Generic[R]):
     async def cancel(self) -> None:
         """Cancels the calls that have not ended."""
         await self.jobs.cancel()
+
+    async def _only_group(self) -> Group:
+        (group,) = [group async for group in self._groups(ordered=True)]
+        return group
 
     async def _groups(self, ordered: bool) -> AsyncGenerator[Group, None]:
         """A large result is downloaded only when its turn has come."""
@@ -188,7 +223,7 @@ class AsyncCalls(Generic[R]):
                 async for line in lines:
                     if (number := number + 1) > shown:
                         self._printed[job.id] = number
-                        print(answers.printable(line), flush=True)
+                        _show(printable(line))
 
     async def _explain_wait(self) -> None:
         """Tells each reason once. It asks the first and the last unfinished job, and the others in turn."""
@@ -202,7 +237,7 @@ class AsyncCalls(Generic[R]):
     def _tell(self, job: AsyncJob, explanation: dict[str, Any]) -> None:
         if explanation["state"] == "pending" and explanation["reason"] not in self._reasons:
             self._reasons.add(explanation["reason"])
-            log.warning("job %s waits: %s", job.id, answers.printable(explanation["detail"]))
+            log.warning("job %s waits: %s", job.id, printable(explanation["detail"]))
 
     async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
         count = min(self._size, len(self) - first)

@@ -4,24 +4,29 @@ It keeps the invariants of `answers.py`. No name in the answer reaches a library
 is written only below a new temporary directory.
 """
 
-import dataclasses
+import collections
 import datetime
 import decimal
-import enum
+import fractions
 import functools
 import importlib
 import io
 import operator
+import os
 import pickle
 import re
 import tempfile
+import types
 import uuid
 import zoneinfo
 from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
+from .._errors import VerificationError
+from . import own_classes
 from .pickling import Sent
+from .remote_errors import printable
 
 _FILES_MAX = 10_000
 _FROM_TEXT: dict[str, Callable[[str], object]] = {
@@ -31,7 +36,16 @@ _FROM_TEXT: dict[str, Callable[[str], object]] = {
     "decimal": decimal.Decimal,
     "uuid": uuid.UUID,
 }
-_FROM_LIST: dict[str, Callable[[Any], object]] = {"tuple": tuple, "set": set, "frozenset": frozenset, "dict": dict}
+_FROM_LIST: dict[str, Callable[[Any], object]] = {
+    "tuple": tuple,
+    "set": set,
+    "frozenset": frozenset,
+    "dict": dict,
+    "Counter": lambda pairs: collections.Counter(dict(pairs)),
+    "OrderedDict": collections.OrderedDict,
+    "SimpleNamespace": lambda pairs: types.SimpleNamespace(**dict(pairs)),
+}
+_FACTORIES = {it.__name__: it for it in (list, dict, set, tuple, int, float, str, bool, collections.Counter)}
 _COLUMN_TYPES = re.compile("str|string|boolean|U?Int(8|16|32|64)|Float(32|64)")
 
 
@@ -65,6 +79,18 @@ class Decoder:
                 return datetime.timedelta(days, seconds, microseconds)
             case ["bytes", int(size)]:
                 return self._take(size)
+            case ["bytearray", int(size)]:
+                return bytearray(self._take(size))
+            case ["defaultdict", str() | None as factory, list(pairs)]:
+                return collections.defaultdict(factory and _FACTORIES[factory], pairs)  # type: ignore[arg-type]
+            case ["deque", list(items), int() | None as most]:
+                return collections.deque(items, most)
+            case ["fraction", int(numerator), int(denominator)] if max(abs(numerator), denominator) < 1 << 65536:
+                return fractions.Fraction(numerator, denominator)
+            case ["range", int(start), int(stop), int(step)]:
+                return range(start, stop, step)
+            case ["instead", str(name), content]:
+                return self._instead(name, content)
             case ["array", int(size)]:
                 from numpy.lib.format import read_array
 
@@ -75,8 +101,10 @@ class Decoder:
                 return self._save(self._new_path(name), size, False)
             case ["directory", str(name), list(entries)]:
                 return self._directory(self._new_path(name), entries)
-            case ["object", str(module), str(name), dict() | str() as content]:
-                return self._object(module, name, content)
+            case ["object", str(module), str(name), content, dict(attributes)]:
+                return self._object(module, name, content, attributes)
+            case ["object", str(module), str(name), dict() | str() as content] if self._sent is None:
+                return content
             case ["pickle", int(size)] if self._may_unpickle:
                 return _Unpickler(io.BytesIO(self._take(size))).load()
             case ["frame" | "series" | "index" | "timestamp" | "na", *_] as parts:
@@ -112,27 +140,34 @@ class Decoder:
             path = root / name
             if ".." in Path(name).parts or not path.is_relative_to(root):
                 raise ValueError("a name leads out of its directory")
+            if os.path.lexists(path):
+                hint = "This disk ignores the case of names. Return an archive, as from shutil.make_archive."
+                raise VerificationError(
+                    "name_taken", f"the result has {printable(name[:200])} twice for this disk", hint
+                )
             if size is None:
                 path.mkdir()
             else:
                 self._save(path, size, is_executable)
         return root
 
-    def _object(self, module: str, name: str, content: Any) -> object:
-        """Runs no `__init__`. A class that only the worker has made or imported is not rebuilt."""
+    def _object(self, module: str, name: str, content: Any, attributes: dict[str, Any]) -> object:
+        """A class that only the worker has made or imported is not rebuilt."""
+        plain = attributes if content is None else content
         if self._sent is None:
-            return content
+            return plain
         kind = self._sent.class_named(module, name)
         if kind is None and (module.partition(".")[0] in self._sent.own_modules or "<locals>" in name):
-            return content
-        if kind and issubclass(kind, enum.Enum):
-            return kind[content]
-        if not (kind and dataclasses.is_dataclass(kind)) or {*content} != {it.name for it in dataclasses.fields(kind)}:
+            return self._instead(f"{module}.{name}", plain)
+        if kind is None or not self._sent.is_own(kind):
             raise ValueError("it names a class that this client has not sent")
-        rebuilt = object.__new__(kind)
-        for field, value in content.items():
-            object.__setattr__(rebuilt, field, value)
-        return rebuilt
+        return own_classes.rebuild(kind, content, attributes)
+
+    def _instead(self, name: str, content: object) -> object:
+        if self._sent:
+            name, plain = printable(name[:100]), type(content).__name__
+            self._sent.warn_once(name, f"the function has returned a {name}, which arrives as a plain {plain}")
+        return content
 
 
 @functools.cache

@@ -6,8 +6,7 @@ import functools
 import inspect
 import operator
 import types
-import uuid
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from typing_extensions import Self, Unpack
@@ -16,7 +15,7 @@ from .._errors import Unreachable
 from .._jobs import AsyncJobs
 from .._map import name_jobs
 from .calls import AsyncCall, AsyncCalls
-from .launcher import Launcher, Work
+from .launcher import Launcher, Work, new_key
 from .options import FunctionOptions, check, group_size
 from .pickling import Pickling, defining_modules
 
@@ -91,21 +90,16 @@ class Wrapper(Generic[P, R]):
             names = names or self._positional_names(args, kwargs)
             frozen.append(pickling.freeze(args, kwargs))
             parameters.append(dict(zip(names, args, strict=False), **kwargs))
-        size, chosen = group_size(len(frozen), batch, options), key or options.get("key") or uuid.uuid4().hex
-        work = Work(
-            name,
-            function,
-            pickling,
-            [frozen[at : at + size] for at in range(0, len(frozen), size)],
-            options,
-            budget,
-        )
+        template = Work(name, function, pickling, [], options, budget)
 
-        async def submit() -> AsyncCalls[R]:
-            jobs = AsyncJobs(await self._launcher.launch(work, chosen), name, progress)
-            return AsyncCalls(jobs, chosen, parameters, size, options, pickling)
+        async def submit(places: Sequence[int], key: str) -> AsyncCalls[R]:
+            size = group_size(len(places), batch, options)
+            groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
+            jobs = AsyncJobs(await self._launcher.launch(template._replace(groups=groups), key), name, progress)
+            return AsyncCalls(jobs, key, [parameters[place] for place in places], size, options, pickling, submit)
 
-        return submit()
+        group_size(len(frozen), batch, options)
+        return submit(range(len(frozen)), key or options.get("key") or new_key())
 
     def _positional_names(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Also raises TypeError for arguments that do not fit, before they cost a job."""

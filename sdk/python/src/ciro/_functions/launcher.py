@@ -1,12 +1,15 @@
 """Turns the calls of a function into jobs. The function, its modules and its packages are their shared files."""
 
 import asyncio
+import collections
 import hashlib
 import json
 import pickle
 import platform
+import uuid
 from collections.abc import Mapping
-from typing import Any, NamedTuple, cast
+from pathlib import Path
+from typing import IO, Any, NamedTuple, cast
 
 from .._amounts import resolve_amount
 from .._ends import Ends
@@ -17,9 +20,10 @@ from .._submission import JobOptions, common_fields, patterns_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
-from . import gpus, installed, modules, packages
+from . import gpus, installed, module_state, modules, packages, written
+from .large import Large
 from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within
-from .pickling import Sent
+from .pickling import Sent, defining_modules
 
 _IMAGE = f"docker.io/library/python:{packages.VERSION}-slim"
 # The job type of workers that run functions without a container.
@@ -42,6 +46,13 @@ class Work(NamedTuple):
     groups: list[list[object]]
     options: FunctionOptions
     budget: int | str | None = None
+    large: frozenset[Large] = frozenset()
+    # For an executor: the modules of all its calls so far. Their installed packages are sent, unless others are named.
+    all_modules: set[str] | None = None
+
+
+def new_key() -> str:
+    return uuid.uuid4().hex
 
 
 class Launcher:
@@ -50,8 +61,19 @@ class Launcher:
         # The digests of packages that the cluster had when this client last asked.
         self._stored: set[str] = set()
         self._installing, self._told = asyncio.Lock(), set[str]()
+        # The number of jobs that have got a random generator in each state.
+        self._generators = collections.Counter[bytes]()
+
+    async def slots(self, options: FunctionOptions) -> int:
+        """Of the workers that would run a function with these options."""
+        types = (await self._transport.call("GET", "/job-types"))["job_types"]
+        names = [options.get("type", "container")] if options.keys() & {"type", "image"} else ["container", _COMMAND]
+        return max((int(it["slots"]) for it in types if it["type"] in names), default=0)
 
     async def launch(self, work: Work, key: str) -> list[AsyncJob]:
+        work.sent.told = self._told
+        work.sent.writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
+        self._warn_of_generators(work)
         try:
             return await self._submit(work, key) if work.groups else []
         except ApiError as error:
@@ -63,6 +85,18 @@ class Launcher:
                 raise
         self._stored.clear()
         return await self._submit(work, key)
+
+    def _warn_of_generators(self, work: Work) -> None:
+        sent = work.sent
+        self._generators.update(dict.fromkeys(sent.generators, len(work.groups)))
+        self._generators.update(sent.generators_in_calls)
+        for state in [*sent.generators, *sent.generators_in_calls]:
+            if self._generators[state] > 1:
+                name = sent.generators.get(state, "in the arguments")
+                text = (
+                    f"several jobs of {work.name} get a copy of the random generator {name}, and draw the same numbers"
+                )
+                sent.warn_once(f"generator {name}", f"{text}: pass each call a seed, and make the generator from it")
 
     async def _submit(self, work: Work, key: str) -> list[AsyncJob]:
         kind = await self._job_type(work.options)
@@ -101,6 +135,7 @@ class Launcher:
 
     async def _shared(self, work: Work, machine: str) -> tuple[list[dict[str, Any]], gpus.Torch | None]:
         async with self._installing:
+            own = await asyncio.to_thread(self._own_modules, work)
             prepared = await asyncio.to_thread(self._prepare, work, machine)
             missing = [(path, item) for path, item in prepared.files if item["sha256"] not in self._stored]
             if (size := sum(item["size"] for _, item in missing)) > _LARGE_BYTES:
@@ -109,9 +144,22 @@ class Launcher:
                 pass
             self._stored.update(item["sha256"] for _, item in missing)
         items = [{"name": ".ciro-function", **await self._uploads.upload(work.function)}]
-        if own := await asyncio.to_thread(modules.pack, work.sent, patterns_of(work.options.get("exclude", []))):
+        for large in sorted(work.large, key=lambda it: it.sha256):
+            if large.sha256 not in self._stored:
+                await self._uploads.upload(large.content)
+                self._stored.add(large.sha256)
+            items.append({"name": f".ciro-{large.sha256}", "sha256": large.sha256, "size": len(large.content)})
+        if own:
             items.append({"name": ".ciro-modules", "unpack": True, **await self._uploads.upload_file(own)})
         return items + [item for _, item in prepared.files], prepared.torch
+
+    def _own_modules(self, work: Work) -> IO[bytes] | None:
+        """Blocks."""
+        archive = modules.pack(work.sent, patterns_of(work.options.get("exclude", [])))
+        for name in module_state.changed(work.sent.own_modules, ["__main__", *defining_modules]) if archive else []:
+            text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
+            work.sent.warn_once(name, text)
+        return archive
 
     async def _require_driver(self, fields: dict[str, Any], torch: gpus.Torch | None) -> None:
         """The user's own requirement wins. A job that reserves nothing does not begin to reserve a GPU."""
@@ -124,6 +172,9 @@ class Launcher:
     def _prepare(self, work: Work, machine: str) -> packages.Packages:
         """Adds the packages that values need, such as pyarrow for a DataFrame, and names other missing ones. Blocks."""
         wanted = packages_of(work.options)
+        if work.all_modules is not None and not work.options.keys() & {"image", "packages"} and not wanted:
+            work.all_modules.update(work.sent.modules, work.sent.modules_of_own)
+            wanted = [*sorted(set(installed.providers(work.all_modules).values()))]
         needs_gpu = gpus.needs_gpu(work.options)
         prepared = packages.prepare(wanted, machine, needs_gpu)
         if "image" in work.options:
@@ -176,6 +227,8 @@ def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
         "env": {name: str(value) for name, value in env.items()},
         "secrets": sorted(secrets),
         "pickles": bool(options.get("pickle_results")),
+        "writes": written.names_of(options.get("writes", [])),
+        "keeps_scalars": work.all_modules is not None,
         "has_image": kind != _COMMAND,
         "saves": any(map(options.get, ["save_every", "save_every_secs", "resume_from"])),
         "seconds": None if is_compared(options) else _seconds_for_calls(options.get("timeout_secs") or _TIMEOUT_SECS),

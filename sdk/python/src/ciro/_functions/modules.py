@@ -28,7 +28,8 @@ _NEVER = sys.stdlib_module_names | {"", "__main__", "ciro", "cloudpickle"}
 
 def pack(sent: Sent, exclude: Sequence[str]) -> IO[bytes] | None:
     """An archive of the modules, or None if there are none. Notes them in `sent`. Blocks."""
-    files = _collect([name for name in sent.modules if name not in defining_modules or "." in name], exclude)
+    wanted = [name for name in sent.modules if name not in defining_modules or "." in name]
+    files = _collect(wanted, exclude, sent.modules_of_own)
     if not files:
         return None
     sent.own_modules.update(name.parts[0].partition(".")[0] for name in files)
@@ -40,9 +41,10 @@ def pack(sent: Sent, exclude: Sequence[str]) -> IO[bytes] | None:
         return seekable(Tree(Path(directory), False, []))
 
 
-def _collect(left: list[str], exclude: Sequence[str]) -> dict[Path, Path]:
-    """The path of each file, by its name in the archive."""
-    files, seen = dict[Path, Path](), set(_NEVER)
+def _collect(left: list[str], exclude: Sequence[str], seen: set[str]) -> dict[Path, Path]:
+    """The path of each file, by its name in the archive. Adds all modules that it meets to `seen`."""
+    files = dict[Path, Path]()
+    seen.clear()
     while left:
         module = left.pop()
         top = module.partition(".")[0]

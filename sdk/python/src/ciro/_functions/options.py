@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Literal, TypedDict
 
 from .._submission import CommonOptions, WorkerRequirements
+from . import written
 
 # A map makes about so many jobs, unless one would get more than so many calls.
 _JOBS = 64
@@ -39,6 +40,7 @@ class OwnOptions(TypedDict, total=False):
     pickle_results: bool
     max_result_bytes: int
     prints: bool
+    writes: Sequence[str | os.PathLike[str]]
 
 
 class FunctionOptions(OwnOptions, CommonOptions, total=False):
@@ -56,6 +58,7 @@ def check(options: FunctionOptions) -> None:
         raise TypeError(f"resources has no key {min(unknown)}, only {', '.join(_RESOURCES)}")
     if isinstance(options.get("packages"), str):
         raise TypeError('packages is a list, such as ["numpy"]')
+    written.names_of(options.get("writes", []))
     if options.get("pickle_results") and not options.get("trusted"):
         raise ValueError("pickle_results needs trusted=True: a pickle can run any code on this machine")
 

@@ -4,7 +4,9 @@ The same function gives the same bytes in every process and at every place of it
 again. For that, sets of texts are sorted, classes have no random ids, and code has neither its file nor its first line.
 """
 
+import collections
 import contextlib
+import copy
 import dis
 import functools
 import io
@@ -14,9 +16,14 @@ import sys
 import threading
 import types
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import cloudpickle
+
+from .._transport import log
+from . import stand_ins
+from .large import Large, large_of
 
 # The modules that define remote functions. They may be scripts, so a worker imports them only if other modules do.
 defining_modules: set[str] = set()
@@ -24,6 +31,8 @@ defining_modules: set[str] = set()
 _IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
 _CACHED = type(functools.cache(abs))
 _registry = threading.RLock()
+# A job can have only so many shared files. Further large values stay in its input.
+_LARGE_MAX = 32
 
 
 class Sent:
@@ -35,9 +44,34 @@ class Sent:
         self.modules_of_values: set[str] = set()
         # The top-level names of the project's modules that were sent.
         self.own_modules: set[str] = set()
+        # All that those import.
+        self.modules_of_own: set[str] = set()
         self.classes: dict[type, int] = {}
+        self.classes_by_value: set[type] = set()
+        # The name of each random generator by its state, and how many calls have it in their arguments.
+        self.generators: dict[bytes, str] = {}
+        self.generators_in_calls = collections.Counter[bytes]()
+        # The local directories that get the function's files.
+        self.writes: list[Path] = []
+        # The subjects of the warnings that were given. A client shares them among its submissions.
+        self.told: set[str] = set()
         # The real path and the lines before a function, by the name of its file on the worker.
         self.places: dict[str, tuple[str, int]] = {}
+
+    def copy(self) -> "Sent":
+        """For another thread, while more calls are pickled."""
+        other = Sent()
+        vars(other).update({name: copy.copy(it) for name, it in vars(self).items()})
+        self.generators_in_calls.clear()
+        return other
+
+    def warn_once(self, subject: str, text: str) -> None:
+        if subject not in self.told:
+            self.told.add(subject)
+            log.warning("%s", text)
+
+    def is_own(self, kind: type) -> bool:
+        return kind in self.classes_by_value or kind.__module__.partition(".")[0] in self.own_modules
 
     def class_named(self, module: str, name: str) -> type | None:
         """Imports nothing."""
@@ -57,16 +91,38 @@ class Pickling(Sent):
             pickler = Pickler(file, self)
             pickler.dump(function)
             pickler.dump([helper for helper in pickler.by_value if helper is not function])
+        self.generators = _unseeded(pickler)
         return file.getvalue()
 
     def freeze(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
         """The arguments as they are now: the caller may change them for its next call."""
         if _IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
             return args, kwargs
+        return self._dump_arguments(args, kwargs, None)
+
+    def freeze_without_large(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[object, frozenset[Large]]:
+        """As `freeze`, and the large values that the arguments refer to."""
+        large: list[Large] = []
+        if {int, float, bool, type(None)}.issuperset(map(type, (*args, *kwargs.values()))):
+            return (args, kwargs), frozenset()
+        return self._dump_arguments(args, kwargs, large), frozenset(large)
+
+    def _dump_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], large: list[Large] | None) -> bytes:
         file = io.BytesIO()
         with _by_value():
-            Pickler(file, self).dump((args, kwargs))
+            pickler = Pickler(file, self, large)
+            pickler.dump((args, kwargs))
+        self.generators_in_calls.update(pickler.generators.values())
         return file.getvalue()
+
+
+def _unseeded(pickler: "Pickler") -> dict[bytes, str]:
+    """The generators that have gone with a function, unless it seeds any."""
+    functions = [it for it in pickler.by_value if isinstance(it, types.FunctionType)] if pickler.generators else []
+    if any("seed" in _names_in(function.__code__) for function in functions):
+        return {}
+    names = {id(value): name for function in functions for name, value in function.__globals__.items()}
+    return {state: names.get(number, "of the function") for number, state in pickler.generators.items()}
 
 
 @contextlib.contextmanager
@@ -91,19 +147,34 @@ class _Call:
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, sent: Sent) -> None:
+    def __init__(self, file: io.BytesIO, sent: Sent, large: list[Large] | None = None) -> None:
         super().__init__(file)
-        self._sent, self.by_value = sent, list[object]()
-        # Each set is kept, so that no other gets its id.
-        self._sets: dict[int, tuple[int, object]] = {}
+        self._sent, self.by_value, self._large = sent, list[object](), large
+        # The state of each random generator, by its id.
+        self.generators: dict[int, bytes] = {}
+        # Each value is kept beside its name, so that no other gets its id.
+        self._named: dict[int, tuple[object, object]] = {}
 
     def persistent_id(self, value: Any) -> object:
+        if known := self._named.get(id(value)):
+            return known[0]
+        name: object
         if type(value) in (set, frozenset) and _IMMUTABLE.issuperset(map(type, value)):
-            number, _ = self._sets.setdefault(id(value), (len(self._sets), value))
-            return number, type(value), sorted(value, key=repr)
-        return None
+            name = len(self._named), type(value), sorted(value, key=repr)
+        elif self._large is not None and len(self._large) < _LARGE_MAX and (large := large_of(value)):
+            self._large.append(large)
+            self._sent.modules.add(type(value).__module__)
+            name = len(self._named), None, large.sha256
+        else:
+            return None
+        self._named[id(value)] = name, value
+        return name
 
     def reducer_override(self, value: Any) -> Any:
+        if (stand_in := stand_ins.reduce(value)) is not NotImplemented:
+            return stand_in
+        if state := stand_ins.state_of_generator(value):
+            self.generators[id(value)] = state
         if isinstance(value, types.CodeType):
             return self._reduce_code(value)
         if isinstance(value, functools.cached_property):
@@ -119,6 +190,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if reduced is NotImplemented or not isinstance(value, type | types.FunctionType | _CACHED):
             return reduced
         self.by_value.append(value)
+        if isinstance(value, type):
+            self._sent.classes_by_value.add(value)
         if isinstance(value, types.FunctionType):
             _add_submodules(value, reduced[2][1])
         return reduced if number is None else _without_chance(reduced, number)

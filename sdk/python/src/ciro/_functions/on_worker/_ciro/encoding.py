@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import collections
 import os
 import pickle
 import sys
+import types
 from collections.abc import Callable
 from typing import IO, Any
 
@@ -39,52 +41,112 @@ def zone_of(value: Any) -> str | None:
     return getattr(value.tzinfo, "key", None) or getattr(value.tzinfo, "zone", None)
 
 
+def parts_of(value: Any) -> tuple[object, dict[str, object]]:
+    """The content of an object, as the client's `own_classes.py` takes it, and its other attributes."""
+    kind = type(value)
+    base = next((it for it in BASES if isinstance(value, it)), None)
+    if is_a(value, "enum", "Flag") and is_own(kind) and value.name not in kind.__members__:
+        return [member.name for member in kind if member in value], {}
+    if is_a(value, "enum", "Enum"):
+        return value.value if base and not is_own(kind) else value.name, {}
+    slots = [
+        name for above in kind.__mro__ for name, it in vars(above).items() if type(it) is types.MemberDescriptorType
+    ]
+    attributes = {name: getattr(value, name) for name in slots if not base and hasattr(value, name)}
+    attributes |= {name: it for name, it in getattr(value, "__dict__", {}).items() if not name.endswith("__")}
+    if hasattr(kind, "__dataclass_fields__"):
+        import dataclasses
+
+        fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        return fields, {name: it for name, it in attributes.items() if name not in fields and is_simple(it)}
+    if isinstance(value, collections.OrderedDict):
+        return collections.OrderedDict(value), attributes
+    if isinstance(value, collections.defaultdict) and value.default_factory in FACTORIES:
+        return collections.defaultdict(value.default_factory, value), attributes
+    if isinstance(value, collections.deque):
+        return collections.deque(value), attributes
+    return (str.__str__(value) if base is str else base(value) if base else None), attributes
+
+
+def is_simple(value: object) -> bool:
+    return value is None or type(value) in (bool, int, float, str, bytes)
+
+
+# A subclass of one of these has such a value as its content.
+BASES: tuple[Any, ...] = (tuple, frozenset, str, bytes, int, float, dict, list, set)
+FACTORIES = (list, dict, set, tuple, int, float, str, bool, collections.Counter, None)
+
+
 class Encoder:
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
+    """With `keeps_scalars`, a number of NumPy does not become one of Python."""
+
+    def __init__(self, file: IO[bytes], keeps_scalars: bool) -> None:
+        self._file, self._keeps_scalars = file, keeps_scalars
+        # The absolute paths of the files that were copied.
+        self.copied: set[str] = set()
 
     def encode(self, value: Any) -> object:
-        if value is None or isinstance(value, str | float) or (isinstance(value, int) and value.bit_length() < 8192):
+        kind = type(value)
+        if value is None or kind in (str, float, bool) or (kind is int and value.bit_length() < 8192):
             return value
-        if isinstance(value, list):
+        if kind is list:
             return [self.encode(item) for item in value]
-        if isinstance(value, dict) and all(type(key) is str and key != "$" for key in value):
+        if kind is dict and all(type(key) is str and key != "$" for key in value):
             return {key: self.encode(item) for key, item in value.items()}
         for encode in (self._built_in, self._of_numpy, self._of_pandas, self._of_library, self._of_class):
             if (encoded := encode(value)) is not None:
                 return encoded
         raise TypeError(
-            f"a result cannot contain this {type(value).__name__}: return JSON values, bytes, dates, sets, "
-            "dataclasses, DataFrames, NumPy arrays or a Path, or set pickle_results=True and trusted=True"
+            f"a result cannot contain this {kind.__name__}: return JSON values, bytes, dates, sets, your own classes, "
+            "DataFrames, NumPy arrays or a Path, or set pickle_results=True and trusted=True"
         )
 
     def pickled(self, value: object) -> object:
         return self._written("pickle", lambda file: ResultPickler(file).dump(value))
 
+    def directory(self, path: str) -> object:
+        return tag("directory", os.path.basename(os.path.abspath(path)), self._entries(path))
+
     def _built_in(self, value: Any) -> object:
-        if isinstance(value, int):
+        kind = type(value)
+        if kind is int:
             return tag("int", hex(value))
-        if isinstance(value, complex):
+        if kind is complex:
             return tag("complex", value.real, value.imag)
-        if isinstance(value, tuple):
+        if kind is range:
+            return tag("range", *map(self.encode, [value.start, value.stop, value.step]))
+        if kind is tuple:
             return tag("tuple", self.encode(list(value)))
-        if isinstance(value, set | frozenset):
-            return tag("set" if isinstance(value, set) else "frozenset", self.encode(sorted(value, key=repr)))
-        if isinstance(value, dict):
-            return tag("dict", [self.encode(list(pair)) for pair in value.items()])
-        if isinstance(value, bytes | bytearray):
-            return self._written("bytes", lambda file: file.write(value))
+        if kind in (set, frozenset):
+            return tag(kind.__name__, self.encode(sorted(value, key=repr)))
+        if kind in (dict, collections.Counter, collections.OrderedDict):
+            return tag(kind.__name__, self._pairs(value))
+        if kind is collections.defaultdict and value.default_factory in FACTORIES:
+            return tag("defaultdict", getattr(value.default_factory, "__name__", None), self._pairs(value))
+        if kind is collections.deque:
+            return tag("deque", self.encode(list(value)), value.maxlen)
+        if kind is types.SimpleNamespace:
+            return tag("SimpleNamespace", self._pairs(vars(value)))
+        if kind in (bytes, bytearray):
+            return self._written(kind.__name__, lambda file: file.write(value))
         if isinstance(value, os.PathLike) and os.path.isdir(value):
-            return tag("directory", os.path.basename(os.path.abspath(value)), self._entries(os.fspath(value)))
+            return self.directory(os.fspath(value))
         if isinstance(value, os.PathLike):
             return tag("file", self._copy(value), os.path.basename(value))
         return None
 
+    def _pairs(self, value: Any) -> object:
+        return [self.encode(list(pair)) for pair in value.items()]
+
     def _of_numpy(self, value: Any) -> object:
         numpy = sys.modules.get("numpy")
-        if numpy and isinstance(value, numpy.generic) and value.dtype.kind in "biuf":
+        if (
+            numpy
+            and isinstance(value, numpy.generic)
+            and value.dtype.kind in ("SU" if self._keeps_scalars else "SUbiuf")
+        ):
             return self.encode(value.item())
-        if numpy and isinstance(value, numpy.generic) and value.dtype.kind in "cmM":
+        if numpy and isinstance(value, numpy.generic) and value.dtype.kind in "biufcmM":
             return tag("scalar", self.encode(numpy.array([value])))
         # A subclass, such as a masked array, would lose its meaning.
         if numpy and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject:
@@ -126,19 +188,21 @@ class Encoder:
             return tag("timedelta", value.days, value.seconds, value.microseconds)
         if is_a(value, "decimal", "Decimal"):
             return tag("decimal", str(value))
+        if is_a(value, "fractions", "Fraction"):
+            return tag("fraction", self.encode(value.numerator), self.encode(value.denominator))
         return tag("uuid", str(value)) if is_a(value, "uuid", "UUID") else None
 
     def _of_class(self, value: Any) -> object:
-        kind = type(value)
-        if is_a(value, "enum", "Enum"):
-            content = value.name
-        elif hasattr(kind, "__dataclass_fields__"):
-            import dataclasses
-
-            content = self.encode({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
-        else:
+        """The client rebuilds its own classes. Of any other it gets the content."""
+        kind, (content, attributes) = type(value), parts_of(value)
+        if not is_own(kind) or hasattr(kind, "__del__"):
+            name = f"{kind.__module__}.{kind.__qualname__}"
+            return None if content is None else tag("instead", name, self.encode(content))
+        # The state of a library's class may be anywhere.
+        is_whole = all(base is object or is_own(base) or base.__module__ in ("abc", "typing") for base in kind.__mro__)
+        if content is None and not is_whole:
             return None
-        return tag("object", kind.__module__, kind.__qualname__, content) if is_own(kind) else content
+        return tag("object", kind.__module__, kind.__qualname__, self.encode(content), self.encode(attributes))
 
     def _entries(self, root: str, below: str = "") -> list[object]:
         """The path, the size and the executable bit of each file. A directory has no size. Links are followed."""
@@ -153,6 +217,7 @@ class Encoder:
 
     def _copy(self, path: str | os.PathLike[str]) -> int:
         start = self._file.tell()
+        self.copied.add(os.path.abspath(path))
         with open(path, "rb") as file:
             while part := file.read(1 << 20):
                 self._file.write(part)

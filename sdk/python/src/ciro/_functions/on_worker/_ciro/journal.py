@@ -11,12 +11,14 @@ import os
 
 RESULTS = ".ciro-results"
 BYTES = ".ciro-bytes"
+FILES = ".ciro-files"
 
 
 class Journal:
     def __init__(self, directory: str) -> None:
         self._lines = open(f"{directory}/{RESULTS}", "a+b", buffering=0)
         self.bytes, self._size = open(f"{directory}/{BYTES}", "w+b"), 0
+        self._left = f"{directory}/{FILES}"
         self._to_json = json.JSONEncoder(separators=(",", ":")).encode
 
     def add(self, result: object) -> None:
@@ -49,7 +51,22 @@ class Journal:
         self.drop_bytes()
         return [result for _, _, result in lines]
 
-    def deliver(self, outputs: str, results: list[bytes]) -> None:
+    def note_left_files(self, names: list[str]) -> None:
+        if names:
+            with open(self._left, "w") as file:
+                json.dump(names, file)
+
+    def left_files(self) -> list[str]:
+        try:
+            with open(self._left) as file:
+                return list(json.load(file))
+        except (FileNotFoundError, ValueError):
+            return []
+
+    def deliver(self, outputs: str, results: list[bytes], files: object) -> None:
+        if files:
+            with open(f"{outputs}/{FILES}", "w") as text:
+                text.write(self._to_json(files))
         self.bytes.close()
         os.replace(self.bytes.name, f"{outputs}/{BYTES}")
         with open(f"{outputs}/{RESULTS}", "wb") as file:

@@ -9,19 +9,34 @@ import pickle
 from collections.abc import Callable
 from typing import IO, Any
 
-FUNCTION = os.path.join(__file__.rpartition("/.ciro-packages/")[0], ".ciro-function")
+
+@functools.cache
+def files() -> str:
+    """The directory of the job's files. It is found before the first call, which may change the working directory."""
+    return os.path.abspath(__file__.rpartition("/.ciro-packages/")[0])
 
 
 class Unpickler(pickle.Unpickler):
-    """Reads the sets that `pickling.Pickler` has sorted."""
+    """Reads the sets that `pickling.Pickler` has sorted, and the large values that it has put into files."""
 
     def __init__(self, file: IO[bytes]) -> None:
         super().__init__(file)
-        self._sets: dict[int, object] = {}
+        self._loaded: dict[int, object] = {}
 
     def persistent_load(self, written: Any) -> object:
         number, kind, items = written
-        return self._sets.setdefault(number, kind(items))
+        if number not in self._loaded:
+            self._loaded[number] = kind(items) if kind else large(items)
+        return self._loaded[number]
+
+
+def large(sha256: str) -> object:
+    """The client's `large.py` describes the file. Each call gets a copy of its own."""
+    with open(f"{files()}/.ciro-{sha256}", "rb") as file:
+        content = memoryview(bytearray(os.fstat(file.fileno()).st_size))
+        file.readinto(content)
+    start = len(content) - 8 - int.from_bytes(content[-8:], "little")
+    return pickle.loads(content[start:-8], buffers=[content[:start]])
 
 
 def loads(pickled: bytes) -> Any:
@@ -41,7 +56,7 @@ def sent(number: int) -> Any:
 @functools.cache
 def everything() -> list[Any]:
     """The function, and then the functions and classes of the script that it uses."""
-    with open(FUNCTION, "rb") as file:
+    with open(f"{files()}/.ciro-function", "rb") as file:
         unpickler = Unpickler(file)
         objects = [unpickler.load(), *unpickler.load()]
     if len(objects) > 1:

@@ -2,7 +2,8 @@
 
 The result is two files in OUTPUTS. `.ciro-results` is a JSON list with `{"value": …}` or `{"error": …}` for each call.
 An object with the key "$" stands for a value that JSON does not have. The bytes of such values are in `.ciro-bytes`,
-in their order. Neither file has a time or a path of this machine, so equal calls give equal bytes.
+in their order. `.ciro-files` has the directories of `writes=`, and names other files that were written. No file has
+a time or a path of this machine, so equal calls give equal bytes.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ import sys
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 
-from . import loading
+from . import left_files, loading
 from .encoding import Encoder
-from .journal import BYTES, RESULTS, Journal
+from .failures import Describer
+from .journal import BYTES, FILES, RESULTS, Journal
 from .supervisor import supervise
 
 # A worker stores a last checkpoint of outputs that have this file.
@@ -29,7 +31,7 @@ def main(files: str, outputs: str) -> None:
     settings, calls = pickle.load(sys.stdin.buffer)
     prepare(files, outputs, settings)
     journal = Journal(files)
-    run = functools.partial(run_calls, calls, settings, journal, files)
+    run = functools.partial(run_calls, calls, settings, journal, files, left_files.versions())
     if mismatch := wrong_python(settings):
         for _ in calls:
             journal.add_failure("python_version", mismatch)
@@ -38,13 +40,21 @@ def main(files: str, outputs: str) -> None:
     else:
         supervise(run, len(calls), journal, settings["seconds"])
     results = journal.results()
-    journal.deliver(outputs, results)
+    journal.deliver(outputs, results, written_files(settings, journal))
     if settings["saves"] and results[0].startswith(b'{"error"'):
         open(f"{outputs}/{ASKS_TO_SAVE}", "w").close()
     if len(calls) > 1:
         # The calls ran in a child, so this process has nothing to clean up. Python's own exit takes milliseconds.
         sys.stdout.flush()
         os._exit(0)
+
+
+def written_files(settings: Any, journal: Journal) -> object:
+    """None if there are none."""
+    encoder = Encoder(journal.bytes, False)
+    copies = [encoder.directory(name) for name in settings["writes"]]
+    left = [name for name in journal.left_files() if os.path.abspath(name) not in encoder.copied]
+    return {"copies": copies, "left": left} if copies or left else None
 
 
 def wrong_python(settings: Any) -> str | None:
@@ -67,8 +77,10 @@ def prepare(files: str, outputs: str, settings: Any) -> None:
     os.chdir(files)
     if not os.path.exists("outputs"):
         os.symlink(outputs, "outputs")
+    for name in settings["writes"]:
+        os.makedirs(name, exist_ok=True)
     # The checkpoint of a call that has raised an exception has them.
-    for name in (RESULTS, BYTES, ASKS_TO_SAVE):
+    for name in (RESULTS, BYTES, FILES, ASKS_TO_SAVE):
         with contextlib.suppress(FileNotFoundError):
             os.remove(f"{outputs}/{name}")
     sys.path[:1] = paths = [f"{files}/.ciro-modules", f"{files}/.ciro-packages"]
@@ -85,8 +97,9 @@ def extend_variable(name: str, first: list[str]) -> None:
     os.environ[name] = os.pathsep.join(filter(None, [*first, os.environ.get(name)]))
 
 
-def run_calls(calls: list[Any], settings: Any, journal: Journal, files: str, first: int) -> None:
-    secrets, encoder = [os.environ[name] for name in settings["secrets"]], Encoder(journal.bytes)
+def run_calls(calls: list[Any], settings: Any, journal: Journal, files: str, before: Any, first: int) -> None:
+    encoder = Encoder(journal.bytes, settings["keeps_scalars"])
+    describer = Describer(files, [os.environ[name] for name in settings["secrets"]], encoder.encode)
     encode, process = encoder.pickled if settings["pickles"] else encoder.encode, os.getpid()
     for arguments in calls[first:]:
         try:
@@ -96,8 +109,12 @@ def run_calls(calls: list[Any], settings: Any, journal: Journal, files: str, fir
             if os.getpid() != process:
                 raise
             journal.drop_bytes()
-            result = describe(error, files, secrets)
+            result = describer.describe(error)
         journal.add(result)
+    # Results that are compared must not have the names of temporary files.
+    if settings["seconds"] is not None:
+        os.chdir(files)
+        journal.note_left_files(left_files.since(before, encoder.copied))
 
 
 def call(function: Callable[..., object], arguments: Any) -> object:
@@ -108,16 +125,3 @@ def call(function: Callable[..., object], arguments: Any) -> object:
 
         return asyncio.run(value)
     return list(value) if isinstance(value, Generator) else value
-
-
-def describe(error: BaseException, files: str, secrets: list[str]) -> object:
-    import traceback
-
-    frames = error.__traceback__
-    while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
-        frames = frames.tb_next
-    texts = ["".join(traceback.format_exception_only(error)), "".join(traceback.format_exception(None, error, frames))]
-    for secret in sorted(filter(None, secrets), key=len, reverse=True):
-        texts = [text.replace(secret, "[secret]") for text in texts]
-    summary, whole = (text.replace(files + "/", "")[-65536:].strip() for text in texts)
-    return {"error": [[kind.__name__ for kind in type(error).__mro__], summary, whole]}

@@ -1,0 +1,123 @@
+"""Finds the values of own modules that were changed after their import. A worker imports them again, and loses those.
+
+It reads source code, and imports nothing. A value counts as changed if it differs from the literal in its module, or if
+a script assigns to it.
+"""
+
+import ast
+import contextlib
+import functools
+import inspect
+import linecache
+import sys
+import types
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+def changed(own_modules: set[str], scripts: Iterable[str]) -> list[str]:
+    """The dotted names of the changed values in the modules below these top-level names."""
+    loaded = {name: it for name, it in list(sys.modules.items()) if name.partition(".")[0] in own_modules and it}
+    found = [f"{name}.{it}" for name, module in loaded.items() for it in _unlike_their_literals(module)]
+    found += [it for name in scripts if name in sys.modules for it in _assigned_in(sys.modules[name], loaded)]
+    return sorted(set(found))
+
+
+def _source_of(module: types.ModuleType) -> str:
+    path = vars(module).get("__file__") or ""
+    return "".join(linecache.getlines(path)) if path.endswith(".py") else ""
+
+
+@functools.lru_cache(1024)
+def _parsed(source: str) -> ast.Module:
+    with contextlib.suppress(SyntaxError, ValueError):
+        return ast.parse(source)
+    return ast.Module([], [])
+
+
+def _unlike_their_literals(module: types.ModuleType) -> Iterator[str]:
+    for path, literal in _literals(_source_of(module)).items():
+        value: Any = module
+        for part in path:
+            value = vars(value).get(part, literal) if isinstance(value, type | types.ModuleType) else literal
+        # A class may turn its values into something else, as an enum does. A decorator may fill a registry.
+        is_comparable = (len(path) == 1 or type(value).__module__ == "builtins") and not _has_code(value)
+        if is_comparable and not _is_equal(value, literal):
+            yield ".".join(path)
+
+
+def _is_equal(value: object, literal: object) -> bool:
+    try:
+        return type(value) is type(literal) and bool(value == literal)
+    except (TypeError, ValueError):  # It contains an array.
+        return False
+
+
+def _has_code(value: object) -> bool:
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list | set) else ()
+    return inspect.isdatadescriptor(value) or any(map(callable, items))
+
+
+@functools.lru_cache(1024)
+def _literals(source: str) -> dict[tuple[str, ...], object]:
+    """The variables and class attributes that get a literal, and that nothing else sets during the import."""
+    tree, found = _parsed(source), dict[tuple[str, ...], object]()
+    scopes = [((), tree.body), *(((it.name,), it.body) for it in tree.body if isinstance(it, ast.ClassDef))]
+    written = list(_written_at_import(tree))
+    for prefix, body in scopes:
+        for node in body:
+            match node:
+                case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
+                    with contextlib.suppress(ValueError, TypeError):
+                        if written.count(name) == 1 and not name.startswith("__"):
+                            found[(*prefix, name)] = ast.literal_eval(value)
+    return found
+
+
+def _written_at_import(tree: ast.Module) -> Iterator[str]:
+    """A name for each place at which the import may set or change it, also in the functions that it uses."""
+    functions = {it.name: it for it in tree.body if isinstance(it, _FUNCTIONS)}
+    left: list[ast.AST] = [tree]
+    while left:
+        node = left.pop()
+        left += node.decorator_list if isinstance(node, _FUNCTIONS) else ast.iter_child_nodes(node)
+        match node:
+            case ast.If(ast.Compare(ast.Name("__name__"))):
+                del left[-len(list(ast.iter_child_nodes(node))) :]
+            case ast.Name(name, ast.Load()) if name in functions:
+                left += functions.pop(name).body
+            case ast.Name(name, ast.Store()) | ast.Attribute(_, name, ast.Store()):
+                yield name
+            case ast.Subscript(ast.Name(name), _, ast.Store()) | ast.Call(ast.Attribute(ast.Name(name))):
+                yield name
+            case ast.alias(imported, alias):
+                yield alias or imported
+
+
+def _assigned_in(script: types.ModuleType, own: Mapping[str, types.ModuleType]) -> Iterator[str]:
+    """For `config.rate = 2`, `config.table["a"] = 2`, and `options.rate = 2` with an object of an own module."""
+    for root, *rest in _targets(_source_of(script)):
+        value = vars(script).get(root)
+        if isinstance(value, types.ModuleType):
+            yield from [".".join([value.__name__, *rest])] if value.__name__ in own else []
+        elif value is not None:
+            holders = (name for name, module in own.items() if module is not script and vars(module).get(root) is value)
+            yield from (".".join([name, root, *rest]) for name in holders)
+
+
+@functools.lru_cache(64)
+def _targets(source: str) -> list[list[str]]:
+    """The names in each target that is an attribute or an item. Those in decorated functions may run on the worker."""
+    targets, left = [], list[ast.AST]([_parsed(source)])
+    while left:
+        node = left.pop()
+        left += [] if isinstance(node, _FUNCTIONS) and node.decorator_list else ast.iter_child_nodes(node)
+        if isinstance(node, ast.Attribute | ast.Subscript) and isinstance(node.ctx, ast.Store):
+            names: list[str] = []
+            inner: ast.expr = node
+            while isinstance(inner, ast.Attribute | ast.Subscript):
+                names, inner = [inner.attr, *names] if isinstance(inner, ast.Attribute) else [], inner.value
+            targets += [[inner.id, *names]] if isinstance(inner, ast.Name) else []
+    return targets

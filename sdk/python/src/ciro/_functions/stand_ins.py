@@ -1,0 +1,43 @@
+"""The values that a worker must replace with its own: the generators of libraries, and the paths of Windows."""
+
+import hashlib
+import importlib
+import ntpath
+import os
+import pathlib
+import pickle
+import posixpath
+import random
+import sys
+from typing import Any
+
+# `from random import random` is a method of the first.
+_GLOBAL_GENERATORS = [("random", "_inst"), ("numpy.random.mtrand", "_rand")]
+_GENERATORS = [("random", "Random"), ("numpy.random", "Generator"), ("numpy.random", "RandomState")]
+_WINDOWS_NAMES = {id(it): name for name, it in vars(ntpath).items() if callable(it) and hasattr(posixpath, name)}
+
+
+def reduce(value: object) -> Any:
+    """NotImplemented for any other value."""
+    for module, name in _GLOBAL_GENERATORS:
+        if module in sys.modules and value is vars(sys.modules[module]).get(name):
+            return getattr, (sys.modules[module], name)
+    return _reduce_of_windows(value) if os.name == "nt" else NotImplemented
+
+
+def _reduce_of_windows(value: object) -> Any:
+    if isinstance(value, pathlib.WindowsPath):
+        return pathlib.PosixPath, (value.as_posix(),)
+    if value is ntpath:
+        return importlib.import_module, ("posixpath",)
+    if name := _WINDOWS_NAMES.get(id(value)):
+        return getattr, (posixpath, name)
+    return NotImplemented
+
+
+def state_of_generator(value: object) -> bytes | None:
+    """A digest that is equal for generators which draw the same numbers. None for any other value."""
+    kinds = tuple(getattr(sys.modules[module], name) for module, name in _GENERATORS if module in sys.modules)
+    if not isinstance(value, kinds) or isinstance(value, random.SystemRandom):
+        return None
+    return hashlib.sha256(pickle.dumps(value.getstate() if isinstance(value, random.Random) else value)).digest()

@@ -1,0 +1,33 @@
+"""Moves the directories of `writes=` from a job's result into the client's working directory.
+
+Invariant: a worker writes only below those directories, and not through a link inside them.
+"""
+
+import os
+import shutil
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path, PurePath
+
+
+def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
+    paths = [PurePath(it) for it in ([writes] if isinstance(writes, str | os.PathLike) else writes)]
+    if wrong := [it for it in paths if it.anchor or ".." in it.parts or not it.parts or it.parts[0] == "outputs"]:
+        raise ValueError(f"writes takes directories below the working directory, other than outputs, not {wrong[0]}")
+    return [path.as_posix() for path in paths]
+
+
+def move(copy: Path, to: Path) -> None:
+    """`copy` is a temporary directory that the decoder has made."""
+    to.mkdir(parents=True, exist_ok=True)
+    for path in sorted(copy.rglob("*")):
+        target = to / path.relative_to(copy)
+        if target.is_symlink():
+            raise ValueError(f"it has {target}, which is a link here")
+        if path.is_dir():
+            target.mkdir(exist_ok=True)
+            continue
+        # Two jobs may write one file, and nobody must find it half written.
+        with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
+            Path(shutil.move(path, beside)).replace(target)
+    shutil.rmtree(copy.parent)
