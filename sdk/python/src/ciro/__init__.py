@@ -6,6 +6,7 @@ from ._client import AsyncClient
 from ._errors import ApiError, CiroError, JobFailed, RemoteError, SubmissionRefused, Unreachable, VerificationError
 from ._functions.blocking import Call, Calls, Function
 from ._functions.calls import AsyncCall, AsyncCalls
+from ._functions.executor import Executor
 from ._functions.function import AsyncFunction
 from ._functions.options import FunctionOptions
 from ._jobs import AsyncJob, AsyncJobs
@@ -27,6 +28,7 @@ __all__ = [
     "Calls",
     "CiroError",
     "Client",
+    "Executor",
     "Function",
     "FunctionOptions",
     "Input",

@@ -4,6 +4,7 @@ So it also works where an event loop runs already, as in a notebook, and from se
 """
 
 import asyncio
+import concurrent.futures
 import functools
 import hashlib
 import os
@@ -30,6 +31,7 @@ from ._submission import Input, JobId, JobOptions
 
 if TYPE_CHECKING:
     from ._functions.blocking import Calls, Function
+    from ._functions.executor import Executor
 
 T = TypeVar("T")
 
@@ -46,14 +48,22 @@ class _Loop:
         self._thread = threading.Thread(target=self._loop.run_forever, name="ciro", daemon=True)
         self._thread.start()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def check_caller(self) -> None:
         if os.getpid() != self._pid:
-            coroutine.close()
             raise CiroError("forked", "this client belongs to the parent process", "Make a Client in each process.")
         if threading.current_thread() is self._thread:
-            coroutine.close()
             raise RuntimeError("an option of a job cannot use the client while it is read: pass a plain value")
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+
+    def start(self, coroutine: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+        try:
+            self.check_caller()
+        except Exception:
+            coroutine.close()
+            raise
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        future = self.start(coroutine)
         try:
             return future.result()
         finally:
@@ -135,6 +145,16 @@ class Client:
 
         wrap = functools.partial(Function, self, options=options)
         return wrap if function is None else wrap(function)
+
+    def executor(self, max_workers: int | None = None, **options: Unpack[FunctionOptions]) -> "Executor":
+        """A `concurrent.futures.Executor` whose calls run on workers, with the options of a function.
+
+        max_workers: the most unfinished jobs; by default the slots of the workers, and at least 8.
+        Without `packages`, `requirements` or `image`, the installed packages that the calls use are sent.
+        """
+        from ._functions.executor import Executor
+
+        return Executor(self, max_workers, options)
 
     def calls(self, wanted: str | JobId | Sequence[JobId], /, **options: Unpack[FunctionOptions]) -> "Calls[Any]":
         """Waits for the calls of a function by their key or their jobs. See `AsyncClient.calls`."""

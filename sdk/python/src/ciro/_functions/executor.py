@@ -1,0 +1,281 @@
+"""A `concurrent.futures.Executor` whose calls run on workers.
+
+Calls wait here until fewer than `max_workers` jobs are unfinished. One thread starts the jobs and completes the
+futures, so callbacks may use the client. It runs only while there is work.
+
+Invariants
+
+* `submit` never waits for the network.
+* Calls travel together only if they have the same function, and its earlier calls were short.
+"""
+
+import asyncio
+import collections
+import concurrent.futures
+import concurrent.futures.thread
+import contextlib
+import dataclasses
+import functools
+import math
+import os
+import queue
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from typing import Any, NamedTuple, TypeVar
+
+from typing_extensions import ParamSpec
+
+from .._blocking import Client
+from .._errors import CiroError
+from .._jobs import AsyncJobs
+from .calls import AsyncCalls, Group
+from .large import Large
+from .launcher import Work, new_key
+from .options import FunctionOptions, check
+from .pickling import Pickling
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_WORKERS_MIN = 8
+# Calls are grouped up to about this time for each job, and up to this number.
+_JOB_SECS = 1
+_CALLS_MAX = 5000
+_FUNCTIONS_KEPT = 256
+
+_executors: "weakref.WeakSet[Executor]" = weakref.WeakSet()
+
+
+@dataclasses.dataclass(eq=False)
+class _Function:
+    name: str
+    pickled: bytes
+    pickling: Pickling
+    # Of the last job, with the start of its interpreter.
+    secs_per_call: float = math.inf
+
+
+class _Kind(NamedTuple):
+    """What the calls of one job share."""
+
+    function: _Function
+    large: frozenset[Large]
+    chunksize: int
+
+
+class _Call(NamedTuple):
+    future: Future[Any]
+    arguments: object
+
+
+class _Chunked(NamedTuple):
+    """Passes the `chunksize` of `map` to `submit`."""
+
+    function: Callable[..., Any]
+    size: int
+
+
+class Executor(concurrent.futures.Executor):
+    """See `Client.executor`."""
+
+    def __init__(self, client: Client, max_workers: int | None, options: FunctionOptions) -> None:
+        check(options)
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        if "key" in options:
+            raise TypeError("an executor takes no key: use the map of a function")
+        self._client, self._launcher, self._options = client, client._twin._launcher, options
+        # Dask reads this name.
+        self._max_workers = max_workers or max(client._loop.run(self._launcher.slots(options)), _WORKERS_MIN)
+        self._lock, self._functions = threading.RLock(), dict[object, _Function]()
+        self._idle = threading.Condition(self._lock)
+        self._waiting, self._running = dict[_Kind, collections.deque[_Call]](), 0
+        self._events = queue.SimpleQueue[Callable[[], None]]()
+        self._thread: threading.Thread | None = None
+        # Completing this cancels the jobs that have been started so far.
+        self._abortion: Future[None] = Future()
+        self._is_shut_down, self._holds = False, 0
+        self._modules: set[str] = set()
+        _executors.add(self)
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        self._client._loop.check_caller()
+        function, chunksize = fn if isinstance(fn, _Chunked) else (fn, 1)
+        future: Future[T] = Future()
+        with self._lock:
+            if self._is_shut_down:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            try:
+                known = self._function_of(function)
+                arguments, large = known.pickling.freeze_without_large(args, kwargs)
+            except Exception as error:
+                future.set_exception(error)
+                return future
+            calls = self._waiting.setdefault(_Kind(known, large, chunksize), collections.deque())
+            calls.append(_Call(future, arguments))
+            if self._running < self._max_workers:
+                self._wake()
+        return future
+
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        **more: Any,
+    ) -> Iterator[T]:
+        """`chunksize` is the least number of calls in one job."""
+        if chunksize < 1:
+            raise ValueError("chunksize must be >= 1.")
+        with self._holding(chunksize > 1):
+            chunked: Any = _Chunked(fn, chunksize)
+            return super().map(chunked, *iterables, timeout=timeout, **more)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        with self._lock:
+            self._is_shut_down, thread = True, self._thread
+        if cancel_futures:
+            self._cancel_waiting()
+        if wait and thread and thread is not threading.current_thread():
+            try:
+                self._wait_until_idle()
+            except KeyboardInterrupt:
+                self.abort()
+                raise
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind and issubclass(kind, KeyboardInterrupt):
+            self.abort()
+        self.shutdown()
+
+    def abort(self) -> None:
+        """Cancels all calls, also those whose jobs run, and waits for that. Later calls run as usual."""
+        self._cancel_waiting()
+        with self._lock:
+            abortion, self._abortion = self._abortion, Future()
+        abortion.set_result(None)
+        if self._thread is not threading.current_thread():
+            self._wait_until_idle()
+
+    def joblib(self) -> contextlib.AbstractContextManager[object]:
+        """Within this context, joblib's `Parallel` uses this executor. `n_jobs=-1` is its `max_workers`."""
+        from .joblib_backend import context_for
+
+        return context_for(self, self._max_workers, self.abort)
+
+    def _wait_until_idle(self) -> None:
+        # After Ctrl-C in Thread.join, some versions of Python take the thread for ended.
+        with self._idle:
+            while self._thread:
+                self._idle.wait(1)
+
+    def _function_of(self, function: Callable[..., Any]) -> _Function:
+        """All calls of one function are pickled by one object, so that they agree on the ids of classes."""
+        pickling = Pickling()
+        pickled = pickling.dump_function(function)
+        key = pickled, tuple(pickling.classes)
+        known = self._functions.pop(key, None) or _Function(getattr(function, "__name__", "call"), pickled, pickling)
+        self._functions[key] = known
+        if len(self._functions) > _FUNCTIONS_KEPT:
+            del self._functions[next(iter(self._functions))]
+        return known
+
+    @contextlib.contextmanager
+    def _holding(self, is_needed: bool) -> Iterator[None]:
+        """Starts no job meanwhile."""
+        with self._lock:
+            self._holds += is_needed
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._holds -= is_needed
+                self._wake()
+
+    def _cancel_waiting(self) -> None:
+        with self._lock:
+            waiting, self._waiting = self._waiting, {}
+            self._wake()
+        for call in (call for calls in waiting.values() for call in calls):
+            call.future.cancel()
+            call.future.set_running_or_notify_cancel()
+
+    def _wake(self) -> None:
+        """The caller has the lock."""
+        if self._thread or self._waiting:
+            self._events.put(lambda: None)
+        if self._waiting and not self._thread:
+            self._thread = threading.Thread(target=self._manage, name="ciro executor", daemon=True)
+            self._thread.start()
+
+    def _manage(self) -> None:
+        while True:
+            self._events.get()()
+            with self._lock:
+                while self._waiting and self._running < self._max_workers and not self._holds:
+                    self._start_next()
+                if not self._waiting and not self._running:
+                    self._thread = None
+                    self._idle.notify_all()
+                    return
+
+    def _start_next(self) -> None:
+        kind, waiting = next(iter(self._waiting.items()))
+        share = math.ceil(len(waiting) / self._max_workers)
+        size = max(kind.chunksize, min(int(_JOB_SECS / kind.function.secs_per_call), share, _CALLS_MAX))
+        calls: list[_Call] = []
+        while waiting and len(calls) < size:
+            call = waiting.popleft()
+            calls += [call] if call.future.set_running_or_notify_cancel() else []
+        if not waiting:
+            del self._waiting[kind]
+        if calls:
+            function, self._running = kind.function, self._running + 1
+            groups = [[call.arguments for call in calls]]
+            work = Work(function.name, function.pickled, function.pickling.copy(), groups, self._options)
+            job = self._client._loop.start(
+                self._run(work._replace(large=kind.large, all_modules=self._modules), self._abortion)
+            )
+            job.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, function, calls, job)))
+
+    async def _run(self, work: Work, abortion: Future[None]) -> Group:
+        """A submission is not interrupted, because its job could not be found again."""
+        key, count = new_key(), len(work.groups[0])
+        jobs = AsyncJobs(await self._launcher.launch(work, key), work.name, False)
+        calls = AsyncCalls[Any](jobs, key, [{}] * count, count, work.options, work.sent)
+        reading = asyncio.create_task(calls._only_group())
+        try:
+            while not reading.done() and not abortion.done():
+                await asyncio.wait([reading], timeout=0.1)
+            if not reading.done():
+                await jobs.cancel()
+            return await reading
+        finally:
+            reading.cancel()
+
+    def _finish(self, function: _Function, calls: list[_Call], job: Future[Group]) -> None:
+        error = job.exception()
+        outcomes = [error] * len(calls) if error else job.result().outcomes
+        with self._lock:
+            self._running -= 1
+            if not error and (duration_ms := job.result().duration_ms) is not None:
+                function.secs_per_call = max(duration_ms, 1) / 1000 / len(calls)
+        for call, outcome in zip(calls, outcomes, strict=True):
+            if error or isinstance(outcome, CiroError):
+                call.future.set_exception(outcome)
+            else:
+                call.future.set_result(outcome)
+
+
+def _wait_for_all() -> None:
+    for executor in list(_executors):
+        executor.shutdown()
+
+
+# As for the pools of Python, the program waits for its calls at its end. Only this hook runs while threads still work.
+getattr(threading, "_register_atexit", lambda _: None)(_wait_for_all)
+# A forked child has none of the threads that it would wait for.
+getattr(os, "register_at_fork", lambda **_: None)(after_in_child=_executors.clear)

@@ -1,0 +1,59 @@
+"""A backend of joblib for an executor. Only `Executor.joblib` imports this, because joblib is optional."""
+
+import concurrent.futures
+import contextlib
+import operator
+import os
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any
+
+import joblib
+from joblib.parallel import ParallelBackendBase, SequentialBackend
+
+# The tasks are the argument, so that all of them count as calls of one function.
+_RUN = operator.methodcaller("__call__")
+
+
+class Backend(ParallelBackendBase):  # type: ignore[misc]
+    supports_retrieve_callback = supports_timeout = True
+    default_n_jobs = -1
+
+    def __init__(self, executor: concurrent.futures.Executor, workers: int, abort: Callable[[], None]) -> None:
+        super().__init__(nesting_level=0)
+        self._executor, self._workers, self._abort = executor, workers, abort
+        self._pid = os.getpid()
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        if n_jobs == 0:
+            raise ValueError("n_jobs == 0 in Parallel has no meaning")
+        # A forked child cannot use the executor, so it runs the tasks itself, as with joblib's own backends.
+        if os.getpid() != self._pid:
+            return 1
+        wanted = -1 if n_jobs is None else n_jobs
+        return wanted if wanted > 0 else max(self._workers + 1 + wanted, 1)
+
+    def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
+        future = self._executor.submit(_RUN, func)
+        if callback:
+            future.add_done_callback(callback)
+        return future
+
+    # The name before joblib 1.5.
+    apply_async = submit
+
+    def retrieve_result_callback(self, future: Future[Any]) -> Any:
+        return future.result()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        self._abort()
+
+    def get_nested_backend(self) -> tuple[object, None]:
+        return SequentialBackend(nesting_level=1), None
+
+
+def context_for(
+    executor: concurrent.futures.Executor, workers: int, abort: Callable[[], None]
+) -> contextlib.AbstractContextManager[object]:
+    context: contextlib.AbstractContextManager[object] = joblib.parallel_config(Backend(executor, workers, abort))
+    return context
