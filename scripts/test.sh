@@ -27,6 +27,7 @@ RUN=$ROOT/run/test-$$
 . scripts/test/isolated.sh
 . scripts/test/brokers.sh
 . scripts/test/compose.sh
+. scripts/test/functions.sh
 . scripts/test/gpus.sh
 . scripts/test/kubelet.sh
 . scripts/test/models.sh
@@ -45,7 +46,7 @@ TABLE=(
   {timers,disks,integration,scenarios,broker}:rest:waits
   {payment,alone,python,chaos,demo,containers,ui}:rest:last
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
-  {gpus,model_servers,remote_shell}:all:last
+  {gpus,model_servers,remote_shell,pools,windows}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")
