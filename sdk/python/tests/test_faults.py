@@ -198,4 +198,4 @@ def test_an_upload_advances_on_a_link_that_breaks_within_each_part(devnet):
     content, link = os.urandom(12_000_000), BreakEvery(3_000_000)
     with Proxy(devnet.urls()[0], up=link) as proxy, Client(proxy.url, patience=30) as ciro:
         assert hashlib.sha256(content).hexdigest() in ciro.run("sha256", content).text
-    assert link.breaks >= 4 and link.total < 2 * len(content)
+    assert link.breaks >= 4 and link.total < 3 * len(content), "aiohttp sends each broken part once more"

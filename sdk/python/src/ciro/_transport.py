@@ -177,7 +177,8 @@ class Transport:
             method,
             node.url + path,
             params=query,
-            data=io.BytesIO(body) if body else None,
+            # aiohttp repeats a PUT whose connection broke. It rewinds a payload, but not a plain file.
+            data=aiohttp.BytesIOPayload(io.BytesIO(body)) if body else None,
             headers=headers,
             ssl=node.tls,
             proxy=_proxy(),
