@@ -27,6 +27,7 @@ mod sessions;
 mod stored_data;
 mod streams;
 mod submissions;
+mod token_secrets;
 mod tour;
 mod views;
 mod wasm;
