@@ -130,6 +130,9 @@ pub struct Job {
     /// time to save after SIGTERM; feature level 5
     #[prost(uint32, optional, tag = "42")]
     pub save_grace_secs: ::core::option::Option<u32>,
+    /// keep the process for the next such job; feature level 6
+    #[prost(uint32, optional, tag = "43")]
+    pub keep_warm_secs: ::core::option::Option<u32>,
 }
 /// The most tokens that a request to a model pays for, and how long its client waits for a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -714,6 +714,12 @@ pub struct Assignment {
     /// the job has another attempt if a crash of the worker loses this one's report
     #[prost(bool, tag = "32")]
     pub may_repeat: bool,
+    /// the process may be kept this long; 0: it runs this job only
+    #[prost(uint32, tag = "33")]
+    pub keep_warm_secs: u32,
+    /// with keep_warm_secs: jobs with the same digest and the same secrets may share a process
+    #[prost(bytes = "bytes", tag = "34")]
+    pub process_digest: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

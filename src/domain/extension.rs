@@ -150,6 +150,8 @@ pub enum JobExtension {
     Cuda(CudaNeeds),
     /// See [`Job::exceeds_context_of`](crate::Job::exceeds_context_of).
     ContextAbove(u32),
+    /// See [`super::keep_warm`].
+    KeepWarmSecs(u32),
 }
 
 /// Who adds an extension to a job.
@@ -216,6 +218,7 @@ impl JobExtension {
             Self::FromCredit => ("prepaid", OFFERS, Apply),
             Self::Cuda(_) => ("resources", OFFERS, Client),
             Self::ContextAbove(_) => ("model", OFFERS, Apply),
+            Self::KeepWarmSecs(_) => ("keep_warm_secs", OFFERS, Client),
             Self::KnownClient => ("client", OFFERS, Apply),
         }
     }
@@ -259,6 +262,7 @@ impl JobExtension {
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) | Self::ContextAbove(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
+            Self::KeepWarmSecs(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

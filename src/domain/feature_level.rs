@@ -36,7 +36,8 @@ pub const MARKET: u32 = 4;
 pub const BILLS: u32 = 5;
 
 /// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](super::books), the renewal of tokens,
-/// [invitations](super::access::Invitation) for people, and requirements of [CUDA](super::cuda).
+/// [invitations](super::access::Invitation) for people, requirements of [CUDA](super::cuda),
+/// [replaced](super::replaced) jobs, and [kept processes](super::keep_warm).
 pub const OFFERS: u32 = 6;
 
 /// The newest level that this build knows.

@@ -49,6 +49,7 @@ pub mod invariants;
 pub mod job;
 pub mod journal;
 pub mod kafka;
+pub mod keep_warm;
 pub mod known_time;
 pub mod ledger;
 pub mod lots;

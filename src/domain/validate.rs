@@ -299,6 +299,7 @@ fn spec(spec: &JobSpec) -> CheckResult {
         if spec.saves() { may_save } else { spec.resume_from().is_none() && spec.save_grace_secs().is_none() },
         || "the job cannot have checkpoints".to_owned(),
     )?;
+    ensure(spec.keep_warm_secs().is_none() || spec.may_share_a_process(), || "the job cannot be kept warm".to_owned())?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
@@ -356,6 +357,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::models::is_name(&request.name),
         JobExtension::SaveEverySecs(secs) => *secs > 0,
+        JobExtension::KeepWarmSecs(secs) => (1..=crate::keep_warm::SECS_MAX).contains(secs),
         JobExtension::SaveGraceSecs(secs) => (1..=crate::checkpoints::GRACE_MAX_SECS).contains(secs),
         JobExtension::ResumeFrom(_)
         | JobExtension::SplitCheckpoint

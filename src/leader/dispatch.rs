@@ -102,6 +102,7 @@ pub(super) struct Item {
     takes_parts: bool,
     wait_ms: u32,
     payment: proto::Payment,
+    warm: Option<ciro_domain::keep_warm::Warm>,
 }
 
 pub(super) async fn run(term: TermContext) {
@@ -170,6 +171,7 @@ pub(super) fn choose(
             takes_parts: job.spec.saves() && state.follows(Rule::CheckpointHistory),
             wait_ms: state.wait_ms(award),
             payment: wire::payment(state, job),
+            warm: job.warm(state.access(), at),
         };
         pack(batches, award.worker, item, most, due == Due::Doubtful);
     }
@@ -202,7 +204,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, takes_parts, wait_ms, payment } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, takes_parts, wait_ms, payment, warm } = item;
     let input = &job.spec.input;
     let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
@@ -221,6 +223,8 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         save_every_secs: job.spec.save_every_secs().unwrap_or(0),
         checkpoint: job.spec.start_checkpoint().map(wire::file_to_proto),
         save_grace_secs: job.spec.save_grace_secs().unwrap_or(0),
+        keep_warm_secs: warm.map_or(0, |warm| warm.idle_secs),
+        process_digest: warm.map(|warm| bytes::Bytes::copy_from_slice(&warm.digest.0)).unwrap_or_default(),
         takes_parts: *takes_parts,
         disk: wire::disk_need(&job.spec),
         notes: job.notes_on_start(*attempt),

@@ -51,6 +51,11 @@ pub const RULES: &[Rule] = &[
         IMAGE_BY_TAG,
         "image must be given as NAME@sha256:DIGEST with check: a tag may differ between workers",
     ),
+    KEEP_WARM.excludes(CHECK, "keep_warm_secs cannot be combined with check"),
+    KEEP_WARM.excludes(REDUNDANCY, "keep_warm_secs cannot be combined with redundancy"),
+    KEEP_WARM.excludes(SAVE_EVERY, "keep_warm_secs cannot be combined with save_every_secs"),
+    KEEP_WARM.excludes(MODEL, "keep_warm_secs cannot be combined with model"),
+    KEEP_WARM.excludes(PARENT_OUTPUTS, "keep_warm_secs cannot be combined with the outputs of other jobs"),
 ];
 
 const ONE_INPUT: &str = "input_of must not be given together with payload or input";
@@ -69,6 +74,7 @@ const INPUT: Term = term("`input`", |job| job.input.is_some());
 const INPUT_OF: Term = term("`input_of`", |job| job.input_of.is_some());
 const JUDGE_ARGS: Term = term("`check.args`", |job| job.check.as_ref().and_then(CheckDto::judge_args).is_some());
 const JUDGE_TYPE: Term = term("`check.type`", |job| job.check.as_ref().is_some_and(|check| check.r#type.is_some()));
+const KEEP_WARM: Term = term("`keep_warm_secs`", |job| job.keep_warm_secs.is_some());
 const MAX_PRICE: Term = term("`max_price`", |job| job.max_price.is_some());
 const METERED: Term = term("`metered`", |job| job.metered == Some(true));
 const MODEL: Term = term("`model`", |job| job.model.is_some());
@@ -77,6 +83,7 @@ const MODEL_PATH: Term = term("`model_path`", |job| job.model_path.is_some());
 const NO_OUTPUTS: Term = term("`outputs: false`", |job| job.outputs == Some(false));
 const NOT_METERED: Term = term("`metered: false`", |job| job.metered == Some(false));
 const OUTPUTS: Term = term("`outputs`", |job| job.outputs == Some(true));
+const PARENT_OUTPUTS: Term = term("`input_of`, or `output_of` or `outputs_of` in `files`", has_parent_outputs);
 const PAYLOAD: Term = term("`payload`", |job| job.payload.is_some());
 const REDUNDANCY: Term = term("`redundancy` above 1", |job| job.redundancy.is_some_and(|runs| runs.0 > 1));
 const RESUME_FROM: Term = term("`resume_from`", |job| job.resume_from.is_some());
@@ -157,6 +164,11 @@ fn has_claimed_file(job: &Submission) -> bool {
     job.files.iter().chain(&job.shared).flatten().any(|file| file.name == CLAIMED)
 }
 
+fn has_parent_outputs(job: &Submission) -> bool {
+    job.input_of.is_some()
+        || job.files.iter().flatten().any(|file| file.output_of.is_some() || file.outputs_of.is_some())
+}
+
 /// A text that is no image's name is left to the validation of the field.
 fn has_image_by_tag(job: &Submission) -> bool {
     let image = job.image.as_deref().and_then(|name| full_image_name(name.trim()));
@@ -170,7 +182,7 @@ mod tests {
     use super::*;
 
     fn submission(mut fields: Value) -> Submission {
-        fields["type"] = json!("work");
+        fields.as_object_mut().unwrap().entry("type").or_insert(json!("work"));
         serde_json::from_value(fields).unwrap()
     }
 
@@ -204,6 +216,11 @@ mod tests {
             (json!({"check": {"args": ["judge"]}, "files": claimed}), "files"),
             (json!({"check": {"args": ["judge"]}}), "check.args"),
             (json!({"check": {"args": []}, "image": "python", "files": claimed}), "image"),
+            (json!({"keep_warm_secs": 1, "check": true}), "keep_warm_secs"),
+            (json!({"keep_warm_secs": 1, "redundancy": 2}), "keep_warm_secs"),
+            (json!({"keep_warm_secs": 1, "save_every_secs": 1}), "keep_warm_secs"),
+            (json!({"keep_warm_secs": 1, "type": "model", "model": "a"}), "keep_warm_secs"),
+            (json!({"keep_warm_secs": 1, "files": [{"name": "a", "outputs_of": []}]}), "keep_warm_secs"),
         ]
     }
 
@@ -226,6 +243,7 @@ mod tests {
             json!({"save_every_secs": 1, "redundancy": 1, "check": false, "metered": true}),
             json!({"metered": false, "redundancy": 2, "image": by_digest}),
             json!({"metered": true, "check": true, "image": by_digest}),
+            json!({"keep_warm_secs": 1, "metered": true, "redundancy": 1, "check": false}),
             json!({"check": {"args": ["judge"]}, "image": "python"}),
             json!({"check": {"type": "judge", "args": []}, "image": "python"}),
         ] {

@@ -28,8 +28,12 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
     let factor = submission.max_price_factor.map(price_factor);
     let name = submission.name.as_deref().map(name);
+    let warm = submission.keep_warm_secs.map(|secs| {
+        let secs = integer("keep_warm_secs", Some(secs), 1..=ciro_domain::keep_warm::SECS_MAX.into(), 0)?;
+        Ok(JobExtension::KeepWarmSecs(small(secs)))
+    });
 
-    let simple = [name, grace, attachments, env, secrets, metered, exit, factor].into_iter().flatten();
+    let simple = [name, grace, attachments, env, secrets, metered, exit, factor, warm].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
     let others = others.chain(files::shared_uris(submission)?);

@@ -206,6 +206,10 @@ pub struct Submission {
     pub model_path: Option<String>,
     #[serde(default, deserialize_with = "decode::object")]
     pub model_limits: Option<model::ModelLimitsDto>,
+    /// A worker may keep the job's process this long for the next job that differs only in its input. The program must
+    /// follow the protocol in docs/reference/warm.md. Needs feature level 6.
+    #[schema(value_type = Option<u32>, minimum = 1, maximum = 3600)]
+    pub keep_warm_secs: Option<Int>,
 }
 
 /// An error in a field.

@@ -127,6 +127,7 @@ impl Submission {
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::SaveGraceSecs(secs) => self.save_grace_secs = int(*secs),
+            E::KeepWarmSecs(secs) => self.keep_warm_secs = int(*secs),
             E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) => {}
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),

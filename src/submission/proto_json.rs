@@ -10,7 +10,19 @@ use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
 const NUMBERS: [(&str, &[&str]); 10] = [
-    ("", &["priority", "timeout_secs", "redundancy", "disconnect_grace_secs", "max_price_factor"]),
+    (
+        "",
+        &[
+            "priority",
+            "timeout_secs",
+            "redundancy",
+            "disconnect_grace_secs",
+            "max_price_factor",
+            "save_every_secs",
+            "save_grace_secs",
+            "keep_warm_secs",
+        ],
+    ),
     ("input", &["size"]),
     ("check", &["max_wrong", "budget", "hold_secs"]),
     ("files", &["size"]),

@@ -61,6 +61,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
             queue_secs: int(limits.queue_secs),
         }),
         save_every_secs: int(job.save_every_secs),
+        keep_warm_secs: int(job.keep_warm_secs),
         save_grace_secs: int(job.save_grace_secs),
         resume_from: job
             .resume_from

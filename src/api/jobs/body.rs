@@ -159,6 +159,9 @@ pub struct JobBody {
     save_grace_secs: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
+    keep_warm_secs: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -339,6 +342,7 @@ impl JobBody {
             shared: inputs::shared(spec),
             save_every_secs: spec.save_every_secs(),
             save_grace_secs: spec.save_grace_secs(),
+            keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),
             secret_names: inputs::secret_names(spec),

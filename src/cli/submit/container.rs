@@ -26,6 +26,10 @@ pub struct Args {
     /// The container's result is the directory /work/outputs, not its standard output. --output-dir implies this
     #[arg(long)]
     outputs: bool,
+    /// Let the worker keep the process this long for the next job that differs only in its input. The program must
+    /// follow the protocol in docs/reference/warm.md
+    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
+    keep_warm: Option<u64>,
     /// Reserve this many cores, such as 0.5; for an image 1 by default
     #[arg(long, value_name = "CORES", value_parser = cores)]
     cpus: Option<f64>,
@@ -87,6 +91,7 @@ impl Args {
             ("workdir", self.workdir.as_deref().map(Value::from)),
             ("image_defaults", self.image_defaults.then_some(json!(true))),
             ("entrypoint", self.entrypoint.as_deref().map(Value::from)),
+            ("keep_warm_secs", self.keep_warm.map(Value::from)),
             ("outputs", self.outputs.then_some(json!(true))),
         ];
         spec.extend(fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));

@@ -7,7 +7,7 @@ const TOPICS: [(&str, &str); 12] = [
     ("What to run", "type image wasm wasm-sha256 spec"),
     ("Input", "file payload input-uri sha256 size"),
     ("Files and variables", "attach share exclude env secret"),
-    ("Containers", "entrypoint workdir image-defaults outputs"),
+    ("Containers", "entrypoint workdir image-defaults outputs keep-warm"),
     ("Resources to reserve", "cpus memory gpus gpu-model min-cuda min-compute-capability"),
     (
         "Choice of workers",

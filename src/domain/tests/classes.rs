@@ -27,7 +27,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
     let check_of = CheckOf { job: job(1), lot: 1, claimed: is_other.then_some(FILE), repeats: None };
     vec![
         vec![E::Name(name.as_str().into())],
-        vec![E::DisconnectGraceSecs(1), E::ExitIsFinal],
+        vec![E::DisconnectGraceSecs(1), E::ExitIsFinal, E::KeepWarmSecs(1)],
         vec![E::Attachments([file.clone()].into())],
         vec![E::Shared([file].into())],
         vec![E::Env([(name.clone(), String::new())].into())],

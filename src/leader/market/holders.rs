@@ -1,4 +1,4 @@
-//! Sends jobs to the workers that have their large files or their image.
+//! Sends jobs to the workers that have their large files, their image, or a kept process for them.
 //!
 //! The leader remembers whom it gave such jobs, so no digest is announced and no worker can claim one. While a holder
 //! has room, the bids of other workers that are not cheaper are left out. The cost of a bid does not change. One job
@@ -22,6 +22,8 @@ use super::round::Round;
 const LARGE_BYTES: u64 = 4 << 20;
 /// An image counts like a file of this size.
 const IMAGE_BYTES: u64 = 256 << 20;
+/// A kept process counts for more than all files, because it has them too.
+const PROCESS_BYTES: u64 = 1 << 50;
 /// After this time without a job that uses it, a worker may have dropped a file.
 const HELD_FOR: Duration = Duration::from_secs(6 * 3_600);
 /// At this many entries the older half is forgotten.
@@ -31,10 +33,21 @@ const ENTRIES_MAX: usize = 100_000;
 #[derive(Default)]
 pub(super) struct Holders(BTreeMap<(Digest, WorkerId), Instant>);
 
-/// The large files and the image of a job, with their sizes.
-fn data_of(job: &Job) -> Vec<(Digest, u64)> {
+/// Something that a job leaves on its worker.
+struct Data {
+    digest: Digest,
+    bytes: u64,
+    held_for: Duration,
+}
+
+/// The large files, the image and the kept process of a job.
+fn data_of(job: &Job) -> Vec<Data> {
     let files = job.spec.input_files().filter(|file| file.size >= LARGE_BYTES).map(|file| (file.sha256, file.size));
-    files.chain(job.spec.container().map(|container| (Digest::of(container.image.as_bytes()), IMAGE_BYTES))).collect()
+    let image = job.spec.container().map(|container| (Digest::of(container.image.as_bytes()), IMAGE_BYTES));
+    let process = job.spec.keep_warm_secs().and_then(|secs| {
+        Some(Data { digest: job.process_digest()?, bytes: PROCESS_BYTES, held_for: Duration::from_secs(secs.into()) })
+    });
+    files.chain(image).map(|(digest, bytes)| Data { digest, bytes, held_for: HELD_FOR }).chain(process).collect()
 }
 
 impl Holders {
@@ -57,23 +70,22 @@ impl Holders {
 
     /// The workers that have won a job with some of the data of these jobs.
     pub fn of(&self, jobs: &[&Job]) -> impl Iterator<Item = WorkerId> {
-        let digests: BTreeSet<Digest> = jobs.iter().flat_map(|job| data_of(job)).map(|(digest, _)| digest).collect();
+        let digests: BTreeSet<Digest> = jobs.iter().flat_map(|job| data_of(job)).map(|it| it.digest).collect();
         let entries =
             |digest| self.0.range((digest, WorkerId::default())..).take_while(move |((of, _), _)| *of == digest);
         let mut seen = BTreeSet::new();
         digests.into_iter().flat_map(entries).map(|((_, worker), _)| *worker).filter(move |worker| seen.insert(*worker))
     }
 
-    fn bytes_held(&self, worker: WorkerId, data: &[(Digest, u64)], now: Instant) -> u64 {
-        let is_held =
-            |digest| self.0.get(&(digest, worker)).is_some_and(|at| now.saturating_duration_since(*at) < HELD_FOR);
-        data.iter().filter(|(digest, _)| is_held(*digest)).map(|(_, bytes)| bytes).sum()
+    fn bytes_held(&self, worker: WorkerId, data: &[Data], now: Instant) -> u64 {
+        let age = |it: &Data| self.0.get(&(it.digest, worker)).map(|at| now.saturating_duration_since(*at));
+        data.iter().filter(|it| age(it).is_some_and(|age| age < it.held_for)).map(|it| it.bytes).sum()
     }
 
     pub fn note(&mut self, round: &Round, wins: &[Win], now: Instant) {
         for (job, data) in round.jobs.iter().map(|job| (job.id, data_of(job))).filter(|(_, data)| !data.is_empty()) {
             let Some(win) = wins.iter().find(|win| win.job == job) else { continue };
-            self.0.extend(data.into_iter().map(|(digest, _)| ((digest, win.worker), now)));
+            self.0.extend(data.into_iter().map(|it| ((it.digest, win.worker), now)));
         }
         if self.0.len() > ENTRIES_MAX {
             let mut times: Vec<Instant> = self.0.values().copied().collect();
@@ -99,12 +111,14 @@ mod tests {
 
     const JOB: JobId = JobId([1; 16]);
 
-    /// Workers 1 to 3 bid the same for an image, which worker 1 has. Returns those whose bids remain.
-    fn remaining(trusted: &[u64]) -> Vec<WorkerId> {
+    /// Workers 1 to 3 bid the same for an image, which worker 1 has. Worker 3 has it too if it has won the same job with
+    /// `keep_warm_secs` of 60, `warm_secs_ago`. Returns those whose bids remain.
+    fn remaining(trusted: &[u64], warm_secs_ago: Option<u64>) -> Vec<WorkerId> {
         let state = fixtures::state(1.into(), 1, [JOB], vec![]);
         let mut job = Job::clone(state.job(JOB).unwrap());
         job.spec
             .set_extension(JobExtension::Container(Container { image: "a.io/b".into(), ..Default::default() }.into()));
+        job.spec.set_extension(JobExtension::KeepWarmSecs(60));
         let free = |id: u64| {
             let mut worker = Worker { id: id.into(), completed: 1, ..Worker::clone(state.worker(1.into()).unwrap()) };
             worker.standing.is_trusted = trusted.contains(&id);
@@ -123,8 +137,12 @@ mod tests {
             load_permille: 0,
             rtt_us: None,
         };
-        let (now, workers) = (clock::instant(), [1, 2, 3].map(free));
-        let holders = Holders([((data_of(&job)[0].0, 1.into()), now)].into());
+        let (won_at, workers) = (clock::instant(), [1, 2, 3].map(free));
+        let mut holders = Holders([((data_of(&job)[0].digest, 1.into()), won_at)].into());
+        holders
+            .0
+            .extend(data_of(&job).iter().filter(|_| warm_secs_ago.is_some()).map(|it| ((it.digest, 3.into()), won_at)));
+        let now = won_at + Duration::from_secs(warm_secs_ago.unwrap_or(0));
         let kept =
             (1..).zip(&workers).map(|(id, free)| Candidate { bid: bid(id), free, bills: Default::default() }).collect();
         let mut all = [JobBids { job: &Arc::new(job), kept, refused: vec![] }];
@@ -134,8 +152,14 @@ mod tests {
 
     #[test]
     fn only_the_data_of_a_trusted_worker_leaves_out_a_trusted_bid() {
-        assert_eq!(remaining(&[]), [1.into()]);
-        assert_eq!(remaining(&[2]), [1.into(), 2.into()]);
-        assert_eq!(remaining(&[1, 2]), [1.into()]);
+        assert_eq!(remaining(&[], None), [1.into()]);
+        assert_eq!(remaining(&[2], None), [1.into(), 2.into()]);
+        assert_eq!(remaining(&[1, 2], None), [1.into()]);
+    }
+
+    #[test]
+    fn a_kept_process_counts_for_more_than_an_image_until_its_time_is_over() {
+        assert_eq!(remaining(&[], Some(59)), [3.into()]);
+        assert_eq!(remaining(&[], Some(60)), [1.into(), 3.into()]);
     }
 }

@@ -77,6 +77,9 @@ impl World {
             if is_metered {
                 spec.set_extension(JobExtension::Metered);
             }
+            if !allows_failure && spec.may_share_a_process() {
+                spec.set_extension(JobExtension::KeepWarmSecs(60));
+            }
         }
         self.after(500, "saves and streams", Self::save_and_stream);
     }

@@ -1,15 +1,15 @@
 //! Samples of what the sixth feature level added: jobs that keep the owner's price, the books, renewed tokens, write-offs,
-//! invitations and replaced jobs.
+//! invitations, replaced jobs, CUDA versions and kept processes.
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, Grant, TicketCommand, TokenId};
 use crate::books::payouts::{NewPayment, Payee, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
 use crate::currency::Currency;
-use crate::extension::JobExtension;
+use crate::extension::{JobExtension, WorkerExtension};
 use crate::feature_level::OFFERS;
 use crate::fixtures::payee;
-use crate::tests::fixture::{bytes, job, spec, submit, worker};
+use crate::tests::fixture::{bytes, job, register, spec, submit, worker};
 use crate::tests::life_cycle;
 use crate::vault::VaultCommand;
 use crate::{Command, Digest, JobSpec, Price};
@@ -23,6 +23,7 @@ pub(super) fn commands() -> Vec<Command> {
         JobExtension::KnownClient,
         cuda,
         JobExtension::ContextAbove(128),
+        JobExtension::KeepWarmSecs(60),
     ]
     .into();
     let change = BalanceChange { client: "alice".into(), amount: Price(7), key: Digest([1; 32]), note: "note".into() };
@@ -46,7 +47,12 @@ pub(super) fn commands() -> Vec<Command> {
     ];
     let of_access = of_access.chain(of_tickets.map(AccessCommand::Ticket));
     let submission = submit(job(1), JobSpec { extensions, ..spec(b"") }, b"");
-    let others = [submission, Command::Vault(VaultCommand::WriteOff(payee(1))), Command::Replace { job: job(1) }];
+    let mut registration = register(worker(1), 4);
+    let Command::RegisterWorker { capabilities, .. } = &mut registration else { unreachable!() };
+    let cuda = WorkerExtension::CudaVersion("12.4".parse().unwrap());
+    capabilities.extensions = [WorkerExtension::RunsClientCode(vec!["sh".into()]), cuda].into();
+    let others =
+        [submission, registration, Command::Vault(VaultCommand::WriteOff(payee(1))), Command::Replace { job: job(1) }];
     of_access.map(Command::Access).chain(others).collect()
 }
 
@@ -58,6 +64,6 @@ pub(super) fn states() -> Vec<u8> {
 #[test]
 fn formats_of_the_sixth_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level6.txt", OFFERS), 6);
+    assert_eq!(kinds_in("level6.txt", OFFERS), 7);
     assert_states("level6.state", OFFERS, &states());
 }
