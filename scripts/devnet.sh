@@ -227,6 +227,7 @@ write_configuration() {
   "$(bin ciro-coordinator)" generate-config test "$RUN/node.toml" >"$RUN/setup.log" 2>&1 \
     || { tail_of_log "$RUN/setup.log"; die "generate-config failed"; }
   cp "$ROOT/config/worker.toml" "$RUN/worker.toml" || die "config/worker.toml is missing"
+  sed -i 's/^max_keep_warm_secs = .*/max_keep_warm_secs = 300/' "$RUN/worker.toml"
   allow_functions
 }
 
@@ -245,7 +246,7 @@ allow_functions() {
 import json, os, sys
 command = [os.path.realpath(sys.executable), "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]
 print("\n[jobs.python%d_%d]" % sys.version_info[:2], "command = " + json.dumps(command), sep="\n")
-print('env = { PYTHONHASHSEED = "0" }', 'client_secrets = ["FUNCTION_SECRETS"]', "checkpoints = true", sep="\n")
+print('env = { PYTHONHASHSEED = "0" }', 'client_secrets = ["FUNCTION_SECRETS"]', "checkpoints = true", "keep_warm = true", sep="\n")
 PYTHON
 }
 

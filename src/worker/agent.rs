@@ -143,7 +143,8 @@ impl Agent {
 
     /// Handles the next event. Cancel-safe.
     pub async fn step(&mut self, inputs: &mut AgentInputs) {
-        let is_at_rest = self.parts.running_attempts.is_idle() && !self.is_stopping();
+        let is_idle = self.parts.running_attempts.is_idle() && self.parts.attempt_runner.executor.kept.is_empty();
+        let is_at_rest = is_idle && !self.is_stopping();
         let next_heartbeat = self.heartbeat_timer.next_if_unchanged().filter(|_| is_at_rest);
         let tick = async {
             if let Some(due) = next_heartbeat {
@@ -178,6 +179,7 @@ impl Agent {
         if !finished {
             self.steps_until(inputs, end, |agent| agent.parts.running_attempts.is_idle()).await;
         }
+        self.steps_until(inputs, end, |agent| agent.parts.attempt_runner.executor.kept.is_empty()).await;
         self.parts.attempt_runner.outbox.save().await;
         let until = if grace.is_zero() { clock::instant() } else { end };
         let delivered = self.steps_until(inputs, until, |agent| agent.parts.attempt_runner.outbox.is_empty()).await;
@@ -322,6 +324,7 @@ impl Agent {
             }
         }
         self.hand_back_if_due();
+        self.follow_kept_processes();
         self.follow_disk();
         self.follow_reload();
         self.redial(now);

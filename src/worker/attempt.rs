@@ -171,7 +171,7 @@ impl AttemptRunner {
     /// Fetches the files of the job, then runs it.
     async fn execute(&self, mut work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
         let began = clock::instant();
-        match unless_ended(self.prepare(&mut work), &mut stop).await {
+        match unless_ended(self.prepare_within_room(&mut work), &mut stop).await {
             Ok(()) if work.extras.save_every.is_some() => Box::pin(self.run_and_save(&work, stop, began)).await,
             Ok(()) => self.executor.run(&work, stop).await,
             Err(ended) => ended,
@@ -198,12 +198,23 @@ impl AttemptRunner {
         tokio::join!(run, needless.run_until_cancelled(self.checkpoints.store_all(work, packed))).0
     }
 
+    /// The files of kept processes give way to those of the job.
+    async fn prepare_within_room(&self, work: &mut Attempt) -> Result<(), Failure> {
+        loop {
+            match self.prepare(work).await {
+                Err(failure) if failure.code == NO_ROOM && self.executor.kept.end_all().await => {}
+                prepared => return prepared,
+            }
+        }
+    }
+
     /// Downloads the files of the job, and reads the input into memory if the executor needs it there.
     async fn prepare(&self, work: &mut Attempt) -> Result<(), Failure> {
         let loads = self.executor.loads_input(&work.kind);
         if loads {
             inputs::check_loadable(work.input_source.size())?;
         }
+        work.extras.shared_trees = self.executor.kept.trees_for(work).unwrap_or_default();
         self.shared_files.bring(work, &self.stored_files, &self.inputs).await?;
         self.stored_files.bring_extras(work).await?;
         self.stored_files.bring_checkpoint(work, &self.checkpoints.store.fetched).await?;

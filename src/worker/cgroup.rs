@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 mod memory_group;
 pub(crate) mod weight;
@@ -74,9 +75,23 @@ pub(super) fn killed_on_machine() -> u64 {
 
 /// The control group that counts the processes of `pid`, if its path has `name` in it.
 pub(super) fn of_process(pid: i32, name: &str) -> Option<PathBuf> {
+    group_of_container(pid, name, "pids")
+}
+
+/// The same for the group that counts their CPU time.
+pub(super) fn cpu_group_of(pid: i32, name: &str) -> Option<PathBuf> {
+    group_of_container(pid, name, "cpuacct")
+}
+
+fn group_of_container(pid: i32, name: &str, controller: &str) -> Option<PathBuf> {
     let listed = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let (_, group) = group_of(Path::new(MOUNTED), &listed, "pids")?;
+    let (_, group) = group_of(Path::new(MOUNTED), &listed, controller)?;
     is_of_container(&group, name).then_some(group)
+}
+
+pub(super) fn cpu_time(group: &Path) -> Option<Duration> {
+    let of_version_1 = number(&group.join("cpuacct.usage")).map(Duration::from_nanos);
+    of_version_1.or_else(|| field(&group.join("cpu.stat"), "usage_usec").map(Duration::from_micros))
 }
 
 /// The group of podman's monitor may have the container's name too, or be above the container's.

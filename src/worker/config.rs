@@ -78,6 +78,9 @@ pub struct Worker {
     pub max_save_grace_secs: u64,
     pub max_stop_secs: u64,
     pub keep_awake: bool,
+    /// 0: no process is kept.
+    pub max_keep_warm_secs: u64,
+    pub keep_warm_gpus: bool,
 }
 
 impl Default for Worker {
@@ -96,6 +99,8 @@ impl Default for Worker {
             max_save_grace_secs: 60,
             max_stop_secs: 1_800,
             keep_awake: false,
+            max_keep_warm_secs: 0,
+            keep_warm_gpus: false,
         }
     }
 }
@@ -290,6 +295,8 @@ pub struct Job {
     pub client_secrets: Vec<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checkpoints: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_warm: bool,
     /// The command has no sandbox and runs what clients send, so it takes only jobs of known clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub runs_client_code: bool,

@@ -8,7 +8,7 @@
 //!
 //! * Input and output are bounded before they are held in memory.
 //! * Every attempt has its own directory, which is removed with it.
-//! * When [`Executor::run`] returns, no process and no container of the attempt is left.
+//! * When [`Executor::run`] returns, no process and no container of the attempt is left, unless it is [kept](warm).
 //! * An output is returned only if no process that may have had a part of it was ended.
 
 mod background;
@@ -31,6 +31,7 @@ mod shared_tree;
 #[cfg(test)]
 mod tests;
 
+mod warm;
 mod wasm;
 mod workspace;
 
@@ -42,6 +43,7 @@ pub use output::OutputPolicy;
 pub use process::Program;
 pub use saver::{Checkpoint, Destination, Saved};
 pub use shared_tree::SharedTree;
+pub use warm::{KeepWarm, KeptProcesses, WarmLimits};
 pub use wasm::Sandbox;
 pub use workspace::Workspace;
 pub(crate) use workspace::remove as remove_tree;
@@ -203,10 +205,7 @@ impl AttemptResult {
             Cause::Cancelled => "cancelled",
             Cause::LeaseLost => "lease_lost",
             Cause::Stopping => "worker_stopping",
-            Cause::TooLarge => {
-                let detail = "the job's files have outgrown the disk space that this worker's owner offers";
-                return Self::Failed(Failure::retryable("output_too_large", detail));
-            }
+            Cause::TooLarge => return Self::Failed(Failure::outgrew_disk()),
             Cause::Replaced => return Self::Abandoned,
         };
         Self::Failed(Failure::retryable(code, ""))
@@ -246,6 +245,13 @@ impl Failure {
         Self { retryable: true, ..Self::permanent(code, detail) }
     }
 
+    fn outgrew_disk() -> Self {
+        Self::retryable(
+            "output_too_large",
+            "the job's files have outgrown the disk space that this worker's owner offers",
+        )
+    }
+
     /// The cause is this worker, which can run no other job either.
     pub(super) fn of_worker(code: &'static str, detail: impl Into<String>) -> Self {
         Self { scope: FailureScope::Worker, ..Self::retryable(code, detail) }
@@ -263,11 +269,13 @@ pub struct Executor {
     workspace: Workspace,
     progress: progress::ProgressBoard,
     output_policy: Option<OutputPolicy>,
+    pub(crate) kept: KeptProcesses,
 }
 
 impl Executor {
     pub fn new(job_type_configs: BTreeMap<String, JobTypeConfig>, workspace: Workspace) -> Self {
-        Self { job_type_configs, workspace, progress: progress::ProgressBoard::default(), output_policy: None }
+        let (progress, kept) = Default::default();
+        Self { job_type_configs, workspace, progress, output_policy: None, kept }
     }
 
     /// The progress of running attempts.
@@ -279,6 +287,12 @@ impl Executor {
     #[must_use]
     pub fn with_output_policy(self, output_policy: OutputPolicy) -> Self {
         Self { output_policy: Some(output_policy), ..self }
+    }
+
+    /// Keeps the processes of jobs that ask for it.
+    #[must_use]
+    pub fn with_warm_limits(self, limits: WarmLimits) -> Self {
+        Self { kept: KeptProcesses::new(limits), ..self }
     }
 
     /// Whether the type needs a fetched input in memory: see [`Action::loads_input`].
@@ -404,24 +418,42 @@ impl Executor {
         let stored_max = job_type_config.max_stored_output_bytes.min(work.extras.file_max_bytes);
         let sink =
             Sink { max: job_type_config.max_output_bytes.max(stored_max), output_policy: self.output_policy.as_ref() };
-        let run = async {
-            match process {
-                Process::Command(program) => process::run(program, work, sink, &place, stop).await,
-                Process::Module(sandbox) => wasm::run(sandbox, work, sink, &place, stop).await,
-                Process::Container(it) => container::run(it, work, sink, &place, &self.progress, stop).await,
+        let may_be_kept = matches!(process, Process::Container(_) | Process::Command(Program { keeps_warm: true, .. }));
+        let ended = match self.kept.wish_of(work).filter(|_| may_be_kept) {
+            Some(warm) => {
+                Box::pin(warm::Job { executor: self, process, work, warm, sink, place: &place }.run(stop)).await
             }
-        };
-        let progress_file = match process {
-            Process::Container(_) => container::progress_file(&place),
-            _ => place.scratch(progress::FILE),
-        };
-        let ended = tokio::select! {
-            ended = run => ended,
-            never = self.progress.follow(work.key, progress_file, |line| work.extras.hide_secrets(line)) => never,
+            None => self.run_once(work, process, sink, &place, stop).await,
         };
         self.progress.forget(work.key);
         place.leave().await;
         ended
+    }
+
+    async fn run_once(
+        &self,
+        work: &Attempt,
+        process: &Process<'_>,
+        sink: Sink<'_>,
+        place: &workspace::AttemptDir,
+        stop: oneshot::Receiver<Cause>,
+    ) -> AttemptResult {
+        self.kept.make_room(work).await;
+        let run = async {
+            match process {
+                Process::Command(program) => process::run(program, work, sink, place, stop).await,
+                Process::Module(sandbox) => wasm::run(sandbox, work, sink, place, stop).await,
+                Process::Container(it) => container::run(it, work, sink, place, &self.progress, stop).await,
+            }
+        };
+        let progress_file = match process {
+            Process::Container(_) => container::progress_file(place),
+            _ => place.scratch(progress::FILE),
+        };
+        tokio::select! {
+            ended = run => ended,
+            never = self.progress.follow(work.key, progress_file, |line| work.extras.hide_secrets(line)) => never,
+        }
     }
 }
 

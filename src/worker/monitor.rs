@@ -127,13 +127,16 @@ impl Monitor {
         *self.reloaded.lock() = Some(settings);
     }
 
-    /// Whether a running job may be using this GPU.
+    /// Whether a running job or a kept process may be using this GPU.
     pub fn has_card(&self, id: &str) -> bool {
-        self.activity
-            .lock()
-            .running
-            .values()
-            .any(|job| job.cards.as_ref().is_none_or(|ids| ids.iter().any(|it| it == id)))
+        let is_kept = self.started_parts.get().is_some_and(|(_, runner)| runner.executor.kept.has_card(id));
+        is_kept
+            || self
+                .activity
+                .lock()
+                .running
+                .values()
+                .any(|job| job.cards.as_ref().is_none_or(|ids| ids.iter().any(|it| it == id)))
     }
 
     /// Whether the worker runs no job, and takes none because it is paused or outside its hours.
@@ -192,6 +195,7 @@ impl Monitor {
             takes_jobs: blocking.is_empty(),
             causes: [blocking, causes::of_types(&activity, now), others].concat(),
             running: running_jobs(&activity),
+            kept: self.started_parts.get().map(|(_, runner)| runner.executor.kept.status()).unwrap_or_default(),
             trusted: standing.trusted,
             reputation: standing.reputation,
             reputation_changes: changes

@@ -70,6 +70,10 @@ impl ResourcePool {
             && self.free_cards(&asked.gpu_model).count() >= asked.gpus as usize
     }
 
+    pub fn unreserved_memory_mb(&self) -> u64 {
+        self.reserved.values().fold(self.total, |free, (held, _)| free.minus(*held)).ram_mb
+    }
+
     /// Whether there would be room if nothing were reserved.
     pub fn could_hold(&self, asked: &proto::Resources) -> bool {
         let of_model = self.cards.iter().filter(|card| is_gpu_model(&card.model, &asked.gpu_model));

@@ -59,11 +59,11 @@ impl SharedFiles {
         self.slots.lock().retain(|_, (slot, used)| used.elapsed() < keep || !is_unused(slot));
     }
 
-    /// Gives the attempt its trees, and leaves room for its other files.
+    /// Gives the attempt its trees, unless it has those of a kept process, and leaves room for its other files.
     pub async fn bring(&self, work: &mut Attempt, files: &StoredFiles, inputs: &Inputs) -> Result<(), Failure> {
         let sources = Sources { files, inputs, uris: work.extras.shared_uris.clone() };
         let mut groups: BTreeMap<&str, Vec<Attachment>> = BTreeMap::new();
-        for item in &work.extras.shared {
+        for item in work.extras.shared.iter().filter(|_| work.extras.shared_trees.is_empty()) {
             groups.entry(item.top_and_rest().0).or_default().push(item.clone());
         }
         groups.values_mut().for_each(|items| items.sort_by(|a, b| a.name.cmp(&b.name)));

@@ -338,8 +338,9 @@ impl Resources {
         let Stores { inputs, output_policy, logs, checkpoints, shared_files, disk } = stores;
         let cleaner = Cleaner { disk: Arc::clone(&disk), client: coordinator_client.clone(), outbox: outbox.clone() };
         let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
-        let executor =
-            Executor::new(settings.job_type_configs.clone(), workspace).with_output_policy(output_policy.clone());
+        let executor = Executor::new(settings.job_type_configs.clone(), workspace)
+            .with_output_policy(output_policy.clone())
+            .with_warm_limits(settings.warm_limits());
         executor.watch_readiness(tasks, &gpus);
         let stop = CancellationToken::new();
         let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());

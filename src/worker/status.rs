@@ -23,6 +23,8 @@ pub struct Status {
     pub warnings: Vec<String>,
     pub slots: u32,
     pub running: Vec<RunningJob>,
+    /// The idle processes that wait for the next job.
+    pub kept: Vec<KeptProcess>,
     pub trusted: bool,
     pub reputation: Option<u32>,
     /// Oldest first.
@@ -93,6 +95,18 @@ pub struct RunningJob {
     /// Whether it has checkpoints, and so can be handed back.
     #[serde(default)]
     pub saves: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct KeptProcess {
+    pub r#type: String,
+    pub client: Option<String>,
+    /// The jobs that it has run.
+    pub jobs: u64,
+    pub idle_secs: u64,
+    /// What its jobs reserve, or else what it uses.
+    pub memory_mb: u64,
+    pub has_gpu: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -56,6 +56,7 @@ impl Worker {
 fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
     let program = Program {
         has_checkpoints: false,
+        keeps_warm: false,
         path: PathBuf::from("/bin/sh"),
         arguments: vec![],
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),

@@ -187,6 +187,7 @@ async fn limited_by(limits: Args, shell: &str, script: &str) -> AttemptResult {
     let arguments = limits.wrap(Path::new(shell), &["-c".to_owned(), script.to_owned()]);
     let program = Program {
         has_checkpoints: false,
+        keeps_warm: false,
         path: PathBuf::from(env!("CARGO_BIN_EXE_ciro-worker")),
         arguments,
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),

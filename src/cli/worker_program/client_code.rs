@@ -42,6 +42,7 @@ pub(super) fn job_types() -> Table {
             env = { PYTHONHASHSEED = "0" }
             client_secrets = ["FUNCTION_SECRETS"]
             checkpoints = true
+            keep_warm = true
             runs_client_code = true
         };
         types.insert(format!("python3_{minor}"), python.into());

@@ -81,6 +81,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let has_gpus = ask_share(&mut interview, flags)?;
     interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus))?;
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
+    propose_keep_warm(&mut interview, engine.is_some() || flags.run_here);
     ask_disk(&mut interview, flags, &data_dir)?;
     ask_downloads(&mut interview, flags)?;
     ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
@@ -93,6 +94,16 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let text =
         format!("# `ciro-worker generate-config FILE` explains these keys and all others.\n\n{}", interview.draft.0);
     Ok(Answers { config, settings, engine, text, market })
+}
+
+/// This is no question, because scripts pipe their answers in order.
+fn propose_keep_warm(interview: &mut Interview, runs_functions: bool) {
+    if runs_functions {
+        interview.draft.set("worker", "max_keep_warm_secs", 300);
+        say(
+            "A client's idle process is kept for up to 5 minutes, without a GPU. worker.max_keep_warm_secs changes that.",
+        );
+    }
 }
 
 pub(super) fn start_service(answers: &Answers) -> Result<(), Failure> {

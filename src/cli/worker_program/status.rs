@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_worker::status::{ByHand, DiskUsage, Earnings, JobCounts, Market, NextPayout, Status};
+use ciro_worker::status::{ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, Status};
 
 use indicatif::HumanBytes;
 
@@ -20,6 +20,7 @@ pub(super) fn rows(status: &Status) -> Vec<Vec<String>> {
         ("State", vec![state(status)]),
         ("Why no jobs", causes(status)),
         ("Running", running(status)),
+        ("Kept warm", status.kept.iter().take(ITEMS_MAX).map(kept).collect()),
         ("Reputation", reputation(status).into_iter().collect()),
         ("Earnings", earnings(status)),
         ("Rejected", rejected(status).into_iter().collect()),
@@ -86,6 +87,13 @@ fn running(status: &Status) -> Vec<String> {
         lines.push(format!("{} {}, {}, for {limit}{price}{unsettled}", job.id, job.r#type, duration(job.running_secs)));
     }
     lines
+}
+
+fn kept(process: &KeptProcess) -> String {
+    let client = process.client.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
+    let (idle, jobs) = (duration(process.idle_secs), crate::output::counted(process.jobs, "job"));
+    let gpu = if process.has_gpu { " and a GPU" } else { "" };
+    format!("{}{client}, idle for {idle} after {jobs}, with {} MiB{gpu}", process.r#type, process.memory_mb)
 }
 
 fn reputation(status: &Status) -> Option<String> {

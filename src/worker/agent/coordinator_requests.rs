@@ -15,7 +15,7 @@ use tracing::{debug, info};
 
 use super::Agent;
 use crate::activity::Running;
-use crate::executor::{Attempt, Extras, InputSource, Reference};
+use crate::executor::{Attempt, Extras, InputSource, KeepWarm, Reference};
 use crate::registrar::Registration;
 use crate::resource_pool::Wanted;
 use crate::running_attempts::{AssignmentAnswer, Cause, Key};
@@ -97,6 +97,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     agent.disk_room.check(disk.as_ref()).map_err(|_| wire::NOT_READY)?;
     work.extras.grant =
         agent.pool.reserve(key, Wanted { resources: resources.as_ref(), needs_gpu }).ok_or("no_room")?;
+    work.extras.unreserved_memory_mb = agent.pool.unreserved_memory_mb();
     let waiting_slots = if wait.is_zero() { 0 } else { agent.settings.capabilities.waiting_slots() };
     let must_wait = waiting_slots > 0 && agent.parts.running_attempts.room() == 0;
     match agent.parts.running_attempts.take(key, lease, now, waiting_slots) {
@@ -135,7 +136,13 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
     }
     let attachments = assignment.attachments.into_iter().map(|from| Some((wire::attachment_from_proto(from)?, None)));
     let outputs = assignment.parent_outputs.into_iter().map(|from| Some((wire::parent_output_from_proto(from)?, None)));
+    let keep_warm = wire::digest(&assignment.process_digest).map(|digest| KeepWarm {
+        digest,
+        idle: Duration::from_secs(assignment.keep_warm_secs.into()),
+        client: assignment.payment.as_ref().map(|payment| payment.client.clone()).unwrap_or_default(),
+    });
     let extras = Extras {
+        keep_warm,
         attachments: attachments.collect::<Option<_>>()?,
         parent_outputs: outputs.collect::<Option<_>>()?,
         env: assignment.env.into_iter().map(|variable| (variable.name, variable.value)).collect(),

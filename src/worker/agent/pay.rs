@@ -29,6 +29,17 @@ impl Agent {
         }
     }
 
+    /// Counts the CPU time of idle processes as unpaid, and ends them while this worker takes no jobs.
+    pub(super) fn follow_kept_processes(&mut self) {
+        let kept = &self.parts.attempt_runner.executor.kept;
+        for (client, time) in kept.take_unpaid().into_iter().filter(|_| self.settings.owner.unpaid_limit.is_some()) {
+            self.unpaid.add(client, time, false, clock::instant());
+        }
+        if !kept.is_empty() && (self.is_closed() || self.is_stopping()) {
+            kept.tell_all_to_end();
+        }
+    }
+
     /// Notes that a held result was rejected, or could not be checked.
     pub(super) fn on_result_unpaid(&mut self, key: Key) {
         let Some(result) = self.parts.monitor.activity.lock().held.reject(key) else { return };

@@ -17,7 +17,10 @@ impl Agent {
         (self.disk_room.for_jobs, self.disk_room.in_attempts) =
             (measured.usage.for_jobs_bytes, measured.usage.jobs_bytes);
         self.parts.disk.cache.set_limit(self.disk_room.cache_limit());
-        measured.too_large.into_iter().for_each(|key| self.parts.running_attempts.stop(key, Cause::TooLarge));
+        if let Some(key) = measured.too_large {
+            self.parts.running_attempts.stop(key, Cause::TooLarge);
+            self.parts.attempt_runner.executor.kept.end_as_too_large(key);
+        }
     }
 
     pub(super) fn note_lack_of_room(&mut self, job: JobId) {

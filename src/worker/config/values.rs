@@ -47,6 +47,7 @@ pub(super) fn model() -> Value {
         client_env: texts,
         client_secrets: vec![text],
         checkpoints: true,
+        keep_warm: true,
         permanent_exit_codes: vec![0],
         max_input_bytes: number,
         max_output_bytes: number,

@@ -15,6 +15,7 @@ mod gpu_access;
 mod guard;
 mod images;
 mod info;
+pub(super) mod kept;
 mod options;
 mod pause;
 mod pull;
@@ -40,7 +41,7 @@ use self::writable::Copier;
 use ciro_base::wire;
 use ciro_domain::container::{Container, is_image_allowed};
 use tokio::net::unix::pipe;
-use tokio::process::{Child, ChildStderr};
+use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::oneshot;
 
 pub use self::engine::{FIRST_PROBE, session_directory};
@@ -112,7 +113,7 @@ fn mounted(place: &AttemptDir) -> PathBuf {
 }
 
 /// The directory with the result, and its path in the container.
-fn outputs(place: &AttemptDir) -> (PathBuf, PathBuf) {
+pub(super) fn outputs(place: &AttemptDir) -> (PathBuf, PathBuf) {
     (mounted(place).join(options::OUTPUTS), Path::new(options::WORK).join(options::OUTPUTS))
 }
 
@@ -141,24 +142,13 @@ pub(super) async fn run(
     progress: &ProgressBoard,
     stop: oneshot::Receiver<Cause>,
 ) -> AttemptResult {
-    let allowed =
-        |it: &&Container| is_image_allowed(&job_type.images, &it.image) && work.extras.grant.resources.is_some();
-    let Some(container) = work.extras.container.as_ref().filter(allowed) else {
-        return AttemptResult::Failed(Failure::retryable(
-            "input_forbidden",
-            "this worker does not run the job's image",
-        ));
+    let run = match Run::new(job_type, work, sink, place) {
+        Ok(run) => run,
+        Err(failure) => return AttemptResult::Failed(failure),
     };
-    let engine = &job_type.engine;
-    let (devices, ready) = match engine.ready().and_then(|ready| Ok((devices(&ready, work)?, ready))) {
-        Ok(both) => both,
-        Err(why) => return AttemptResult::Failed(Failure::retryable(wire::NOT_READY, why)),
-    };
-    let run = Run { job_type, container, work, sink, place, name: engine.container_name(work.key), ready, devices };
-    let pull = Pull { engine, work, name: &container.image, progress, scratch: place.scratch("") };
     let mut stopped = pin!(asked_to_stop(stop));
     let prepared = tokio::select! {
-        prepared = async { tokio::try_join!(job_type.pulled.get(&pull), run.lay_out()) } => prepared,
+        prepared = async { tokio::try_join!(run.image(progress), run.lay_out()) } => prepared,
         cause = &mut stopped => return AttemptResult::stopped(cause),
     };
     let ended = match prepared {
@@ -168,16 +158,52 @@ pub(super) async fn run(
         },
         Err(failure) => RunEnd::Failed(failure),
     };
-    match ended {
-        RunEnd::Exited(_, Some(taken)) | RunEnd::OutputRefused(taken) => sink.end(taken).await,
-        RunEnd::Exited(_, None) => process::output_directory(work, sink, place, outputs(place)).await,
-        RunEnd::Failed(failure) => AttemptResult::Failed(run.unless_engine_is_down(failure).await),
-        RunEnd::TimedOut => AttemptResult::Failed(process::timed_out(work)),
-        RunEnd::Stopped(cause) => AttemptResult::stopped(cause),
-    }
+    run.result_of(ended).await
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(
+        job_type: &'a ContainerType,
+        work: &'a Attempt,
+        sink: Sink<'a>,
+        place: &'a AttemptDir,
+    ) -> Result<Self, Failure> {
+        let allowed =
+            |it: &&Container| is_image_allowed(&job_type.images, &it.image) && work.extras.grant.resources.is_some();
+        let forbidden = || Failure::retryable("input_forbidden", "this worker does not run the job's image");
+        let container = work.extras.container.as_ref().filter(allowed).ok_or_else(forbidden)?;
+        let ready = job_type.engine.ready().and_then(|ready| Ok((devices(&ready, work)?, ready)));
+        let (devices, ready) = ready.map_err(|why| Failure::retryable(wire::NOT_READY, why))?;
+        Ok(Self {
+            job_type,
+            container,
+            work,
+            sink,
+            place,
+            name: job_type.engine.container_name(work.key),
+            ready,
+            devices,
+        })
+    }
+
+    async fn image(&self, progress: &ProgressBoard) -> Result<images::Image, Failure> {
+        let Self { job_type, container, work, place, .. } = self;
+        let pull =
+            Pull { engine: &job_type.engine, work, name: &container.image, progress, scratch: place.scratch("") };
+        job_type.pulled.get(&pull).await
+    }
+
+    async fn result_of(&self, end: RunEnd) -> AttemptResult {
+        let Self { work, sink, place, .. } = *self;
+        match end {
+            RunEnd::Exited(_, Some(taken)) | RunEnd::OutputRefused(taken) => sink.end(taken).await,
+            RunEnd::Exited(_, None) => process::output_directory(work, sink, place, outputs(place)).await,
+            RunEnd::Failed(failure) => AttemptResult::Failed(self.unless_engine_is_down(failure).await),
+            RunEnd::TimedOut => AttemptResult::Failed(process::timed_out(work)),
+            RunEnd::Stopped(cause) => AttemptResult::stopped(cause),
+        }
+    }
+
     /// Fills the mounted directory.
     async fn lay_out(&self) -> Result<(), Failure> {
         let (directory, has_outputs) = (mounted(self.place), self.container.outputs);
@@ -309,10 +335,15 @@ impl Run<'_> {
         created.map_err(|message| start_failure(work.extras.hide_secrets(&message)))
     }
 
-    fn start(&self) -> io::Result<Attached> {
+    fn start_command(&self) -> Command {
         let mut command = self.job_type.engine.start_command(&self.name, &self.ready.info);
         // The monitor of podman leaves a file `oom` in this directory.
         command.current_dir(self.place.scratch(""));
+        command
+    }
+
+    fn start(&self) -> io::Result<Attached> {
+        let mut command = self.start_command();
         command.stdin(match process::fetched(self.work) {
             Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
             None => Stdio::piped(),

@@ -17,6 +17,7 @@ pub(super) fn of_attempt(work: &Attempt) -> Vec<(&'static str, String)> {
         vec![(orphans::MARK, job.to_string()), ("CIRO_ATTEMPT", attempt.to_string()), ("CIRO_JOB_TYPE", kind.clone())];
     all.extend(trace.map(|parent| ("TRACEPARENT", parent.to_string())));
     all.extend(extras.name.clone().map(|name| ("CIRO_JOB_NAME", name)));
+    all.extend(extras.is_kept.then(|| ("CIRO_KEEP_WARM", "1".to_owned())));
     if let Some(reserved) = extras.grant.resources {
         let cpus = format!("{}.{:03}", reserved.millicpus / 1_000, reserved.millicpus % 1_000);
         all.push(("CIRO_CPUS", cpus.trim_end_matches('0').trim_end_matches('.').to_owned()));
@@ -24,6 +25,13 @@ pub(super) fn of_attempt(work: &Attempt) -> Vec<(&'static str, String)> {
         all.push(("CIRO_GPUS", reserved.gpus.to_string()));
     }
     all
+}
+
+/// Variables that describe an input that is not inline.
+pub(super) fn of_input(work: &Attempt) -> Vec<(&'static str, String)> {
+    let Some(uri) = work.input_source.uri() else { return vec![] };
+    let sha256 = work.input_sha256.map(|digest| hex::encode(digest.0)).unwrap_or_default();
+    vec![("CIRO_INPUT_URI", uri.to_owned()), ("CIRO_INPUT_SHA256", sha256)]
 }
 
 /// The file name for `{named_input}`. The client chooses it, so it has no character that a shell would act on.

@@ -46,6 +46,11 @@ pub struct Extras {
     pub container: Option<Container>,
     pub image_options: ImageOptions,
     pub grant: Grant,
+    /// The offered memory that no job had reserved when this one came. Kept processes may have it.
+    pub unreserved_memory_mb: u64,
+    pub keep_warm: Option<super::KeepWarm>,
+    /// This attempt stands for a kept process, and not for a job.
+    pub is_kept: bool,
     pub share: Arc<Share>,
     pub is_metered: bool,
     pub model: Option<ciro_domain::models::ModelRequest>,

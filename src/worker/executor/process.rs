@@ -55,6 +55,8 @@ pub struct Program {
     pub client: ClientVariables,
     /// Whether the command continues from what it finds in `{outputs}`.
     pub has_checkpoints: bool,
+    /// Whether the command follows the protocol of [kept processes](super::warm).
+    pub keeps_warm: bool,
 }
 
 impl Program {
@@ -69,7 +71,7 @@ impl Program {
     }
 
     /// The same command, started so that it stays within the owner's share.
-    fn within(&self, share: &Share) -> Cow<'_, Self> {
+    pub(super) fn within(&self, share: &Share) -> Cow<'_, Self> {
         let options = share.options();
         if options.is_empty() {
             return Cow::Borrowed(self);
@@ -171,21 +173,23 @@ pub(super) async fn run(
         AttemptResult::Failed(failure) if is_disk_broken && failure.exit_code != 0 => {
             AttemptResult::Failed(Failure { retryable: true, scope: FailureScope::Worker, ..failure })
         }
-        // The kernel reports the cgroup, not the process: if several jobs were killed, each may have been the cause.
-        AttemptResult::Failed(failure)
-            if failure.exit_code == KILLED && work.extras.share.killed_for_memory() > killed =>
-        {
-            let limit =
-                work.extras.share.memory_mb.map(|mb| format!("the commands on this worker have {mb} MiB of memory\n"));
-            let detail = format!("{}{}", limit.unwrap_or_default(), failure.detail);
-            AttemptResult::Failed(Failure { code: "out_of_memory", detail, ..failure })
-        }
+        AttemptResult::Failed(failure) => AttemptResult::Failed(unless_out_of_memory(failure, work, killed)),
         ended => ended,
     }
 }
 
+/// The kernel reports the cgroup, not the process: if several jobs were killed, each may have been the cause.
+pub(super) fn unless_out_of_memory(failure: Failure, work: &Attempt, killed_before: u64) -> Failure {
+    let share = &work.extras.share;
+    if failure.exit_code != KILLED || share.killed_for_memory() <= killed_before {
+        return failure;
+    }
+    let limit = share.memory_mb.map(|mb| format!("the commands on this worker have {mb} MiB of memory\n"));
+    Failure { code: "out_of_memory", detail: format!("{}{}", limit.unwrap_or_default(), failure.detail), ..failure }
+}
+
 /// Creates the files and directories that the command's arguments name.
-async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<(), Failure> {
+pub(super) async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<(), Failure> {
     let of_worker = |what, error| Failure::of_worker("workspace", format!("{what}: {error}"));
     for (mark, path) in [(INPUT, place.scratch("input")), (NAMED_INPUT, named_input(work, place))] {
         if program.mentions(mark) {
@@ -261,25 +265,29 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
     if !rlimits::is_wrapped(&program.arguments) {
         command.process_group(0);
     }
-    if let Some(uri) = work.input_source.uri() {
-        command.env("CIRO_INPUT_URI", uri);
-        command.env("CIRO_INPUT_SHA256", work.input_sha256.map(|digest| hex::encode(digest.0)).unwrap_or_default());
-    }
-    command.spawn()
+    command.envs(environment::of_input(work)).spawn()
+}
+
+/// Returns the command, its id, and its processes.
+pub(super) fn start(
+    program: &Program,
+    work: &Attempt,
+    place: &AttemptDir,
+) -> Result<(Child, i32, JobProcesses), Failure> {
+    let child = spawn(program, work, place).map_err(|error| {
+        let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
+        failure("spawn", exec_error::describe(&program.path, &error))
+    })?;
+    let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
+    let processes = JobProcesses::of_command(pid, &place.directory);
+    Ok((child, pid, processes.ok_or_else(|| Failure::of_worker("wait", "the command's process is not in /proc"))?))
 }
 
 impl Running {
     fn start(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<Self, Failure> {
-        let mut child = spawn(program, work, place).map_err(|error| {
-            let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
-            failure("spawn", exec_error::describe(&program.path, &error))
-        })?;
-        let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-        let processes = JobProcesses::of_command(pid, &place.directory);
-        let (Some(processes), Some(stdout), Some(stderr)) = (processes, child.stdout.take(), child.stderr.take())
-        else {
-            return Err(Failure::of_worker("wait", "the command's process is not in /proc"));
-        };
+        let (mut child, pid, processes) = start(program, work, place)?;
+        let pipes = child.stdout.take().zip(child.stderr.take());
+        let (stdout, stderr) = pipes.ok_or_else(|| Failure::of_worker("spawn", "the process has no pipes"))?;
         Ok(Self { child, pid, processes, stdout, stderr })
     }
 
@@ -351,26 +359,47 @@ pub(super) async fn asked_to_stop(stop: oneshot::Receiver<Cause>) -> Cause {
     }
 }
 
+/// Runs a step, unless the order to stop comes first. The error is the result of the attempt.
+pub(super) async fn unless_stopped<T>(
+    step: impl Future<Output = Result<T, Failure>>,
+    stopped: std::pin::Pin<&mut impl Future<Output = Cause>>,
+) -> Result<T, AttemptResult> {
+    tokio::select! {
+        done = step => done.map_err(AttemptResult::Failed),
+        cause = stopped => Err(AttemptResult::stopped(cause)),
+    }
+}
+
 async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let failure = match end {
         RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
-        RunEnd::Succeeded(None) if program.mentions(OUTPUTS) => {
-            return output_directory(work, sink, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
-        }
-        RunEnd::Succeeded(None) => return output_file(sink, place).await,
+        RunEnd::Succeeded(None) => return result_in_files(program, work, sink, place).await,
         RunEnd::Failed(status) => bad_exit(program, status, last_words(work)),
-        RunEnd::Incomplete(why) => Failure::permanent(
-            "output_held",
-            format!(
-                "after the command had exited, a background process {why}, so the output may be incomplete: let the \
-                 command wait for its processes, or end them"
-            ),
-        ),
+        RunEnd::Incomplete(why) => incomplete(why),
         RunEnd::Lost(error) => Failure::of_worker("wait", error.to_string()),
         RunEnd::TimedOut => timed_out(work),
         RunEnd::Stopped(cause) => return AttemptResult::stopped(cause),
     };
     AttemptResult::Failed(failure)
+}
+
+pub(super) async fn result_in_files(
+    program: &Program,
+    work: &Attempt,
+    sink: Sink<'_>,
+    place: &AttemptDir,
+) -> AttemptResult {
+    if program.mentions(OUTPUTS) {
+        return output_directory(work, sink, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
+    }
+    output_file(sink, place).await
+}
+
+pub(super) fn incomplete(why: Incomplete) -> Failure {
+    let advice = "let the command wait for its processes, or end them";
+    let detail =
+        format!("after the command had exited, a background process {why}, so the output may be incomplete: {advice}");
+    Failure::permanent("output_held", detail)
 }
 
 pub(super) fn timed_out(work: &Attempt) -> Failure {
@@ -393,7 +422,7 @@ fn end_of_log(log: &AttemptLog) -> String {
     if stdout.contains(['\0', char::REPLACEMENT_CHARACTER]) { String::new() } else { stdout }
 }
 
-fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {
+pub(super) fn bad_exit(program: &Program, status: ExitStatus, detail: String) -> Failure {
     if let Some(reason) = rlimits::not_run(&program.arguments, &detail) {
         return Failure::of_job_type("spawn", reason);
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ciro_blobs::checkpoint::Writing;
 use nix::fcntl::OFlag;
+use nix::unistd::{SysconfVar, sysconf};
 
 /// How much of an environment is searched.
 const ENVIRONMENT_MAX: usize = 64 << 10;
@@ -32,12 +33,47 @@ pub(super) struct Stat {
     /// In clock ticks since boot. With the id it identifies a process, because ids are used again.
     pub started: u64,
     pub cpu_ticks: u64,
+    /// Of the children that it has waited for.
+    children_ticks: u64,
+    resident_pages: u64,
     /// It runs, or waits for a processor or a disk.
     pub is_runnable: bool,
     /// False for a zombie, and for a thread that is not the first of its process.
     pub is_live_process: bool,
     /// False for threads of the kernel, and for a program that was started without any variable.
     may_have_environment: bool,
+}
+
+impl Stat {
+    pub fn cpu_with_children(&self) -> Duration {
+        Duration::from_millis((self.cpu_ticks + self.children_ticks) * 1_000 / constant(SysconfVar::CLK_TCK, 100))
+    }
+
+    pub fn memory_mb(&self) -> u64 {
+        (self.resident_pages * constant(SysconfVar::PAGE_SIZE, 4_096)) >> 20
+    }
+}
+
+fn constant(name: SysconfVar, usual: u64) -> u64 {
+    sysconf(name).ok().flatten().and_then(|value| u64::try_from(value).ok()).unwrap_or(usual)
+}
+
+/// Processes that the kernel kills first when memory runs out, with the values that they had before.
+pub(super) struct FirstToBeKilled(Vec<(String, Vec<u8>)>);
+
+impl FirstToBeKilled {
+    /// Leaves out the processes of other users.
+    pub fn mark(pids: &[i32]) -> Self {
+        let mark = |file: String| {
+            let before = read_line(&file, &mut [0; 16])?.to_vec();
+            fs::write(&file, "1000").ok().map(|()| (file, before))
+        };
+        Self(pids.iter().filter_map(|pid| mark(format!("/proc/{pid}/oom_score_adj"))).collect())
+    }
+
+    pub fn undo(self) {
+        self.0.into_iter().for_each(|(file, before)| drop(fs::write(file, before)));
+    }
 }
 
 pub(super) fn stat(pid: i32) -> Option<Stat> {
@@ -65,6 +101,8 @@ fn parse_stat(pid: i32, line: &[u8]) -> Option<Stat> {
         session: id(3)?,
         started: number(19)?,
         cpu_ticks: number(11)?.saturating_add(number(12)?),
+        children_ticks: number(13)?.saturating_add(number(14)?),
+        resident_pages: number(21)?,
         is_runnable: matches!(state, "R" | "D"),
         is_live_process: exit_signal != -1 && (!matches!(state, "Z" | "X") || threads > 1),
         may_have_environment: address_space > 0 && (environment_end == 0 || environment_end > environment_start),
@@ -103,8 +141,18 @@ pub(super) fn input_pipe(pid: i32) -> Option<u64> {
 }
 
 pub(super) fn has_open(pid: i32, file: &Path) -> bool {
+    open_files(pid).any(|target| target.starts_with(file))
+}
+
+/// Under WSL, the device is `dxg`.
+pub(super) fn has_gpu_open(pid: i32) -> bool {
+    open_files(pid)
+        .any(|target| target.to_str().is_some_and(|path| path.starts_with("/dev/nvidia") || path == "/dev/dxg"))
+}
+
+fn open_files(pid: i32) -> impl Iterator<Item = PathBuf> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target: PathBuf| target.starts_with(file))
+    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok())
 }
 
 /// Whether all threads of the process are stopped or have ended.

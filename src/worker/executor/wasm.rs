@@ -99,6 +99,7 @@ fn program(sandbox: &Sandbox, work: &Attempt, place: &AttemptDir) -> Program {
     };
     Program {
         has_checkpoints: false,
+        keeps_warm: false,
         path: sandbox.runner.clone(),
         arguments: args.to_vec(),
         environment: BTreeMap::new(),

@@ -84,7 +84,8 @@ impl Workspace {
         let paths = entries.collect::<io::Result<Vec<PathBuf>>>()?;
         // Before the notes are removed.
         let interrupted = paths.iter().filter(|path| path.is_dir() && !orphans::is_copy(path));
-        let left = interrupted.filter_map(|path| attempt_in(path)).collect();
+        // The directory of a kept process or of a trial has the number 0.
+        let left = interrupted.filter_map(|path| attempt_in(path)).filter(|(_, attempt)| *attempt > 0).collect();
         for path in paths {
             if path.is_dir() {
                 clear(&path);

@@ -30,6 +30,15 @@ pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<
     if job.checkpoints && !mentions("{outputs}") {
         return refuse("checkpoints", "needs a command with {outputs}; images always have checkpoints".to_owned());
     }
+    if job.keep_warm && (job.command.is_empty() || mentions("{input}") || mentions("{named_input}")) {
+        return refuse("keep_warm", "needs a command that reads standard input; images need no such key".to_owned());
+    }
+    if job.keep_warm && job.max_cpu_secs.is_some() {
+        return refuse(
+            "keep_warm",
+            "cannot be combined with max_cpu_secs, which would count all jobs together".to_owned(),
+        );
+    }
     // Without `client_env`, such text may be part of an older script.
     let named = job.command.iter().flat_map(|argument| argument.split("{env.").skip(1));
     let mut unknown =

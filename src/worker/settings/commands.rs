@@ -62,6 +62,7 @@ pub(super) fn program(
         stop_grace,
         client,
         has_checkpoints: job.checkpoints,
+        keeps_warm: job.keep_warm,
     })
 }
 

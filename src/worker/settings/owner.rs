@@ -6,11 +6,13 @@ use ciro_base::text_input::bare;
 use ciro_domain::checkpoints::GRACE_MAX_SECS;
 use ciro_domain::currency::Currency;
 use ciro_domain::extension::WorkerExtension;
+use ciro_domain::keep_warm;
 use ciro_domain::metering::HourlyPrices;
 use ciro_domain::worker::is_worker_name;
 
 use super::{Settings, range};
 use crate::config::{self, Layered};
+use crate::executor::WarmLimits;
 use crate::hours::Hours;
 use crate::unpaid::UnpaidLimit;
 
@@ -32,6 +34,7 @@ pub(super) fn check(layered: &Layered) -> Result<OwnerSettings, config::Error> {
     range(layered, "limits.max_unpaid_percent", limits.max_unpaid_percent.into(), 0..=100)?;
     range(layered, "worker.max_save_grace_secs", worker.max_save_grace_secs, 0..=GRACE_MAX_SECS.into())?;
     range(layered, "worker.max_stop_secs", worker.max_stop_secs, 1..=86_400)?;
+    range(layered, "worker.max_keep_warm_secs", worker.max_keep_warm_secs, 0..=keep_warm::SECS_MAX.into())?;
     range(layered, "limits.disk_mb", limits.disk_mb, 0..=1 << 30)?;
     let allowance = Duration::from_secs(limits.unpaid_allowance_secs.into());
     Ok(OwnerSettings {
@@ -67,6 +70,15 @@ impl Settings {
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::HourlyPrices(_)));
         self.capabilities.extensions =
             others.cloned().chain(is_declared.then_some(WorkerExtension::HourlyPrices(hourly))).collect();
+    }
+
+    pub(crate) fn warm_limits(&self) -> WarmLimits {
+        let config::File { worker, capabilities, .. } = &*self.file;
+        WarmLimits {
+            idle: Duration::from_secs(worker.max_keep_warm_secs),
+            may_keep_gpus: worker.keep_warm_gpus && !capabilities.yield_gpus,
+            count: self.capabilities.max_parallel_jobs as usize,
+        }
     }
 
     /// The probable mistakes.

@@ -11,6 +11,7 @@
 //! * No image is removed while an attempt needs it.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -41,7 +42,7 @@ const FOREIGN_KEPT: Duration = Duration::from_secs(300);
 type LastPull = tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>;
 
 /// An image that is present, from `image inspect`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Image {
     pub id: String,
@@ -56,7 +57,7 @@ pub struct Image {
     _pin: Arc<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Config {
     pub working_dir: String,
@@ -102,15 +103,20 @@ pub struct Images {
     last_pulls: parking_lot::Mutex<BTreeMap<String, Arc<LastPull>>>,
     /// The refusals of images for other architectures or newer drivers, by their kinds, with their times.
     foreign: parking_lot::Mutex<BTreeMap<String, (Instant, UnavailableType)>>,
+    /// The answers of `inspect` by name, each with the version of the engine's list of images at that time.
+    inspected: parking_lot::Mutex<BTreeMap<String, (ListVersion, Image)>>,
 }
+
+/// The inode and the time of a file that podman replaces at each change.
+type ListVersion = (u64, std::time::SystemTime);
 
 impl Images {
     pub fn new(file: PathBuf, max_bytes: u64, tag_check: Duration) -> Self {
         let pulled: Vec<_> =
             std::fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-        let (pins, last_pulls, foreign) = Default::default();
+        let (pins, last_pulls, foreign, inspected) = Default::default();
         let bytes = AtomicU64::new(pulled.iter().map(|image: &Pulled| image.size).sum());
-        Self { file, max_bytes, bytes, pulled: pulled.into(), pins, tag_check, last_pulls, foreign }
+        Self { file, max_bytes, bytes, pulled: pulled.into(), pins, tag_check, last_pulls, foreign, inspected }
     }
 
     /// The image with this full name. If a pull fails, one that is present is used.
@@ -143,7 +149,7 @@ impl Images {
         let Pull { engine, name, .. } = *pull;
         let turn = self.turn(name);
         let mut last = turn.lock().await;
-        let mut image = inspect(engine, name).await;
+        let mut image = self.present(engine, name).await;
         let id_before = image.as_ref().map(|image| image.id.clone());
         let is_due = match (&image, &*last) {
             _ if name.starts_with("localhost/") => false,
@@ -173,6 +179,25 @@ impl Images {
             copy_for_user(pull, &image).await;
         }
         Ok((image, is_ours))
+    }
+
+    /// Asking podman takes longer than a job in a kept process, so it is asked again only when its images have changed.
+    async fn present(&self, engine: &Engine, name: &str) -> Option<Image> {
+        let list = engine.ready().ok().and_then(|ready| ready.info.list_of_images?.metadata().ok());
+        let Some(version) = list.and_then(|about| Some((about.ino(), about.modified().ok()?))) else {
+            return inspect(engine, name).await;
+        };
+        let known = {
+            let mut inspected = self.inspected.lock();
+            inspected.retain(|_, (known_at, _)| *known_at == version);
+            inspected.get(name).map(|(_, image)| image.clone())
+        };
+        if known.is_some() {
+            return known;
+        }
+        let image = inspect(engine, name).await?;
+        self.inspected.lock().insert(name.to_owned(), (version, image.clone()));
+        Some(image)
     }
 
     fn turn(&self, name: &str) -> Arc<LastPull> {

@@ -13,6 +13,8 @@ pub struct Info {
     pub version: Option<Version>,
     /// The directory of its images.
     pub store: PathBuf,
+    /// The file in which podman lists its images and their names, if it runs on this machine and has no other store.
+    pub list_of_images: Option<PathBuf>,
     /// Its storage driver is vfs.
     pub copies_layers: bool,
     /// systemd makes the control groups of its containers, on cgroups v2.
@@ -55,9 +57,14 @@ impl Info {
             false => all[field] == true,
         };
         let missing = LIMITS.into_iter().filter(|(_, controller, field)| !holds(controller, field));
-        let store = all["store"]["graphRoot"].as_str().or(all["DockerRootDir"].as_str()).unwrap_or_default().into();
+        let store: PathBuf =
+            all["store"]["graphRoot"].as_str().or(all["DockerRootDir"].as_str()).unwrap_or_default().into();
         let version = all["version"]["Version"].as_str().or(all["ServerVersion"].as_str()).unwrap_or_default();
+        let has_one_store = host["serviceIsRemote"] == false
+            && !all["store"]["graphOptions"].to_string().to_lowercase().contains("imagestore");
+        let driver = all["store"]["graphDriverName"].as_str().filter(|_| has_one_store);
         Ok(Self {
+            list_of_images: driver.map(|driver| store.join(format!("{driver}-images/images.json"))),
             version: version.splitn(3, '.').take(2).collect::<Vec<_>>().join(".").parse().ok(),
             is_podman,
             is_rootless,

@@ -1,0 +1,114 @@
+//! A container that is [kept](crate::executor::warm) from one job to the next.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use ciro_base::tasks::Tasks;
+use tokio::process::Child;
+
+use super::engine::start_failure;
+pub(in crate::executor) use super::images::Image;
+use super::usage::Usage;
+use super::{ContainerType, Run, RunEnd, written};
+use crate::cgroup;
+use crate::executor::output::Sink;
+use crate::executor::progress::ProgressBoard;
+use crate::executor::workspace::AttemptDir;
+use crate::executor::{Attempt, AttemptResult, Failure, process, procfs};
+use crate::running_attempts::Cause;
+
+pub(in crate::executor) struct Live {
+    pub job_type: ContainerType,
+    name: String,
+    usage: Usage,
+    killed_before: u64,
+    /// The control group that counts its CPU time, once it is found.
+    cpu_group: Option<PathBuf>,
+    /// Keeps the image from being removed.
+    _image: Image,
+}
+
+/// The image of the job, which is pulled if necessary.
+pub(in crate::executor) async fn image(
+    job_type: &ContainerType,
+    work: &Attempt,
+    sink: Sink<'_>,
+    place: &AttemptDir,
+    progress: &ProgressBoard,
+) -> Result<Image, Failure> {
+    let run = Run::new(job_type, work, sink, place)?;
+    match run.image(progress).await {
+        Ok(image) => Ok(image),
+        Err(failure) => Err(run.unless_engine_is_down(failure).await),
+    }
+}
+
+impl Live {
+    /// Returns the engine's client, which is attached to the container with three pipes.
+    pub async fn start(
+        job_type: &ContainerType,
+        image: Image,
+        first: &Attempt,
+        sink: Sink<'_>,
+        place: &AttemptDir,
+        mut stopped: Pin<&mut impl Future<Output = Cause>>,
+    ) -> Result<(Child, Self), AttemptResult> {
+        let run = Run::new(job_type, first, sink, place).map_err(AttemptResult::Failed)?;
+        process::unless_stopped(run.lay_out(), stopped.as_mut()).await?;
+        let writable = match run.make_writable(&image, stopped).await {
+            Ok(writable) => writable,
+            Err(end) => return Err(run.result_of(end).await),
+        };
+        let (engine, killed_before) = (&job_type.engine, cgroup::killed_on_machine());
+        let mut usage = Usage::before_start(&engine.settings, written(place)).await;
+        let start = async {
+            usage.container_id = run.create(&image, &writable, usage.max_disk_bytes).await?;
+            run.start_command().stdin(Stdio::piped()).spawn().map_err(|error| start_failure(error.to_string()))
+        };
+        match start.await {
+            Ok(child) => {
+                let (job_type, name) = (job_type.clone(), run.name);
+                Ok((child, Self { job_type, name, usage, killed_before, cpu_group: None, _image: image }))
+            }
+            Err(failure) => {
+                engine.remove(&run.name).await;
+                Err(run.result_of(RunEnd::Failed(failure)).await)
+            }
+        }
+    }
+
+    pub fn until_exceeded(&self) -> impl Future<Output = Failure> + use<> {
+        let mut usage = self.usage.clone();
+        async move { usage.until_exceeded().await }
+    }
+
+    /// The control group also counts processes that have ended. `None` if the worker cannot see one.
+    pub async fn processes_and_cpu(&mut self) -> Option<(Vec<i32>, Duration)> {
+        if self.cpu_group.is_none() {
+            let id = self.usage.container_id.clone();
+            let find = move || procfs::pids().into_iter().rev().find_map(|pid| cgroup::cpu_group_of(pid, &id));
+            self.cpu_group = Tasks::new().spawn_blocking(find).await.ok()?;
+        }
+        let group = self.cpu_group.as_deref()?;
+        Some((cgroup::processes(group), cgroup::cpu_time(group)?))
+    }
+
+    /// The cause of an exit without success.
+    pub async fn why(&self, status: ExitStatus, work: &Attempt, sink: Sink<'_>, place: &AttemptDir) -> Failure {
+        let run = match Run::new(&self.job_type, work, sink, place) {
+            Ok(run) => Run { name: self.name.clone(), ..run },
+            Err(failure) => return failure,
+        };
+        let failure = run.why(status, self.usage.clone(), self.killed_before).await;
+        run.unless_engine_is_down(failure).await
+    }
+
+    pub async fn end(&self, has_grace: bool) {
+        if has_grace {
+            self.job_type.engine.stop(&self.name, self.job_type.stop_grace).await;
+        }
+        self.job_type.engine.remove(&self.name).await;
+    }
+}
