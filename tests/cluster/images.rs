@@ -2,6 +2,7 @@
 
 mod foreign;
 mod hosts;
+mod warm;
 
 use std::fs;
 use std::time::Duration;

@@ -76,6 +76,7 @@ mod strangers;
 mod traces;
 mod upgrade;
 mod waiting_slots;
+mod warm;
 mod workers;
 
 use harness::waiting::{secs, until};

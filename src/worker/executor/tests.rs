@@ -2,6 +2,7 @@
 
 mod background;
 mod ending;
+mod warm;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
