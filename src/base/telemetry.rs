@@ -181,6 +181,14 @@ fn reason(payload: &dyn std::any::Any) -> &str {
     }
 }
 
+/// Runs one phase of a node's start, and logs how long it has taken.
+pub async fn start_phase<T>(phase: &'static str, work: impl Future<Output = T>) -> T {
+    let begun = crate::clock::instant();
+    let done = work.await;
+    tracing::info!(phase, took_ms = begun.elapsed().as_millis(), "a phase of the start has ended");
+    done
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{self, Write};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::start_phase;
 use ciro_domain::{NodeId, State};
 use ciro_storage::Store;
 use openraft::errors::{InitializeError, RaftError};
@@ -65,7 +66,8 @@ pub(super) async fn open(
 
     let (opened, noted, group) = (store.clone(), snapshots.clone(), tasks.clone());
     let open = move || open_and_scan(&opened, newest_level, noted, &group);
-    let opened = tasks.spawn_blocking(open).await.map_err(|error| Error::Setup(error.to_string()))?;
+    let opened =
+        start_phase("snapshot", tasks.spawn_blocking(open)).await.map_err(|error| Error::Setup(error.to_string()))?;
     let ((log, machine, directory), tokens_ahead) = opened.map_err(unopened)?;
     let unreadable = |error: std::io::Error| Error::Setup(format!("read the log: {error}"));
     let pristine = log.is_pristine().map_err(unreadable)?;
@@ -74,14 +76,11 @@ pub(super) async fn open(
     }
     transport.set_members(initial.keys().copied().collect());
 
-    if options.lease_reads && !pristine {
-        // This node may have acknowledged a leader's lease before it stopped, and has forgotten that: wait until it
-        // is over.
-        tokio::time::sleep(options.configured_lease()).await;
-    }
+    wait_for_forgotten_lease(&options, pristine).await;
     let (applied, archive) = (machine.applied(), machine.archive());
     let factory = Factory { link: link.clone(), options: options.clone(), elections: log.elections().clone() };
-    let raft = Node::new(node, Arc::new(config(&options)?), factory, log.clone(), machine).await;
+    let raft = Node::new(node, Arc::new(config(&options)?), factory, log.clone(), machine);
+    let raft = start_phase("log", raft).await;
     let pause_detector = PauseDetector::new(clock::instant(), options.election_min, options.append_limit());
     let context = Arc::new(NodeContext {
         node,
@@ -123,6 +122,13 @@ pub(super) async fn open(
     });
     run(&context, pristine.then_some(initial), tasks);
     Ok(context)
+}
+
+/// This node may have acknowledged a leader's lease before it stopped, and has forgotten that.
+async fn wait_for_forgotten_lease(options: &Options, pristine: bool) {
+    if options.lease_reads && !pristine {
+        start_phase("lease", tokio::time::sleep(options.configured_lease())).await;
+    }
 }
 
 /// [`open_files`], and whether the log requires tokens behind the applied state. Blocking.

@@ -25,6 +25,7 @@ use ciro_api as api;
 use ciro_backup as backup;
 use ciro_base::soft_state::{Heartbeats, UnplacedRounds};
 use ciro_base::tasks::Tasks;
+use ciro_base::telemetry::start_phase;
 use ciro_base::{clock, egress, telemetry};
 use ciro_chain as chain;
 use ciro_config::Config;
@@ -141,7 +142,7 @@ async fn start(
     let identity = open_identity(&config)?;
     let (id, callbacks) = (identity.id(), callbacks::open(&config).map_err(Error::Callbacks)?);
     let callback_tries = callbacks::tries(callbacks.clone());
-    let (store, new) = groups.mesh.spawn_blocking(store_opener(&config, id)).await??;
+    let (store, new) = start_phase("store", groups.mesh.spawn_blocking(store_opener(&config, id))).await??;
     if new {
         warn_of_new_directory(&config);
     }
@@ -153,11 +154,11 @@ async fn start(
 
     // This node may be elected as soon as Raft runs, so everything that leader duties need is started before.
     let kafka = start_kafka(&config, id, &groups.mesh).map_err(Error::Kafka)?;
-    let chain = start_chain(&config, password, &groups.mesh).await?;
+    let chain = start_phase("chain", start_chain(&config, password, &groups.mesh)).await?;
     let database = config.database_options().map(|options| database::Handle::start(options, &groups.mesh));
     start_traces(&config, id, &groups.mesh).map_err(Error::Traces)?;
-    let started = mesh::start_with_metrics(identity.clone(), config.mesh_options(plan.as_ref()), &groups.mesh).await;
-    let (mesh, inbox) = started.map_err(Error::Mesh)?;
+    let started = mesh::start_with_metrics(identity.clone(), config.mesh_options(plan.as_ref()), &groups.mesh);
+    let (mesh, inbox) = start_phase("mesh", started).await.map_err(Error::Mesh)?;
     restart_notice::start(&mesh, &groups.mesh);
     let formation = cluster_key.map(|key| peers::start(&config, key, &mesh, &groups.mesh));
     let options = config.consensus_options(&mesh.own_addresses(), plan, formation);
@@ -225,7 +226,7 @@ async fn open_files(config: &Config, is_new: bool, may_join: bool, tasks: &Tasks
         (true, false) => ciro_files::Start::Founds,
     };
     let options = config.file_options();
-    tasks.spawn_blocking(move || ciro_files::open(options, start)).await?.map_err(Error::Files)
+    start_phase("files", tasks.spawn_blocking(move || ciro_files::open(options, start))).await?.map_err(Error::Files)
 }
 
 fn start_api(config: &Config, context: api::Context, (listener, address): (TcpListener, SocketAddr), tasks: &Tasks) {

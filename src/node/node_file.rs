@@ -41,9 +41,12 @@ impl NodeFile {
 pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: consensus::Handle, node: api::NodeInfo) {
     withdraw(&dir);
     let begun = clock::instant();
-    until(&client, |status| status.ready || (status.leader.is_none() && begun.elapsed() > LEADER_WAIT)).await;
-    telemetry::notify_ready();
-    until(&client, |status| status.ready).await;
+    let catch_up = async {
+        until(&client, |status| status.ready || (status.leader.is_none() && begun.elapsed() > LEADER_WAIT)).await;
+        telemetry::notify_ready();
+        until(&client, |status| status.ready).await;
+    };
+    telemetry::start_phase("leader", catch_up).await;
     info!(node = %file.node_id, api = file.api, p2p = ?file.p2p, "ready");
     if client.status().is_alone() {
         match node.ignored_join.first() {
