@@ -36,7 +36,7 @@ check() {
   ruff check --no-cache --config pyproject.toml "$ROOT/examples/project"
   MYPYPATH=src "${mypy[@]}" --ignore-missing-imports --allow-untyped-calls "$ROOT/examples/project/main.py"
   "${mypy[@]}" src --exclude on_worker
-  (cd src/ciro/_functions/on_worker && "${mypy[@]}" --config-file "$SDK/pyproject.toml" ciro_runner.py stand_in.py)
+  (cd src/ciro/_functions/on_worker && "${mypy[@]}" --config-file "$SDK/pyproject.toml" --explicit-package-bases ciro_runner.py stand_in.py)
   for example in "${examples[@]}"; do MYPYPATH=src "${mypy[@]}" "$example"; done
 }
 

@@ -8,6 +8,7 @@ import os
 import pickle
 import random
 import re
+import sys
 import tarfile
 import time
 import tracemalloc
@@ -145,7 +146,9 @@ def scale(size):
     for name, source in sources.items():
         Path(name).write_text(source)
     first = python("main.py")
-    assert first.startswith("(6, ['__init__.py', 'inner.py', 'settings.py'])") and python("main.py") == first
+    endings = [f".{sys.implementation.cache_tag}.pyc"] * (sys.version_info >= (3, 11)) + [".py"]
+    sent = [name + ending for name in ("__init__", "inner", "settings") for ending in endings]
+    assert first.startswith(f"(6, {sent})") and python("main.py") == first
 
 
 def test_pickled_results_need_trusted_workers(ciro):

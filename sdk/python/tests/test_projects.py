@@ -179,7 +179,8 @@ from .config import Report, ciro
 @ciro.function(OPTIONS files={".": pathlib.Path("work")})
 def run():
     import churn
-    return churn.NAME, importlib.import_module("models.small").SIZE, Report(sorted(os.listdir(churn.__path__[0])))
+    files = sorted(set(os.listdir(churn.__path__[0])) - {"__pycache__"})
+    return churn.NAME, importlib.import_module("models.small").SIZE, Report(files)
 """,
             "work/models/small.py": "SIZE = 3",
         }

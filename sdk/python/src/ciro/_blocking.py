@@ -99,7 +99,7 @@ _arguments: dict[_ClientName, tuple[str | Sequence[str] | None, str | None]] = {
 
 
 class Client:
-    """A client of one cluster, with the arguments of `AsyncClient`. It is closed when nothing uses it any more."""
+    """A client of one cluster. Several threads may use it. It is closed when nothing uses it any more."""
 
     def __init__(
         self, nodes: str | Sequence[str] | None = None, *, token: str | None = None, patience: float = 120
@@ -150,6 +150,7 @@ class Client:
         """A `concurrent.futures.Executor` whose calls run on workers, with the options of a function.
 
         max_workers: the most unfinished jobs; by default the slots of the workers, and at least 8.
+
         Without `packages`, `requirements` or `image`, the installed packages that the calls use are sent.
         """
         from ._functions.executor import Executor
@@ -313,6 +314,7 @@ class Result(ResultFields):
 
     @property
     def text(self) -> str:
+        """The whole output, decoded as UTF-8."""
         return self.content.decode()
 
     def save(self, path: str | os.PathLike[str]) -> Path:

@@ -44,6 +44,11 @@ async def lines(transport: Transport, job_id: str, stream: str | None, follow: b
             yield f"--- attempt {attempt}"
 
 
+def of_first_attempt(transport: Transport, job_id: str) -> AsyncGenerator[str, None]:
+    """As `lines` for a job that is known to have completed in its first attempt. That saves a request."""
+    return _of_attempt(transport, job_id, {"attempt": 1}, None, False)
+
+
 def last_state(line: str) -> str:
     """A line as a terminal leaves it: a progress bar begins each state with a carriage return."""
     states = line.split("\r")

@@ -75,6 +75,7 @@ class CommonOptions(TypedDict, total=False):
     timeout_secs: int
     save_every_secs: int
     save_grace_secs: int
+    keep_warm_secs: int
     disconnect_grace_secs: int
     deadline: datetime.datetime | str
     max_price: int | str
@@ -94,7 +95,7 @@ class CommonOptions(TypedDict, total=False):
 
 
 class JobOptions(CommonOptions, total=False):
-    """The options of a job."""
+    """The [options of a job](../guides/python.md#jobs). Most are [fields of `POST /jobs`](http.md#fields-of-a-job)."""
 
     requirements: WorkerRequirements
 
@@ -113,7 +114,7 @@ async def common_fields(kind: str, options: JobOptions, uploads: Uploads, transp
     if "after" in fields:
         fields["after"] = job_ids("after", options["after"])
     for name in {"save_every", "save_grace"} & fields.keys():
-        fields[f"{name}_secs"] = _seconds(fields.pop(name))
+        fields[f"{name}_secs"] = seconds_of(fields.pop(name))
     if earlier := options.get("resume_from"):
         job = await with_checkpoint(earlier, transport)
         fields["resume_from"] = {name: job["saved"][name] for name in ("sha256", "size")}
@@ -160,7 +161,7 @@ async def shared_items(name: str, content: object, exclude: Sequence[str], uploa
     return [{"name": name, "unpack": True, **await uploads.upload(tree)}, *items]
 
 
-def _seconds(duration: object) -> object:
+def seconds_of(duration: object) -> object:
     if isinstance(duration, datetime.timedelta):
         return round(duration.total_seconds())
     if not isinstance(duration, str):

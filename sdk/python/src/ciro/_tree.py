@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from . import _ignore
+from ._functions.on_worker._ciro.tar import FIRST_ENTRY, header
 from ._ignore import Pattern
 from ._transport import log
 
@@ -72,13 +73,13 @@ class Tree:
 
     def pack(self, archive: IO[bytes]) -> None:
         """Entries are sorted and have no times or owners, so equal trees have equal digests."""
-        archive.write(_header(b".", b"5", 0o755, 0, user=b"ciro"))
+        archive.write(FIRST_ENTRY)
         for path in self._entries:
             name, about = os.fsencode(path.relative_to(self._root).as_posix()), path.stat()
             if stat.S_ISDIR(about.st_mode):
-                archive.write(_header(name, b"5", 0o755, 0))
+                archive.write(header(name, b"5", 0o755, 0))
                 continue
-            archive.write(_header(name, b"0", 0o755 if _is_executable(path, about) else 0o644, about.st_size))
+            archive.write(header(name, b"0", 0o755 if _is_executable(path, about) else 0o644, about.st_size))
             with path.open("rb") as file:
                 shutil.copyfileobj(file, archive)
                 if file.tell() != about.st_size:
@@ -176,14 +177,3 @@ def _patterns_in(directory: Path, name: str) -> list[Pattern]:
         return _ignore.parse((directory / name).read_bytes(), directory, directory if name == ".ciroignore" else None)
     except (FileNotFoundError, NotADirectoryError):
         return []
-
-
-def _header(name: bytes, kind: bytes, mode: int, size: int, user: bytes = b"") -> bytes:
-    """A header of GNU tar. `tarfile` pads names and checksums in another way than the command line."""
-    long_name = b""
-    if len(name) > 100:
-        long_name = _header(b"././@LongLink", b"L", 0o644, len(name) + 1) + name + bytes(512 - len(name) % 512)
-    size_field = b"%011o\0" % size if size < 8**11 else b"\x80" + size.to_bytes(11, "big")
-    before = name[:100].ljust(100, b"\0") + b"%07o\0%07o\0%07o\0%b%011o\0" % (mode, 0, 0, size_field, 0)
-    after = (kind + bytes(100) + b"ustar  \0" + user).ljust(356, b"\0")
-    return long_name + before + b"%07o\0" % sum(before + b" " * 8 + after) + after

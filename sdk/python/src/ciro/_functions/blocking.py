@@ -11,7 +11,7 @@ from .options import FunctionOptions
 
 
 class Call(Generic[R]):
-    """One call. It continues without this object."""
+    """One call, with its `job` and its `key`. It continues without this object."""
 
     def __init__(self, client: Client, twin: AsyncCall[R]) -> None:
         self.job, self.key, self._loop, self._twin = Job(client, twin.job), twin.key, client._loop, twin
@@ -25,6 +25,7 @@ class Call(Generic[R]):
             raise error.with_traceback(None) from None
 
     def cancel(self) -> None:
+        """Does nothing if the call has ended."""
         self.job.cancel()
 
 
@@ -72,6 +73,8 @@ class Calls(Generic[R]):
 
 
 class Function(Wrapper[P, R]):
+    """A function that `Client.function` has decorated. A plain call runs it here."""
+
     def __init__(self, client: Client, function: Callable[P, R], options: FunctionOptions) -> None:
         super().__init__(client._twin._launcher, function, options)
         self._client = client

@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
+from .. import _logs
 from .._errors import CiroError, JobFailed, RemoteError, VerificationError
 from .._jobs import AsyncJob, AsyncJobs
 from .._map import ids_of_map
@@ -29,6 +30,8 @@ _RESULT_BYTES = 256 << 20
 _FOLLOWED = 16
 # A result waits this long for the last prints, whose worker may be gone.
 _PRINTS_SECS = 10
+# The prints of a shorter job are read only after its end, in one request.
+_FOLLOW_AFTER_SECS = 0.2
 # So often, a few of the jobs are asked why they wait.
 _EXPLAIN_SECS = 10
 
@@ -207,19 +210,22 @@ class AsyncCalls(Generic[R]):
             follower.cancel()
             follower = None
         if self._options.get("prints", True):
+            is_first = isinstance(result, AsyncResult) and result.attempt == 1 and not is_compared(self._options)
+            lines = _logs.of_first_attempt(job._transport, job.id) if is_first else job.logs()
             with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(follower or self._print(job, follow=False), _PRINTS_SECS)
+                await asyncio.wait_for(follower or self._print(job, lines), _PRINTS_SECS)
         return job, result
 
     async def _follow(self, job: AsyncJob) -> None:
+        await asyncio.sleep(_FOLLOW_AFTER_SECS)
         async with self._followed:
-            await self._print(job, follow=True)
+            await self._print(job, job.logs(follow=True))
 
-    async def _print(self, job: AsyncJob, follow: bool) -> None:
+    async def _print(self, job: AsyncJob, lines: AsyncGenerator[str, None]) -> None:
         """Skips the lines that an earlier wait has shown."""
         shown, number = self._printed.setdefault(job.id, 0), 0
         with contextlib.suppress(CiroError):
-            async with contextlib.aclosing(job.logs(follow=follow)) as lines:
+            async with contextlib.aclosing(lines):
                 async for line in lines:
                     if (number := number + 1) > shown:
                         self._printed[job.id] = number

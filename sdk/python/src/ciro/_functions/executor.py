@@ -33,7 +33,7 @@ from .._jobs import AsyncJobs
 from .calls import AsyncCalls, Group
 from .large import Large
 from .launcher import Work, new_key
-from .options import FunctionOptions, check
+from .options import FunctionOptions, check, may_share_process
 from .pickling import Pickling
 
 P = ParamSpec("P")
@@ -44,6 +44,7 @@ _WORKERS_MIN = 8
 _JOB_SECS = 1
 _CALLS_MAX = 5000
 _FUNCTIONS_KEPT = 256
+_KEEP_WARM_SECS = 60
 
 _executors: "weakref.WeakSet[Executor]" = weakref.WeakSet()
 
@@ -53,7 +54,7 @@ class _Function:
     name: str
     pickled: bytes
     pickling: Pickling
-    # Of the last job, with the start of its interpreter.
+    # Of the last job, with the start of its interpreter if it had one.
     secs_per_call: float = math.inf
 
 
@@ -78,7 +79,7 @@ class _Chunked(NamedTuple):
 
 
 class Executor(concurrent.futures.Executor):
-    """See `Client.executor`."""
+    """The `concurrent.futures.Executor` that `Client.executor` returns."""
 
     def __init__(self, client: Client, max_workers: int | None, options: FunctionOptions) -> None:
         check(options)
@@ -86,6 +87,8 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("max_workers must be greater than 0")
         if "key" in options:
             raise TypeError("an executor takes no key: use the map of a function")
+        if may_share_process(options) and "keep_warm_secs" not in options:
+            options = {"keep_warm": _KEEP_WARM_SECS, **options}
         self._client, self._launcher, self._options = client, client._twin._launcher, options
         # Dask reads this name.
         self._max_workers = max_workers or max(client._loop.run(self._launcher.slots(options)), _WORKERS_MIN)
@@ -101,6 +104,7 @@ class Executor(concurrent.futures.Executor):
         _executors.add(self)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Pickles the call, and returns without waiting for the network."""
         self._client._loop.check_caller()
         function, chunksize = fn if isinstance(fn, _Chunked) else (fn, 1)
         future: Future[T] = Future()
@@ -127,7 +131,7 @@ class Executor(concurrent.futures.Executor):
         chunksize: int = 1,
         **more: Any,
     ) -> Iterator[T]:
-        """`chunksize` is the least number of calls in one job."""
+        """The results in the order of the calls. `chunksize` is the least number of calls in one job."""
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
         with self._holding(chunksize > 1):
@@ -135,6 +139,7 @@ class Executor(concurrent.futures.Executor):
             return super().map(chunked, *iterables, timeout=timeout, **more)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Takes no more calls. `cancel_futures` cancels those that still wait here."""
         with self._lock:
             self._is_shut_down, thread = True, self._thread
         if cancel_futures:

@@ -3,6 +3,7 @@
 import functools
 import importlib.metadata
 import json
+import os
 import re
 import sys
 import urllib.parse
@@ -31,7 +32,7 @@ def is_installed_path(path: Path) -> bool:
 
 def everything() -> dict[str, Installed]:
     """By their normalized names. They are read again when a directory of `sys.path` has changed."""
-    return _read(tuple((path, Path(path).stat().st_mtime_ns) for path in sys.path if Path(path).is_dir()))
+    return _read(tuple((path, os.stat(path or ".").st_mtime_ns) for path in sys.path if os.path.isdir(path or ".")))
 
 
 @functools.lru_cache(1)
@@ -66,9 +67,12 @@ def write_metadata(sent_files: list[Path], to: Path) -> None:
 def providers(modules: Iterable[str]) -> dict[str, str]:
     """The name of the distribution of each top-level module that has one from an index."""
     tops = {module.partition(".")[0] for module in modules} - {"", "ciro", "cloudpickle"} - sys.stdlib_module_names
-    by_module = _by_module(tuple(everything())) if tops else {}
+    if not tops:
+        return {}
+    known = everything()
+    by_module = _by_module(tuple(known))
     names = {top: normalized(by_module[top][0]) for top in tops if len(set(by_module.get(top, []))) == 1}
-    return {top: name for top, name in names.items() if name in everything() and not everything()[name].is_direct}
+    return {top: name for top, name in names.items() if name in known and not known[name].is_direct}
 
 
 @functools.lru_cache(1)

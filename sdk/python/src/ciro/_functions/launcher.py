@@ -6,23 +6,24 @@ import hashlib
 import json
 import pickle
 import platform
+import time
 import uuid
 from collections.abc import Mapping
 from pathlib import Path
-from typing import IO, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CiroError
 from .._jobs import AsyncJob
 from .._map import CONFLICT, Mapper, groups
-from .._submission import JobOptions, common_fields, patterns_of
+from .._submission import JobOptions, common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
 from . import gpus, installed, module_state, modules, packages, written
 from .large import Large
-from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within
+from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within, saves
 from .pickling import Sent, defining_modules
 
 _IMAGE = f"docker.io/library/python:{packages.VERSION}-slim"
@@ -35,6 +36,9 @@ _MARGIN = 0.02
 _MARGIN_SECS = (1, 30)
 # A larger upload of packages is announced.
 _LARGE_BYTES = 32 << 20
+# The cluster's job types are asked for again after this time.
+_OFFER_SECS = 5
+_KEEP_WARM_LEVEL = 6
 
 
 class Work(NamedTuple):
@@ -58,17 +62,29 @@ def new_key() -> str:
 class Launcher:
     def __init__(self, transport: Transport, ends: Ends, uploads: Uploads) -> None:
         self._transport, self._ends, self._uploads = transport, ends, uploads
-        # The digests of packages that the cluster had when this client last asked.
+        # The digests of the files that the cluster had when this client last asked.
         self._stored: set[str] = set()
+        # The item of each archive of own modules that it had, by the stamp of their files.
+        self._archives: dict[object, dict[str, Any]] = {}
+        self._offered: tuple[float, Any] | None = None
         self._installing, self._told = asyncio.Lock(), set[str]()
         # The number of jobs that have got a random generator in each state.
         self._generators = collections.Counter[bytes]()
 
     async def slots(self, options: FunctionOptions) -> int:
         """Of the workers that would run a function with these options."""
-        types = (await self._transport.call("GET", "/job-types"))["job_types"]
+        types = (await self._offer())["job_types"]
         names = [options.get("type", "container")] if options.keys() & {"type", "image"} else ["container", _COMMAND]
         return max((int(it["slots"]) for it in types if it["type"] in names), default=0)
+
+    async def _offer(self) -> Any:
+        """The cluster's job types and its feature level."""
+        if not self._offered or time.monotonic() - self._offered[0] > _OFFER_SECS:
+            self._offered = time.monotonic(), await self._transport.call("GET", "/job-types")
+        return self._offered[1]
+
+    async def _has_level(self, level: int) -> bool:
+        return bool((await self._offer()).get("feature_level", 0) >= level)
 
     async def launch(self, work: Work, key: str) -> list[AsyncJob]:
         work.sent.told = self._told
@@ -84,6 +100,7 @@ class Launcher:
             if error.code != "unknown_file":
                 raise
         self._stored.clear()
+        self._archives.clear()
         return await self._submit(work, key)
 
     def _warn_of_generators(self, work: Work) -> None:
@@ -102,6 +119,10 @@ class Launcher:
         kind = await self._job_type(work.options)
         options, settings = _job_options(work, kind)
         fields = await common_fields(kind, options, self._uploads, self._transport)
+        if work.options.get("keep_warm") and await self._has_level(_KEEP_WARM_LEVEL):
+            fields["keep_warm_secs"] = seconds_of(work.options["keep_warm"])
+        if "keep_warm_secs" in fields:
+            work = work._replace(function=work.function + _digest_of(settings))
         shared, torch = await self._shared(work, _platform(work.options, kind))
         fields["shared"] = [*fields.get("shared", []), *shared]
         if gpus.needs_gpu(work.options):
@@ -121,11 +142,12 @@ class Launcher:
         """A type that allows the image. Without any, the workers' own Python if it has the client's version."""
         if "type" in options or "image" in options:
             return options.get("type", "container")
-        offered = {it["type"]: it["images"] for it in (await self._transport.call("GET", "/job-types"))["job_types"]}
+        offered = {it["type"]: it["images"] for it in (await self._offer())["job_types"]}
         if "container" in offered and (_COMMAND not in offered or _IMAGE.startswith(tuple(offered["container"]))):
             return "container"
         if _COMMAND in offered:
             return _COMMAND
+        self._offered = None
         raise CiroError(
             "no_workers",
             f"no worker runs images or Python {packages.VERSION}; their job types are: {', '.join(offered) or 'none'}",
@@ -135,38 +157,52 @@ class Launcher:
 
     async def _shared(self, work: Work, machine: str) -> tuple[list[dict[str, Any]], gpus.Torch | None]:
         async with self._installing:
-            own = await asyncio.to_thread(self._own_modules, work)
-            prepared = await asyncio.to_thread(self._prepare, work, machine)
+            (own, stamp), prepared = await asyncio.to_thread(
+                lambda: (self._own_modules(work), self._prepare(work, machine))
+            )
             missing = [(path, item) for path, item in prepared.files if item["sha256"] not in self._stored]
             if (size := sum(item["size"] for _, item in missing)) > _LARGE_BYTES:
                 log.warning("the packages have %d MB; those that the cluster lacks are uploaded", size // 10**6)
             async for _ in in_order((self._uploads.upload_known(path, item["sha256"]) for path, item in missing), 4):
                 pass
             self._stored.update(item["sha256"] for _, item in missing)
-        items = [{"name": ".ciro-function", **await self._uploads.upload(work.function)}]
+        items = [{"name": ".ciro-function", **await self._store(work.function)}]
         for large in sorted(work.large, key=lambda it: it.sha256):
-            if large.sha256 not in self._stored:
-                await self._uploads.upload(large.content)
-                self._stored.add(large.sha256)
-            items.append({"name": f".ciro-{large.sha256}", "sha256": large.sha256, "size": len(large.content)})
+            items.append({"name": f".ciro-{large.sha256}", **await self._store(large.content, large.sha256)})
         if own:
-            items.append({"name": ".ciro-modules", "unpack": True, **await self._uploads.upload_file(own)})
+            items.append({"name": ".ciro-modules", "unpack": True, **await self._store_modules(own, stamp)})
         return items + [item for _, item in prepared.files], prepared.torch
 
-    def _own_modules(self, work: Work) -> IO[bytes] | None:
-        """Blocks."""
-        archive = modules.pack(work.sent, patterns_of(work.options.get("exclude", [])))
-        for name in module_state.changed(work.sent.own_modules, ["__main__", *defining_modules]) if archive else []:
+    async def _store(self, content: bytes, sha256: str | None = None) -> dict[str, Any]:
+        """Asks the cluster only once for the same bytes."""
+        sha256 = sha256 or hashlib.sha256(content).hexdigest()
+        if sha256 not in self._stored:
+            await self._uploads.upload(content)
+            self._stored.add(sha256)
+        return {"sha256": sha256, "size": len(content)}
+
+    async def _store_modules(self, files: dict[Path, Path], stamp: object) -> dict[str, Any]:
+        if not (item := self._archives.get(stamp)):
+            item = await self._uploads.upload_file(await asyncio.to_thread(modules.pack, files))
+            # A file may have changed while it was packed.
+            if await asyncio.to_thread(modules.stamp_of, files) == stamp:
+                self._archives[stamp] = item
+        return item
+
+    def _own_modules(self, work: Work) -> tuple[dict[Path, Path], object]:
+        """Their files, and the stamp of those. Blocks."""
+        files = modules.collect(work.sent, patterns_of(work.options.get("exclude", [])))
+        for name in module_state.changed(work.sent.own_modules, ["__main__", *defining_modules]) if files else []:
             text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
             work.sent.warn_once(name, text)
-        return archive
+        return files, modules.stamp_of(files)
 
     async def _require_driver(self, fields: dict[str, Any], torch: gpus.Torch | None) -> None:
         """The user's own requirement wins. A job that reserves nothing does not begin to reserve a GPU."""
         own, needed = fields.get("resources") or {}, gpus.resources_for(torch)
         if not needed or own.keys() & {"min_cuda", "min_compute_capability"} or not (own or "image" in fields):
             return
-        if (await self._transport.call("GET", "/job-types")).get("feature_level", 0) >= gpus.LEVEL:
+        if await self._has_level(gpus.LEVEL):
             fields["resources"] = {**needed, **own}
 
     def _prepare(self, work: Work, machine: str) -> packages.Packages:
@@ -196,6 +232,11 @@ class Launcher:
             fields["shared"].append(
                 {"name": ".ciro-map", **await self._uploads.upload(hashlib.sha256(key.encode()).digest())}
             )
+
+
+def _digest_of(settings: Mapping[str, object]) -> bytes:
+    """A kept process applies the settings once, so other settings must give other shared files."""
+    return hashlib.sha256(json.dumps({**settings, "seconds": None}, sort_keys=True).encode()).digest()
 
 
 def _platform(options: FunctionOptions, kind: str) -> str:
@@ -230,7 +271,7 @@ def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
         "writes": written.names_of(options.get("writes", [])),
         "keeps_scalars": work.all_modules is not None,
         "has_image": kind != _COMMAND,
-        "saves": any(map(options.get, ["save_every", "save_every_secs", "resume_from"])),
+        "saves": saves(options),
         "seconds": None if is_compared(options) else _seconds_for_calls(options.get("timeout_secs") or _TIMEOUT_SECS),
     }
 

@@ -10,6 +10,7 @@ import contextlib
 import functools
 import importlib.machinery
 import importlib.util
+import marshal
 import shutil
 import sys
 import tempfile
@@ -19,30 +20,59 @@ from typing import IO
 
 from .._transport import log
 from .._tree import Tree, is_excluded, is_ignored_by_git
-from .._uploads import seekable
+from .._uploads import digest_of, seekable
 from . import installed
 from .pickling import Sent, defining_modules
 
 _NEVER = sys.stdlib_module_names | {"", "__main__", "ciro", "cloudpickle"}
 
 
-def pack(sent: Sent, exclude: Sequence[str]) -> IO[bytes] | None:
-    """An archive of the modules, or None if there are none. Notes them in `sent`. Blocks."""
+def collect(sent: Sent, exclude: Sequence[str]) -> dict[Path, Path]:
+    """The path of each file, by its name in the archive. Notes the modules in `sent`. Blocks."""
     wanted = [name for name in sent.modules if name not in defining_modules or "." in name]
     files = _collect(wanted, exclude, sent.modules_of_own)
-    if not files:
-        return None
     sent.own_modules.update(name.parts[0].partition(".")[0] for name in files)
+    return files
+
+
+def stamp_of(files: dict[Path, Path]) -> tuple[object, ...]:
+    """Changes with the names, modes and contents of the files. Blocks."""
+
+    def of_file(path: Path) -> object:
+        with path.open("rb") as file:
+            return digest_of(file), path.stat().st_mode
+
+    return tuple((name, of_file(files[name])) for name in sorted(files))
+
+
+def pack(files: dict[Path, Path]) -> IO[bytes]:
+    """Blocks."""
     with tempfile.TemporaryDirectory() as directory:
         for name, path in files.items():
             Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(path, Path(directory, name))
+            # Before Python 3.11, the bytecode of a set differs from run to run.
+            if name.suffix == ".py" and sys.version_info >= (3, 11):
+                _add_bytecode(Path(directory, name), name.as_posix())
         installed.write_metadata(list(files.values()), Path(directory))
         return seekable(Tree(Path(directory), False, []))
 
 
+def _add_bytecode(path: Path, name: str) -> None:
+    """Workers cannot write to the modules, so each job would compile them again. The format is that of PEP 552."""
+    source, compiled = (
+        path.read_bytes(),
+        path.parent / "__pycache__" / f"{path.stem}.{sys.implementation.cache_tag}.pyc",
+    )
+    with contextlib.suppress(SyntaxError, ValueError, RecursionError):
+        # Later versions of marshal depend on reference counts, and so give other bytes in another process.
+        code = marshal.dumps(compile(source, name, "exec", dont_inherit=True, optimize=0), 2)
+        compiled.parent.mkdir(exist_ok=True)
+        compiled.write_bytes(importlib.util.MAGIC_NUMBER + b"\1\0\0\0" + importlib.util.source_hash(source) + code)
+
+
 def _collect(left: list[str], exclude: Sequence[str], seen: set[str]) -> dict[Path, Path]:
-    """The path of each file, by its name in the archive. Adds all modules that it meets to `seen`."""
+    """Adds all modules that it meets to `seen`."""
     files = dict[Path, Path]()
     seen.clear()
     while left:

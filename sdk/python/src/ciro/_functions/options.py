@@ -1,5 +1,6 @@
 """The options of a function, and the rules for grouping its calls and sharing a budget among their jobs."""
 
+import datetime
 import math
 import os
 from collections.abc import Mapping, Sequence
@@ -7,7 +8,7 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Literal, TypedDict
 
-from .._submission import CommonOptions, WorkerRequirements
+from .._submission import CommonOptions, JobId, WorkerRequirements
 from . import written
 
 # A map makes about so many jobs, unless one would get more than so many calls.
@@ -36,6 +37,7 @@ class OwnOptions(TypedDict, total=False):
     platform: Literal["x86_64", "aarch64"]
     type: str
     key: str
+    keep_warm: int | str | datetime.timedelta | None
     trusted: bool
     pickle_results: bool
     max_result_bytes: int
@@ -44,7 +46,7 @@ class OwnOptions(TypedDict, total=False):
 
 
 class FunctionOptions(OwnOptions, CommonOptions, total=False):
-    """The options of a job, and those in docs/guides/functions.md."""
+    """The options of a job, and those that only [functions](../guides/functions.md#options) have."""
 
     # A file with packages, or else what a job requires of its worker.
     requirements: str | os.PathLike[str] | WorkerRequirements
@@ -59,6 +61,10 @@ def check(options: FunctionOptions) -> None:
     if isinstance(options.get("packages"), str):
         raise TypeError('packages is a list, such as ["numpy"]')
     written.names_of(options.get("writes", []))
+    if isinstance(options.get("keep_warm"), bool):
+        raise TypeError("keep_warm is the time for which the process is kept, such as 60 or '5m'; 0 keeps none")
+    if options.get("keep_warm") and not may_share_process(options):
+        raise ValueError("keep_warm cannot be combined with check, redundancy, checkpoints, or the outputs of jobs")
     if options.get("pickle_results") and not options.get("trusted"):
         raise ValueError("pickle_results needs trusted=True: a pickle can run any code on this machine")
 
@@ -72,6 +78,15 @@ def is_compared(options: FunctionOptions) -> bool:
     return is_checked(options) or (options.get("redundancy") or 1) > 1
 
 
+def saves(options: FunctionOptions) -> bool:
+    return any(map(options.get, ["save_every", "save_every_secs", "resume_from"]))
+
+
+def may_share_process(options: FunctionOptions) -> bool:
+    has_parents = any(isinstance(it, JobId | list | tuple) for it in (options.get("files") or {}).values())
+    return not (is_compared(options) or saves(options) or has_parents)
+
+
 def is_checked(options: FunctionOptions) -> bool:
     return options.get("check") not in (None, False)
 
@@ -80,7 +95,7 @@ def group_size(calls: int, batch: int | None, options: FunctionOptions) -> int:
     if batch is not None and batch < 1:
         raise ValueError("batch must be at least 1")
     size = batch or min(math.ceil(calls / _JOBS), _CALLS_MAX)
-    if min(size, calls) > 1 and any(map(options.get, ["save_every", "save_every_secs", "resume_from"])):
+    if min(size, calls) > 1 and saves(options):
         raise ValueError("calls with checkpoints cannot share a job: pass batch=1")
     return max(1, min(size, calls // _CHECKED_JOBS) if is_checked(options) else size)
 

@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -82,23 +82,23 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
     Returns the directory, and whether PyTorch's variant is pinned.
     """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
-    cache.mkdir(parents=True, exist_ok=True)
     uv = Uv(wanted.directory()) if wanted else None
     sources = [sorted(wanted.lines), wanted.options(), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
-    with tempfile.TemporaryDirectory(dir=cache) as name:
-        draft, choice = Path(name), list[Any]()
-        resolver = uv and Resolver(wanted, uv, platform, needs_gpu, draft)
-        if resolver:
-            own = {name: it.version for name, it in installed.everything().items()}
-            chosen = cache / _key(sources, needs_gpu, own)
-            if not chosen.exists():
-                (draft / "choice").write_text(json.dumps(resolver.resolve()))
+    choice = list[Any]()
+    if uv:
+        chosen = cache / _key(sources, needs_gpu, {name: it.version for name, it in installed.everything().items()})
+        if not chosen.exists():
+            with _draft_in(cache) as draft:
+                (draft / "choice").write_text(json.dumps(Resolver(wanted, uv, platform, needs_gpu, draft).resolve()))
                 (draft / "choice").replace(chosen)
-            choice = json.loads(chosen.read_text())
-        home = cache / _key(sources, choice, cloudpickle.__version__, _runner_texts())
-        if not home.exists():
-            if resolver:
-                resolver.install(choice[0], choice[1], choice[3], draft / "tree")
+        choice = json.loads(chosen.read_text())
+    home = cache / _key(sources, choice, cloudpickle.__version__, _runner_digest())
+    if not home.exists():
+        with _draft_in(cache) as draft:
+            if uv:
+                Resolver(wanted, uv, platform, needs_gpu, draft).install(
+                    choice[0], choice[1], choice[3], draft / "tree"
+                )
             _complete(draft / "tree")
             _pack(draft / "tree", draft / "items")
             # Another process may have been faster.
@@ -107,13 +107,20 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
     return home, bool(choice and choice[2])
 
 
+@contextlib.contextmanager
+def _draft_in(cache: Path) -> Iterator[Path]:
+    cache.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=cache) as name:
+        yield Path(name)
+
+
 def _key(*parts: object) -> str:
     return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
 
 
 @functools.cache
-def _runner_texts() -> list[str]:
-    return [path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))]
+def _runner_digest() -> str:
+    return _key(*(path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))))
 
 
 def _complete(tree: Path) -> None:

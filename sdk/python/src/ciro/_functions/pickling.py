@@ -198,7 +198,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _reduce_code(self, code: types.CodeType) -> Any:
         if code.co_filename not in self._sent.places:
-            self._sent.modules.update(imports_of(code))
+            self._sent.modules.update(_imports_in(code))
             code = _moved(code, self._file_name_for(code), code.co_firstlineno - 1)
         make, args = self.dispatch_table[types.CodeType](code)
         # cloudpickle 3.1.3 replaces the name.
@@ -261,14 +261,16 @@ def _moved(code: types.CodeType, file_name: str, lines: int) -> types.CodeType:
     return code.replace(co_filename=file_name, co_firstlineno=first, co_consts=tuple(inner))
 
 
-def imports_of(code: types.CodeType) -> Iterator[str]:
-    """The modules that code and its inner functions may import. `from a import b` gives `a` and `a.b`."""
-    module = ""
+@functools.lru_cache(1024)
+def _imports_in(code: types.CodeType) -> frozenset[str]:
+    """The modules that code and its inner functions may import. `from a import b` gives `a` and `a.b`.
+
+    An executor pickles its function for each call, and reading the bytecode would take half of that time.
+    """
+    module, found = "", set[str]()
     for step in dis.get_instructions(code):
         if step.opname == "IMPORT_NAME":
-            yield (module := step.argval)
+            found.add(module := step.argval)
         elif step.opname == "IMPORT_FROM":
-            yield f"{module}.{step.argval}"
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from imports_of(constant)
+            found.add(f"{module}.{step.argval}")
+    return frozenset(found).union(*(_imports_in(it) for it in code.co_consts if isinstance(it, types.CodeType)))

@@ -6,6 +6,7 @@ of the bytes after its call, and the call's result.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 
@@ -38,6 +39,13 @@ class Journal:
         self.bytes.seek(0, os.SEEK_END)
         self.bytes.truncate(self.bytes.seek(self._size))
 
+    def clear(self) -> None:
+        """Begins the next job. The child that shares this journal must then call `results`."""
+        self._lines.truncate(0)
+        self.results()
+        with contextlib.suppress(FileNotFoundError):
+            os.remove(self._left)
+
     def has_results(self) -> bool:
         return os.fstat(self._lines.fileno()).st_size > 0
 
@@ -63,11 +71,13 @@ class Journal:
         except (FileNotFoundError, ValueError):
             return []
 
+    def texts(self, results: list[bytes], files: object) -> dict[str, bytes]:
+        """The files of the result other than the bytes."""
+        return {RESULTS: b"[" + b",".join(results) + b"]", **({FILES: self._to_json(files).encode()} if files else {})}
+
     def deliver(self, outputs: str, results: list[bytes], files: object) -> None:
-        if files:
-            with open(f"{outputs}/{FILES}", "w") as text:
-                text.write(self._to_json(files))
         self.bytes.close()
         os.replace(self.bytes.name, f"{outputs}/{BYTES}")
-        with open(f"{outputs}/{RESULTS}", "wb") as file:
-            file.write(b"[" + b",".join(results) + b"]")
+        for name, text in self.texts(results, files).items():
+            with open(f"{outputs}/{name}", "wb") as file:
+                file.write(text)

@@ -21,32 +21,75 @@ from . import left_files, loading
 from .encoding import Encoder
 from .failures import Describer
 from .journal import BYTES, FILES, RESULTS, Journal
-from .supervisor import supervise
+from .supervisor import Forked, Running, supervise
 
 # A worker stores a last checkpoint of outputs that have this file.
 ASKS_TO_SAVE = ".ciro-save"
 
 
 def main(files: str, outputs: str) -> None:
+    if os.environ.pop("CIRO_KEEP_WARM", None):
+        serve_jobs(files, outputs)
+        # The calls ran in a child, so this process has nothing to clean up. Python's own exit takes milliseconds.
+        os._exit(0)
     settings, calls = pickle.load(sys.stdin.buffer)
     prepare(files, outputs, settings)
     journal = Journal(files)
     run = functools.partial(run_calls, calls, settings, journal, files, left_files.versions())
-    if mismatch := wrong_python(settings):
-        for _ in calls:
-            journal.add_failure("python_version", mismatch)
-    elif len(calls) == 1:
+    if len(calls) == 1 and not wrong_python(settings):
         run(0)
     else:
-        supervise(run, len(calls), journal, settings["seconds"])
+        run_in_child(functools.partial(Forked, run), len(calls), settings, journal)
     results = journal.results()
     journal.deliver(outputs, results, written_files(settings, journal))
     if settings["saves"] and results[0].startswith(b'{"error"'):
         open(f"{outputs}/{ASKS_TO_SAVE}", "w").close()
     if len(calls) > 1:
-        # The calls ran in a child, so this process has nothing to clean up. Python's own exit takes milliseconds.
         sys.stdout.flush()
         os._exit(0)
+
+
+def run_in_child(start: Callable[[int], Running], count: int, settings: Any, journal: Journal) -> None:
+    if mismatch := wrong_python(settings):
+        for _ in range(count):
+            journal.add_failure("python_version", mismatch)
+    else:
+        supervise(start, count, journal, settings["seconds"])
+
+
+def serve_jobs(files: str, outputs: str) -> None:
+    """The jobs have the same settings, except for their time: the client adds their digest to the function's file."""
+    from . import kept
+
+    worker, journal, variables = kept.Worker(), Journal(files), dict[str, str]()
+
+    def serve(order: Any) -> None:
+        own_variables, settings, calls, before, first = order
+        for name in variables.keys() - own_variables.keys():
+            os.environ.pop(name, None)
+        variables.update(own_variables)
+        os.environ.update(own_variables)
+        journal.results()
+        run_calls(calls, settings, journal, files, before, first)
+
+    def start(order: tuple[object, ...], first: int) -> Running:
+        return children.begin((*order, first))
+
+    children = kept.Children(serve, worker)
+    os.environ.update({**kept.SHORT_SPINS, **os.environ})
+    for number, job in enumerate(worker.jobs()):
+        settings, calls = pickle.loads(job.payload)
+        if number == 0:
+            prepare(files, outputs, settings)
+        journal.clear()
+        order = job.variables, settings, calls, left_files.versions()
+        run_in_child(functools.partial(start, order), len(calls), settings, journal)
+        if settings["writes"] or os.listdir(outputs):
+            children.end()
+            journal.deliver(outputs, journal.results(), written_files(settings, journal))
+            return
+        worker.answer(job, {BYTES: journal.bytes, **journal.texts(journal.results(), written_files(settings, journal))})
+    children.end()
 
 
 def written_files(settings: Any, journal: Journal) -> object:

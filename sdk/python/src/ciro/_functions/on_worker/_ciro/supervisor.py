@@ -12,6 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from typing import Protocol
 
 from .journal import Journal
 
@@ -19,12 +20,29 @@ from .journal import Journal
 CRASHES_MAX = 3
 
 
-def supervise(run: Callable[[int], None], count: int, journal: Journal, seconds: float | None) -> None:
-    """`run` adds the results from a position on. Without `seconds`, no result may depend on the machine."""
+class Running(Protocol):
+    pid: int
+
+    def wait(self) -> int:
+        """Returns when the calls have ended: 0, the exit code, or the negative signal."""
+
+
+class Forked:
+    """A child that exits after its calls."""
+
+    def __init__(self, run: Callable[[int], None], first: int) -> None:
+        self.pid = fork(lambda: run(first))
+
+    def wait(self) -> int:
+        return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+
+
+def supervise(start: Callable[[int], Running], count: int, journal: Journal, seconds: float | None) -> None:
+    """`start` adds the results from a position on. Without `seconds`, no result may depend on the machine."""
     deadline = None if seconds is None else time.monotonic() + seconds
     done = crashes = 0
     while done < count:
-        code = wait(start(run, done), deadline, journal)
+        code = wait(start(done), deadline, journal)
         done = len(journal.results())
         if done == count:
             return
@@ -42,7 +60,7 @@ def supervise(run: Callable[[int], None], count: int, journal: Journal, seconds:
         done += 1
 
 
-def start(run: Callable[[int], None], first: int) -> int:
+def fork(run: Callable[[], None]) -> int:
     # The child's garbage collection would copy every page that it inherits.
     gc.freeze()
     if child := os.fork():
@@ -50,22 +68,22 @@ def start(run: Callable[[int], None], first: int) -> int:
     import faulthandler
 
     faulthandler.enable()
-    run(first)
+    run()
     sys.exit()
 
 
-def wait(child: int, deadline: float | None, journal: Journal) -> int:
+def wait(child: Running, deadline: float | None, journal: Journal) -> int:
     """Returns the exit code, or the negative signal. The child is killed at the deadline if that saves any result."""
 
     def end_child(*_: object) -> None:
         if journal.has_results():
             with contextlib.suppress(ProcessLookupError):
-                os.kill(child, signal.SIGKILL)
+                os.kill(child.pid, signal.SIGKILL)
 
     before = signal.signal(signal.SIGALRM, end_child)
     if deadline is not None:
         signal.setitimer(signal.ITIMER_REAL, max(deadline - time.monotonic(), 0.001), 0.1)
-    status = os.waitpid(child, 0)[1]
+    code = child.wait()
     signal.setitimer(signal.ITIMER_REAL, 0)
     signal.signal(signal.SIGALRM, before)
-    return os.waitstatus_to_exitcode(status)
+    return code
