@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
-const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 4] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// So that a few jobs make segments and snapshots.
 const SETTINGS: [(&str, &str); 2] = [("CIRO__JOBS__HOT", "100"), ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100")];
@@ -112,7 +112,10 @@ async fn write_sample(path: &Path) {
     cli(&node, &format!("job wait {parent}"));
     let child =
         cli(&node, &format!("job submit --type join --tag child --env WORD=end --output-of first={parent} large"));
-    let image = cli(&node, "job submit --image alpine:3 --cpus 2 --gpus 1 --name reserved -- true");
+    let image = cli(
+        &node,
+        "job submit --image alpine:3 --cpus 2 --gpus 1 --min-cuda 12.4 --keep-warm 1m --name reserved -- true",
+    );
     cli(&node, "--local=data token create --name shop --can submit --expires never");
     let [metered, checked] = run_on_a_trusted_worker(&node).await;
     let prepaid = run_prepaid(&node);

@@ -1,12 +1,16 @@
 //! The state hashes and amounts that the releases compute for 200 histories at each feature level.
 //!
 //! Each line of `recorded.txt` has a level, a seed, and the beginnings of the final hash and of a digest of all amounts.
-//! Version 0.3.0 wrote those of levels 1 to 4, and version 0.4.0 those of level 5. A line is never written again: a
-//! difference means that this build and a released one disagree in one cluster.
+//! Version 0.3.0 wrote those of levels 1 to 4, and each later version those of its own level. A line is never written
+//! again: a difference means that this build and a released one disagree in one cluster. With `UPDATE_GOLDENFILES=1`,
+//! the test adds the missing ones.
+
+use std::fs::File;
+use std::io::Write as _;
 
 use super::generator::Generator;
 use super::{later, play};
-use crate::feature_level::BILLS;
+use crate::feature_level::{BILLS, OFFERS};
 use crate::{Digest, Job, State};
 
 /// Everything that a job says about money.
@@ -36,9 +40,16 @@ fn line(level: u32, seed: u64) -> String {
 
 #[test]
 fn hashes_and_amounts_are_those_of_the_releases() {
-    let histories = (1..=BILLS).flat_map(|level| (0..200).map(move |seed| (level, seed)));
-    let mut recorded = include_str!("recorded.txt").lines();
+    let histories = (1..=OFFERS).flat_map(|level| (0..200).map(move |seed| (level, seed)));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/life_cycle/recorded.txt");
+    let text = std::fs::read_to_string(path).unwrap();
+    let mut recorded = text.lines();
     for (level, seed) in histories {
-        assert_eq!(Some(line(level, seed).as_str()), recorded.next());
+        let (made, known) = (line(level, seed), recorded.next());
+        if known.is_none() && std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+            writeln!(File::options().append(true).open(path).unwrap(), "{made}").unwrap();
+        } else {
+            assert_eq!(Some(made.as_str()), known);
+        }
     }
 }
