@@ -85,11 +85,17 @@ async fn the_release_with_level_4_is_replaced_under_load_and_nothing_is_lost() {
     replace_release("CIRO_TEST_LEVEL4_BUILD", 4).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
+async fn the_release_with_level_5_is_replaced_under_load_and_nothing_is_lost() {
+    replace_release("CIRO_TEST_LEVEL5_BUILD", 5).await;
+}
+
 /// The documented upgrade, from the release whose directory is in `variable`. Nodes and workers keep their directories,
 /// command lines and configuration files. The level is raised while all workers are old.
 async fn replace_release(variable: &str, first_level: u32) {
     let older = PathBuf::from(std::env::var_os(variable).expect("a directory with its programs"));
-    let mut cluster = Cluster::start_older(&older, 3, 2).await;
+    let mut cluster = Cluster::start_older(&older, 3, 2, vec![]).await;
     if first_level > 1 {
         raise_to(&cluster, first_level).await;
     }
@@ -198,7 +204,7 @@ async fn stop_worker(cluster: &mut Cluster, worker: usize) {
     assert!(process.wait(secs(30)).await.success());
 }
 
-async fn raise_to(cluster: &Cluster, wanted: u32) {
+pub async fn raise_to(cluster: &Cluster, wanted: u32) {
     assert_eq!(raise(cluster, 0)["feature_level"], wanted);
     for node in 0..3 {
         let is_raised = async || (level(cluster, node).await == u64::from(wanted)).then_some(());
@@ -207,7 +213,7 @@ async fn raise_to(cluster: &Cluster, wanted: u32) {
 }
 
 /// Stops these nodes cleanly, one after the other, and restarts them as another build.
-async fn rebuild(cluster: &mut Cluster, nodes: &[usize], newest: &str) {
+pub async fn rebuild(cluster: &mut Cluster, nodes: &[usize], newest: &str) {
     cluster.set(NEWEST, newest);
     for node in nodes {
         let mut process = cluster.nodes[*node].process.take().expect("the node runs");

@@ -2,6 +2,7 @@
 
 mod public;
 mod site;
+mod upgrade;
 
 use ciro_base::tasks::Tasks;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Work that begins on version 0.3.0 and ends at the newest level: held results, metered jobs, and a job with checkpoints.
+//! Work that begins on version 0.3.0 or later, and ends at the newest level: held results, metered jobs, and a job with checkpoints.
 
 use std::fs;
 use std::path::PathBuf;

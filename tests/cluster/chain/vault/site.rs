@@ -28,6 +28,8 @@ pub struct Site<'a> {
     pub notice_secs: u64,
     /// Other values for keys of the nodes' section `blockchain`.
     pub settings: Vec<(&'static str, &'static str)>,
+    /// The directory with the programs of version 0.4.0, if the cluster starts with those.
+    pub older_build: Option<std::path::PathBuf>,
     dir: tempfile::TempDir,
     payees: u64,
 }
@@ -77,6 +79,7 @@ impl<'a> Site<'a> {
             depositor: Felt::ZERO,
             notice_secs: NOTICE_SECS,
             settings: vec![],
+            older_build: None,
             dir,
             payees: 0,
         };
@@ -114,9 +117,16 @@ impl<'a> Site<'a> {
         ];
         let own = vault.into_iter().chain(self.settings.iter().map(|(name, value)| (*name, (*value).to_owned())));
         let own = own.map(|(name, value)| (format!("CIRO__BLOCKCHAIN__{name}"), value));
-        let settings = Vec::from_iter(BTreeMap::from_iter(self.fixture.settings().into_iter().chain(own)));
-        let mut cluster =
-            Cluster::start_as(3, 0, &format!("ciro-vault-{:016x}", rand::random::<u64>()), settings).await;
+        let mut settings = Vec::from_iter(BTreeMap::from_iter(self.fixture.settings().into_iter().chain(own)));
+        let network = format!("ciro-vault-{:016x}", rand::random::<u64>());
+        let mut cluster = match &self.older_build {
+            Some(build) => {
+                settings.retain(|(name, _)| !name.ends_with("MAX_BLOCK_AGE_SECS"));
+                settings.push(("CIRO__NETWORK__NAME".to_owned(), network));
+                Cluster::start_older(build, 3, 0, settings).await
+            }
+            None => Cluster::start_as(3, 0, &network, settings).await,
+        };
         for payee in 1..=payees {
             cluster.add_worker_with(&format!(
                 "[worker]\nmax_parallel_jobs = 16\npayout_address = \"{}\"\n\
@@ -208,12 +218,17 @@ impl<'a> Site<'a> {
         let amounts = |it: &Value| ["available", "reserved", "spent"].map(|field| number(&it[field]));
         let found: Vec<_> = balances["balances"].as_array().unwrap().iter().map(amounts).collect();
         assert_eq!(found, vec![[DEPOSIT - spent, 0, spent]; clients]);
+        self.check_paid(jobs).await;
+        assert_eq!(self.fixture.balance(self.vault).await, clients as u128 * (DEPOSIT - spent));
+    }
+
+    /// Checks that all payees together, and the operator, have the tokens for this many jobs.
+    pub async fn check_paid(&self, jobs: u128) {
         let mut paid = 0;
         for payee in 1..=self.payees {
             paid += self.fixture.balance(payout(payee)).await;
         }
         assert_eq!((paid, self.fixture.balance(self.fixture.fee_recipient).await), (jobs * (PRICE - FEE), jobs * FEE));
-        assert_eq!(self.fixture.balance(self.vault).await, clients as u128 * (DEPOSIT - spent));
     }
 
     /// Has everybody paid, checks the totals, and that each payee has what its worker has earned. Returns the status.

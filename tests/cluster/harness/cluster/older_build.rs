@@ -8,8 +8,8 @@ use crate::harness::programs::{self, clean, run};
 
 impl Cluster {
     /// Like [`Self::start`], with the programs in `build` and the configuration files that they write.
-    pub async fn start_older(build: &Path, nodes: usize, workers: usize) -> Self {
-        let mut cluster = Self::prepare(nodes, nodes, None, vec![]).await;
+    pub async fn start_older(build: &Path, nodes: usize, workers: usize, settings: Vec<(String, String)>) -> Self {
+        let mut cluster = Self::prepare(nodes, nodes, None, settings).await;
         cluster.older_build = Some(build.to_owned());
         cluster.write_configuration(programs::coordinator(), &["generate-config", "test"], "node.toml");
         let stories = fs::read_to_string(cluster.dir.path().join("worker.toml")).unwrap();

@@ -1,0 +1,67 @@
+//! A cluster of version 0.4.0 is upgraded while it has reservations, owes money, and has a deposit under notice.
+
+use std::path::PathBuf;
+
+use ciro_base::tasks::Tasks;
+use ciro_domain::feature_level::NEWEST;
+use serde_json::json;
+
+use super::NEVER;
+use super::site::{DEPOSIT, NOTICE_SECS, Site, number, parse};
+use crate::chain::devnet::{Devnet, Kind};
+use crate::chain::fixture::{PRICE, PRICE_MAX};
+use crate::harness::cluster::Cluster;
+use crate::upgrade::{raise_to, rebuild};
+use crate::{secs, until};
+
+/// The client that stays runs so many jobs at each of five stages.
+const JOBS: usize = 5;
+
+fn reserved(cluster: &Cluster) -> u128 {
+    let balances = parse(&cluster.administer(&["--json", "balance", "list"]));
+    balances["balances"].as_array().unwrap().iter().map(|it| number(&it["reserved"])).sum()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
+async fn chain_the_money_of_the_release_with_level_5_is_exact_after_its_upgrade() {
+    let tasks = Tasks::new();
+    // The clock of this devnet is moved.
+    let devnet = Devnet::start(Kind::Fleeting).await;
+    let mut site = Site::open(&devnet, &tasks).await;
+    site.older_build = Some(PathBuf::from(std::env::var_os("CIRO_TEST_LEVEL5_BUILD").expect("its programs")));
+    let mut cluster = site.cluster(2, NEVER).await;
+    let [stays, leaves] = <[String; 2]>::try_from(site.clients(&cluster, 2)).unwrap();
+    site.run(&cluster, &leaves, 5 * JOBS).await;
+    site.run(&cluster, &stays, JOBS).await;
+    cluster.client.set_token(&stays);
+    cluster.submit_batch("waiting", 3, json!({"type": "nobody_runs_it"})).await;
+    cluster.client.set_token("");
+    assert_eq!(site.withdraw("client-1").unwrap()["state"], "under_notice");
+    let is_charged = async || (site.fixture.nonce().await > site.first_nonce).then_some(());
+    until(secs(60), "the notice is answered by a charge", is_charged).await;
+    site.until_status(&cluster, "the workers are owed money", |it| number(&it["vault"]["owed"]) > 0).await;
+
+    cluster.take_this_build();
+    cluster.set("CIRO__BLOCKCHAIN__MAX_BLOCK_AGE_SECS", "0");
+    for node in 0..3 {
+        rebuild(&mut cluster, &[node], &NEWEST.to_string()).await;
+        site.run(&cluster, &stays, JOBS).await;
+    }
+    raise_to(&cluster, NEWEST).await;
+    site.run(&cluster, &stays, JOBS).await;
+
+    assert_eq!(reserved(&cluster), 3 * PRICE_MAX);
+    cluster.cli(0, &["job", "cancel", "--tag", "waiting"]);
+    assert_eq!(reserved(&cluster), 0);
+    let spent = 5 * JOBS as u128 * PRICE;
+    site.until_paid(&cluster).await;
+    site.check_paid(2 * 5 * JOBS as u128).await;
+    let before = site.fixture.balance(site.depositor).await;
+    devnet.rpc("devnet_increaseTime", json!({"time": NOTICE_SECS})).await;
+    assert_eq!(site.withdraw("client-1").unwrap()["state"], "withdrawn");
+    assert_eq!(site.fixture.balance(site.depositor).await - before, DEPOSIT - spent);
+    assert_eq!(site.fixture.balance(site.vault).await, DEPOSIT - spent);
+    cluster.finish().await;
+    tasks.cancel();
+}
