@@ -22,7 +22,7 @@ import numpy
 import ray
 from ciro import Client
 
-TURNS = 7
+TURNS = 5
 REPEATS = 30
 CALLS = 5000
 TASKS = 100
@@ -31,11 +31,14 @@ SCRIPTS = {"NumPy": "import numpy; numpy.ones(9).sum()", "model": f"import numpy
 
 Measures = dict[str, Callable[[], float]]
 ciro, salts = Client(), itertools.count(time.time_ns())
+# Ray cannot send a function with `functools.cache`.
+loaded: list[Any] = []
 
 
-@functools.cache
 def model() -> Any:
-    return numpy.load(MODEL)
+    if not loaded:
+        loaded.append(numpy.load(MODEL))
+    return loaded[0]
 
 
 def new_function(kind: str) -> Callable[[int], float]:
@@ -96,7 +99,7 @@ def many_tasks() -> None:
 
 def chain(options: dict[str, Any]) -> None:
     graph = functools.reduce(lambda value, _: dask.delayed(increment)(value), range(TASKS), numpy.zeros(9))
-    with ciro.executor(**options) as pool:
+    with ciro.executor(packages=["dask", "numpy"], **options) as pool:
         assert graph.compute(scheduler=pool, optimize_graph=False)[0] == TASKS
 
 

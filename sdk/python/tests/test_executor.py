@@ -39,6 +39,16 @@ def test_short_calls_travel_together_and_each_future_gets_its_own_outcome(ciro, 
         pool.submit(abs, 1)
 
 
+def test_each_call_gets_the_values_that_its_function_had_at_its_submission(ciro):
+    script = {"__name__": "__main__"}
+    exec("def read(): return repr(VALUE)", script)
+    values, futures = [1, 1.0, True, 0.0, -0.0, [1], [2]], []
+    with ciro.executor(packages=[]) as pool:
+        for script["VALUE"] in values:
+            futures.append(pool.submit(script["read"]))
+    assert [future.result() for future in futures] == list(map(repr, values))
+
+
 def test_a_call_can_be_cancelled_only_while_it_waits_here(ciro, tmp_path):
     def wait():
         while not (tmp_path / "go").exists():

@@ -126,14 +126,26 @@ def test_the_executor_keeps_its_process_unless_its_jobs_cannot_share_one(ciro, f
         function(keep_warm=True)(in_process)
 
 
-def test_a_repeated_call_uploads_nothing(devnet, in_process):
+def test_a_repeated_call_uploads_only_what_has_changed(devnet, in_process):
+    Path("set").mkdir()
+    files = [Path("model"), Path("set/part")]
+    for file in files:
+        file.write_text("a")
+    time.sleep(2.1)
     sent = bytearray()
     with Proxy(devnet.urls()[0], up=lambda data: sent.extend(data) or data) as proxy, Client(proxy.url) as ciro:
-        kept = ciro.function(keep_warm=60, type=f"python3_{sys.version_info.minor}")(in_process)
-        first = kept.remote()
+        options = {"type": f"python3_{sys.version_info.minor}", "shared": {"model": files[0], "set": Path("set")}}
+        kept = ciro.function(keep_warm=60, **options)(in_process)
+        read = functools.partial(kept.remote, lambda: Path("model").read_text() + Path("set/part").read_text())
+        first = read()
         assert b" /files/" in sent
         sent.clear()
-        assert kept.remote() == first and b" /files/" not in sent
+        assert read() == first and b" /files/" not in sent
+        for file, expected in zip(files, ["ba", "bb"], strict=True):
+            before = file.stat()
+            file.write_text("b")
+            os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+            assert read()[1] == expected
 
 
 def test_the_program_in_the_reference_works_in_a_container_in_both_ways(ciro):

@@ -57,6 +57,10 @@ class Tree:
     def files(self) -> list[Path]:
         return [path.relative_to(self._root) for path in self._entries if path.is_file()]
 
+    def paths(self) -> list[Path]:
+        """Of the directory and all its entries."""
+        return [self._root, *self._entries]
+
     def take_large(self, top: str, keeps: Callable[[Path], bool] = lambda _: False) -> list[tuple[str, Path]]:
         """Removes the largest files, and returns them with their names below `top`."""
         large = []

@@ -34,7 +34,7 @@ from .calls import AsyncCalls, Group
 from .large import Large
 from .launcher import Work, new_key
 from .options import FunctionOptions, check, may_share_process
-from .pickling import Pickling
+from .pickling import Pickling, plain_state_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -93,6 +93,8 @@ class Executor(concurrent.futures.Executor):
         # Dask reads this name.
         self._max_workers = max_workers or max(client._loop.run(self._launcher.slots(options)), _WORKERS_MIN)
         self._lock, self._functions = threading.RLock(), dict[object, _Function]()
+        # Pickling a function takes longer than all else in `submit`.
+        self._last: tuple[object, _Function] | None = None
         self._idle = threading.Condition(self._lock)
         self._waiting, self._running = dict[_Kind, collections.deque[_Call]](), 0
         self._events = queue.SimpleQueue[Callable[[], None]]()
@@ -179,11 +181,14 @@ class Executor(concurrent.futures.Executor):
 
     def _function_of(self, function: Callable[..., Any]) -> _Function:
         """All calls of one function are pickled by one object, so that they agree on the ids of classes."""
+        state = plain_state_of(function)
+        if state is not None and self._last and self._last[0] == state:
+            return self._last[1]
         pickling = Pickling()
         pickled = pickling.dump_function(function)
         key = pickled, tuple(pickling.classes)
         known = self._functions.pop(key, None) or _Function(getattr(function, "__name__", "call"), pickled, pickling)
-        self._functions[key] = known
+        self._functions[key], self._last = known, (state, known)
         if len(self._functions) > _FUNCTIONS_KEPT:
             del self._functions[next(iter(self._functions))]
         return known

@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import functools
 import hashlib
 import json
 import pickle
@@ -22,6 +23,7 @@ from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
 from . import gpus, installed, module_state, modules, packages, written
+from .known_uploads import KnownUploads, stamp_of_files
 from .large import Large
 from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within, saves
 from .pickling import Sent, defining_modules
@@ -62,10 +64,8 @@ def new_key() -> str:
 class Launcher:
     def __init__(self, transport: Transport, ends: Ends, uploads: Uploads) -> None:
         self._transport, self._ends, self._uploads = transport, ends, uploads
-        # The digests of the files that the cluster had when this client last asked.
-        self._stored: set[str] = set()
-        # The item of each archive of own modules that it had, by the stamp of their files.
-        self._archives: dict[object, dict[str, Any]] = {}
+        # For the shared files. The input of a job is new each time.
+        self._known = KnownUploads(transport)
         self._offered: tuple[float, Any] | None = None
         self._installing, self._told = asyncio.Lock(), set[str]()
         # The number of jobs that have got a random generator in each state.
@@ -99,8 +99,7 @@ class Launcher:
                 error.hint = f"The key has another function, other arguments or options. calls({key!r}) fetches them."
             if error.code != "unknown_file":
                 raise
-        self._stored.clear()
-        self._archives.clear()
+        self._known.forget()
         return await self._submit(work, key)
 
     def _warn_of_generators(self, work: Work) -> None:
@@ -118,7 +117,7 @@ class Launcher:
     async def _submit(self, work: Work, key: str) -> list[AsyncJob]:
         kind = await self._job_type(work.options)
         options, settings = _job_options(work, kind)
-        fields = await common_fields(kind, options, self._uploads, self._transport)
+        fields = await common_fields(kind, options, self._known, self._transport)
         if work.options.get("keep_warm") and await self._has_level(_KEEP_WARM_LEVEL):
             fields["keep_warm_secs"] = seconds_of(work.options["keep_warm"])
         if "keep_warm_secs" in fields:
@@ -160,34 +159,29 @@ class Launcher:
             (own, stamp), prepared = await asyncio.to_thread(
                 lambda: (self._own_modules(work), self._prepare(work, machine))
             )
-            missing = [(path, item) for path, item in prepared.files if item["sha256"] not in self._stored]
+            missing = [(path, item) for path, item in prepared.files if not self._known.knows(item["sha256"])]
             if (size := sum(item["size"] for _, item in missing)) > _LARGE_BYTES:
                 log.warning("the packages have %d MB; those that the cluster lacks are uploaded", size // 10**6)
-            async for _ in in_order((self._uploads.upload_known(path, item["sha256"]) for path, item in missing), 4):
+            async for _ in in_order((self._store_package(path, item) for path, item in missing), 4):
                 pass
-            self._stored.update(item["sha256"] for _, item in missing)
-        items = [{"name": ".ciro-function", **await self._store(work.function)}]
+        items = [{"name": ".ciro-function", **await self._known.upload(work.function)}]
         for large in sorted(work.large, key=lambda it: it.sha256):
-            items.append({"name": f".ciro-{large.sha256}", **await self._store(large.content, large.sha256)})
+            stored = await self._known.once(large.sha256, functools.partial(self._uploads.upload, large.content))
+            items.append({"name": f".ciro-{large.sha256}", **stored})
         if own:
-            items.append({"name": ".ciro-modules", "unpack": True, **await self._store_modules(own, stamp)})
+            stored = await self._known.once(stamp, functools.partial(self._store_modules, own))
+            items.append({"name": ".ciro-modules", "unpack": True, **stored})
         return items + [item for _, item in prepared.files], prepared.torch
 
-    async def _store(self, content: bytes, sha256: str | None = None) -> dict[str, Any]:
-        """Asks the cluster only once for the same bytes."""
-        sha256 = sha256 or hashlib.sha256(content).hexdigest()
-        if sha256 not in self._stored:
-            await self._uploads.upload(content)
-            self._stored.add(sha256)
-        return {"sha256": sha256, "size": len(content)}
+    async def _store_package(self, path: Path, item: dict[str, Any]) -> None:
+        async def send() -> dict[str, Any]:
+            await self._uploads.upload_known(path, item["sha256"])
+            return {"sha256": item["sha256"], "size": item["size"]}
 
-    async def _store_modules(self, files: dict[Path, Path], stamp: object) -> dict[str, Any]:
-        if not (item := self._archives.get(stamp)):
-            item = await self._uploads.upload_file(await asyncio.to_thread(modules.pack, files))
-            # A file may have changed while it was packed.
-            if await asyncio.to_thread(modules.stamp_of, files) == stamp:
-                self._archives[stamp] = item
-        return item
+        await self._known.once(item["sha256"], send)
+
+    async def _store_modules(self, files: dict[Path, Path]) -> dict[str, Any]:
+        return await self._uploads.upload_file(await asyncio.to_thread(modules.pack, files))
 
     def _own_modules(self, work: Work) -> tuple[dict[Path, Path], object]:
         """Their files, and the stamp of those. Blocks."""
@@ -195,7 +189,7 @@ class Launcher:
         for name in module_state.changed(work.sent.own_modules, ["__main__", *defining_modules]) if files else []:
             text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
             work.sent.warn_once(name, text)
-        return files, modules.stamp_of(files)
+        return files, stamp_of_files(tuple(sorted(files)), sorted(files.values()))
 
     async def _require_driver(self, fields: dict[str, Any], torch: gpus.Torch | None) -> None:
         """The user's own requirement wins. A job that reserves nothing does not begin to reserve a GPU."""

@@ -20,7 +20,7 @@ from typing import IO
 
 from .._transport import log
 from .._tree import Tree, is_excluded, is_ignored_by_git
-from .._uploads import digest_of, seekable
+from .._uploads import seekable
 from . import installed
 from .pickling import Sent, defining_modules
 
@@ -33,16 +33,6 @@ def collect(sent: Sent, exclude: Sequence[str]) -> dict[Path, Path]:
     files = _collect(wanted, exclude, sent.modules_of_own)
     sent.own_modules.update(name.parts[0].partition(".")[0] for name in files)
     return files
-
-
-def stamp_of(files: dict[Path, Path]) -> tuple[object, ...]:
-    """Changes with the names, modes and contents of the files. Blocks."""
-
-    def of_file(path: Path) -> object:
-        with path.open("rb") as file:
-            return digest_of(file), path.stat().st_mode
-
-    return tuple((name, of_file(files[name])) for name in sorted(files))
 
 
 def pack(files: dict[Path, Path]) -> IO[bytes]:

@@ -116,6 +116,19 @@ class Pickling(Sent):
         return file.getvalue()
 
 
+def plain_state_of(function: object) -> object:
+    """All that decides on the pickle of a function that uses only modules and constants. None for other functions."""
+    if not isinstance(function, types.FunctionType):
+        return None
+    if function.__closure__ or function.__defaults__ or function.__kwdefaults__ or vars(function):
+        return None
+    used = [function.__globals__.get(name) for name in _names_in(function.__code__)]
+    if not all(type(it) in _IMMUTABLE or type(it) is types.ModuleType for it in used):
+        return None
+    # 1, 1.0 and True are equal, as are 0.0 and -0.0. The values keep the ids in use.
+    return function, function.__code__, tuple(map(id, used)), tuple(used)
+
+
 def _unseeded(pickler: "Pickler") -> dict[bytes, str]:
     """The generators that have gone with a function, unless it seeds any."""
     functions = [it for it in pickler.by_value if isinstance(it, types.FunctionType)] if pickler.generators else []
