@@ -181,7 +181,7 @@ build_programs() {
 }
 
 # Of a first build: the processor time that cores share, and the time that more cores do not shorten.
-DEBUG_CPU_SECS=1250 RELEASE_CPU_SECS=1900 SERIAL_SECS=60
+DEBUG_CPU_SECS=1030 RELEASE_CPU_SECS=1900 SERIAL_SECS=60
 
 # say_progress SECONDS: prints cargo's output. A line every 15 seconds replaces the progress bar, which ends with a
 # carriage return each time it is drawn. SECONDS: the expected time of a first build.
