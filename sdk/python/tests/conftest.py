@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -15,6 +16,11 @@ from ciro import Client
 ROOT = Path(__file__).parents[3]
 PYTHON_IMAGE = os.environ.get("CIRO_TEST_PYTHON_IMAGE")
 IMAGE = os.environ.get("CIRO_TEST_IMAGE")
+
+# A script's background processes ignore SIGINT, and so would all that the tests start.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+# OpenAI's client otherwise builds its classes at their first use, which fails if two threads do it at once.
+os.environ["DEFER_PYDANTIC_BUILD"] = "false"
 
 
 class Devnet:

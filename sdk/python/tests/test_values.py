@@ -83,7 +83,6 @@ def test_ctrl_c_tells_which_jobs_exist(devnet, cli, caplog, call, during, count)
             signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
         return data
 
-    signal.signal(signal.SIGINT, signal.default_int_handler)
     with Proxy(devnet.urls()[0], up=interrupt) as proxy, Client(proxy.url) as client:
         submit = getattr(client, call)
         with pytest.raises(KeyboardInterrupt) as raised:
