@@ -171,7 +171,12 @@ class Executor(concurrent.futures.Executor):
         """Within this context, joblib's `Parallel` uses this executor. `n_jobs=-1` is its `max_workers`."""
         from .joblib_backend import context_for
 
-        return context_for(self, self._max_workers, self.abort)
+        return context_for(self)
+
+    def _forget_time_of(self, function: Callable[..., Any]) -> None:
+        """Its next calls travel alone again, until one has been short."""
+        with self._lock:
+            self._function_of(function).secs_per_call = math.inf
 
     def _wait_until_idle(self) -> None:
         # After Ctrl-C in Thread.join, some versions of Python take the thread for ended.

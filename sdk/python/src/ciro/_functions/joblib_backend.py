@@ -1,12 +1,11 @@
 """A backend of joblib for an executor. Only `Executor.joblib` imports this, because joblib is optional."""
 
-import concurrent.futures
 import contextlib
 import operator
 import os
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, Protocol
 
 import joblib
 from joblib.parallel import ParallelBackendBase, SequentialBackend
@@ -15,14 +14,23 @@ from joblib.parallel import ParallelBackendBase, SequentialBackend
 _RUN = operator.methodcaller("__call__")
 
 
+class Pool(Protocol):
+    _max_workers: int
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any) -> Future[Any]: ...
+
+    def abort(self) -> None: ...
+
+    def _forget_time_of(self, function: Callable[..., Any]) -> None: ...
+
+
 class Backend(ParallelBackendBase):  # type: ignore[misc]
     supports_retrieve_callback = supports_timeout = True
     default_n_jobs = -1
 
-    def __init__(self, executor: concurrent.futures.Executor, workers: int, abort: Callable[[], None]) -> None:
+    def __init__(self, executor: Pool) -> None:
         super().__init__(nesting_level=0)
-        self._executor, self._workers, self._abort = executor, workers, abort
-        self._pid = os.getpid()
+        self._executor, self._pid = executor, os.getpid()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
@@ -31,7 +39,11 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         if os.getpid() != self._pid:
             return 1
         wanted = -1 if n_jobs is None else n_jobs
-        return wanted if wanted > 0 else max(self._workers + 1 + wanted, 1)
+        return wanted if wanted > 0 else max(self._executor._max_workers + 1 + wanted, 1)
+
+    def start_call(self) -> None:
+        # The tasks of this `Parallel` may be long, although those of the last one were short.
+        self._executor._forget_time_of(_RUN)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
         future = self._executor.submit(_RUN, func)
@@ -46,14 +58,12 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         return future.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        self._abort()
+        self._executor.abort()
 
     def get_nested_backend(self) -> tuple[object, None]:
         return SequentialBackend(nesting_level=1), None
 
 
-def context_for(
-    executor: concurrent.futures.Executor, workers: int, abort: Callable[[], None]
-) -> contextlib.AbstractContextManager[object]:
-    context: contextlib.AbstractContextManager[object] = joblib.parallel_config(Backend(executor, workers, abort))
+def context_for(executor: Pool) -> contextlib.AbstractContextManager[object]:
+    context: contextlib.AbstractContextManager[object] = joblib.parallel_config(Backend(executor))
     return context
