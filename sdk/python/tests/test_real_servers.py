@@ -136,9 +136,8 @@ def test_a_long_conversation_passes_two_short_contexts_which_are_neither_paid_no
         assert own.balance().spent == 5 * 3 * 180
         jobs = json.loads(devnet.administer("--json", "job", "list", "--state", "all"))["jobs"]
         assert max(job["attempt"] for job in jobs) == 3, "the cheap workers were asked first"
-        assert [(it["score"], it["failed"]) for it in (shown(devnet, id, "/reputation") for id in cheap)] == [
-            (500, 0)
-        ] * 2
+        ratings = [shown(devnet, id, "/health")["reputation"] for id in cheap]
+        assert [(it["score"], it["failed"]) for it in ratings] == [(500, 0)] * 2
 
 
 def test_a_prompt_just_below_the_context_is_read_whole_and_one_above_is_refused(devnet, clients, short, long):
