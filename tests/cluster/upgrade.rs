@@ -108,7 +108,7 @@ async fn replace_release(variable: &str, first_level: u32) {
         let variable = format!("CIRO_TEST_LEVEL{first_level}_PYTHON");
         std::env::var_os(variable).expect("a Python with the old package").into()
     });
-    let under_way = if first_level >= 4 { Some(UnderWay::start(&mut cluster).await) } else { None };
+    let under_way = if first_level >= 4 { Some(UnderWay::start(&mut cluster, first_level).await) } else { None };
     let mut script = OldScript { program: older.join("ciro-coordinator"), python, submitted: vec![] };
     script.run(&cluster);
 

@@ -10,7 +10,7 @@ use crate::harness::cluster::Cluster;
 use crate::strangers::config;
 use crate::{secs, until};
 
-const HELD: usize = 3;
+const CHECKED: usize = 3;
 const JUDGE: &str = "[jobs.judge]\n\
     command = ['sh', '-c', '[ $(cat $0/claimed) = $(cat) ] && echo right || echo wrong', '{files}']\n";
 
@@ -21,6 +21,8 @@ pub struct UnderWay {
     owner: usize,
     stranger: String,
     judge: String,
+    /// How many of the checked jobs have a held result.
+    held: usize,
 }
 
 /// A worker that asks 1 for each millisecond.
@@ -51,8 +53,16 @@ async fn until_all(cluster: &Cluster, tag: &str, condition: fn(&Value) -> bool) 
     until(secs(90), &format!("the {tag} jobs are under way"), all).await;
 }
 
+async fn until_held(cluster: &Cluster, count: usize) {
+    let are_held = async || {
+        let jobs = cluster.list("tag=held").await;
+        (jobs.iter().filter(|job| job["reason"] == "awaits_check").count() == count).then_some(())
+    };
+    until(secs(90), &format!("{count} results are held"), are_held).await;
+}
+
 impl UnderWay {
-    pub async fn start(cluster: &mut Cluster) -> Self {
+    pub async fn start(cluster: &mut Cluster, level: u32) -> Self {
         let gates = PathBuf::from(cluster.file("gates", b"")).with_extension("d");
         fs::create_dir(&gates).unwrap();
         let number = cluster.workers.len();
@@ -61,15 +71,17 @@ impl UnderWay {
         let judge = cluster.trusted(1, JUDGE).await.remove(0);
         cluster.cli(0, &["worker", "drain", &judge]);
 
-        cluster.submit_batch("held", HELD, json!({"check": {"type": "judge", "max_wrong": 0}})).await;
+        cluster.submit_batch("held", CHECKED, json!({"check": {"type": "judge", "max_wrong": 0}})).await;
         for tag in ["completed", "cancelled"] {
             cluster.submit_batch(tag, 1, json!({"type": "metered", "metered": true})).await;
             until_all(cluster, tag, |job| job["state"] == "running").await;
         }
         cluster.submit_batch("saving", 1, json!({"type": "saving", "save_every_secs": 1})).await;
         until_all(cluster, "saving", |job| job["saved"].is_object()).await;
-        until_all(cluster, "held", |job| job["reason"] == "awaits_check").await;
-        Self { gates, owner: number, stranger, judge }
+        // From level 5 on, the stranger's first job is a trial, and the others wait for its check.
+        let held = if level >= 5 { 1 } else { CHECKED };
+        until_held(cluster, held).await;
+        Self { gates, owner: number, stranger, judge, held }
     }
 
     /// Lets the jobs end, checks their results and bills, and stops their workers.
@@ -83,7 +95,7 @@ impl UnderWay {
     }
 
     async fn check_held_results(&self, cluster: &Cluster) {
-        until_all(cluster, "held", |job| job["reason"] == "awaits_check").await;
+        until_held(cluster, self.held).await;
         cluster.cli(0, &["worker", "resume", &self.judge]);
         for job in cluster.until_ended("held", secs(90)).await {
             assert_eq!(
@@ -94,7 +106,7 @@ impl UnderWay {
             cluster.verified(&job).await;
         }
         let earnings = cluster.read(&format!("/workers/{}/earnings", self.stranger)).await;
-        assert_eq!(earnings["amount"], (7 * HELD).to_string());
+        assert_eq!(earnings["amount"], (7 * CHECKED).to_string());
     }
 
     async fn end_metered_jobs(&self, cluster: &Cluster) {

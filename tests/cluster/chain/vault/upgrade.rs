@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::NEVER;
 use super::site::{DEPOSIT, NOTICE_SECS, Site, number, parse};
-use crate::chain::devnet::{Devnet, Kind};
-use crate::chain::fixture::{PRICE, PRICE_MAX};
+use crate::chain::devnet::{Devnet, Kind, hex};
+use crate::chain::fixture::{PRICE, payout};
 use crate::harness::cluster::Cluster;
 use crate::upgrade::{raise_to, rebuild};
 use crate::{secs, until};
@@ -20,6 +20,22 @@ const JOBS: usize = 5;
 fn reserved(cluster: &Cluster) -> u128 {
     let balances = parse(&cluster.administer(&["--json", "balance", "list"]));
     balances["balances"].as_array().unwrap().iter().map(|it| number(&it["reserved"])).sum()
+}
+
+/// Starts two jobs of this client, which reserve their price, and run until the returned file exists.
+async fn start_long_jobs(cluster: &mut Cluster, token: &str) -> PathBuf {
+    let gate = PathBuf::from(cluster.file("gate", b"")).with_extension("open");
+    cluster.add_worker_with(&format!(
+        "[worker]\nmax_parallel_jobs = 2\npayout_address = '{}'\n[price]\ndefault = '{PRICE}'\n\
+         [jobs.long]\ncommand = ['sh', '-c', 'until [ -e {} ]; do sleep 0.2; done']\n",
+        hex(payout(1)),
+        gate.display()
+    ));
+    cluster.client.set_token(token);
+    cluster.submit_batch("long", 2, json!({"type": "long", "timeout_secs": 900})).await;
+    cluster.client.set_token("");
+    until(secs(60), "both have reserved their price", async || (reserved(cluster) == 2 * PRICE).then_some(())).await;
+    gate
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,9 +50,7 @@ async fn chain_the_money_of_the_release_with_level_5_is_exact_after_its_upgrade(
     let [stays, leaves] = <[String; 2]>::try_from(site.clients(&cluster, 2)).unwrap();
     site.run(&cluster, &leaves, 5 * JOBS).await;
     site.run(&cluster, &stays, JOBS).await;
-    cluster.client.set_token(&stays);
-    cluster.submit_batch("waiting", 3, json!({"type": "nobody_runs_it"})).await;
-    cluster.client.set_token("");
+    let gate = start_long_jobs(&mut cluster, &stays).await;
     assert_eq!(site.withdraw("client-1").unwrap()["state"], "under_notice");
     let is_charged = async || (site.fixture.nonce().await > site.first_nonce).then_some(());
     until(secs(60), "the notice is answered by a charge", is_charged).await;
@@ -51,17 +65,18 @@ async fn chain_the_money_of_the_release_with_level_5_is_exact_after_its_upgrade(
     raise_to(&cluster, NEWEST).await;
     site.run(&cluster, &stays, JOBS).await;
 
-    assert_eq!(reserved(&cluster), 3 * PRICE_MAX);
-    cluster.cli(0, &["job", "cancel", "--tag", "waiting"]);
+    assert_eq!(reserved(&cluster), 2 * PRICE);
+    std::fs::write(gate, "").unwrap();
+    cluster.until_ended("long", secs(60)).await;
     assert_eq!(reserved(&cluster), 0);
-    let spent = 5 * JOBS as u128 * PRICE;
+    let (of_leaves, of_stays) = (5 * JOBS as u128, 5 * JOBS as u128 + 2);
     site.until_paid(&cluster).await;
-    site.check_paid(2 * 5 * JOBS as u128).await;
+    site.check_paid(of_leaves + of_stays).await;
     let before = site.fixture.balance(site.depositor).await;
     devnet.rpc("devnet_increaseTime", json!({"time": NOTICE_SECS})).await;
     assert_eq!(site.withdraw("client-1").unwrap()["state"], "withdrawn");
-    assert_eq!(site.fixture.balance(site.depositor).await - before, DEPOSIT - spent);
-    assert_eq!(site.fixture.balance(site.vault).await, DEPOSIT - spent);
+    assert_eq!(site.fixture.balance(site.depositor).await - before, DEPOSIT - of_leaves * PRICE);
+    assert_eq!(site.fixture.balance(site.vault).await, DEPOSIT - of_stays * PRICE);
     cluster.finish().await;
     tasks.cancel();
 }
