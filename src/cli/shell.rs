@@ -1,6 +1,6 @@
 //! `ciro-sh -c LINE`: runs a line on a worker as if it had run here, so that `make` or `parallel` can use a cluster.
 //!
-//! The files that the line [names](names) go to the worker, and those that it has written [come back](changes).
+//! The files that the line [names] go to the worker, and those that it has written [come back](changes).
 //!
 //! Invariants
 //!
