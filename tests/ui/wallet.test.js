@@ -84,7 +84,11 @@ test("a wallet on the right chain deposits exactly the amount, gives notice and 
   await sees(page, /^from /);
   await assertFits(page);
   const withdraw = page.getByRole("button", { name: "Withdraw" });
-  await withdraw.click({ timeout: 3000 * NOTICE_SECS });
+  await withdraw.waitFor({ timeout: 3000 * NOTICE_SECS });
+  // The page goes by this machine's clock, and the contract by that of the last block.
+  const shownAt = Date.now() / 1000;
+  await until("the chain has reached that time", async () => (await provider.getBlock("latest")).timestamp > shownAt);
+  await withdraw.click();
   await until("the withdrawal is seen", async () => (await balance()).withdrawn === `${10n ** 19n}`);
   await sees(page, "There is no deposit");
 });
