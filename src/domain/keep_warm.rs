@@ -13,7 +13,7 @@ use crate::{Digest, Job, JobSpec, Timestamp};
 /// The longest idle time that a job can ask for.
 pub const SECS_MAX: u32 = 3_600;
 
-/// What a job asks of its process.
+/// A job's request to keep its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Warm {
     /// Jobs with the same digest may share a process, if their secrets have the same values too.

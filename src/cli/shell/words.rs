@@ -8,7 +8,7 @@ pub(super) struct Word {
     pub text: String,
     /// If it has a wildcard outside quotes: the word, with a backslash before each quoted character that could be one.
     pub pattern: Option<String>,
-    /// It stands after `>` or `>>`.
+    /// The name stands after `>` or `>>`.
     pub is_redirected_to: bool,
 }
 

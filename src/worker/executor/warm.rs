@@ -30,7 +30,7 @@ use super::{Attempt, AttemptResult, Executor, Failure, Process};
 use crate::job_logs::AttemptLog;
 use crate::running_attempts::Cause;
 
-/// What a job asks of its process.
+/// A job's request to keep its process.
 #[derive(Clone, Debug)]
 pub struct KeepWarm {
     /// The leader's digest of the job's client and options.
@@ -91,7 +91,7 @@ impl Job<'_> {
 
     async fn serve(&self, kept: &mut Kept, stopped: Pin<&mut impl Future<Output = Cause>>) -> (End, bool) {
         let (work, file) = (self.work, kept.progress_file());
-        // It has the last job's progress. This follows no link, and the process cannot replace the directory.
+        // Removing the last job's progress follows no link, and the process cannot replace the directory.
         let _ = tokio::fs::remove_file(&file).await;
         tokio::select! {
             served = kept.serve(work, self.sink, stopped) => served,

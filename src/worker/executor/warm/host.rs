@@ -1,4 +1,4 @@
-//! What differs between a kept command and a kept container.
+//! The differences between a kept command and a kept container.
 
 use std::path::PathBuf;
 use std::process::ExitStatus;

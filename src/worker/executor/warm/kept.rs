@@ -1,7 +1,7 @@
 //! One kept process: its start, one job in it, the watch over it while it is idle, and its end.
 //!
-//! It has a directory of its own, under a key that no attempt has. So the limits on disk and the search for orphans
-//! treat it as they treat an attempt.
+//! The process has a directory of its own, under a key that no attempt has. So the limits on disk and the search for
+//! orphans treat it as they treat an attempt.
 
 use std::future::pending;
 use std::path::PathBuf;
