@@ -1,4 +1,4 @@
-"""What shared files cost the workers of the running development network, which needs a type `sh` with {files}."""
+"""What shared files cost the workers of the running development network."""
 
 import json
 import os
@@ -26,12 +26,12 @@ with tempfile.TemporaryDirectory() as directory, Client() as ciro:
     (model / "weights").write_bytes(os.urandom(269_000_000))
     for shared in [{}, {"model": model}, {"model": model}]:
         before = [usage(pid) for pid in PIDS]
-        list(ciro.map("sh", ["true"] * 200, shared=shared).results())
+        list(ciro.map("ciro_sh", ["true"] * 200, shared=shared).results())
         seconds, written = ([usage(pid)[i] - was[i] for pid, was in zip(PIDS, before)] for i in (0, 1))
         print(f"200 jobs sharing {list(shared)}: {sum(seconds):.1f} s of CPU time, at most {max(written):.0f} MB written")
     for number in range(6000):
         (many / str(number % 300)).mkdir(parents=True, exist_ok=True)
         (many / str(number % 300) / str(number)).write_bytes(os.urandom(1000))
     for shared in [{}, {"many": many}]:
-        took = [ciro.run("sh", "true", shared=shared).duration_ms for _ in range(10)]
+        took = [ciro.run("ciro_sh", "true", shared=shared).duration_ms for _ in range(10)]
         print(f"a job sharing {list(shared)}: {statistics.median(took[1:])} ms")
