@@ -71,6 +71,7 @@ boot() {
     root=$SITE/machines/$machine
     mkdir -p "$SITE/machines" && cp -a "$(debian_tree "${EXTRA_PACKAGES:-}")" "$root" && cp "$DEB" "$root/root/ciro.deb" && plug_in "$machine" || return
     say "nameserver $HUB_ADDRESS" >"$root/etc/resolv.conf"
+    rm -f "$root/etc/hostname" # debootstrap copies the host's, and all machines would have that name
     systemd-nspawn --quiet --boot --register=no --keep-unit --resolv-conf=off --link-journal=no --console=passive \
       --network-namespace-path="/run/netns/$HUB-$machine" --machine="$HUB-$machine" --directory="$root" >"$root.log" 2>&1 &
     say "$!" >"$root.pid"
