@@ -27,10 +27,12 @@ pub fn routes() -> Vec<Route> {
     let payees = Route::get(Right::Read, "/payouts", "List what jobs paid from credit owe to each payee", list_payees);
     let payments = Route::get(Right::Read, "/payouts/payments", "List the payments that were noted", list_payments)
         .param(Param::new("payee", Kind::Text(66), "Only those to this payout address or worker."))
-        .param(Param::new("month", Kind::Month, "Only those that were noted in this month, in UTC."));
+        .param(Param::new("month", Kind::Month, "Only those that were noted in this month, in UTC."))
+        .fresh()
+        .problems(&[Code::NoStatement, Code::InvalidField]);
     vec![
         csv::or_json::<Payouts>(payees.fresh().problems(&[Code::NoStatement]), "The largest debt first"),
-        csv::or_json::<Payments>(payments.fresh().problems(&[Code::NoStatement]), "The oldest first"),
+        csv::or_json::<Payments>(payments, "The oldest first"),
         Route::post(Need::AlwaysAdmin, "/payouts/payments", "Note a payment that was made by hand", record)
             .header(IDEMPOTENCY_KEY)
             .takes::<Record>(true, BODY_MAX)

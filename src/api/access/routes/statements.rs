@@ -26,7 +26,7 @@ pub fn route() -> Route {
         .param(Param::new("client", Kind::Text(64), "By default the client of the caller's token."))
         .param(Param::new("month", Kind::Month, "In UTC. By default the current month."))
         .fresh()
-        .problems(&[Code::UnknownClient, Code::NoStatement]);
+        .problems(&[Code::UnknownClient, Code::NoStatement, Code::InvalidField]);
     csv::or_json::<Statement>(route, "The statement. It needs no job, so retention does not change it")
 }
 
