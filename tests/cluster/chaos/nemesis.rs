@@ -72,6 +72,9 @@ impl Nemesis {
                 self.begin(cluster, event, victim).await;
             }
         }
+        if round.events.iter().any(|event| event.fault == Fault::Churn) {
+            replace_newcomer(cluster).await;
+        }
         tokio::time::sleep(round.pause).await;
     }
 
@@ -141,7 +144,7 @@ impl Nemesis {
         cluster.join(NEWCOMER, &token);
     }
 
-    /// Removes the newcomer, at whatever stage of joining it is, and prepares a new one.
+    /// Removes the newcomer, at whatever stage of joining it is, and stops it.
     async fn dismiss(&mut self, cluster: &mut Cluster) {
         let was = removed(cluster).await;
         if cluster.take_exited(NEWCOMER) {
@@ -150,9 +153,6 @@ impl Nemesis {
         } else {
             cluster.retire(NEWCOMER).await;
         }
-        // The newcomer may have been admitted in the meantime.
-        removed(cluster).await;
-        cluster.replace_node(NEWCOMER);
         self.note(&format!("the newcomer is removed; it was {was}"));
     }
 
@@ -163,6 +163,13 @@ impl Nemesis {
             self.note(&format!("node {node} is back"));
         }
     }
+}
+
+/// Prepares a new newcomer. The old one may have become a voter just before it stopped. Its removal then needs all
+/// three founders, so the other faults of the round must have ended.
+async fn replace_newcomer(cluster: &mut Cluster) {
+    removed(cluster).await;
+    cluster.replace_node(NEWCOMER);
 }
 
 /// Removes the newcomer until no node has it as a member, and returns what it was before.
