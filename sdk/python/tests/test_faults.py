@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import io
+import itertools
 import json
 import os
 import re
@@ -195,7 +196,18 @@ def test_an_unchecked_result_comes_with_a_warning(devnet, ciro):
 
 
 def test_an_upload_advances_on_a_link_that_breaks_within_each_part(devnet):
-    content, link = os.urandom(12_000_000), BreakEvery(3_000_000)
-    with Proxy(devnet.urls()[0], up=link) as proxy, Client(proxy.url, patience=30) as ciro:
+    content, link, offsets = os.urandom(12_000_000), BreakEvery(3_000_000), []
+
+    def up(data):
+        offsets.extend(("sent from", int(offset)) for offset in re.findall(rb"^PUT \S+offset=(\d+)", data))
+        return link(data)
+
+    def down(data):
+        offsets.extend(("node has", int(offset)) for offset in re.findall(rb'"offset":(\d+)', data))
+        return data
+
+    with Proxy(devnet.urls()[0], up, down) as proxy, Client(proxy.url, patience=30) as ciro:
         assert hashlib.sha256(content).hexdigest() in ciro.run("sha256", content).text
-    assert link.breaks >= 4 and link.total < 3 * len(content), "aiohttp sends each broken part once more"
+    parts = [(before, offset) for before, (what, offset) in itertools.pairwise(offsets) if what == "sent from"]
+    assert link.breaks >= 4 and len(parts) >= 4
+    assert all(before == ("node has", offset) for before, offset in parts), f"a part was sent blindly: {offsets}"

@@ -177,8 +177,8 @@ class Transport:
             method,
             node.url + path,
             params=query,
-            # aiohttp repeats a PUT whose connection broke. It rewinds a payload, but not a plain file.
-            data=aiohttp.BytesIOPayload(io.BytesIO(body)) if body else None,
+            data=io.BytesIO(body) if body else None,
+            middlewares=[_send_once] if body else None,
             headers=headers,
             ssl=node.tls,
             proxy=_proxy(),
@@ -198,6 +198,16 @@ class Transport:
             self._has_answered = True
             if int(index) >= self._session_index:
                 self._session, self._session_index = headers.get("X-Ciro-Session", ""), int(index)
+
+
+async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Keeps aiohttp from repeating a PUT whose connection broke, since the node has kept a part of its body."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as broken:
+        raise aiohttp.ClientConnectionError(str(broken)) from broken
 
 
 def _advice(node: Node) -> str:
