@@ -1,6 +1,7 @@
 """Programs that were not written for checkpoints, large checkpoints, and workers that are broken or wanted back."""
 
 import datetime
+import functools
 import hashlib
 import json
 import os
@@ -59,9 +60,9 @@ def until_saved(job, attempt, after=None):
     return until(is_new)
 
 
-def first_steps(cli, job):
+def first_steps(cli, job, attempts=None):
     """The step from which each attempt has started, if it got that far."""
-    logs = [attempt_log(cli, job, attempt + 1) for attempt in range(job.info()["attempt"])]
+    logs = [attempt_log(cli, job, attempt) for attempt in attempts or range(1, job.info()["attempt"] + 1)]
     return [int(step) for log in logs for step in re.findall(r"from step (\d+)", log)]
 
 
@@ -128,9 +129,10 @@ def test_heavy_trainer_ends_with_the_weights_of_an_undisturbed_run(ciro, worker,
 @heavy
 def test_heavy_the_files_of_the_usual_writers_load_after_each_of_20_kills(cli, tmp_path):
     print("seed", seed := random.randrange(1 << 32))
-    moments = random.Random(seed)
+    moments, starts = random.Random(seed), []
     with running(tmp_path / "net", 1) as devnet, Client(devnet.urls()) as ciro:
         with started(devnet, tmp_path / "worker") as worker:
+            own_cli = functools.partial(cli, node=devnet.urls()[0])
             program = f"exec {TRAINER_PYTHON} {PROGRAMS}/writers.py $2 {tmp_path}/end"
             job = submit(ciro, program, save_every=3, retry={"max_attempts": 20, "exit_is_final": True})
             for _ in range(20):
@@ -139,9 +141,11 @@ def test_heavy_the_files_of_the_usual_writers_load_after_each_of_20_kills(cli, t
                 attempt = job.info()["attempt"]
                 worker.interrupt("kill")
                 until(lambda before=attempt: job.info()["attempt"] > before)
+                # At the end, the job's history no longer has the first attempts.
+                starts += first_steps(own_cli, job, [attempt])
             (tmp_path / "end").touch()
             job.result()
-            starts = first_steps(lambda *words, **more: cli(*words, node=devnet.urls()[0], **more), job)
+            starts += first_steps(own_cli, job, [job.info()["attempt"]])
         print("attempts started from the steps", starts)
         assert "given_up" not in job.info() and starts == sorted(starts) and len(set(starts)) > 15
 
