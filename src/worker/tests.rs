@@ -360,9 +360,7 @@ async fn an_unknown_worker_registers_again_and_then_delivers() {
     leader.hear(|heard| matches!(heard, Heard::Registered(_))).await;
     leader.await_accepted(attempt(1, 1)).await;
 
-    leader.forget();
-    leader.stop(worker.id, &[], "unknown_worker").await;
-    leader.hear(|heard| matches!(heard, Heard::Registered(_))).await;
+    leader.disown_until(worker.id, |heard| matches!(heard, Heard::Registered(_))).await;
     worker.stop().await;
 }
 

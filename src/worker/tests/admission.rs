@@ -37,7 +37,7 @@ async fn a_worker_that_the_cluster_refuses_ends_its_attempts_with_their_leases()
     let worker = story.worker(&mut leader, &[]).await;
     leader.assign(worker.id, SCRIPT, attempt(1, 1), "exec sleep 600", 500).await;
     leader.set_temper(Temper::Closed);
-    leader.stop(worker.id, &[], "unknown_worker").await;
+    leader.disown_until(worker.id, |heard| matches!(heard, Heard::NotAdmitted)).await;
     assert_eq!(failure_code(&leader.hear_report(attempt(1, 1)).await), ("lease_lost", true));
     worker.stop().await;
 }

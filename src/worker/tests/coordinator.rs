@@ -250,6 +250,19 @@ impl Coordinator {
         self.order(worker, Order::Stop(Stop { attempts, reason: reason.to_owned(), pause: None })).await
     }
 
+    /// Tells the worker that it is unknown until `wanted` is heard. A leader repeats this order too, because the answer
+    /// to an earlier registration may arrive after it.
+    pub async fn disown_until(&mut self, worker: PeerId, wanted: impl Fn(&Heard) -> bool) {
+        self.forget();
+        for _ in 0..100 {
+            self.stop(worker, &[], "unknown_worker").await;
+            if tokio::time::timeout(Duration::from_millis(200), self.hear(&wanted)).await.is_ok() {
+                return;
+            }
+        }
+        panic!("no registration");
+    }
+
     async fn order(&self, worker: PeerId, order: Order) -> Vec<ItemReply> {
         let body = wire::encode(&CoordinatorRequest { body: Some(order) });
         let answer = self.mesh.request(worker, Lane::Worker, body, ANSWER_LIMIT).await.expect("worker answers");
