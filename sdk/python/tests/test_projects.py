@@ -16,7 +16,7 @@ import pytest
 from conftest import PYTHON_IMAGE, ROOT, running, until
 
 from ciro import CiroError, Client, JobFailed, Url
-from ciro._functions import packages
+from ciro._functions import installed, packages
 
 
 def wheel(directory, name, version, source="", needs=(), entry_points=""):
@@ -325,3 +325,19 @@ def test_extras_conflicts_and_workspaces_of_uv_are_sent(server):
     project("all", '[tool.uv.workspace]\nmembers = ["member"]')
     project("all/member", head)
     assert sent(lock("all"))[1] == ["beta-1.0"]
+
+
+def test_a_package_is_found_by_its_files_if_it_does_not_name_its_modules(tmp_path, monkeypatch):
+    for name, files in {
+        "Plain_One": ["plain/__init__.py", "shared/one.py", "notes/todo.txt"],
+        "compiled": ["fast.cpython-310-x86_64-linux-gnu.so", "shared/two.py"],
+    }.items():
+        info = tmp_path / f"{name}-1.0.dist-info"
+        info.mkdir()
+        (info / "METADATA").write_text(f"Name: {name}\nVersion: 1.0\n")
+        (info / "RECORD").write_text("".join(f"{file},,\n" for file in files))
+        for file in files:
+            (tmp_path / file).parent.mkdir(exist_ok=True)
+            (tmp_path / file).touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    assert installed.providers(["plain.part", "fast", "shared", "notes"]) == {"plain": "plain-one", "fast": "compiled"}

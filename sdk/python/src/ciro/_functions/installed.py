@@ -71,10 +71,22 @@ def providers(modules: Iterable[str]) -> dict[str, str]:
         return {}
     known = everything()
     by_module = _by_module(tuple(known))
-    names = {top: normalized(by_module[top][0]) for top in tops if len(set(by_module.get(top, []))) == 1}
-    return {top: name for top, name in names.items() if name in known and not known[name].is_direct}
+    names = {top: by_module[top][0] for top in tops if len(by_module.get(top, [])) == 1}
+    return {top: name for top, name in names.items() if not known[name].is_direct}
 
 
 @functools.lru_cache(1)
 def _by_module(_names: object) -> dict[str, list[str]]:
-    return dict(importlib.metadata.packages_distributions())
+    """Replaces `packages_distributions`, which in Python 3.10 misses numpy and all others without `top_level.txt`."""
+    found: dict[str, list[str]] = {}
+    for name, it in everything().items():
+        for module in _top_modules(it.distribution):
+            found.setdefault(module, []).append(name)
+    return found
+
+
+def _top_modules(distribution: importlib.metadata.Distribution) -> set[str]:
+    if declared := (distribution.read_text("top_level.txt") or "").split():
+        return set(declared)
+    code = [file for file in distribution.files or [] if file.suffix in (".py", ".so", ".pyd")]
+    return {file.parts[0].partition(".")[0] for file in code}
