@@ -146,8 +146,10 @@ def test_heavy_the_files_of_the_usual_writers_load_after_each_of_20_kills(cli, t
             (tmp_path / "end").touch()
             job.result()
             starts += first_steps(own_cli, job, [job.info()["attempt"]])
+            oldest = int(re.findall(r"oldest file of step (\d+)", attempt_log(own_cli, job, job.info()["attempt"]))[0])
         print("attempts started from the steps", starts)
-        assert "given_up" not in job.info() and starts == sorted(starts) and len(set(starts)) > 15
+        assert "given_up" not in job.info() and starts == sorted(set(starts)) and len(starts) > 15
+        assert oldest >= starts[10], "no file may be left out of every checkpoint"
 
 
 def test_what_a_handler_saves_is_kept_although_it_exits_with_130(ciro, worker):

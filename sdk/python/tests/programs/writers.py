@@ -43,8 +43,10 @@ FORMATS = {
 array = numpy.arange(500_000)
 loaded = [load(OUT / name) for name, (_, load) in FORMATS.items() if (OUT / name).exists()]
 assert all((found[1:] == array[1:]).all() for found in loaded)
-first = min(int(found[0]) for found in loaded) if len(loaded) == len(FORMATS) else 0
-print("from step", first, flush=True)
+# A file that was being rewritten is of an earlier step than the others.
+steps = [int(found[0]) for found in loaded] + [0] * (len(FORMATS) - len(loaded))
+first = max(steps)
+print("from step", first, "with the oldest file of step", min(steps), flush=True)
 for array[0] in itertools.count(first + 1):
     if END.exists():
         break
