@@ -60,7 +60,7 @@ def members_of(kind):
 def fields_of(kind):
     """A TypedDict does not know its bases, but has their annotations."""
     for base in reversed(kind.__mro__):
-        for name, annotation in vars(base).get("__annotations__", {}).items() if is_ours(base) else ():
+        for name, annotation in inspect.get_annotations(base).items() if is_ours(base) else ():
             if not name.startswith("_"):
                 shown = annotation.__name__ if type(annotation) is type else str(annotation)
                 shown = re.sub(r"ForwardRef\('(.*?)'.*?\)", r"\1", shown)
