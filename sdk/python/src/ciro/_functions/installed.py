@@ -72,7 +72,7 @@ def providers(modules: Iterable[str]) -> dict[str, str]:
     known = everything()
     by_module = _by_module(tuple(known))
     names = {top: by_module[top][0] for top in tops if len(by_module.get(top, [])) == 1}
-    return {top: name for top, name in names.items() if not known[name].is_direct}
+    return {top: name for top, name in names.items() if name in known and not known[name].is_direct}
 
 
 @functools.lru_cache(1)
