@@ -122,7 +122,7 @@ pub(super) fn marker() -> Header {
     header
 }
 
-fn header(kind: EntryType, is_executable: bool, size: u64) -> Header {
+pub(super) fn header(kind: EntryType, is_executable: bool, size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(if is_executable { 0o755 } else { 0o644 });
@@ -175,7 +175,8 @@ pub fn pack(entries: &Entries, out: impl Write, max_bytes: u64) -> Result<(), Er
                 let about = fs::symlink_metadata(path).map_err(at(path))?;
                 bytes =
                     bytes.checked_add(about.len()).filter(|sum| *sum <= max_bytes).ok_or(Error::TooLarge(max_bytes))?;
-                append_file(&mut builder, path, name, &about)?;
+                let header = header(EntryType::Regular, about.permissions().mode() & 0o100 != 0, about.len());
+                append_file(&mut builder, path, name, header)?;
             }
         }
     }
@@ -194,7 +195,7 @@ pub(super) fn head(name: &Path, file: Option<(u64, bool)>) -> io::Result<Vec<u8>
 }
 
 /// Writes the name as it is. The library's own way refuses long names that are not UTF-8.
-fn append(
+pub(super) fn append(
     builder: &mut tar::Builder<impl Write>,
     mut entry: Header,
     name: &Path,
@@ -210,16 +211,15 @@ fn append(
     builder.append(&entry, content)
 }
 
-fn append_file(
+pub(super) fn append_file(
     builder: &mut tar::Builder<impl Write>,
     path: &Path,
     name: &Path,
-    about: &fs::Metadata,
+    header: Header,
 ) -> Result<(), Error> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
     let file = File::options().read(true).custom_flags(flags.bits()).open(path).map_err(at(path))?;
-    let mut content = BufReader::with_capacity(BUFFER, file).take(about.len());
-    let header = header(EntryType::Regular, about.permissions().mode() & 0o100 != 0, about.len());
+    let mut content = BufReader::with_capacity(BUFFER, file).take(header.size().map_err(at(path))?);
     append(builder, header, name, &mut content).map_err(at(path))?;
     let has_grown = content.get_mut().read(&mut [0]).map_err(at(path))? > 0;
     if content.limit() > 0 || has_grown { Err(Error::Changed(name.to_owned())) } else { Ok(()) }

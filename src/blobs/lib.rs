@@ -4,5 +4,5 @@ pub mod archive;
 pub mod blob_store;
 pub mod checkpoint;
 pub mod disk;
-
+pub mod faithful;
 pub mod outputs;
