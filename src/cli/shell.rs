@@ -1,99 +1,78 @@
 //! `ciro-sh -c LINE`: runs a line on a worker as if it had run here, so that `make` or `parallel` can use a cluster.
 //!
-//! The files that the line [names] go to the worker, and those that it has written [come back](changes).
+//! A line gives the local result, or is refused and changes nothing. Its path:
+//!
+//! 1. [`reading`] finds the texts and variables in it, and [`names`] the paths among them.
+//! 2. [`selection`] chooses the files that travel. The [`view`] says where each is on the worker, and [`parcel`] packs it.
+//! 3. `runner.sh` runs the line, and makes a [`report`].
+//! 4. [`answer`] refuses the report if the line has missed its input or a [file](missing).
+//! 5. Otherwise it finds the [`changes`], checks them against the worker's [`rights`] and for [`conflicts`], and
+//!    [makes](writing) them.
 //!
 //! Invariants
 //!
-//! * The exit code is the line's, or [`FAILED`] if the line has not run or its files were not taken.
+//! * The exit code is the line's, or [`FAILED`] if the line has not run or was refused.
 //! * Files are written only after the line has succeeded.
 //! * A signal cancels the job.
 
+mod answer;
 mod changes;
+mod conflicts;
+mod expansion;
+mod input;
+mod invocation;
+mod make;
+mod missing;
 mod names;
+mod parcel;
+mod reading;
+mod report;
+mod request;
+mod rights;
+mod scope;
+mod selection;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod view;
 mod words;
+mod writing;
 
-use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use ciro_blobs::archive;
-use clap::Parser;
-use nix::fcntl::{Flock, FlockArg};
-use serde_json::Value;
+use nix::sys::stat::{Mode, umask};
+use serde_json::{Map, Value};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use self::changes::{Rules, Sent};
-use self::names::Names;
+use self::input::Input;
+use self::invocation::{Line, Options};
+use self::report::Report;
+use self::request::{Request, Surroundings};
+use self::rights::Terms;
 use super::client::{Client, fresh, job_path};
 use super::download::Wanted;
-use super::error::{Failure, Kind, cannot};
+use super::error::{Failure, cannot};
 use super::logs::{Log, Style};
 use super::output::{self, say};
-use super::submit::{self, JobArgs, Script};
+use super::submit::{self, Prepared, Script};
 use super::terminal_text::TerminalFilter;
 use super::upload::{self, Content};
-use super::{Remote, groups, screen, wait};
+use super::{groups, screen, wait};
 
 /// As for `docker run` and `timeout`.
 const FAILED: u8 = 125;
 
-const RUNNER: &str = include_str!("shell/runner.sh");
-
 /// The job type of a worker that offers its own shell. Its command gets `{input}`, `{files}` and `{outputs}`.
 pub(super) const JOB_TYPE: &str = "ciro_sh";
 
-/// Runs a line on a worker as if it had run here
-#[derive(Debug, Parser)]
-#[command(name = "ciro-sh", version, disable_help_flag = true, args_override_self = true)]
-#[command(override_usage = "ciro-sh [OPTIONS] -c LINE")]
-struct Options {
-    /// Also send this file or directory, although the line does not name it
-    #[arg(long = "in", value_name = "PATH")]
-    inputs: Vec<PathBuf>,
-    /// Also take what the line writes at or below this path. Any worker may then replace those files
-    #[arg(long = "out", value_name = "PATH")]
-    results: Vec<PathBuf>,
-    /// Drop the files that the line writes elsewhere, instead of failing
-    #[arg(long)]
-    drop_others: bool,
-    /// Run the line with `bash -euo pipefail`, as Snakemake expects
-    #[arg(long)]
-    strict: bool,
-    #[command(flatten)]
-    job: JobArgs,
-    #[command(flatten)]
-    remote: Remote,
-}
-
-const USAGE: &str = "\
-Run a line on a worker as if it had run here
-
-Usage: ciro-sh [OPTIONS] -c LINE
-
-The files that LINE names are sent, and those that it writes come back.
-CIRO_SH can have the options. Besides those of `job run`, there are:
-      --image IMAGE  Run in this image; by default in the worker's own shell
-      --in PATH      Also send this file or directory
-      --out PATH     Also take what the line writes at or below this path
-      --drop-others  Drop the files that it writes elsewhere, instead of failing
-      --trusted      Use only trusted workers, which may change any named file
-      --strict       Run the line with bash -euo pipefail
-
-The exit code is that of the line, or 125 for an error of the cluster.
-Example: make -j50 SHELL=ciro-sh";
-
-/// The line, and the flags of the shell before it, such as `-c` or `-ec`.
-struct Line {
-    flags: String,
-    text: String,
-}
-
 pub fn main() -> ExitCode {
-    let ended = parse().and_then(|parsed| match parsed {
-        Some((options, line)) => super::block_on(run(&options, &line)),
-        None => output::line(USAGE).map(|()| 0),
+    let usual = std::env::var("CIRO_SH").unwrap_or_default();
+    let ended = invocation::parse(std::env::args_os().skip(1).collect(), &usual).and_then(|parsed| match parsed {
+        Some((options, line)) => super::block_on(run(&options, &line, current_umask())),
+        None => output::line(invocation::USAGE).map(|()| 0),
     });
     ExitCode::from(ended.unwrap_or_else(|failure| {
         say(&format!("ciro-sh: {failure}"));
@@ -101,33 +80,18 @@ pub fn main() -> ExitCode {
     }))
 }
 
-/// `None` if help is wanted.
-fn parse() -> Result<Option<(Options, Line)>, Failure> {
-    let given: Result<Vec<String>, OsString> = std::env::args_os().skip(1).map(OsString::into_string).collect();
-    let given = given.map_err(|_| Failure::usage("the line is not valid UTF-8"))?;
-    let is_flags =
-        |word: &str| word.strip_prefix('-').is_some_and(|it| it.contains('c') && it.chars().all(char::is_alphabetic));
-    let (own, line) = match &given[..] {
-        [own @ .., flags, text] if is_flags(flags) => (own, Line { flags: flags.clone(), text: text.clone() }),
-        [help] if help == "-h" || help == "--help" => return Ok(None),
-        _ => return Err(Failure::usage("expected -c and then one line").hint("`ciro-sh --help` explains it")),
-    };
-    let usual = words::split(&std::env::var("CIRO_SH").unwrap_or_default()).into_iter().map(|word| word.text);
-    let options = Options::try_parse_from(["ciro-sh".to_owned()].into_iter().chain(usual).chain(own.iter().cloned()));
-    let first_line = |error: clap::Error| error.to_string().lines().next().unwrap_or_default().replace("error: ", "");
-    Ok(Some((options.map_err(|error| Failure::usage(first_line(error)))?, line)))
+/// It can be read only by setting it, so no other thread may run yet.
+fn current_umask() -> u32 {
+    let mask = umask(Mode::S_IRWXO);
+    umask(mask);
+    mask.bits()
 }
 
-async fn run(options: &Options, line: &Line) -> Result<u8, Failure> {
-    let (client, mut signals) = (options.remote.client()?, Signals::new()?);
-    let names = Names::of(&line.text, &options.inputs, &options.results)?;
-    let prepare = async {
-        let (sent, files) = pack(&names, options.job.excluded()).await?;
-        let script = Script { text: script(line, options.strict), job_type: JOB_TYPE, files };
-        Ok::<_, Failure>((sent, submit::prepare_script(&options.job, script, &client).await?))
-    };
-    let (sent, prepared) = tokio::select! {
-        prepared = prepare => prepared?,
+async fn run(options: &Options, line: &Line, umask: u32) -> Result<u8, Failure> {
+    let client = options.remote.client()?;
+    let mut signals = Signals::new()?;
+    let (request, prepared) = tokio::select! {
+        prepared = prepare(options, line, umask, &client) => prepared?,
         code = signals.next() => return Ok(code),
     };
     // A signal waits for the job's id.
@@ -142,31 +106,38 @@ async fn run(options: &Options, line: &Line) -> Result<u8, Failure> {
         Ok(result) => result,
         Err(failure) => return cancel(&client, &id).await.and(Err(failure)),
     };
-    let is_trusted = job["requirements"]["workers"]["trusted"] == true;
-    take(&result.path().join("result"), &Rules { names: &names, is_trusted, drops_others: options.drop_others }, &sent)
-}
-
-/// Keeps other lines from writing files meanwhile. A file system without locks gets none.
-fn lock(kind: FlockArg) -> Option<Flock<File>> {
-    Flock::lock(File::open(".").ok()?, kind).ok()
-}
-
-async fn pack(names: &Names, excluded: &[String]) -> Result<(Sent, Option<Content>), Failure> {
-    let _lock = lock(FlockArg::LockShared);
-    let entries = names.select(excluded)?;
-    let sent = Sent::of(names, &entries);
-    if entries.is_empty() {
-        return Ok((sent, None));
+    let report = Report::open(&result.path().join("result"))?;
+    // The files come first, because the reader of standard output may use them at once.
+    answer::take(&request, &report)?;
+    match print(&report.output()) {
+        Err(failure) if !failure.silent => Err(failure),
+        _ => Ok(report.status),
     }
-    let file = upload::temporary()?;
-    archive::pack(&entries, &file, u64::MAX).map_err(|error| Failure::because("pack the files", &error))?;
-    Ok((sent, Some(Content::of(file).await.map_err(upload::no_temporary)?)))
 }
 
-fn script(line: &Line, is_strict: bool) -> String {
-    let shell = if is_strict { "bash -euo pipefail" } else { "sh" };
-    let quoted = line.text.replace('\'', r"'\''");
-    format!("line() {{ {shell} {} '{quoted}'; }}\n{RUNNER}", line.flags)
+async fn prepare(options: &Options, line: &Line, umask: u32, client: &Client) -> Result<(Request, Prepared), Failure> {
+    let spec = submit::script_spec(&options.job, JOB_TYPE)?;
+    let here = std::env::current_dir().map_err(|error| Failure::because("find the working directory", &error))?;
+    let is_trusted = spec.get("requirements").is_some_and(|requirements| requirements["workers"]["trusted"] == true);
+    let around = Surroundings {
+        here: &here,
+        exported: variables::of_process(),
+        of_job: variables_of(&spec),
+        make: make::Make::parent(),
+        input: Input::of_process(options.stdin).await?,
+        terms: Terms { is_trusted, drops_others: options.drop_others, umask },
+    };
+    let mut request = Request::new(line, options, &around)?;
+    let mut script = Script { text: std::mem::take(&mut request.script), file: None };
+    if let Some(archive) = request.archive.take() {
+        script.file = Some((request::ARCHIVE, Content::of(archive).await.map_err(upload::no_temporary)?));
+    }
+    Ok((request, submit::prepare_script(&options.job, spec, script, client).await?))
+}
+
+fn variables_of(spec: &Map<String, Value>) -> Vec<String> {
+    let lists = ["env", "secrets"].into_iter().filter_map(|field| spec.get(field)?.as_object());
+    lists.flat_map(Map::keys).cloned().collect()
 }
 
 /// Shows standard error, waits for the job, and unpacks its result below a temporary directory.
@@ -190,22 +161,6 @@ async fn cancel(client: &Client, id: &str) -> Result<(), Failure> {
     match groups::cancel(client, id).await {
         Err(failure) if failure.has_code("already_finished") => Ok(()),
         other => other.map(drop).map_err(|failure| failure.hint(format!("job {id} may still run"))),
-    }
-}
-
-/// Writes the files, and then standard output, whose reader may use them at once.
-fn take(result: &Path, rules: &Rules<'_>, sent: &Sent) -> Result<u8, Failure> {
-    let mut status = String::new();
-    let read = File::open(result.join("status")).and_then(|file| file.take(8).read_to_string(&mut status));
-    let status: Option<u8> = read.ok().and_then(|_| status.trim().parse().ok());
-    let status = status.ok_or_else(|| Failure::new(Kind::Failed, "the worker's result has no exit code"))?;
-    if status == 0 {
-        let _lock = lock(FlockArg::LockExclusive);
-        changes::apply(result, rules, sent)?;
-    }
-    match print(&result.join("stdout")) {
-        Err(failure) if !failure.silent => Err(failure),
-        _ => Ok(status),
     }
 }
 

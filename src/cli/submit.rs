@@ -33,7 +33,7 @@ use super::upload::Content;
 use super::{Remote, input_uri, labels, output, wait, wasm};
 
 pub(super) use container::mebibytes;
-pub(super) use script::{Script, prepare_script};
+pub(super) use script::{Prepared, Script, prepare_script, script_spec};
 
 /// Number of parallel submissions.
 const AT_ONCE: usize = 32;

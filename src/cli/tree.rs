@@ -49,8 +49,12 @@ pub struct Tree {
     pub entries: Entries,
     pub bytes: u64,
     ignored: Vec<PathBuf>,
-    unusable: Vec<PathBuf>,
-    private: Vec<PathBuf>,
+    /// Those of `ignored` that only git's files leave out.
+    pub ignored_by_git: Vec<PathBuf>,
+    /// The entries that are neither files nor directories, nor links to files.
+    pub unusable: Vec<PathBuf>,
+    /// The entries that are sent, although they seem to have secrets.
+    pub private: Vec<PathBuf>,
 }
 
 struct Walk {
@@ -73,16 +77,31 @@ impl Tree {
         Ok(walk.tree)
     }
 
-    /// The files at and below these paths of the working directory, by the rules for a project. `.gitignore` does not
-    /// hold for a path itself. What is left out is reported for `words`, and not for `others`.
-    pub fn of_names(words: &[&PathBuf], others: &[&PathBuf], excluded: &[String]) -> Result<Self, Failure> {
-        let mut walk = Walk::new(Path::new("."), Purpose::Project, excluded)?;
+    /// The files at and below these paths of `root`, by the rules for a project. `.gitignore` does not hold for a path
+    /// itself. Below `others`, only what git's files leave out may be unexpected.
+    pub fn of_names(
+        root: &Path,
+        words: &[&PathBuf],
+        others: &[&PathBuf],
+        excluded: &[String],
+    ) -> Result<Self, Failure> {
+        let mut walk = Walk::new(root, Purpose::Project, excluded)?;
         others.iter().try_for_each(|name| walk.add_named(name))?;
-        walk.tree = Self { entries: walk.tree.entries, private: walk.tree.private, ..Self::default() };
+        walk.tree.ignored.retain(|name| others.contains(&name));
         words.iter().try_for_each(|name| walk.add_named(name))?;
-        walk.tree.ignored.retain(|name| !walk.tree.entries.contains_key(name));
-        walk.tree.report(Path::new("."), Purpose::Attachment);
-        Ok(walk.tree)
+        let mut tree = walk.tree;
+        tree.ignored.extend_from_slice(&tree.ignored_by_git);
+        tree.ignored.retain(|name| !tree.entries.contains_key(name));
+        for names in [&mut tree.ignored, &mut tree.unusable, &mut tree.private] {
+            names.sort();
+            names.dedup();
+        }
+        Ok(tree)
+    }
+
+    /// Tells the user what may be unexpected in a tree of [`Self::of_names`].
+    pub fn report_names(&self) {
+        self.report(Path::new("."), Purpose::Attachment);
     }
 
     pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
@@ -169,6 +188,8 @@ impl Walk {
         }
         if is_ignored {
             self.tree.ignored.push(name.to_owned());
+        } else if !path.is_file() && !path.is_dir() {
+            self.tree.unusable.push(name.to_owned());
         } else {
             let above = name.ancestors().skip(1).filter(|above| above.file_name().is_some());
             self.tree.entries.extend(above.map(|above| (above.to_owned(), Content::Directory)));
@@ -198,6 +219,9 @@ impl Walk {
         let is_directory = path.symlink_metadata().map_err(unreadable(&path))?.is_dir();
         let file = path.metadata().ok().filter(fs::Metadata::is_file);
         if self.ignores(&path, is_directory) {
+            let is_own =
+                [&self.excluded, &self.own].iter().any(|it| ignore::ignores(it, &path, is_directory).is_some());
+            self.tree.ignored_by_git.extend((!is_own && !path.join("pyvenv.cfg").exists()).then(|| name.clone()));
             self.tree.ignored.push(name);
             return Ok(());
         } else if !is_directory && file.is_none() {

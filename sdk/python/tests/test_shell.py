@@ -128,8 +128,12 @@ def cheat(tmp_path_factory):
 
 def forge(path, entries):
     """A result as a worker packs it. A text that begins with -> is a link, and None a directory."""
-    kept = "./Makefile\n./sub/file\n"
-    entries = {"kept": kept, "status": "0", "stdout": "", "tree": None, "tree/sub": None, "tree/new": "x"} | entries
+    entries = {"status": "0", "tree": None, "tree/sub": None, "tree/new": "x"} | entries
+    places = {"tree/Makefile": "", "tree/sub/file": "", ".ended": ""} | entries
+    kinds = {name: "41ed" if text is None else "81a4" for name, text in places.items() if name != "status"}
+    after = "".join(f"{kind} 1 0|./{name}\n" for name, kind in kinds.items())
+    entries = {name if name == "status" else f"files/{name}": text for name, text in entries.items()}
+    entries |= {"after": after, "stdout": ""}
     with tarfile.open(path, "w", format=tarfile.GNU_FORMAT) as archive:
         for name, text in entries.items():
             entry, source = tarfile.TarInfo(name), path.with_name("content")
@@ -150,7 +154,7 @@ def forge(path, entries):
         ({"tree/GNUmakefile": "x"}, ""),
         ({"tree/Makefile": "x"}, ""),
         ({"tree/sub/other": "x"}, ""),
-        ({"tree/../../outside": "x"}, "--out ."),
+        ({"tree/../../../outside": "x"}, "--out ."),
         ({"tree/link": "->/etc/passwd"}, "--out ."),
         ({"tree/.git": None, "tree/.git/hooks": None, "tree/.git/hooks/pre-commit": "x"}, "--trusted --out ."),
         ({"tree/door": None, "tree/door/outside": "x"}, "--trusted --out ."),

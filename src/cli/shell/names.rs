@@ -1,116 +1,161 @@
-//! The paths that a line names, and the files that are sent for them.
+//! Turns the texts that a line mentions into paths of the working directory.
 //!
-//! Any word may be a path: as a whole, after `=`, or as a pattern. All paths here are relative, and lead only down. The
-//! working directory itself is the empty path.
+//! A text may be a path as a whole, after `=`, or attached to `-I` or `-L`. All paths here are relative, and lead only
+//! down. The working directory itself is the empty path.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use ciro_blobs::archive::{Content, Entries};
-
-use super::words::{self, Word};
+use super::reading::{Mention, Origin, Role};
+use super::words::is_name;
 use crate::error::{Failure, printable};
-use crate::ignore;
-use crate::tree::Tree;
+
+#[derive(Debug)]
+pub(super) struct Name {
+    pub path: PathBuf,
+    pub role: Role,
+    /// Whether the file travels for this name. Otherwise it must travel for another, if it exists.
+    pub is_sent: bool,
+    /// False if the path is only one that a variable may lead to.
+    pub gives_rights: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    pub words: BTreeSet<PathBuf>,
-    /// The words after `>` and `-o`.
-    pub targets: BTreeSet<PathBuf>,
+    pub of_line: Vec<Name>,
+    /// Of `--in`.
+    pub inputs: BTreeSet<PathBuf>,
     /// Of `--out`.
     pub results: BTreeSet<PathBuf>,
-    /// Of `--in`.
-    inputs: BTreeSet<PathBuf>,
+    /// The directories in which commands run, or through which `..` leads.
+    pub passed: BTreeSet<PathBuf>,
+    /// The worker's own paths that the line may write, and how often it mentions each.
+    on_worker: BTreeMap<PathBuf, Vec<Role>>,
 }
 
 impl Names {
-    pub fn of(line: &str, inputs: &[PathBuf], results: &[PathBuf]) -> Result<Self, Failure> {
-        let here = std::env::current_dir().map_err(|error| Failure::because("find the working directory", &error))?;
+    pub fn of_options(inputs: &[PathBuf], results: &[PathBuf], here: &Path) -> Result<Self, Failure> {
         let of_option = |path: &PathBuf| below(path).ok_or_else(|| outside(path));
-        let mut names = Self {
+        if let Some(missing) = inputs.iter().find(|path| here.join(path).symlink_metadata().is_err()) {
+            return Err(Failure::usage(format!("--in {}: there is no such file", shown(missing))));
+        }
+        Ok(Self {
             inputs: inputs.iter().map(of_option).collect::<Result<_, _>>()?,
             results: results.iter().map(of_option).collect::<Result<_, _>>()?,
             ..Self::default()
-        };
-        let mut is_after_option = false;
-        for word in words::split(line) {
-            let is_target = word.is_redirected_to || std::mem::replace(&mut is_after_option, word.text == "-o");
-            for path in paths_in(&word) {
-                refuse_if_local(&path, &here)?;
-                names.targets.extend(below(&path).filter(|_| is_target));
-                names.words.extend(below(&path));
-            }
-        }
-        Ok(names)
+        })
     }
 
-    /// The named files and directories that exist, and the empty parents of the others.
-    pub fn select(&self, excluded: &[String]) -> Result<Entries, Failure> {
-        if let Some(missing) = self.inputs.iter().find(|path| !here(path).exists()) {
-            return Err(Failure::usage(format!("--in {}: there is no such file", shown(missing))));
+    pub fn add(&mut self, mention: &Mention, is_trusted: bool, here: &Path) -> Result<(), Failure> {
+        let text = mention.text.as_os_str().as_bytes();
+        let is_sent = mention.origin == Origin::SpelledOut;
+        // `$PWD` alone is the worker's.
+        if text == b"." && !is_sent {
+            return Ok(());
         }
-        let words = Vec::from_iter(self.words.iter().filter(|path| here(path).is_file() || here(path).is_dir()));
-        let mut entries = Tree::of_names(&words, &Vec::from_iter(&self.inputs), excluded)?.entries;
-        let parents = self.words.iter().flat_map(|path| path.ancestors().skip(1));
-        let directories = parents.chain(self.results.iter().flat_map(|path| path.ancestors()));
-        for directory in directories.filter(|path| path.is_dir()) {
-            entries.entry(directory.to_owned()).or_insert(Content::Directory);
+        // A stranger must not create a file that the next `*` turns into an option.
+        let is_option = mention.role == Role::Argument && text.starts_with(b"-");
+        self.add_text(text, if is_option { Role::Other } else { mention.role }, is_sent, mention, here)?;
+        if let Some(at) = text.iter().position(|byte| *byte == b'=') {
+            let is_key = text.starts_with(b"--") || is_name(&text[..at]);
+            let is_argument = mention.role == Role::Argument && is_key && !text[at + 1..].starts_with(b"-");
+            self.add_text(
+                &text[at + 1..],
+                if is_argument { Role::Argument } else { Role::Other },
+                is_sent,
+                mention,
+                here,
+            )?;
         }
-        match entries.keys().find(|path| path.as_os_str().as_bytes().contains(&b'\n')) {
-            Some(path) => Err(Failure::usage(format!("the name {} has a line break", shown(path)))),
-            None => Ok(entries),
+        match text {
+            [b'-', b'I' | b'L', path @ ..] => self.add_text(path, Role::Other, is_sent && is_trusted, mention, here),
+            _ => Ok(()),
         }
+    }
+
+    /// The paths that travel because the line spells them out.
+    pub fn sent(&self) -> impl Iterator<Item = &PathBuf> {
+        self.of_line.iter().filter(|name| name.is_sent).map(|name| &name.path)
+    }
+
+    /// The paths outside the working directory that the line seems to write, and does not read.
+    pub fn left_on_worker(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_target = |role: &Role| matches!(role, Role::Overwritten | Role::Appended);
+        let is_temporary = |path: &Path| path.parent().is_some_and(|it| it.starts_with("/tmp") || it.starts_with("~"));
+        let is_left = move |(path, roles): &(&PathBuf, &Vec<Role>)| {
+            roles.iter().all(is_target) || (is_temporary(path) && **roles == [Role::Argument])
+        };
+        self.on_worker.iter().filter(is_left).map(|(path, _)| path)
+    }
+
+    fn add_text(&mut self, text: &[u8], role: Role, is_sent: bool, of: &Mention, here: &Path) -> Result<(), Failure> {
+        let text = Path::new(OsStr::from_bytes(text));
+        let directory = of.directory.as_deref().unwrap_or(Path::new(""));
+        let whole = if text.starts_with("~") { text.to_owned() } else { directory.join(text) };
+        if whole.starts_with(here) && here.parent().is_some() {
+            return Err(outside(&whole));
+        } else if whole.starts_with("/dev") || whole.starts_with("/proc") || text.as_os_str().is_empty() {
+            return Ok(());
+        } else if whole.is_absolute() || whole.starts_with("~") {
+            self.on_worker.entry(whole).or_default().push(role);
+        } else if let Some(path) = self.locate(&whole, directory, here)? {
+            let role = if of.directory.is_some() || role == Role::Program { role } else { Role::Other };
+            self.push(Name { path, role, is_sent, gives_rights: of.origin != Origin::Variable }, here);
+        }
+        // A `cd` may have failed, or may have been skipped.
+        if let Some(path) = below(text).filter(|path| is_sent && is_elsewhere(directory) && here.join(path).is_file()) {
+            self.push(Name { path, role: Role::Other, is_sent, gives_rights: true }, here);
+        }
+        self.passed.extend(below(directory));
+        Ok(())
+    }
+
+    /// The program `test` is not the directory `test`, and `.` is a command too.
+    fn push(&mut self, name: Name, here: &Path) {
+        if name.role != Role::Program || !here.join(&name.path).is_dir() {
+            self.of_line.push(name);
+        }
+    }
+
+    /// The path without `..`. `None` for a text such as `s/../x/`, which has dots but leads nowhere.
+    fn locate(&mut self, whole: &Path, directory: &Path, here: &Path) -> Result<Option<PathBuf>, Failure> {
+        let mut path = PathBuf::new();
+        for part in whole.components().filter(|part| *part != Component::CurDir) {
+            if part != Component::ParentDir {
+                path.push(part);
+                continue;
+            }
+            let is_entered = below(directory).is_some_and(|entered| entered.starts_with(&path));
+            if !is_entered && !here.join(&path).is_dir() {
+                return Ok(None);
+            }
+            self.passed.insert(path.clone());
+            if path.file_name().is_none() || here.join(&path).is_symlink() {
+                return Err(outside(whole));
+            }
+            path.pop();
+        }
+        Ok(Some(path))
     }
 }
 
-/// The path as the system takes it, which the empty one is not.
-pub(super) fn here(path: &Path) -> PathBuf {
-    Path::new(".").join(path)
+fn is_elsewhere(directory: &Path) -> bool {
+    directory.components().any(|part| part != Component::CurDir)
 }
 
 pub(super) fn shown(path: &Path) -> String {
-    printable(&path.to_string_lossy())
+    if path.as_os_str().is_empty() { ".".to_owned() } else { printable(&path.to_string_lossy()) }
 }
 
-fn paths_in(word: &Word) -> Vec<PathBuf> {
-    let value = word.text.split_once('=').map(|(_, value)| value);
-    let texts = [word.text.as_str()].into_iter().chain(value).filter(|text| !text.is_empty()).map(PathBuf::from);
-    let matches = word.pattern.as_deref().filter(|pattern| !pattern.starts_with('/')).map(expand);
-    texts.chain(matches.unwrap_or_default()).collect()
-}
-
-fn expand(pattern: &str) -> Vec<PathBuf> {
-    let step = |found: Vec<PathBuf>, part: &str| found.iter().flat_map(|parent| matching(parent, part)).collect();
-    pattern.split('/').filter(|part| !part.is_empty()).fold(vec![PathBuf::new()], step)
-}
-
-/// As in a shell, a wildcard does not match the dot at the start of a name.
-fn matching(parent: &Path, part: &str) -> Vec<PathBuf> {
-    if part == "." || part == ".." {
-        return vec![parent.join(part)];
-    }
-    let patterns = ignore::parse(format!("/{part}").as_bytes(), Path::new(""));
-    let names = here(parent).read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let visible = names.filter(|name| part.starts_with('.') || !name.as_bytes().starts_with(b"."));
-    let found = visible.filter(|name| ignore::ignores(&patterns, Path::new(name), false).is_some());
-    found.map(|name| parent.join(name)).collect()
-}
-
-fn below(path: &Path) -> Option<PathBuf> {
+/// `None` unless the path leads only down.
+pub(super) fn below(path: &Path) -> Option<PathBuf> {
     let parts = path.components().filter(|part| *part != Component::CurDir);
     parts.map(|part| matches!(part, Component::Normal(_)).then_some(part)).collect()
 }
 
-/// Other absolute paths are the worker's. A word such as `s/../x/` has dots, but leads nowhere.
-fn refuse_if_local(path: &Path, here: &Path) -> Result<(), Failure> {
-    let leads_up = path.ancestors().any(|above| above.ends_with("..") && above.exists());
-    let is_local = if path.is_absolute() { path.starts_with(here) && here.parent().is_some() } else { leads_up };
-    if is_local { Err(outside(path)) } else { Ok(()) }
-}
-
 fn outside(path: &Path) -> Failure {
     Failure::usage(format!("a worker cannot find {}", shown(path)))
-        .hint("use relative paths without .., and start in a directory above all the files")
+        .hint("use relative paths that stay in this directory, and start in a directory above all the files")
 }

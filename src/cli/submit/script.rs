@@ -1,4 +1,4 @@
-//! Submits a shell script with a directory of files, in an image or to a job type. Its result is a directory.
+//! Submits a shell script with an attachment, in an image or to a job type. Its result is a directory.
 
 use ciro_base::clock;
 use serde_json::{Map, Value, json};
@@ -10,13 +10,11 @@ use crate::error::Failure;
 use crate::files::Source;
 use crate::upload::Content;
 
-/// The script finds the files as `$1/tree`, and writes its result to `$2`.
+/// The script finds its attachment in `$1`, and writes its result to `$2`.
 pub struct Script {
     pub text: String,
-    /// The type, unless the options name one or an image.
-    pub job_type: &'static str,
-    /// An archive.
-    pub files: Option<Content>,
+    /// The attachment, with its name.
+    pub file: Option<(&'static str, Content)>,
 }
 
 /// A submission whose files the cluster has.
@@ -26,14 +24,15 @@ pub struct Prepared {
     text: String,
 }
 
-pub async fn prepare_script(args: &JobArgs, script: Script, client: &Client) -> Result<Prepared, Failure> {
+/// The submission without the script. It has `job_type`, unless the options name a type or an image.
+pub fn script_spec(args: &JobArgs, job_type: &str) -> Result<Map<String, Value>, Failure> {
     let has_input = !args.named().is_empty() || args.payload.is_some() || args.reference.is_given();
     if has_input || args.module.is_given() || args.extras.has_attachments() || args.idempotency_key.is_some() {
         return Err(Failure::usage("the options have an input, an attachment or a key").hint("use --in for files"));
     }
     let mut base = args.spec.as_deref().map(super::read_spec).transpose()?.unwrap_or_default();
     if !args.container.has_image() && !base.contains_key("image") {
-        base.entry("type").or_insert_with(|| script.job_type.into());
+        base.entry("type").or_insert_with(|| job_type.into());
     }
     let mut spec = args.with_flags(base)?;
     if spec.contains_key("image") {
@@ -41,10 +40,19 @@ pub async fn prepare_script(args: &JobArgs, script: Script, client: &Client) -> 
         spec.insert("outputs".to_owned(), true.into());
         spec.entry("entrypoint").or_insert_with(|| "".into());
     }
+    Ok(spec)
+}
+
+pub async fn prepare_script(
+    args: &JobArgs,
+    mut spec: Map<String, Value>,
+    script: Script,
+    client: &Client,
+) -> Result<Prepared, Failure> {
     let mut attachments = args.resolve(&mut spec, client).await?;
-    if let Some(files) = script.files {
-        append(&mut spec, "files", files.as_attachment("tree", true))?;
-        attachments.push(files);
+    if let Some((name, file)) = script.file {
+        append(&mut spec, "files", file.as_attachment(name, false))?;
+        attachments.push(file);
     }
     for attachment in &attachments {
         attachment.upload(client, false).await?;

@@ -1,0 +1,111 @@
+//! Turns a worker's answer into the effects of the line, or refuses it.
+//!
+//! Invariants
+//!
+//! * If the answer is refused, or the line has failed, no file is changed.
+//! * A line that has missed its input or a file is refused, whatever its exit code.
+
+use std::path::Path;
+
+use nix::fcntl::FlockArg;
+
+use super::changes::{self, Change, Edit, begins_with};
+use super::names::{below, shown};
+use super::report::{self, Listings, Report};
+use super::request::{Request, lock};
+use super::rights::Rights;
+use super::{missing, writing};
+use crate::error::{Failure, Kind};
+use crate::output::say;
+use crate::terminal_text::TerminalFilter;
+use crate::upload;
+
+/// The most bytes that are shown of a file of errors.
+const SHOWN_MAX: usize = 64 << 10;
+
+pub(super) fn take(request: &Request, report: &Report) -> Result<(), Failure> {
+    if request.withholds_input && report.has_read_input() {
+        return Err(Failure::new(
+            Kind::Failed,
+            "the line reads standard input, which was not sent, so nothing was written",
+        )
+        .hint("send it with --stdin, or add </dev/null"));
+    }
+    let listings = if report.status == 0 { report.listings()? } else { report.listings().unwrap_or_default() };
+    let logs = listings.as_ref().map(|listings| error_files(request, report, listings)).unwrap_or_default();
+    if report.status != 0 {
+        logs.iter().for_each(|(name, text)| show(name, text));
+    }
+    let mut errors = vec![report.complaints()];
+    errors.extend(logs.into_iter().map(|(_, text)| text));
+    errors.extend(request.reading.merges_errors.then(|| report::read(&report.output())));
+    missing::check(&errors.join(&b'\n'), &request.names, &request.snapshot.selection)?;
+    match listings {
+        Some(listings) if report.status == 0 => apply(request, report, &listings)?,
+        Some(listings) => say_what_is_dropped(request, report, &listings),
+        None => {}
+    }
+    warn_of_worker(request);
+    Ok(())
+}
+
+fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), Failure> {
+    let (snapshot, view) = (&request.snapshot, request.snapshot.view());
+    let _lock = lock(view.here(), FlockArg::LockExclusive);
+    let now = writing::now_on_disk(view.here()).map_err(upload::no_temporary)?;
+    let changes = changes::find(view, report, listings)?;
+    let rights = Rights::new(&request.names, view, request.terms);
+    let changes = rights.allowed(changes)?;
+    let changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
+    rights.check_appended(&changes)?;
+    writing::write(&changes, snapshot.time_of_outputs(&changes, now))
+}
+
+/// The names and the new text of the files to which the line may have redirected errors.
+fn error_files(request: &Request, report: &Report, listings: &Listings) -> Vec<(String, Vec<u8>)> {
+    let (reading, view) = (&request.reading, request.snapshot.view());
+    let merged = reading.output_files.iter().filter(|_| reading.merges_errors);
+    let names = Vec::from_iter(reading.error_files.iter().chain(merged).filter_map(|name| below(name)));
+    // After `cd`, a name is only the end of its place.
+    let is_log = |place: &Path| names.iter().any(|name| place.ends_with(name) || view.route(name).end == place);
+    let mut logs = Vec::new();
+    for place in listings.after.keys().filter(|place| is_log(place)) {
+        let Some(file) = report.file(place) else { continue };
+        let mut text = report::read(&file);
+        let old = view.local(place).filter(|old| view.entries.contains_key(place) && begins_with(&file, old));
+        let old_length = old.and_then(|old| usize::try_from(old.metadata().ok()?.len()).ok());
+        text.drain(..old_length.unwrap_or(0).min(text.len()));
+        logs.push((view.shown(place), text));
+    }
+    logs
+}
+
+fn show(name: &str, text: &[u8]) {
+    let end = &text[text.len().saturating_sub(SHOWN_MAX)..];
+    if !end.is_empty() && !end.contains(&0) {
+        say(&format!(
+            "ciro-sh: the line has written this to {name}:\n{}",
+            TerminalFilter::default().push(end).trim_end()
+        ));
+    }
+}
+
+fn say_what_is_dropped(request: &Request, report: &Report, listings: &Listings) {
+    let view = request.snapshot.view();
+    let is_only_time = |change: &Change| change.edit == Edit::Adjust && change.mode.is_none() && change.local.is_dir();
+    if !changes::find(view, report, listings).is_ok_and(|changes| changes.iter().all(is_only_time)) {
+        say("ciro-sh: the line has failed, so its changes to files were not made here");
+    }
+}
+
+fn warn_of_worker(request: &Request) {
+    for path in request.names.left_on_worker() {
+        say(&format!(
+            "ciro-sh: warning: {} is a path of the worker, and what is written there stays there",
+            shown(path)
+        ));
+    }
+    if request.reading.leaves_process {
+        say("ciro-sh: warning: the line does not wait for a command after &, whose files may be missing");
+    }
+}

@@ -1,0 +1,309 @@
+//! Reads what a line says about files and variables, command by command. Nothing is run.
+//!
+//! It follows `cd` and the values of variables as far as the text shows them. What it cannot know it leaves out, and
+//! other rules catch it: a file that is [missing](super::missing), or one that is written [without a right](super::rights).
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use super::expansion::{self, Values};
+use super::scope::Scope;
+use super::words::{self, Part, Token, Word, is_keyword, is_name, is_unquoted, literal};
+
+/// These run the command that follows them.
+const WRAPPERS: [&str; 9] = ["command", "env", "exec", "find", "nice", "nohup", "time", "timeout", "xargs"];
+const SHELLS: [&str; 5] = ["sh", "bash", "dash", "zsh", "eval"];
+
+/// Where a text stands in its command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Program,
+    Argument,
+    /// After `>`.
+    Overwritten,
+    /// After `>>`.
+    Appended,
+    /// Anywhere else, such as after `<`, in an assignment or in a here-document.
+    Other,
+}
+
+/// A text that may be a path.
+#[derive(Debug)]
+pub(super) struct Mention {
+    pub text: PathBuf,
+    pub role: Role,
+    /// The directory of its command, from that of the line. `None` if it is unknown.
+    pub directory: Option<PathBuf>,
+    pub origin: Origin,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    SpelledOut,
+    /// The text has an argument of the line in it, as `"$1.gz"` has.
+    Argument,
+    /// The text has a value that a variable may have.
+    Variable,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    pub mentions: Vec<Mention>,
+    /// The variables that the line may expand before it has assigned them.
+    pub expanded: BTreeSet<String>,
+    pub assigned: BTreeSet<String>,
+    /// The files after `2>`. An unknown name is the empty path.
+    pub error_files: BTreeSet<PathBuf>,
+    /// The files after `>`, which get errors too if the line has `2>&1`.
+    pub output_files: BTreeSet<PathBuf>,
+    pub merges_errors: bool,
+    pub runs_make: bool,
+    pub leaves_process: bool,
+}
+
+struct Reader<'a> {
+    here: &'a Path,
+    reading: Reading,
+    scope: Scope,
+}
+
+/// `values` has the variables that the line begins with, and `arguments` begins with `$0`.
+pub(super) fn read(line: &str, arguments: &[String], values: Values, here: &Path) -> Reading {
+    let mut reader = Reader { here, reading: Reading::default(), scope: Scope::new(values, arguments) };
+    for argument in arguments {
+        reader.add(argument.clone().into_bytes(), Role::Other, Origin::SpelledOut);
+    }
+    reader.read(&words::tokens(line.as_bytes()));
+    reader.reading
+}
+
+/// The name and the value of `NAME=VALUE`.
+fn assignment(word: &[Part]) -> Option<(String, &[Part])> {
+    let at = word.iter().position(|part| is_unquoted(part, b'='))?;
+    let name = literal(&word[..at]).filter(|name| is_name(name))?;
+    Some((String::from_utf8(name).ok()?, &word[at + 1..]))
+}
+
+fn origin_of(word: &[Part]) -> Origin {
+    let is_argument = |name: &str| name == "@" || name.parse::<u32>().is_ok();
+    if literal(word).is_some() {
+        Origin::SpelledOut
+    } else if word.iter().any(|part| matches!(part, Part::Variable { name, .. } if !is_argument(name))) {
+        Origin::Variable
+    } else {
+        Origin::Argument
+    }
+}
+
+fn text_of(word: &[Part]) -> String {
+    String::from_utf8_lossy(&literal(word).unwrap_or_default()).into_owned()
+}
+
+fn path_of(text: Vec<u8>) -> PathBuf {
+    OsString::from_vec(text).into()
+}
+
+/// Whether the command is one of `programs`, or starts it.
+fn runs(command: &[&Word], programs: &[&str]) -> bool {
+    let is_one_of = |word: &Word, names: &[&str]| names.iter().any(|name| Path::new(&text_of(word)).ends_with(name));
+    let is_wrapped = command.first().is_some_and(|first| is_one_of(first, &WRAPPERS));
+    command.iter().take(if is_wrapped { usize::MAX } else { 1 }).any(|word| is_one_of(word, programs))
+}
+
+impl Reader<'_> {
+    fn read(&mut self, tokens: &[Token]) {
+        let mut command: Vec<&Word> = Vec::new();
+        let mut rest = tokens.iter();
+        while let Some(token) = rest.next() {
+            // Between `[[` and `]]`, operators compare.
+            let is_test = command.first().is_some_and(|first| is_keyword(first, "[["))
+                && command.last().is_some_and(|last| !is_keyword(last, "]]"));
+            match token {
+                Token::Word(word) if self.scope.is_in_pattern() => self.pattern(word),
+                Token::Word(word) if command.is_empty() && self.scope.passes_keyword(&text_of(word)) => {}
+                Token::Word(word) if is_keyword(word, "in") && command.len() == 2 && is_keyword(command[0], "case") => {
+                    self.mention(command[1], Role::Other);
+                    self.scope.begin_case();
+                    command.clear();
+                }
+                Token::Word(word) => command.push(word),
+                Token::Document { text, expanded } => self.document(text, expanded),
+                _ if is_test => {}
+                Token::Redirection { descriptor, operator } => {
+                    if let Some(Token::Word(file)) = rest.next() {
+                        self.redirection(*descriptor, operator, file);
+                    }
+                }
+                Token::Operator(operator) => {
+                    self.command(&std::mem::take(&mut command));
+                    self.scope.pass_operator(operator);
+                    self.reading.merges_errors |= *operator == "|&";
+                    self.reading.leaves_process |= *operator == "&";
+                }
+            }
+        }
+        self.command(&command);
+    }
+
+    /// A pattern of `case` matches no files.
+    fn pattern(&mut self, word: &Word) {
+        if is_keyword(word, "esac") {
+            self.scope.passes_keyword("esac");
+        }
+        self.substitute(word);
+    }
+
+    fn document(&mut self, text: &[u8], expanded: &Word) {
+        self.substitute(expanded);
+        for word in text.split(|byte| *byte == b'\n').flat_map(words::plain) {
+            self.add(word, Role::Other, Origin::SpelledOut);
+        }
+    }
+
+    fn redirection(&mut self, descriptor: Option<u8>, operator: &str, file: &Word) {
+        let text = text_of(file);
+        let is_descriptor = operator.ends_with('&') && (text == "-" || text.parse::<u8>().is_ok());
+        self.reading.merges_errors |= descriptor == Some(2) && (is_descriptor || text == "/dev/stdout");
+        let role = match operator {
+            _ if is_descriptor => return,
+            "<<" | "<<-" => return,
+            ">" | ">|" | "&>" | ">&" => Role::Overwritten,
+            ">>" | "&>>" => Role::Appended,
+            _ => Role::Other,
+        };
+        let names = self.mention(file, role).unwrap_or_else(|| vec![vec![]]).into_iter().map(path_of);
+        if descriptor == Some(2) || operator.contains('&') {
+            self.reading.error_files.extend(names);
+        } else if role != Role::Other {
+            self.reading.output_files.extend(names);
+        }
+    }
+
+    fn command(&mut self, words: &[&Word]) {
+        let (assignments, command) = words.split_at(words.iter().take_while(|it| assignment(it).is_some()).count());
+        let Some((program, arguments)) = command.split_first() else { return self.assign_all(assignments) };
+        for (_, value) in assignments.iter().filter_map(|word| assignment(word)) {
+            self.mention(value, Role::Other);
+        }
+        match text_of(program).as_str() {
+            "for" | "select" => self.begin_loop(arguments),
+            "export" | "local" | "readonly" | "declare" | "typeset" => self.assign_all(arguments),
+            "read" | "unset" | "getopts" => arguments.iter().for_each(|name| self.assign(text_of(name), None)),
+            "printenv" => arguments.iter().for_each(|name| self.expand(&text_of(name))),
+            "cd" | "pushd" | "popd" => self.change_directory(arguments),
+            "wait" | "kill" => self.reading.leaves_process = false,
+            name => self.program(name, program, arguments),
+        }
+        self.reading.runs_make |= runs(command, &["make", "gmake"]);
+        if runs(command, &SHELLS) {
+            self.inner_lines(words);
+        }
+    }
+
+    fn program(&mut self, name: &str, program: &Word, arguments: &[&Word]) {
+        self.mention(program, Role::Program);
+        for argument in arguments {
+            self.mention(argument, Role::Argument);
+        }
+        if name == "shift" || (name == "set" && arguments.iter().any(|word| is_keyword(word, "--"))) {
+            self.scope.forget_arguments();
+        }
+    }
+
+    /// Quoted text stays one word. But an inner shell, as in `sh -c 'echo $A'`, needs its variables too.
+    fn inner_lines(&mut self, words: &[&Word]) {
+        let given = BTreeSet::from_iter(words.iter().filter_map(|word| assignment(word)).map(|(name, _)| name));
+        for line in words.iter().map(|word| text_of(word)).filter(|text| text.contains('$')) {
+            let inner = read(&line, &[], Values::new(), self.here);
+            inner.expanded.difference(&given).for_each(|name| self.expand(name));
+        }
+    }
+
+    fn begin_loop(&mut self, words: &[&Word]) {
+        let all_arguments = vec![Part::Variable { name: "@".to_owned(), is_quoted: true }];
+        let items = words.get(2..).map_or_else(|| vec![&all_arguments], <[_]>::to_vec);
+        let values = Vec::from_iter(items.iter().map(|item| self.mention(item, Role::Other)));
+        let values: Option<Vec<_>> = values.into_iter().collect();
+        self.scope.passes_keyword("while");
+        if let Some(name) = words.first() {
+            self.substitute(name);
+            self.assign(text_of(name), values.map(|values| values.concat()));
+        }
+    }
+
+    fn assign_all(&mut self, words: &[&Word]) {
+        for word in words {
+            let Some((name, value)) = assignment(word) else {
+                self.substitute(word);
+                continue;
+            };
+            self.mention(value, Role::Other);
+            let fields = expansion::fields(value, self.scope.values());
+            self.assign(name, fields.map(|fields| fields.iter().map(|field| expansion::text(field)).collect()));
+        }
+    }
+
+    fn assign(&mut self, name: String, values: Option<Vec<Vec<u8>>>) {
+        self.reading.assigned.insert(name.clone());
+        self.scope.assign(name, values);
+    }
+
+    fn expand(&mut self, name: &str) {
+        if !self.scope.is_assigned(name) {
+            self.reading.expanded.insert(name.to_owned());
+        }
+    }
+
+    fn change_directory(&mut self, arguments: &[&Word]) {
+        let is_option = |word: &Word| word.len() > 1 && is_unquoted(&word[0], b'-');
+        let texts = arguments.iter().find(|word| !is_option(word)).and_then(|word| self.mention(word, Role::Other));
+        let only = texts.filter(|texts| texts.len() == 1 && texts[0] != b"-").and_then(|mut texts| texts.pop());
+        self.scope.change_directory(only.map(path_of));
+    }
+
+    /// Notes the texts that the word can become, and returns them. `None` if they are unknown.
+    fn mention(&mut self, word: &[Part], role: Role) -> Option<Vec<Vec<u8>>> {
+        self.substitute(word);
+        let fields = expansion::fields(word, self.scope.values())?;
+        let texts: Vec<Vec<u8>> = if matches!(role, Role::Overwritten | Role::Appended) {
+            fields.iter().map(|field| expansion::text(field)).collect()
+        } else {
+            let directory = self.here.join(self.scope.directory().unwrap_or(Path::new("")));
+            expansion::split(&fields).iter().flat_map(|field| expansion::matches(field, &directory)).collect()
+        };
+        for text in &texts {
+            self.add(text.clone(), role, origin_of(word));
+        }
+        Some(texts)
+    }
+
+    fn add(&mut self, text: Vec<u8>, role: Role, origin: Origin) {
+        let directory = self.scope.directory().map(Path::to_owned);
+        self.reading.mentions.push(Mention { text: path_of(text), role, directory, origin });
+    }
+
+    /// Reads the variables and commands inside a word.
+    fn substitute(&mut self, word: &[Part]) {
+        for part in word {
+            match part {
+                Part::Letter(_) => {}
+                Part::Variable { name, .. } => self.expand(name),
+                Part::Command(tokens) => {
+                    let outer = self.scope.clone();
+                    self.read(tokens);
+                    self.scope = outer;
+                }
+                Part::Formula { names, operand, is_default } => {
+                    names.iter().for_each(|name| self.expand(name));
+                    if *is_default {
+                        self.mention(operand, Role::Other);
+                    } else {
+                        self.substitute(operand);
+                    }
+                }
+            }
+        }
+    }
+}

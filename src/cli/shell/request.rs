@@ -1,0 +1,116 @@
+//! One line on its way: the script and the archive for the worker, and what is needed to judge the answer.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use nix::fcntl::{Flock, FlockArg};
+
+use super::conflicts::Snapshot;
+use super::input::Input;
+use super::invocation::{Line, Options};
+use super::make::{self, Make};
+use super::missing::PHRASES;
+use super::names::Names;
+use super::reading::{self, Reading};
+use super::rights::Terms;
+use super::selection::Selection;
+use super::variables::{self, Environment};
+use super::words::{is_name, quoted};
+use super::{parcel, writing};
+use crate::error::{Failure, cannot};
+use crate::upload;
+
+const RUNNER: &str = include_str!("runner.sh");
+
+/// The name of the attachment that `runner.sh` unpacks.
+pub(super) const ARCHIVE: &str = "files.tar";
+
+/// What a line depends on besides its text and its options.
+pub(super) struct Surroundings<'a> {
+    /// The working directory, without links.
+    pub here: &'a Path,
+    pub exported: Environment,
+    /// The names of the variables and secrets that the job has.
+    pub of_job: Vec<String>,
+    pub make: Option<Make>,
+    pub input: Input,
+    pub terms: Terms,
+}
+
+pub(super) struct Request {
+    pub script: String,
+    /// `None` if the line has no files.
+    pub archive: Option<File>,
+    pub reading: Reading,
+    pub names: Names,
+    pub snapshot: Snapshot,
+    pub terms: Terms,
+    pub withholds_input: bool,
+}
+
+/// Keeps other lines from writing files meanwhile. A file system without locks gets none.
+pub(super) fn lock(here: &Path, kind: FlockArg) -> Option<Flock<File>> {
+    Flock::lock(File::open(here).ok()?, kind).ok()
+}
+
+impl Request {
+    pub fn new(line: &Line, options: &Options, around: &Surroundings<'_>) -> Result<Self, Failure> {
+        let here = around.here;
+        let _lock = lock(here, FlockArg::LockShared);
+        let now = writing::now_on_disk(here).map_err(upload::no_temporary)?;
+        let text = if around.make.is_some() { make::without_prefixes(&line.text) } else { line.text.clone() };
+        let mut passed = variables::passed(&options.variables, &around.exported)?;
+        let values = passed.iter().map(|(name, value)| (name.clone(), vec![value.clone().into_bytes()])).collect();
+        let reading = reading::read(&text, &line.arguments, values, here);
+        variables::complete(&mut passed, &reading, &around.exported, &around.of_job, around.make.as_ref())?;
+        let mut names = Names::of_options(&options.inputs, &options.results, here)?;
+        for mention in &reading.mentions {
+            names.add(mention, around.terms.is_trusted, here)?;
+        }
+        let selection = Selection::of(&names, options.job.excluded(), here)?;
+        let snapshot = Snapshot::new(selection, &names, now);
+        let archive = pack(&snapshot, &names, &around.input)?;
+        let script = script(&command(line, &text, &reading, around), &passed, around)?;
+        let withholds_input = matches!(around.input, Input::Withheld);
+        Ok(Self { script, archive, reading, names, snapshot, terms: around.terms, withholds_input })
+    }
+}
+
+fn pack(snapshot: &Snapshot, names: &Names, input: &Input) -> Result<Option<File>, Failure> {
+    let input = if let Input::Sent(file) = input { Some(file) } else { None };
+    let names_directory = names.sent().chain(&names.results).any(|path| path.file_name().is_none());
+    if snapshot.view().entries.len() == 1 && input.is_none() && !names_directory {
+        return Ok(None);
+    }
+    let file = upload::temporary()?;
+    let packed = parcel::pack(snapshot.view(), input, snapshot.taken_at, &file);
+    packed.map_err(|error| {
+        Failure::because("pack the files", &error).hint("leave out what the line does not need with .ciroignore")
+    })?;
+    Ok(Some(file))
+}
+
+/// The shell's command line, with its standard input.
+fn command(line: &Line, text: &str, reading: &Reading, around: &Surroundings<'_>) -> String {
+    // An assignment to a variable that is exported here reaches the line's programs.
+    let exported =
+        reading.assigned.iter().filter(|name| is_name(name.as_bytes()) && around.exported.contains_key(*name));
+    let exports: String = exported.map(|name| format!("export {name}; ")).collect();
+    let text = format!("{exports}{text}");
+    let words = line.shell.iter().chain([&text]).chain(&line.arguments);
+    let command = Vec::from_iter(words.map(|word| quoted(word))).join(" ");
+    match around.input {
+        Input::Empty => format!("exec {command} </dev/null"),
+        Input::Withheld => format!("exec {command}"),
+        Input::Sent(_) => format!("cat ../{} 2>/dev/null | {command}", parcel::INPUT),
+    }
+}
+
+/// The runner, after the definitions that it needs.
+fn script(command: &str, passed: &Environment, around: &Surroundings<'_>) -> Result<String, Failure> {
+    let mode = around.here.metadata().map_err(|error| cannot("read", around.here, &error))?.mode() & 0o777;
+    let exports: String = passed.iter().map(|(name, value)| format!("export {name}={}; ", quoted(value))).collect();
+    let line = format!("line() {{ umask {:03o}; {exports}{command}; }}", around.terms.umask);
+    Ok(format!("{line}\nmode={mode:03o} phrases={}\n{RUNNER}", quoted(&PHRASES.join("\n"))))
+}

@@ -1,0 +1,207 @@
+//! Decides which changes a worker may make on this machine.
+//!
+//! Invariants
+//!
+//! * No worker changes a private name such as `.git`, or a path that neither the line nor `--out` has named.
+//! * A stranger's worker creates only whole arguments and targets, and the directories above them. It replaces only the
+//!   target of `>`, and only lengthens that of `>>`. Only as such a target does it create a file that tools run unasked.
+//! * `--out` lets every worker create and replace. Only a trusted one deletes, or makes a link.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::changes::{Change, Edit, LOCAL_SHELL, When, begins_with, refusal};
+use super::names::Names;
+use super::reading::Role;
+use super::view::{TREE, View};
+use super::words::quoted;
+use crate::error::Failure;
+use crate::output::say;
+use crate::tree::is_private;
+
+/// Make, Snakemake and Python run such files if they find them, and `.ciroignore` decides what the next line sends.
+const RUN_NAMES: [&str; 4] = ["makefile", "gnumakefile", "snakefile", ".ciroignore"];
+const RUN_EXTENSIONS: [&str; 10] = ["mk", "mak", "make", "smk", "py", "pyc", "pyw", "pyd", "pth", "so"];
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Terms {
+    pub is_trusted: bool,
+    /// A change that is not named is dropped, and does not fail the line.
+    pub drops_others: bool,
+    pub umask: u32,
+}
+
+/// The sets have places.
+pub(super) struct Rights<'a> {
+    view: &'a View,
+    terms: Terms,
+    words: BTreeSet<PathBuf>,
+    arguments: BTreeSet<PathBuf>,
+    overwritten: BTreeSet<PathBuf>,
+    appended: BTreeSet<PathBuf>,
+    results: BTreeSet<PathBuf>,
+}
+
+fn covers(places: &BTreeSet<PathBuf>, place: &Path) -> bool {
+    place.ancestors().any(|above| places.contains(above))
+}
+
+/// Whether one of the places is `directory` or below it.
+fn has_below(places: &BTreeSet<PathBuf>, directory: &Path) -> bool {
+    places.range(directory.to_owned()..).next().is_some_and(|first| first.starts_with(directory))
+}
+
+fn is_run_unasked(place: &Path) -> bool {
+    let name = place.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    RUN_NAMES.contains(&name.as_str()) || name.starts_with("makefile.") || RUN_EXTENSIONS.contains(&extension)
+}
+
+impl<'a> Rights<'a> {
+    pub fn new(names: &Names, view: &'a View, terms: Terms) -> Self {
+        let places = |path: &PathBuf| {
+            let route = view.route(path);
+            [route.itself, route.end]
+        };
+        let named = || names.of_line.iter().filter(|name| name.gives_rights);
+        let with = |role: Role| named().filter(move |name| name.role == role).flat_map(|name| places(&name.path));
+        Self {
+            view,
+            terms,
+            words: named().flat_map(|name| places(&name.path)).collect(),
+            arguments: with(Role::Argument).collect(),
+            overwritten: with(Role::Overwritten).collect(),
+            appended: with(Role::Appended).collect(),
+            results: names.results.iter().flat_map(places).collect(),
+        }
+    }
+
+    /// The changes that are to be made. If one is not allowed, none is.
+    pub fn allowed(&self, mut changes: Vec<Change>) -> Result<Vec<Change>, Failure> {
+        // Each new entry changes the time of its directory.
+        changes.retain(|change| !self.is_touched_directory(change) || self.may_touch(&change.place));
+        let (mut named, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| self.is_named(change));
+        for change in &named {
+            self.check(change)?;
+        }
+        // To drop one half of a rename would lose the file.
+        let removes = named.iter().chain(&others).any(|change| change.edit == Edit::Remove);
+        let other = others.iter().find(|other| other.edit != Edit::MakeDirectory).or(others.first());
+        if let Some(other) = other.filter(|_| removes || !self.terms.drops_others) {
+            self.check_privacy(other)?;
+            return Err(self.ungranted(other, "is not named by the line"));
+        }
+        if !self.terms.is_trusted {
+            named.iter_mut().for_each(|change| self.limit_mode(change));
+        }
+        Ok(named)
+    }
+
+    /// Fails if a stranger has cut or rewritten a target of `>>`. The files here must be those that were sent.
+    pub fn check_appended(&self, changes: &[Change]) -> Result<(), Failure> {
+        for change in changes.iter().filter(|change| self.appended.contains(&change.place)) {
+            let may_replace = self.terms.is_trusted
+                || self.overwritten.contains(&change.place)
+                || covers(&self.results, &change.place);
+            if let Edit::Write(file) = &change.edit
+                && !may_replace
+                && change.local.exists()
+                && !begins_with(file, &change.local)
+            {
+                return Err(self.ungranted(change, "has lost text, although the line appends to it"));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_touched_directory(&self, change: &Change) -> bool {
+        let is_directory = self.view.entries.get(&change.place).is_some_and(|sent| sent.about.is_dir());
+        is_directory && change.edit == Edit::Adjust && change.mode.is_none()
+    }
+
+    fn may_touch(&self, directory: &Path) -> bool {
+        let is_named =
+            if self.terms.is_trusted { covers(&self.words, directory) } else { self.arguments.contains(directory) };
+        (is_named || covers(&self.results, directory)) && !is_private(directory)
+    }
+
+    fn is_named(&self, change: &Change) -> bool {
+        let names = |places| {
+            covers(places, &change.place) || change.edit == Edit::MakeDirectory && has_below(places, &change.place)
+        };
+        names(&self.words) || names(&self.results)
+    }
+
+    fn check(&self, change: &Change) -> Result<(), Failure> {
+        self.check_privacy(change)?;
+        let name = self.view.shown(&change.place);
+        let fix = format!("use --trusted, or {LOCAL_SHELL}");
+        match &change.edit {
+            _ if self.terms.is_trusted => Ok(()),
+            Edit::Remove => Err(refusal(&name, "was deleted or renamed, which only a trusted worker may do", &fix)),
+            Edit::MakeLink(_) => Err(refusal(&name, "is a link, which only a trusted worker may make", &fix)),
+            _ if covers(&self.results, &change.place) || self.is_granted(change) => Ok(()),
+            _ if change.local.exists() => Err(self.ungranted(change, "may be replaced only by a trusted worker")),
+            _ => Err(self.ungranted(change, "may be created only by a trusted worker")),
+        }
+    }
+
+    fn check_privacy(&self, change: &Change) -> Result<(), Failure> {
+        let path = if change.place.starts_with(TREE) { &change.place } else { &change.local };
+        if is_private(path) {
+            return Err(refusal(&self.view.shown(&change.place), "is private", LOCAL_SHELL));
+        }
+        Ok(())
+    }
+
+    /// Whether the text of the line lets a stranger make this change.
+    fn is_granted(&self, change: &Change) -> bool {
+        let place = &change.place;
+        let sent = self.view.entries.get(place);
+        let is_argument = self.arguments.contains(place);
+        let is_target = self.overwritten.contains(place) || self.appended.contains(place);
+        match &change.edit {
+            Edit::MakeDirectory => {
+                let is_above = |places: &BTreeSet<PathBuf>| has_below(places, place) && !places.contains(place);
+                let leads_on =
+                    [&self.arguments, &self.overwritten, &self.appended, &self.results].into_iter().any(is_above);
+                (leads_on || is_argument) && !is_run_unasked(place)
+            }
+            Edit::Write(_) if sent.is_none() => is_target || is_argument && !is_run_unasked(place),
+            Edit::Write(_) => is_target,
+            Edit::Adjust if is_target => sent.is_some_and(|sent| sent.about.is_file()),
+            // `touch stamp`, or a program that has written the same bytes.
+            Edit::Adjust => is_argument && change.mode.is_none() && matches!(change.time, Some(When::During(_))),
+            Edit::Remove | Edit::MakeLink(_) => false,
+        }
+    }
+
+    fn ungranted(&self, change: &Change, why: &str) -> Failure {
+        let name = self.view.shown(&change.place);
+        let fix = match change.place.starts_with(TREE) {
+            true if self.terms.is_trusted => {
+                format!("allow it with --out {}, or all files with --in . --out .", quoted(&name))
+            }
+            true if change.edit == Edit::Remove => format!("use --trusted --out {}", quoted(&name)),
+            true => format!(
+                "if the line should write it, add --out {}. For make, use --trusted --in . --out .",
+                quoted(&name)
+            ),
+            false => format!("name the link to it with --out, or {LOCAL_SHELL}"),
+        };
+        refusal(&name, why, &fix)
+    }
+
+    /// A stranger adds no permission that the umask takes away.
+    fn limit_mode(&self, change: &mut Change) {
+        let Some(wanted) = change.mode else { return };
+        let old = self.view.entries.get(&change.place).filter(|sent| sent.link.is_none());
+        let limited = wanted & (!self.terms.umask | old.map_or(0, |old| old.about.mode()));
+        if limited != wanted {
+            let name = self.view.shown(&change.place);
+            say(&format!("ciro-sh: warning: {name} gets the mode {limited:o}, because {wanted:o} needs --trusted"));
+        }
+        change.mode = Some(limited);
+    }
+}

@@ -1,0 +1,156 @@
+//! Makes the changes of a line on this machine.
+//!
+//! Invariants
+//!
+//! * All new files are written beside their places before the first is renamed, so a full disk changes nothing.
+//! * A file is deleted only when all new ones are on the disk, since one of them may be its copy.
+//! * The line's outputs keep the order of their times.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use ciro_base::files::parent;
+use nix::fcntl::AT_FDCWD;
+use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{AccessFlags, eaccess, geteuid};
+use tempfile::TempPath;
+
+use super::changes::{Change, Edit, When};
+use super::view::{SECOND, Time, time_of};
+use crate::error::{Failure, cannot};
+
+/// The time that a file gets if it is written now. A file server has its own clock.
+pub(super) fn now_on_disk(here: &Path) -> io::Result<Time> {
+    let file = tempfile::tempfile_in(here).or_else(|_| tempfile::tempfile())?;
+    Ok(time_of(&file.metadata()?))
+}
+
+struct Writer<'a> {
+    changes: &'a [Change],
+    /// The time of the newest output.
+    newest: Time,
+    /// The worker's times of the outputs, newest first.
+    order: Vec<Time>,
+    removes: bool,
+    /// The directories that are removed again unless all succeeds.
+    made: Vec<PathBuf>,
+    staged: Vec<(TempPath, &'a Path)>,
+}
+
+pub(super) fn write(changes: &[Change], newest: Time) -> Result<(), Failure> {
+    let during = changes.iter().filter_map(|it| if let Some(When::During(time)) = it.time { Some(time) } else { None });
+    let order = BTreeSet::from_iter(during).into_iter().rev().collect();
+    let removes = changes.iter().any(|change| change.edit == Edit::Remove);
+    let mut writer = Writer { changes, newest, order, removes, made: vec![], staged: vec![] };
+    for change in changes {
+        writer.prepare(change).map_err(|error| cannot("write", &change.local, &error).hint("nothing was written"))?;
+    }
+    writer.commit().map_err(|failure| failure.hint("other files of the line may have been written"))
+}
+
+impl<'a> Writer<'a> {
+    fn prepare(&mut self, change: &'a Change) -> io::Result<()> {
+        let beside = parent(&change.local);
+        let mut temporary = tempfile::Builder::new();
+        temporary.prefix(".ciro-");
+        match &change.edit {
+            Edit::MakeDirectory => {
+                fs::create_dir(&change.local)?;
+                self.made.push(change.local.clone());
+            }
+            Edit::Write(bytes) => {
+                let copy = temporary.tempfile_in(beside)?;
+                self.fill(copy.as_file(), bytes, change)?;
+                self.set_attributes(copy.path(), change)?;
+                self.staged.push((copy.into_temp_path(), &change.local));
+            }
+            Edit::MakeLink(text) => {
+                let link = temporary.make_in(beside, |path| std::os::unix::fs::symlink(text, path))?;
+                self.staged.push((link.into_temp_path(), &change.local));
+            }
+            Edit::Remove => eaccess(beside, AccessFlags::W_OK)?,
+            Edit::Adjust => check_adjustable(change)?,
+        }
+        Ok(())
+    }
+
+    /// Only root can keep the owner, and only a member the group.
+    fn fill(&self, mut copy: &File, bytes: &Path, change: &Change) -> io::Result<()> {
+        io::copy(&mut File::open(bytes)?, &mut copy)?;
+        if let Some(old) = change.local.symlink_metadata().ok().filter(fs::Metadata::is_file) {
+            let _ = std::os::unix::fs::fchown(copy, None, Some(old.gid()));
+            let _ = std::os::unix::fs::fchown(copy, Some(old.uid()), None);
+        }
+        if self.removes { copy.sync_all() } else { Ok(()) }
+    }
+
+    fn commit(&mut self) -> Result<(), Failure> {
+        self.made.clear();
+        for (copy, place) in self.staged.drain(..) {
+            copy.persist(place).map_err(|failed| cannot("write", place, &failed.error))?;
+        }
+        // A directory comes after its entries.
+        for change in self.changes.iter().rev() {
+            let done = match change.edit {
+                Edit::Remove if change.local.symlink_metadata().is_ok_and(|it| it.is_dir()) => {
+                    fs::remove_dir(&change.local)
+                }
+                Edit::Remove => fs::remove_file(&change.local),
+                Edit::Adjust | Edit::MakeDirectory => self.set_attributes(&change.local, change),
+                Edit::Write(_) | Edit::MakeLink(_) => Ok(()),
+            };
+            done.map_err(|error| cannot("change", &change.local, &error))?;
+        }
+        Ok(())
+    }
+
+    fn set_attributes(&self, path: &Path, change: &Change) -> io::Result<()> {
+        let about = path.symlink_metadata()?;
+        if let Some(mode) = change.mode.filter(|mode| *mode != about.mode() & 0o777) {
+            let kept = if about.is_dir() { about.mode() & 0o7000 } else { 0 };
+            // Some file systems have no modes.
+            let set = fs::set_permissions(path, Permissions::from_mode(mode | kept));
+            set.or_else(|error| if change.edit == Edit::Adjust { Err(error) } else { Ok(()) })?;
+        }
+        let time = match change.time {
+            None => return Ok(()),
+            Some(When::At(time)) => spec_of(time),
+            // Only the owner may choose a time, and other lines change a directory too.
+            Some(When::During(_)) if about.is_dir() || change.edit == Edit::Adjust && !is_own(&about) => {
+                TimeSpec::UTIME_NOW
+            }
+            Some(When::During(time)) => spec_of(self.newest - self.order.partition_point(|it| *it > time) as Time),
+        };
+        Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        self.staged.clear();
+        for directory in self.made.iter().rev() {
+            let _ = fs::remove_dir(directory);
+        }
+    }
+}
+
+fn check_adjustable(change: &Change) -> io::Result<()> {
+    let is_touch = change.mode.is_none() && matches!(change.time, Some(When::During(_)));
+    match change.local.symlink_metadata()? {
+        about if is_own(&about) => Ok(()),
+        _ if is_touch => Ok(eaccess(&change.local, AccessFlags::W_OK)?),
+        _ => Err(io::ErrorKind::PermissionDenied.into()),
+    }
+}
+
+fn is_own(about: &fs::Metadata) -> bool {
+    geteuid().is_root() || about.uid() == geteuid().as_raw()
+}
+
+fn spec_of(time: Time) -> TimeSpec {
+    TimeSpec::new(time.div_euclid(SECOND).try_into().unwrap_or(0), time.rem_euclid(SECOND).try_into().unwrap_or(0))
+}
