@@ -12,8 +12,8 @@ case ${1:-} in
     PARALLEL_SHELL=$(command -v ciro-sh) parallel -j50 --joblog jobs.log --resume-failed 'sleep 2; gzip -nc {} >out/{/}.gz' ::: texts/*
     ;;
   make)
-    # The lines do not name the header, so --in sends it.
-    CIRO_SH='--trusted --in src' make -j50 SHELL=ciro-sh
+    # The lines do not name the header, so they get the whole directory.
+    CIRO_SH='--trusted --in . --out .' make -j50 SHELL=ciro-sh
     out/count <texts/first.txt
     ;;
   snakemake) CIRO_SH=--strict snakemake --cores 50 --default-resources "shell_exec='ciro-sh'" ;;
